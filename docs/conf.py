@@ -17,7 +17,7 @@ from sphinx.pycode import ModuleAnalyzer
 from sphinx.util.docutils import SphinxDirective
 
 import pyswarm
-from pyswarm.exports import defining_module
+from pyswarm._util.exports import defining_module
 from pyswarm.model import ServiceOptions
 from pyswarm.sdk.operations import ApiObject
 

@@ -214,14 +214,17 @@ def test_public_names_are_the_same_for_type_checkers() -> None:
     typed = {found.target for found in imports(modules()["pyswarm"]) if not found.inside}
     homes = pyswarm._NAMES_BY_MODULE
     table = {f"{module}.{name}" for module in homes for name in homes[module].split()}
-    typed -= {"pyswarm.moved", "pyswarm.exports.on_first_use"}
+    typed -= {"pyswarm.moved", "pyswarm._util.exports.on_first_use"}
     assert {target for target in typed if target.startswith("pyswarm.")} == table
 
 
 def test_lazy_tables_list_the_names_that_type_checkers_import() -> None:
     found = []
     for module in modules().values():
-        if "on_first_use(" not in module.text or module.name in ("pyswarm", "pyswarm.exports"):
+        if "on_first_use(" not in module.text or module.name in (
+            "pyswarm",
+            "pyswarm._util.exports",
+        ):
             continue
         nodes = list(walk(module.tree))
         blocks = [one for one in nodes if isinstance(one, ast.If)]

@@ -10,10 +10,11 @@ program loads only the parts that it needs.
 from __future__ import annotations
 
 from pyswarm import moved
-from pyswarm.exports import on_first_use
+from pyswarm._util.exports import on_first_use
 
 TYPE_CHECKING = False  # importing ``typing`` would slow down every ``cluster.call``
 if TYPE_CHECKING:
+    from pyswarm._util.durations import Histogram as Histogram
     from pyswarm.backups.policy import BackupPolicy as BackupPolicy
     from pyswarm.cluster import Cluster as Cluster, run_in_asyncio as run_in_asyncio
     from pyswarm.daemon_client import Daemon as Daemon
@@ -27,7 +28,6 @@ if TYPE_CHECKING:
         ImageResolver as ImageResolver,
         ResolvedImage as ResolvedImage,
     )
-    from pyswarm.durations import Histogram as Histogram
     from pyswarm.errors import (
         AlreadyExists as AlreadyExists,
         Cancelled as Cancelled,
@@ -249,7 +249,7 @@ _NAMES_BY_MODULE = {
     "pyswarm.docker.api.host_operations": "HostState HostStatus RemoteManager",
     "pyswarm.docker.registry.client": "RegistryClient",
     "pyswarm.docker.registry.resolver": "ImageResolver ResolvedImage",
-    "pyswarm.durations": "Histogram",
+    "pyswarm._util.durations": "Histogram",
     "pyswarm.errors": """
         AlreadyExists Cancelled Compacted DeadlineExceeded DuplicateIdentity FailedPrecondition
         ForeignPeer Internal InvalidArgument LeaseLost Locked NotFound NotStarted OutOfSequence

@@ -20,12 +20,12 @@ from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple, Unpack, overload
 import trio
 
 from pyswarm import sdk
+from pyswarm._util.exports import exported_by
+from pyswarm._util.keywords import checks_keywords
 from pyswarm.errors import InvalidArgument
-from pyswarm.exports import exported_by
 from pyswarm.ioutil.in_progress import CallsInProgress
 from pyswarm.ioutil.paths import absolute_path, absolute_url
 from pyswarm.ioutil.startable import Closeable, Startable
-from pyswarm.keywords import checks_keywords
 from pyswarm.moved import released_names
 from pyswarm.sdk.backends.protocols import Backend, require, require_node
 from pyswarm.sdk.operations import ApiObject, local, reads, streams, writes

@@ -6,12 +6,12 @@ import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
+from pyswarm._util.exports import exported_by
+from pyswarm._util.keywords import checks_keywords
 from pyswarm.cluster import Cluster, _as_cluster
 from pyswarm.daemon import HostMethods
-from pyswarm.exports import exported_by
 from pyswarm.ioutil.paths import absolute_url
 from pyswarm.ioutil.startable import Closeable, Startable
-from pyswarm.keywords import checks_keywords
 from pyswarm.sdk.backends import remote
 
 

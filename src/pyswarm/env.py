@@ -11,7 +11,7 @@ from collections.abc import Callable, MutableSequence, Sequence
 from random import Random
 from typing import Protocol, TypeVar
 
-from pyswarm.exports import exported_by
+from pyswarm._util.exports import exported_by
 
 T = TypeVar("T")
 

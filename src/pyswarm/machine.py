@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar, runtime_checkable
 
 import attrs
 
+from pyswarm._util.exports import exported_by
 from pyswarm.env import Rng
-from pyswarm.exports import exported_by
 from pyswarm.moved import released_names
 
 if TYPE_CHECKING:

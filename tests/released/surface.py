@@ -22,7 +22,7 @@ from typing import Any, Protocol
 import attrs
 
 try:
-    from pyswarm.exports import defining_module
+    from pyswarm._util.exports import defining_module
 except ImportError:  # while a release is recorded whose classes all name their own module
     defining_module = attrgetter("__module__")
 

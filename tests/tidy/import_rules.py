@@ -7,10 +7,8 @@ comment.
 from __future__ import annotations
 
 # Every package may import these.
-VOCABULARY = {"errors", "exports", "ids", "env", "backoff", "machine", "moved", "attrs"}
-VOCABULARY |= {"arguments", "keywords"}
-RING_0 = {"errors", "ids", "env", "exports", "keywords", "machine", "durations", "notebook"}
-RING_0 |= {"arguments", "backoff", "model", "document"}
+VOCABULARY = {"errors", "_util", "ids", "env", "machine", "moved", "attrs"}
+RING_0 = {"errors", "_util", "ids", "env", "machine", "model", "document"}
 RING_1 = {
     *("raft", "store", "scheduler", "orchestrator", "ipam", "ca", "secretstore", "templating"),
     *("dispatch", "agent", "network", "docker.api", "compose"),
@@ -40,22 +38,17 @@ PUBLIC_PACKAGES = {"pyswarm"} | {
 # A row is a module or package directly under pyswarm; None means anything.
 MAY_IMPORT: dict[str, set[str] | None] = {
     "errors": set(),
-    "env": {"exports"},
-    "exports": {"moved"},
-    "ids": {"errors", "env"},
-    "machine": {"errors", "exports", "ids", "env", "moved", "attrs"},
-    "arguments": {"errors"},
-    "keywords": {"errors"},
     "moved": set(),
-    "durations": {"attrs", "exports"},
-    "backoff": set(),
-    "notebook": set(),
+    "_util": {"errors", "moved", "attrs"},
+    "ids": {"errors", "env"},
+    "env": {"_util"},
+    "machine": VOCABULARY - {"machine"},
     "version": set(),
     "model": VOCABULARY | {"version", "cattrs", "cronsim", "msgpack"},
-    "document": {"errors", "exports", "yaml"},  # the only reader of YAML: plan files, stack files
+    "document": {"errors", "_util", "yaml"},  # the only reader of YAML: plan files, stack files
     "raft": VOCABULARY | {"msgpack"},
     "store": VOCABULARY | {"model", "msgpack", "typing_extensions"},
-    "scheduler": VOCABULARY | {"model", "document", "notebook"},
+    "scheduler": VOCABULARY | {"model", "document"},
     "orchestrator": VOCABULARY | {"model", "store", "ipam", "scheduler"},
     "ipam": VOCABULARY | {"model"},
     "ca": VOCABULARY | {"model", "cryptography"},
@@ -141,11 +134,11 @@ TABLES_OF_NAMES = {"pyswarm.sdk"}  # may name anything, since they import it onl
 STDLIB_EXCEPTIONS = {
     ("node", "pyswarm"): "for an annotation that must not load the scheduler in a client",
     ("sdk", "pyswarm.Cluster"): "for annotations only: a lease gives access to a cluster",
-    ("exports", "importlib.import_module"): "names that are imported when first used",
+    ("_util", "importlib.import_module"): "names that are imported when first used",
     ("node", "inspect"): "whether an admission function is a coroutine function",
     ("scheduler", "inspect"): "whether a plug-in is a coroutine function",
     ("scheduler", "numbers.Real"): "whether a score is a number",
-    ("keywords", "inspect"): "the signatures of functions",
+    ("_util", "inspect"): "the signatures of functions",
     ("model", "linecache"): "the source of generated functions, for tracebacks",
     ("model", "os.PathLike"): "a path is accepted in place of a string",
     ("env", "os"): "system_entropy, for parts used alone",

@@ -13,7 +13,7 @@ from typing import Any
 
 import attrs
 
-from pyswarm.exports import defining_module
+from pyswarm._util.exports import defining_module
 from tidy import import_rules
 
 PUBLIC_MODULES = import_rules.PUBLIC_PACKAGES | {

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 import pyswarm
-from pyswarm.exports import defining_module
+from pyswarm._util.exports import defining_module
 from tidy import import_rules
 from tidy.signatures import PUBLIC_MODULES, mentions
 
@@ -29,7 +29,7 @@ def test_every_class_is_in_the_public_module_that_it_names() -> None:
         if cls.__module__ not in PUBLIC_MODULES
         or getattr(import_module(cls.__module__), cls.__name__, None) is not cls
     ]
-    assert not wrong, "export these classes, as pyswarm/exports.py describes:\n" + "\n".join(wrong)
+    assert not wrong, "export these classes, as _util/exports.py describes:\n" + "\n".join(wrong)
 
 
 def test_no_public_signature_has_any() -> None:

@@ -13,8 +13,8 @@ from typing import Protocol, runtime_checkable
 
 import attrs
 
+from pyswarm._util.exports import exported_by
 from pyswarm.agent.executor import TaskContext
-from pyswarm.exports import exported_by
 from pyswarm.model.engine import Command, Image, Volume
 from pyswarm.model.specs import Healthcheck
 

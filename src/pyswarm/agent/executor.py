@@ -24,8 +24,8 @@ from typing import Literal, Protocol, runtime_checkable
 
 import attrs
 
+from pyswarm._util.exports import exported_by
 from pyswarm.errors import FailedPrecondition, NotFound, Unavailable
-from pyswarm.exports import exported_by
 from pyswarm.model.engine import TaskFile as TaskFile
 from pyswarm.model.objects import Network, NodeDescription, Task
 from pyswarm.model.resources import Platform

@@ -9,8 +9,8 @@ the warning gives the reason for the previous failure.
 
 from __future__ import annotations
 
+from pyswarm._util.backoff import backoff
 from pyswarm.agent.events import SessionMissing
-from pyswarm.backoff import backoff
 
 WARN_AFTER_SECONDS = 30.0  # longer than an election, and than the restart of a manager
 PAUSE_MAX_SECONDS = 3600.0

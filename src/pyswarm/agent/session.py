@@ -21,10 +21,10 @@ from __future__ import annotations
 
 from enum import Enum
 
+from pyswarm._util.backoff import backoff
 from pyswarm.agent.events import ManagersKnown, SessionFound, SessionLost, ToManager
 from pyswarm.agent.outage import LOST, Outage
 from pyswarm.agent.remotes import BAD, GOOD, Remotes
-from pyswarm.backoff import backoff
 from pyswarm.env import Rng
 from pyswarm.machine import Effect
 from pyswarm.model.assignment_parts import join_parts

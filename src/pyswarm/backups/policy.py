@@ -8,8 +8,8 @@ from os import PathLike
 
 import attrs
 
+from pyswarm._util.exports import exported_by
 from pyswarm.errors import InvalidArgument, shown
-from pyswarm.exports import exported_by
 from pyswarm.model.parse import parse_duration
 
 SCHEMES = ("s3", "gs", "az", "abfs", "abfss", "azure", "file")

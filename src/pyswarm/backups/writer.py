@@ -17,7 +17,7 @@ from math import inf
 
 import attrs
 
-from pyswarm.backoff import backoff
+from pyswarm._util.backoff import backoff
 from pyswarm.backups import layout
 from pyswarm.backups.founding import (
     HEARTBEAT_S,

@@ -9,8 +9,8 @@ renew). The caller passes time (seconds since the epoch, UTC) and entropy. Modul
 
 from typing import TYPE_CHECKING
 
+from pyswarm._util.exports import export_classes, on_first_use
 from pyswarm.ca.token import HasDigest
-from pyswarm.exports import export_classes, on_first_use
 from pyswarm.model.identity import Identity
 
 from .errors import (

@@ -16,7 +16,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import NameOID
 
-from pyswarm.exports import exported_by
+from pyswarm._util.exports import exported_by
 from pyswarm.model.identity import Identity
 from pyswarm.model.states import Role
 

@@ -7,7 +7,7 @@ it tries again after random delays that grow exponentially. Times are in seconds
 
 from __future__ import annotations
 
-from pyswarm.backoff import backoff
+from pyswarm._util.backoff import backoff
 from pyswarm.env import Rng
 from pyswarm.errors import InvalidArgument
 

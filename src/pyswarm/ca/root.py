@@ -18,9 +18,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID, SignatureAlgorithmOID as Signature
 
+from pyswarm._util.exports import exported_by
 from pyswarm.env import Entropy, system_entropy
 from pyswarm.errors import FailedPrecondition, InvalidArgument
-from pyswarm.exports import exported_by
 from pyswarm.model.identity import Identity
 
 from .certificate import (

@@ -16,7 +16,7 @@ from collections.abc import Sequence
 import attrs
 import trio
 
-from pyswarm.backoff import backoffs
+from pyswarm._util.backoff import backoffs
 from pyswarm.control.authentication import DESCRIPTION_BYTES_MAX, Description, authenticate_replica
 from pyswarm.control.client import Connection
 from pyswarm.control.frames import ANSWER_BYTES_MAX, PULSE_S, BadFrame, Frames

@@ -18,7 +18,7 @@ from pyswarm.model import container, objects, resources, specs, states, trust
 _VALUES_BY_MODULE = {
     "pyswarm.compose.stack": "ExportedStack External Stack",
     "pyswarm.docker.api.host_operations": "HostState HostStatus RemoteManager",
-    "pyswarm.durations": "Histogram",
+    "pyswarm._util.durations": "Histogram",
     "pyswarm.invariants.state": "Violation",
     "pyswarm.machine": "Caller Reason",
     "pyswarm.model.differences": "Difference",

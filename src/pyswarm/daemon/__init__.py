@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pyswarm.exports import on_first_use
+from pyswarm._util.exports import on_first_use
 
 if TYPE_CHECKING:
     from pyswarm.daemon.host import Host as Host, HostConfig as HostConfig, open_host as open_host

@@ -23,7 +23,7 @@ import attrs
 import trio
 
 from pyswarm import sdk
-from pyswarm.backoff import backoffs
+from pyswarm._util.backoff import backoffs
 from pyswarm.control import meeting
 from pyswarm.control.client import Connection
 from pyswarm.control.server import ControlServer, MakeCluster

@@ -11,10 +11,10 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import TypeVar, cast
 
+from pyswarm._util.exports import exported_by
 from pyswarm.document.composer import refusal
 from pyswarm.document.nodes import OLD_OCTAL, ScalarNode
 from pyswarm.errors import InvalidArgument, shown
-from pyswarm.exports import exported_by
 
 T = TypeVar("T")
 

@@ -30,6 +30,7 @@ from typing import Literal
 import attrs
 import trio
 
+from pyswarm._util.exports import exported_by
 from pyswarm.agent import (
     Executor,
     Exited,
@@ -62,7 +63,6 @@ from pyswarm.executors.health import HealthWatch
 from pyswarm.executors.ownership import reserve_executor
 from pyswarm.executors.task_times import TaskTimesTable
 from pyswarm.executors.templates import expand_file
-from pyswarm.exports import exported_by
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.errorgroups import run_alongside
 from pyswarm.model.objects import NodeDescription, Sealed, Task

@@ -11,8 +11,8 @@ from typing import Any
 
 import attrs
 
+from pyswarm._util.exports import exported_by
 from pyswarm.agent.executor import TaskRejected
-from pyswarm.exports import exported_by
 from pyswarm.model.resources import Limits, ResourceRequirements, Resources
 from pyswarm.model.specs import (
     BindOptions,

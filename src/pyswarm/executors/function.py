@@ -36,6 +36,7 @@ from typing import Any
 import attrs
 import trio
 
+from pyswarm._util.exports import exported_by
 from pyswarm.agent.executor import (
     Exited,
     LogLine,
@@ -53,7 +54,6 @@ from pyswarm.errors import Unimplemented
 from pyswarm.executors.field_support import FUNCTIONS, Support, reject_unsupported
 from pyswarm.executors.images import find_image
 from pyswarm.executors.process.logwriter import split_line
-from pyswarm.exports import exported_by
 from pyswarm.ioutil.clock import SystemClock, simulated_clock, virtual_clock
 from pyswarm.ioutil.loops import (
     AsyncioLoop,

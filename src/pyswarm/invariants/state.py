@@ -12,8 +12,8 @@ from typing import Any, Protocol
 
 import attrs
 
+from pyswarm._util.exports import exported_by
 from pyswarm.env import Rng
-from pyswarm.exports import exported_by
 from pyswarm.ipam.cidr import parse_address
 from pyswarm.machine import Effect
 from pyswarm.model import Availability, Global, NodeState, Replicated, Service, Task, TaskState

@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Any, Protocol
 
-from pyswarm.exports import exported_by
+from pyswarm._util.exports import exported_by
 from pyswarm.model.strings import printable, printable_document
 
 logger: logging.Logger = logging.getLogger("pyswarm.node")

@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar
 
 import trio
 
+from pyswarm._util.exports import exported_by
 from pyswarm.errors import Cancelled, FailedPrecondition, LeaseLost, NotStarted, SwarmError
-from pyswarm.exports import exported_by
 from pyswarm.ioutil.errorgroups import is_cancellation, is_exit, leaves, prevailing_error
 from pyswarm.ioutil.loops import (
     STOPPED,

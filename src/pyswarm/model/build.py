@@ -15,8 +15,8 @@ from collections.abc import Mapping, Sequence
 from os import PathLike
 from typing import Annotated, Any, Protocol, TypeAlias, TypedDict, TypeVar, Unpack, get_type_hints
 
-from pyswarm.exports import exported_by
-from pyswarm.keywords import check_keywords
+from pyswarm._util.exports import exported_by
+from pyswarm._util.keywords import check_keywords
 from pyswarm.model import policies
 from pyswarm.model.auth import auth_header
 from pyswarm.model.budgets import MAX_UNAVAILABLE, budget_label

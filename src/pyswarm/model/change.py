@@ -20,9 +20,9 @@ from typing import Annotated, Any, TypeAlias, TypedDict, get_type_hints
 
 import attrs
 
+from pyswarm._util.exports import exported_by
+from pyswarm._util.keywords import unknown_keyword
 from pyswarm.errors import InvalidArgument, NotFound
-from pyswarm.exports import exported_by
-from pyswarm.keywords import unknown_keyword
 from pyswarm.model.build import (
     KEYWORDS,
     ConfigLike,

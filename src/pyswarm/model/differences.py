@@ -14,7 +14,7 @@ from typing import Any
 
 import attrs
 
-from pyswarm.exports import exported_by
+from pyswarm._util.exports import exported_by
 from pyswarm.model.references import reference_parts
 from pyswarm.model.specs import (
     ConfigReference,

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import attrs
 
-from pyswarm.exports import exported_by
+from pyswarm._util.exports import exported_by
 
 from .states import Role
 

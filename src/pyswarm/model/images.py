@@ -13,8 +13,8 @@ from functools import lru_cache
 
 import attrs
 
+from pyswarm._util.exports import exported_by
 from pyswarm.errors import InvalidArgument
-from pyswarm.exports import exported_by
 
 HUB = "docker.io"
 OFFICIAL = "library/"

@@ -12,8 +12,8 @@ from contextlib import suppress
 
 import attrs
 
+from pyswarm._util.exports import exported_by
 from pyswarm.errors import InvalidArgument, shown
-from pyswarm.exports import exported_by
 from pyswarm.model.budgets import MAX_UNAVAILABLE, max_unavailable
 from pyswarm.model.objects import Task
 from pyswarm.model.specs import Global, GlobalJob, Replicated, ServiceSpec

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pyswarm.exports import on_first_use
+from pyswarm._util.exports import on_first_use
 
 if TYPE_CHECKING:
     from pyswarm.node.calls import Barrier as Barrier

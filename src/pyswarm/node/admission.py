@@ -12,13 +12,12 @@ import inspect
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Any, Generic, TypeAlias
+from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar
 
 import attrs
-from typing_extensions import TypeVar
 
+from pyswarm._util.exports import exported_by
 from pyswarm.errors import FailedPrecondition, InvalidArgument, SwarmError, UndecodableObject
-from pyswarm.exports import exported_by
 from pyswarm.machine import Caller
 from pyswarm.model import Labels, Network, Node, ResourceSpec, Service, ServiceSpec, Task, replace
 from pyswarm.model.kinds import check_kind
@@ -32,7 +31,12 @@ ERROR_CHARACTERS_MAX = 500  # the limit for an unexpected exception's text in th
 _KIND_SEPARATOR = "@"  # as in the plug-in name ``never_shrinks@Database``
 
 T = TypeVar("T")
-S = TypeVar("S", default=ServiceSpec)
+if TYPE_CHECKING:  # type variables have defaults only since Python 3.13
+    import typing_extensions
+
+    S = typing_extensions.TypeVar("S", default=ServiceSpec)
+else:
+    S = TypeVar("S")
 
 
 @exported_by("pyswarm")

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import attrs
 
-from pyswarm.durations import LONG, Durations, Histogram
+from pyswarm._util.durations import LONG, Durations, Histogram
 from pyswarm.model.value import value
 from pyswarm.store import Change, Store
 

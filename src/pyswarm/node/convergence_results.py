@@ -8,7 +8,7 @@ from textwrap import shorten
 import attrs
 
 import pyswarm
-from pyswarm.exports import exported_by
+from pyswarm._util.exports import exported_by
 from pyswarm.model import Service, Task
 from pyswarm.model.serializable import Serializable, Variant, counted
 from pyswarm.model.value import since

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 from typing import Any
 
-from pyswarm.exports import exported_by
+from pyswarm._util.exports import exported_by
 from pyswarm.machine import frozen
 from pyswarm.model import Identity, Request
 from pyswarm.model.session import ManagerAddress

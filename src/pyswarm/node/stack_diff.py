@@ -13,9 +13,9 @@ from typing import Any
 
 import attrs
 
+from pyswarm._util.exports import exported_by
 from pyswarm.compose.stack import IMAGE
 from pyswarm.env import Rng
-from pyswarm.exports import exported_by
 from pyswarm.model import Network, Service, Task
 from pyswarm.model.differences import Difference, differences
 from pyswarm.model.references import with_names, with_networks

@@ -17,10 +17,10 @@ from typing import Any
 
 import attrs
 
+from pyswarm._util.exports import exported_by
 from pyswarm.compose import Stack
 from pyswarm.compose.stack import NAMESPACE
 from pyswarm.errors import NotFound
-from pyswarm.exports import exported_by
 from pyswarm.model import Config, Network, Sealed, Secret, Service, ServiceSpec, TaskSpec
 from pyswarm.model.differences import Difference, differences
 from pyswarm.model.references import (

@@ -21,7 +21,7 @@ from collections import deque
 from collections.abc import Collection, Generator, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from pyswarm.backoff import backoff
+from pyswarm._util.backoff import backoff
 from pyswarm.env import Rng
 from pyswarm.errors import Internal
 from pyswarm.model import replace

@@ -14,10 +14,10 @@ from typing import Any
 
 import attrs
 
-from pyswarm.arguments import as_strings, check_type
+from pyswarm._util.arguments import as_strings, check_type
+from pyswarm._util.exports import exported_by
 from pyswarm.env import Rng
 from pyswarm.errors import InvalidArgument, NotFound
-from pyswarm.exports import exported_by
 from pyswarm.model import (
     Availability,
     Node,

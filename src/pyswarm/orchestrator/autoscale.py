@@ -13,8 +13,8 @@ from typing import Any
 
 import attrs
 
+from pyswarm._util.exports import exported_by
 from pyswarm.errors import InvalidArgument
-from pyswarm.exports import exported_by
 from pyswarm.machine import Reason
 from pyswarm.model.limits import REPLICAS
 from pyswarm.model.objects import Service

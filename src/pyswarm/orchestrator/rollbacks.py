@@ -12,7 +12,7 @@ from typing import Any
 
 import attrs
 
-from pyswarm.backoff import backoff
+from pyswarm._util.backoff import backoff
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model import RolledBackSpec, Service, ServiceSpec, UpdateState
 from pyswarm.model.references import Reference, reference_parts, with_id_and_name, with_references

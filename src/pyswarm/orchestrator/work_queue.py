@@ -17,7 +17,7 @@ from collections import OrderedDict
 
 import attrs
 
-from pyswarm.backoff import backoff
+from pyswarm._util.backoff import backoff
 from pyswarm.orchestrator.deadlines import Deadlines
 
 RETRY_FIRST_S, RETRY_MAX_S = 0.1, 300.0

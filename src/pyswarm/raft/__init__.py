@@ -12,8 +12,8 @@ Section and figure numbers in this package, such as (4.2.1), refer to Diego Onga
 hands to its driver; see ``ready``.
 """
 
+from pyswarm._util.exports import export_classes
 from pyswarm.env import Rng
-from pyswarm.exports import export_classes
 from pyswarm.raft.entry import Start, Starts
 
 from .config import TICK_SECONDS, RaftConfig

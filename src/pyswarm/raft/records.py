@@ -41,8 +41,8 @@ from zlib import crc32
 import attrs
 import msgpack
 
+from pyswarm._util.exports import exported_by
 from pyswarm.errors import FailedPrecondition
-from pyswarm.exports import exported_by
 from pyswarm.raft.configuration import decode_configuration, encode_configuration
 from pyswarm.raft.entry import Entry, EntryKind, HardState, Start, Starts
 from pyswarm.raft.snapshot import Snapshot

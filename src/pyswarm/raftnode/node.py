@@ -34,7 +34,7 @@ import attrs
 import msgpack
 import trio
 
-from pyswarm.durations import Histogram as Histogram
+from pyswarm._util.durations import Histogram as Histogram
 from pyswarm.env import Rng, system_entropy
 from pyswarm.errors import Cancelled, InvalidArgument, SwarmError, Unavailable
 from pyswarm.ioutil import fork

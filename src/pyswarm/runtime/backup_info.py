@@ -8,7 +8,7 @@ from pathlib import Path
 
 import attrs
 
-from pyswarm.exports import exported_by
+from pyswarm._util.exports import exported_by
 from pyswarm.model.serializable import Serializable
 
 

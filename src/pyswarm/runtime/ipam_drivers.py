@@ -13,7 +13,7 @@ from contextlib import suppress
 
 import trio
 
-from pyswarm.backoff import backoffs
+from pyswarm._util.backoff import backoffs
 from pyswarm.errors import DeadlineExceeded, InvalidArgument, NotFound, SwarmError
 from pyswarm.ioutil.loops import call_user
 from pyswarm.ioutil.observe import log_event

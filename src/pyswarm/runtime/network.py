@@ -12,8 +12,8 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Protocol
 
+from pyswarm._util.exports import exported_by
 from pyswarm.errors import AlreadyExists, InvalidArgument
-from pyswarm.exports import exported_by
 from pyswarm.model import Identity
 from pyswarm.node import SessionBroken
 

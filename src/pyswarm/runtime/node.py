@@ -27,9 +27,9 @@ from typing import Any
 import attrs
 import trio
 
+from pyswarm._util.backoff import backoff
 from pyswarm.agent import AgentStopped, NetworksChanged, Perform, SaveTask, TrafficChanged
 from pyswarm.agent.abilities import OutlivesNodes, RestoresTasks
-from pyswarm.backoff import backoff
 from pyswarm.dataplane.attachments import NetworkAttachments
 from pyswarm.dataplane.host_ports import HostPorts
 from pyswarm.dataplane.hosts_files import TaskNames

@@ -22,9 +22,9 @@ from typing import Any, TypeAlias
 import attrs
 import trio
 
+from pyswarm._util.exports import exported_by
 from pyswarm.agent import FileSource, TaskRejected
 from pyswarm.errors import NotFound, SwarmError
-from pyswarm.exports import exported_by
 from pyswarm.ioutil.loops import call_user
 from pyswarm.model import Task, TaskSpec
 from pyswarm.model.session import (

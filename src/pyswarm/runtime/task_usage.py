@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import attrs
 
-from pyswarm.exports import exported_by
+from pyswarm._util.exports import exported_by
 from pyswarm.model.serializable import Serializable
 from pyswarm.model.value import value
 

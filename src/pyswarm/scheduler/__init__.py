@@ -14,7 +14,7 @@ node, as in a global service. A *turn* is a position in the scheduler's queue.
 
 from __future__ import annotations
 
-from pyswarm.exports import export_classes
+from pyswarm._util.exports import export_classes
 from pyswarm.model.policies import Policy
 from pyswarm.scheduler.constraint import Constraint
 from pyswarm.scheduler.demand import Demand

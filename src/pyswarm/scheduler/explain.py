@@ -15,12 +15,12 @@ from functools import cached_property
 
 import attrs
 
+from pyswarm._util.notebook import table
 from pyswarm.model.objects import Task
 from pyswarm.model.serializable import Serializable
 from pyswarm.model.states import TaskState
 from pyswarm.model.strings import printable_lines
 from pyswarm.model.value import since
-from pyswarm.notebook import table
 from pyswarm.scheduler.backfill import Backfill
 from pyswarm.scheduler.filters import FILTERS, Filter, quantity
 from pyswarm.scheduler.group import GroupKey, TaskGroup

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 import attrs
 
+from pyswarm._util.notebook import table
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.objects import Endpoint, Network, NetworkAttachment, Node, Service, Task
 from pyswarm.model.policies import policy_of, untolerated, with_slot_nodes
@@ -21,7 +22,6 @@ from pyswarm.model.shares import shares_from_labels
 from pyswarm.model.specs import Global, GlobalJob, Replicated, ReplicatedJob, ServiceSpec
 from pyswarm.model.states import Availability, NodeState, TaskState
 from pyswarm.model.strings import printable_lines
-from pyswarm.notebook import table
 from pyswarm.scheduler.constraint import Constraint
 from pyswarm.scheduler.explain import (
     Rejected,

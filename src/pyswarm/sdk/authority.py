@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 
 import attrs
 
+from pyswarm._util.exports import exported_by
 from pyswarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument
-from pyswarm.exports import exported_by
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.model import Swarm
 from pyswarm.model.requests import UpdateSwarm

@@ -26,7 +26,8 @@ from typing import TYPE_CHECKING, Any, Generic
 import attrs
 import trio
 
-from pyswarm.durations import LONG, Durations, Histogram
+from pyswarm._util.durations import LONG, Durations, Histogram
+from pyswarm._util.exports import exported_by
 from pyswarm.errors import (
     DeadlineExceeded,
     FailedPrecondition,
@@ -35,7 +36,6 @@ from pyswarm.errors import (
     Unavailable,
     exception_text,
 )
-from pyswarm.exports import exported_by
 from pyswarm.ioutil.errorgroups import plain_errors, run_alongside
 from pyswarm.ioutil.observe import log_event
 from pyswarm.ioutil.stop_signal import StopSignal

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar
 
 import trio
 
+from pyswarm._util.exports import exported_by
 from pyswarm.errors import SwarmError
-from pyswarm.exports import exported_by
 from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import StoreBackend

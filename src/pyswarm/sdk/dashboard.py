@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import attrs
 
-from pyswarm.exports import exported_by
+from pyswarm._util.exports import exported_by
 
 
 @exported_by("pyswarm")

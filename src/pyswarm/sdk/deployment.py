@@ -17,7 +17,7 @@ import attrs
 import trio
 
 from pyswarm import compose
-from pyswarm.arguments import check_type
+from pyswarm._util.arguments import check_type
 from pyswarm.compose import Stack
 from pyswarm.compose.variables import USE_COMPOSE, Dialect
 from pyswarm.docker.registry.dockerconfig import docker_credentials

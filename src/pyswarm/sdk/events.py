@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Any, Literal, cast, get_args
 
 import attrs
 
-from pyswarm.arguments import as_strings, check_type
+from pyswarm._util.arguments import as_strings, check_type
+from pyswarm._util.exports import exported_by
 from pyswarm.errors import Compacted, InvalidArgument, Unavailable
-from pyswarm.exports import exported_by
 from pyswarm.ioutil.observe import log_event
 from pyswarm.machine import Caller, Reason
 from pyswarm.model import (

@@ -12,11 +12,11 @@ import inspect
 from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, Unpack
 
+from pyswarm._util.exports import exported_by
+from pyswarm._util.notebook import table
 from pyswarm.errors import OutOfSequence, SwarmError
-from pyswarm.exports import exported_by
 from pyswarm.model import StoreObject
 from pyswarm.model.serializable import Json
-from pyswarm.notebook import table
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import Backend, with_timeout
 from pyswarm.sdk.operations import ApiObject, reads

@@ -6,7 +6,7 @@ from typing import Literal
 
 import attrs
 
-from pyswarm.exports import exported_by
+from pyswarm._util.exports import exported_by
 from pyswarm.model.serializable import Serializable
 
 

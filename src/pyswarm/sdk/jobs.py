@@ -22,6 +22,8 @@ from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, Unpack, overload
 import attrs
 import trio
 
+from pyswarm._util.exports import exported_by
+from pyswarm._util.keywords import checks_keywords
 from pyswarm.errors import (
     DeadlineExceeded,
     FailedPrecondition,
@@ -33,9 +35,7 @@ from pyswarm.errors import (
     Unavailable,
     shown,
 )
-from pyswarm.exports import exported_by
 from pyswarm.ioutil.outcomes import with_unknown_outcome
-from pyswarm.keywords import checks_keywords
 from pyswarm.model import Lock, SecretReference, SecretSpec, ServiceSpec, Task, TaskState
 from pyswarm.model.backoff import NODE_RESTARTED
 from pyswarm.model.build import ServiceOptions

@@ -19,9 +19,9 @@ from weakref import WeakSet
 import attrs
 import trio
 
-from pyswarm.backoff import backoffs
+from pyswarm._util.backoff import backoffs
+from pyswarm._util.exports import exported_by
 from pyswarm.errors import DeadlineExceeded, LeaseLost, SwarmError, Unavailable, exception_text
-from pyswarm.exports import exported_by
 from pyswarm.ioutil.calls import nothing
 from pyswarm.ioutil.clock import lease_clock, simulated_clock
 from pyswarm.ioutil.errorgroups import plain_errors, prevailing_error, run_alongside

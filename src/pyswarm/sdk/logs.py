@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any, TypedDict
 import attrs
 import trio
 
+from pyswarm._util.exports import exported_by
 from pyswarm.errors import InvalidArgument, NotFound, SwarmError, Unavailable, Unimplemented
-from pyswarm.exports import exported_by
 from pyswarm.model import NodeState, Task, TaskState, parse_duration
 from pyswarm.model.objects import NO_READING
 from pyswarm.model.serializable import Json, Serializable

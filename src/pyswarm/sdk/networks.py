@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, ClassVar, Unpack
 
 import attrs
 
-from pyswarm.arguments import check_type
+from pyswarm._util.arguments import check_type
+from pyswarm._util.exports import exported_by
 from pyswarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError
-from pyswarm.exports import exported_by
 from pyswarm.model import IPAMConfig, IPAMOptions, Network, NetworkSpec
 from pyswarm.model.strings import trimmed
 from pyswarm.sdk import core

@@ -11,8 +11,8 @@ from uuid import uuid4
 import attrs
 import trio
 
+from pyswarm._util.exports import exported_by
 from pyswarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, NotFound
-from pyswarm.exports import exported_by
 from pyswarm.ioutil.startable import Startable
 from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.model import (

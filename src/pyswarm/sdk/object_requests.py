@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from pyswarm.backoff import backoffs
+from pyswarm._util.backoff import backoffs
 from pyswarm.errors import (
     Cancelled,
     DeadlineExceeded,

@@ -14,6 +14,7 @@ from typing import Any, Generic, Literal, TypeVar, cast
 
 import attrs
 
+from pyswarm._util.exports import exported_by
 from pyswarm.errors import (
     AlreadyExists,
     FailedPrecondition,
@@ -23,7 +24,6 @@ from pyswarm.errors import (
     OutOfSequence,
     UndecodableObject,
 )
-from pyswarm.exports import exported_by
 from pyswarm.ioutil.observe import log_event
 from pyswarm.ioutil.startable import Startable
 from pyswarm.ioutil.stop_signal import StopSignal

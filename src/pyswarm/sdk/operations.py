@@ -26,9 +26,9 @@ from typing import Any, ClassVar, TypeVar, cast, overload
 
 import attrs
 
+from pyswarm._util.keywords import check_keywords
 from pyswarm.ioutil.loops import TrioLoop
 from pyswarm.ioutil.outcomes import TrackedWrites
-from pyswarm.keywords import check_keywords
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import (
     Backend,

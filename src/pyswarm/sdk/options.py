@@ -1,7 +1,7 @@
 """The typed keywords of the SDK: filters of ``list``, and the fields that methods can change.
 
-Type checkers read them through ``**keywords: Unpack[…]``, and :mod:`pyswarm.keywords` rejects any
-other keyword at run time. The keywords of services are in :mod:`pyswarm.model.build`.
+Type checkers read them through ``**keywords: Unpack[…]``, and any other keyword is rejected at run
+time. The keywords of services are in :mod:`pyswarm.model.build`.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import TypeAlias, TypedDict, TypeVar
 
-from pyswarm.exports import exported_by
+from pyswarm._util.exports import exported_by
 from pyswarm.model import (
     Availability,
     IPAMOptions,

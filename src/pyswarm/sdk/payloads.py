@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, ClassVar
 
-from pyswarm.arguments import check_type
+from pyswarm._util.arguments import check_type
+from pyswarm._util.exports import exported_by
 from pyswarm.errors import FailedPrecondition, InvalidArgument
-from pyswarm.exports import exported_by
 from pyswarm.model import Config, ConfigSpec, Driver, Sealed, Secret, SecretSpec
 from pyswarm.model.labels import no_labels, with_user_labels
 from pyswarm.model.requests import (

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import attrs
 
-from pyswarm.durations import Histogram
-from pyswarm.exports import exported_by
+from pyswarm._util.durations import Histogram
+from pyswarm._util.exports import exported_by
 from pyswarm.model.serializable import Serializable
 
 

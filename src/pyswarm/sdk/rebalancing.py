@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 
 import attrs
 
-from pyswarm.arguments import as_strings, check_type
+from pyswarm._util.arguments import as_strings, check_type
+from pyswarm._util.exports import exported_by
 from pyswarm.errors import DeadlineExceeded
-from pyswarm.exports import exported_by
 from pyswarm.model import TaskState
 from pyswarm.model.requests import MoveTasks
 from pyswarm.model.serializable import Serializable

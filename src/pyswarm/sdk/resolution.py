@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING
 
 import attrs
 
-from pyswarm.arguments import check_type
+from pyswarm._util.arguments import check_type
+from pyswarm._util.exports import exported_by
 from pyswarm.errors import NotFound, Unavailable
-from pyswarm.exports import exported_by
 from pyswarm.model import Service
 from pyswarm.model.serializable import Serializable
 from pyswarm.model.session import NetworkNews

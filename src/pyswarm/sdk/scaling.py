@@ -14,8 +14,8 @@ from typing import Any
 import attrs
 import trio
 
+from pyswarm._util.exports import exported_by
 from pyswarm.errors import InvalidArgument, NotFound, Unimplemented, exception_text
-from pyswarm.exports import exported_by
 from pyswarm.ioutil.errorgroups import run_alongside
 from pyswarm.ioutil.loops import call_user
 from pyswarm.ioutil.observe import log_event

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any, ClassVar, Unpack
 
 import attrs
 
-from pyswarm.arguments import check_type
+from pyswarm._util.arguments import check_type
+from pyswarm._util.exports import exported_by
 from pyswarm.errors import AlreadyExists, DeadlineExceeded, InvalidArgument, NotFound, OutOfSequence
-from pyswarm.exports import exported_by
 from pyswarm.model import (
     Endpoint,
     JobStatus,

@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from pyswarm.backoff import backoff
+from pyswarm._util.backoff import backoff
+from pyswarm._util.exports import exported_by
 from pyswarm.errors import (
     FailedPrecondition,
     InvalidArgument,
@@ -22,7 +23,6 @@ from pyswarm.errors import (
     exception_text,
     shown,
 )
-from pyswarm.exports import exported_by
 from pyswarm.ioutil.errorgroups import run_alongside
 from pyswarm.ioutil.observe import log_event
 from pyswarm.sdk.callbacks import Callback

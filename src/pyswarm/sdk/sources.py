@@ -17,8 +17,8 @@ from typing import Any, Protocol, TypeVar
 import attrs
 import trio
 
+from pyswarm._util.exports import exported_by
 from pyswarm.errors import InvalidArgument
-from pyswarm.exports import exported_by
 from pyswarm.ioutil.loops import call_user
 from pyswarm.model import Mount, MountType, ServiceSpec
 from pyswarm.model.parse import parse_mount

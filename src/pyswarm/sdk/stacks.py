@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Unpack
 import attrs
 
 from pyswarm import compose
+from pyswarm._util.exports import exported_by
 from pyswarm.env import Rng
 from pyswarm.errors import (
     AlreadyExists,
@@ -20,7 +21,6 @@ from pyswarm.errors import (
     OutOfSequence,
     SwarmError,
 )
-from pyswarm.exports import exported_by
 from pyswarm.ioutil.clock import loop_entropy
 from pyswarm.model import Config, Network, Secret, Service
 from pyswarm.model.requests import (

@@ -6,8 +6,8 @@ from collections.abc import Mapping
 
 import attrs
 
-from pyswarm.durations import Histogram
-from pyswarm.exports import exported_by
+from pyswarm._util.durations import Histogram
+from pyswarm._util.exports import exported_by
 from pyswarm.model import Role
 from pyswarm.model.serializable import Serializable
 from pyswarm.model.value import since

@@ -17,8 +17,8 @@ from weakref import WeakKeyDictionary, WeakSet
 
 import trio
 
+from pyswarm._util.exports import exported_by
 from pyswarm.errors import Cancelled, FailedPrecondition
-from pyswarm.exports import exported_by
 from pyswarm.ioutil.loops import STOPPED, TrioLoop
 
 T = TypeVar("T")

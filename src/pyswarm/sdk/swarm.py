@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import attrs
 import trio
 
-from pyswarm.arguments import check_type
+from pyswarm._util.arguments import check_type
 from pyswarm.env import Rng
 from pyswarm.errors import InvalidArgument, OutOfSequence
 from pyswarm.ioutil.clock import loop_entropy

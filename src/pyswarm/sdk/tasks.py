@@ -6,7 +6,7 @@ import builtins
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, ClassVar, Unpack
 
-from pyswarm.exports import exported_by
+from pyswarm._util.exports import exported_by
 from pyswarm.model import (
     Endpoint,
     GenericResource,

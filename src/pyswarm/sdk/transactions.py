@@ -12,8 +12,8 @@ from typing import Any, Generic, Unpack
 
 import attrs
 
+from pyswarm._util.exports import exported_by
 from pyswarm.errors import FailedPrecondition, InvalidArgument, OutOfSequence, Unavailable
-from pyswarm.exports import exported_by
 from pyswarm.model import ConfigSpec, NetworkSpec, SecretSpec, Service, ServiceSpec, requests
 from pyswarm.model.build import ServiceOptions
 from pyswarm.model.change import ServiceChanges, changed

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 import attrs
 import trio
 
-from pyswarm.exports import exported_by
+from pyswarm._util.exports import exported_by
 from pyswarm.model import Service, Task, TaskState, UpdateState
 from pyswarm.model.serializable import Serializable
 from pyswarm.sdk import core

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Protocol, runtime_checkable
 
-from pyswarm.durations import Durations
+from pyswarm._util.durations import Durations
 from pyswarm.machine import frozen
 from pyswarm.raft.entry import Entry, HardState
 from pyswarm.raft.snapshot import Snapshot

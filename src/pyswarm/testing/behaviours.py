@@ -10,8 +10,8 @@ import attrs
 import trio
 import trio.testing
 
+from pyswarm._util.exports import exported_by
 from pyswarm.agent import TaskContext
-from pyswarm.exports import exported_by
 from pyswarm.model.specs import ContainerSpec, Healthcheck
 
 

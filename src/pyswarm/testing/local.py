@@ -21,6 +21,8 @@ from typing import TYPE_CHECKING, Any, Literal, TypeAlias, Unpack
 import attrs
 import trio
 
+from pyswarm._util.exports import exported_by
+from pyswarm._util.keywords import check_keywords, checks_keywords
 from pyswarm.agent import Executor
 from pyswarm.cluster import Cluster
 from pyswarm.errors import (
@@ -32,14 +34,12 @@ from pyswarm.errors import (
     Unimplemented,
 )
 from pyswarm.executors import CallableExecutor
-from pyswarm.exports import exported_by
 from pyswarm.ioutil.clock import simulated_clock
 from pyswarm.ioutil.errorgroups import first_error, plain_errors
 from pyswarm.ioutil.loops import LoopThread, TrioLoop, call_user, current_loop, trio_loop
 from pyswarm.ioutil.paths import checked_path
 from pyswarm.ioutil.startable import Closeable, HostedBlock, Startable
 from pyswarm.ioutil.waiter import checked_timeout
-from pyswarm.keywords import check_keywords, checks_keywords
 from pyswarm.model.parse import parse_duration
 from pyswarm.runtime import MemoryNetwork
 from pyswarm.runtime.network import Transport

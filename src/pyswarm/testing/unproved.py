@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, NamedTuple
 
-from pyswarm.exports import exported_by
+from pyswarm._util.exports import exported_by
 
 _Filter = tuple[Any, ...]  # an entry of `warnings.filters`, which begins with its action
 

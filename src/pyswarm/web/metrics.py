@@ -21,7 +21,7 @@ from prometheus_client.metrics_core import (
 )
 from prometheus_client.registry import Collector
 
-from pyswarm.durations import Durations, Histogram
+from pyswarm._util.durations import Durations, Histogram
 from pyswarm.ioutil.loops import ASK_TIMEOUT_S
 from pyswarm.model import NodeState, Role, TaskState
 from pyswarm.orchestrator.diagnosis import UNHEALTHY_STATES

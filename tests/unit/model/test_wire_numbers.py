@@ -12,7 +12,7 @@ from types import ModuleType
 import attrs
 import pytest
 
-from pyswarm.exports import defining_module
+from pyswarm._util.exports import defining_module
 from pyswarm.model import container, identity, objects, requests, session, specs, trust
 from pyswarm.model.objects import Certificate, Swarm
 from pyswarm.model.states import Role

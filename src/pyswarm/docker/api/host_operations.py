@@ -13,6 +13,7 @@ from enum import StrEnum
 
 import attrs
 
+from pyswarm._util.exports import exported_by
 from pyswarm.errors import (
     FailedPrecondition,
     InvalidArgument,
@@ -21,7 +22,6 @@ from pyswarm.errors import (
     Unauthenticated,
     Unavailable,
 )
-from pyswarm.exports import exported_by
 from pyswarm.model import SwarmSpec
 from pyswarm.model.serializable import Serializable
 

@@ -22,9 +22,9 @@ from urllib.parse import SplitResult, urlsplit
 import attrs
 import trio
 
+from pyswarm._util.exports import exported_by
 from pyswarm.docker.client.ssh import dial_ssh, ssh_command
 from pyswarm.errors import InvalidArgument, Unavailable
-from pyswarm.exports import exported_by
 from pyswarm.ioutil.paths import absolute_path, absolute_socket_path
 from pyswarm.ioutil.resolver import connect_any, resolve
 

@@ -21,8 +21,8 @@ from functools import partial
 
 import trio
 
+from pyswarm._util.backoff import backoffs
 from pyswarm.agent import LogLine
-from pyswarm.backoff import backoffs
 from pyswarm.docker.client.engine import EngineClient, NoSuchObject, fields
 from pyswarm.docker.client.output import LineAssembler, seconds, unix_time
 from pyswarm.errors import Unavailable

@@ -27,6 +27,7 @@ from urllib.parse import urlencode, urlsplit
 import attrs
 import trio
 
+from pyswarm._util.exports import exported_by
 from pyswarm.docker.registry.certificates import registry_context
 from pyswarm.docker.registry.http import RegistryResponse, fetch
 from pyswarm.docker.registry.resolver import ResolvedImage
@@ -38,7 +39,6 @@ from pyswarm.errors import (
     Unauthenticated,
     Unavailable,
 )
-from pyswarm.exports import exported_by
 from pyswarm.model.images import HUB, ImageReference
 from pyswarm.model.resources import Platform
 

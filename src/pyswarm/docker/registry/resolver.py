@@ -14,8 +14,8 @@ from typing import Protocol, runtime_checkable
 
 import attrs
 
+from pyswarm._util.exports import exported_by
 from pyswarm.errors import InvalidArgument, SwarmError
-from pyswarm.exports import exported_by
 from pyswarm.model import ServiceSpec
 from pyswarm.model.images import ImageReference
 from pyswarm.model.references import with_container

@@ -12,8 +12,8 @@ from typing import Any
 
 import trio
 
+from pyswarm._util.backoff import backoffs
 from pyswarm.agent import Exited, TaskFailed
-from pyswarm.backoff import backoffs
 from pyswarm.docker.client.engine import EngineClient, fields
 from pyswarm.docker.client.logs import is_running
 from pyswarm.docker.client.output import FrameSplitter

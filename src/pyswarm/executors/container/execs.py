@@ -14,8 +14,8 @@ from typing import Any
 
 import trio
 
+from pyswarm._util.backoff import backoffs
 from pyswarm.agent import TaskFailed
-from pyswarm.backoff import backoffs
 from pyswarm.docker.client.engine import EngineClient, EngineRefusal
 from pyswarm.docker.client.output import FrameSplitter
 from pyswarm.errors import SwarmError

@@ -20,6 +20,7 @@ from types import MappingProxyType
 import attrs
 import trio
 
+from pyswarm._util.exports import exported_by
 from pyswarm.agent import (
     Exited,
     LogLine,
@@ -68,7 +69,6 @@ from pyswarm.executors.container.volumes import EngineVolumes, prepare_mounts
 from pyswarm.executors.container.watch import EngineWatch
 from pyswarm.executors.field_support import Support
 from pyswarm.executors.images import command_line
-from pyswarm.exports import exported_by
 from pyswarm.ioutil.recreatable import Recreatable
 from pyswarm.ioutil.signals import stop_signal
 from pyswarm.model.engine import Command, Image, Volume

@@ -14,7 +14,7 @@ from typing import Any
 
 import trio
 
-from pyswarm.backoff import backoffs
+from pyswarm._util.backoff import backoffs
 from pyswarm.docker.client.engine import EngineClient, fields
 from pyswarm.errors import SwarmError
 from pyswarm.executors.container.leftovers import Leftovers

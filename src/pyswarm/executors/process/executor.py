@@ -24,6 +24,7 @@ from pathlib import Path
 
 import trio
 
+from pyswarm._util.exports import exported_by
 from pyswarm.agent.abilities import AdoptedTask
 from pyswarm.agent.executor import (
     Exited,
@@ -63,7 +64,6 @@ from pyswarm.executors.process.survivors import RunningTask, find_survivors
 from pyswarm.executors.process.task import ProcessTask
 from pyswarm.executors.process.volume_mounts import MountLease, VolumeMounts
 from pyswarm.executors.volume_options import needs_mount, options_error
-from pyswarm.exports import exported_by
 from pyswarm.ioutil import private_paths
 from pyswarm.ioutil.capabilities import can_make_namespaces
 from pyswarm.ioutil.interpreter import find_interpreter, python_path

@@ -23,7 +23,7 @@ from typing import Any
 
 import trio
 
-from pyswarm.backoff import backoff
+from pyswarm._util.backoff import backoff
 from pyswarm.env import Rng, system_entropy
 from pyswarm.errors import InvalidArgument
 from pyswarm.ioutil.addresses import split

@@ -13,12 +13,12 @@ from typing import TypeAlias
 import attrs
 import trio
 
+from pyswarm._util.exports import exported_by
 from pyswarm.ca import RootCA, create_csr, create_key
 from pyswarm.ca.authority import signer
 from pyswarm.ca.certificate import names_of
 from pyswarm.ca.errors import CertificateRejected, InvalidCertificate
 from pyswarm.errors import SwarmError, Unavailable
-from pyswarm.exports import exported_by
 from pyswarm.ioutil.loops import call_user
 from pyswarm.model import Identity, Role, RootCAState
 

@@ -13,8 +13,8 @@ from contextlib import ExitStack
 
 import attrs
 
+from pyswarm._util.exports import exported_by
 from pyswarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument
-from pyswarm.exports import exported_by
 from pyswarm.ioutil import addresses, fork
 from pyswarm.model import Identity
 from pyswarm.runtime.network import Receive

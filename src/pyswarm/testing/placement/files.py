@@ -10,13 +10,13 @@ from typing import Unpack
 
 import attrs
 
+from pyswarm._util.keywords import check_keywords
 from pyswarm.compose import Dialect, load_stack
 from pyswarm.docker.api.convert.objects import node_of
 from pyswarm.document import read_document
 from pyswarm.document.composer import refusal
 from pyswarm.document.reader import SIZE_MAX, decode, refuse_comments
 from pyswarm.errors import InvalidArgument
-from pyswarm.keywords import check_keywords
 from pyswarm.model import Network, Node, ServiceSpec
 from pyswarm.node.stack_rules import RULES
 from pyswarm.scheduler import PlanInput, parse_plan

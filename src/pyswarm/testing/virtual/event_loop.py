@@ -22,8 +22,8 @@ from itertools import count
 from queue import Empty, SimpleQueue
 from typing import Any, NoReturn, Self, TypeVar, TypeVarTuple
 
+from pyswarm._util.exports import exported_by
 from pyswarm.errors import FailedPrecondition, Unimplemented
-from pyswarm.exports import exported_by
 from pyswarm.ioutil.determinism import (
     SOCKET,
     SUBPROCESS,

@@ -21,7 +21,7 @@ from typing import Any, ClassVar
 
 import trio
 
-from pyswarm.backoff import backoffs
+from pyswarm._util.backoff import backoffs
 from pyswarm.control import meeting
 from pyswarm.control.client import Connection
 from pyswarm.errors import (

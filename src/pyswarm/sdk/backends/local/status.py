@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pyswarm.durations import Histogram
+from pyswarm._util.durations import Histogram
 from pyswarm.node.membership import node_of_member
 from pyswarm.raft import Role as RaftRole, Status as RaftStatus
 from pyswarm.runtime.node import RunningNode

@@ -6,7 +6,7 @@ from math import inf
 
 import attrs
 
-from pyswarm.exports import exported_by
+from pyswarm._util.exports import exported_by
 
 BUCKET_SECONDS = tuple(2**i / 16_000 for i in range(15))
 """Bucket bounds for disk latencies: 62.5 µs to 1.02 s. One more bucket counts longer times."""

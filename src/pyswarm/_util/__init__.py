@@ -1,0 +1,1 @@
+"""Internal: small utilities that every package may use."""
