@@ -69,7 +69,7 @@ class Browser:
 
 @asynccontextmanager
 async def browser(url: str, *, width: int = 1280, height: int = 800) -> AsyncIterator[Browser]:
-    """Open ``url`` in a browser with a profile of its own."""
+    """Open ``url`` in a browser with a new profile."""
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as profile:
         options = [
             *("--headless=new", "--no-sandbox", "--disable-gpu", "--remote-debugging-port=0"),

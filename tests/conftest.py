@@ -1,9 +1,10 @@
 """Shared test setup: async tests, the flag that rewrites golden files, and profiles.
 
-An ``async def test_...`` runs under a trio loop of its own; one that hangs is cancelled after
-:data:`ASYNC_TEST_SECONDS_MAX`, so that the summary names it instead of the run never ending.
-Tests that read a golden file take the ``rewrite`` fixture: with ``pytest --rewrite`` they write
-what they got in place of comparing it, and a person reads the difference before committing it.
+Each ``async def test_...`` runs in its own trio loop. A test that hangs is cancelled after
+:data:`ASYNC_TEST_SECONDS_MAX`, so that the run ends and the summary names it.
+
+Tests that read a golden file take the ``rewrite`` fixture. With ``pytest --rewrite`` they write
+their result to the file instead of comparing it. Review the diff before you commit it.
 """
 
 from __future__ import annotations
@@ -32,16 +33,16 @@ except ImportError:
 # Tests start hundreds of interpreters, and each would compile the package anew.
 sys.dont_write_bytecode = False
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
-# Tasks share the network of their host as on most computers; `test_networks_hosts.py` has the rest.
+# Tasks use the host's network, as on most computers. `test_networks_hosts.py` covers overlays.
 os.environ["PYSWARM_HOST_NETWORK"] = "1"
 
 # At the default of 700 allocations, garbage collections take up to a fifth of the tests' CPU time.
 gc.set_threshold(50_000)
 
 LONG = pytest.mark.long
-ASYNC_TEST_SECONDS_MAX = 600  # far above any of ours on a busy machine: a guard, not a measure
+ASYNC_TEST_SECONDS_MAX = 600  # only catches hangs: far longer than any test on a busy machine
 
-# `derandomize`: the same examples in every run, so that a red run is red for everyone.
+# `derandomize` draws the same examples in every run, so that everyone can reproduce a failure.
 settings.register_profile(
     "normal",
     deadline=None,
@@ -143,7 +144,7 @@ def default_sigint() -> Iterator[None]:
 
 @pytest.fixture
 def rewrite(request: pytest.FixtureRequest) -> bool:
-    """Whether golden files are to be written anew."""
+    """Return whether golden files should be rewritten."""
     return bool(request.config.getoption("--rewrite"))
 
 

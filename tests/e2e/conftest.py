@@ -6,5 +6,5 @@ from e2e.private_namespaces import take_leave
 
 
 def pytest_configure() -> None:
-    """Before any test has started a thread: that would stay with the host."""
+    """Enter the namespaces before any thread starts, because existing threads would not follow."""
     take_leave()

@@ -1,12 +1,12 @@
 """Kills a container node, or its engine, during and after each mutating request.
 
-``python -m e2e.container_crash_points ENGINE`` runs nodes until one of them comes through a task's
-life. The N-th is killed (``kill -9``) at the N-th moment: when a change was sent, which the engine
-then makes for nobody, or when it was answered. After each, a node that still has the task finds or
-makes its one container, and a node that does not have it leaves none.
+``python -m e2e.container_crash_points ENGINE`` runs nodes until one of them completes a task's
+lifecycle. Node N is killed with SIGKILL at crash point N. A crash point is the moment after a
+request was sent, or after it was answered. After each crash, a node that still has the task must
+find or create exactly one container, and a node without the task must leave none. The program
+prints the number of crash points, or raises an error that lists the leftovers.
 
-It prints how many moments there were, or raises what was left. :func:`outlive` kills the engine in
-place of the node, which goes on.
+:func:`outlive` kills the engine instead, and the node keeps running.
 """
 
 from __future__ import annotations
@@ -59,21 +59,21 @@ def task() -> TaskContext:
 
 
 async def attach(namespace: int | None = None) -> Attachment:
-    """Instead of a node's: a namespace without interfaces, or this process's own."""
+    """Stand in for a node's ``attach``: return the given namespace, or that of this process."""
     await trio.lowlevel.checkpoint()
     place = "/proc/self/ns/net" if namespace is None else f"/proc/self/fd/{namespace}"
     return Attachment(os.open(place, os.O_RDONLY | os.O_CLOEXEC), "127.0.0.1")
 
 
 def states(found: Iterable[Mapping[str, Any]]) -> list[str]:
-    """Of the containers of tasks; each may have another one, which holds its namespace."""
+    """Return the states of task containers, without the container that holds a namespace."""
     holders = [one for one in found if HOLDER_LABEL in one["Labels"]]
     assert len(holders) <= 1, holders
     return [str(one["State"]) for one in found if one not in holders]
 
 
 async def insist(operation: Callable[..., Awaitable[object]], *args: object) -> None:
-    """As an agent does: what may pass is tried again."""
+    """Retry an operation after temporary failures, as an agent does."""
     while True:
         with suppress(TemporaryFailure):
             await operation(*args)
@@ -82,7 +82,7 @@ async def insist(operation: Callable[..., Awaitable[object]], *args: object) -> 
 
 
 async def live(address: str) -> None:
-    """All of a task's life, and the node's end."""
+    """Take one task through its whole lifecycle, and close the executor."""
     async with ContainerExecutor(address) as executor:
         await executor.take_up(NODE, (), is_lasting=True)
         await insist(executor.prepare, task())
@@ -93,7 +93,7 @@ async def live(address: str) -> None:
 
 @attrs.define(eq=False)
 class Sending:
-    """A connection that tells when a request was sent."""
+    """A connection that calls ``tell`` after it has sent data."""
 
     stream: trio.abc.Stream
     tell: Callable[[str], None]
@@ -108,7 +108,7 @@ class Sending:
 
 @contextmanager
 def cut(number: int, kill: Callable[[], None]) -> Iterator[list[str]]:
-    """Call ``kill`` at the ``number``-th moment; all moments until now."""
+    """Call ``kill`` at crash point ``number``. Yield the list of crash points passed so far."""
     moments: list[str] = []
     own = EngineClient._exchange
 
@@ -135,15 +135,17 @@ def cut(number: int, kill: Callable[[], None]) -> Iterator[list[str]]:
 
 
 def node(address: str, number: int) -> None:
-    """In a process of its own: one life, which ends at the ``number``-th moment."""
+    """Run a node in a forked process, and kill it at crash point ``number``."""
     with cut(number, lambda: os.kill(os.getpid(), signal.SIGKILL)):
         trio.run(live, address)
     os._exit(0)
 
 
 async def outlive(one: EngineProcess, number: int) -> bool:
-    """A task's life, for which the task may end with the engine. That is killed at
-    the ``number``-th moment, and started again. Returns whether there was such a moment."""
+    """Run a task's lifecycle, and kill and restart the engine at crash point ``number``.
+
+    The task may die with the engine. Return whether the crash point was reached.
+    """
 
     def kill() -> None:
         one.kill()
@@ -172,12 +174,12 @@ async def volumes(address: str) -> set[str]:
 
 
 def files() -> set[Path]:
-    """In memory. Podman makes empty directories of secrets whose node has gone meanwhile."""
+    """Return the files in shared memory. Directories are ignored: Podman leaves empty ones."""
     return {path for path in MEMORY_PLACE.rglob("*") if path.is_file()}
 
 
 async def look(address: str, number: int, others: set[str], *, has_task: bool) -> None:
-    """The next node, with the task or without it."""
+    """Start the next node, with or without the task, and check that it recovers."""
     client, until = EngineClient(EngineAddress(address)), trio.current_time() + PATIENCE_S
 
     async def containers() -> list[Any]:
@@ -191,14 +193,15 @@ async def look(address: str, number: int, others: set[str], *, has_task: bool) -
             if not ENDED.intersection(before):
                 await executor.prepare(task())
                 await executor.start("t1")
-                now = states(await containers())  # it may have been told to end
+                now = states(await containers())  # the killed node may already have stopped it
                 assert len(now) == 1 and ENDED.issuperset({*now} - {"running"}), (number, now)
             await executor.remove("t1")
         else:
             await executor.take_up(NODE, (), is_lasting=True)
             late = {"Image": IMAGE, "Cmd": ["true"], "Labels": {NODE_LABEL: NODE, TASK_LABEL: "t1"}}
-            await client.ask("POST", "/containers/create", None, late)  # as if it was still at it
-        # Docker itself forgets the unnamed volume of a container whose creation fails.
+            # A late request of the dead node.
+            await client.ask("POST", "/containers/create", None, late)
+        # Docker leaks the anonymous volume of a container whose creation fails.
         is_cut_off = number % 2 == 1
         while left := await containers() or (not is_cut_off and await volumes(address) - others):
             assert trio.current_time() < until, (number, left)
@@ -206,8 +209,10 @@ async def look(address: str, number: int, others: set[str], *, has_task: bool) -
 
 
 def main(address: str, *, is_thorough: bool) -> None:
-    """At each fifth moment, after which the next node has the task or not by turns; with
-    ``is_thorough`` at each moment, and both."""
+    """Test every fifth crash point, alternating between a next node with and without the task.
+
+    With ``is_thorough``, test both cases at every crash point.
+    """
     before = files()
     for number in count(1, 1 if is_thorough else 5):
         for has_task in (True, False) if is_thorough else (number % 2 == 0,):

@@ -34,7 +34,7 @@ class Cli:
         }
 
     def try_(self, node: str, line: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
-        """``docker LINE`` on ``node``, whatever comes of it."""
+        """Run ``docker LINE`` on ``node`` without checking the exit code."""
         return subprocess.run(
             ["sh", "-c", f"docker {line}"],
             cwd=self.folder,
@@ -47,13 +47,13 @@ class Cli:
         )
 
     def __call__(self, node: str, line: str, stdin: str = "") -> str:
-        """What it printed; it must succeed."""
+        """Run a command that must succeed, and return its output."""
         done = self.try_(node, line, stdin)
         assert done.returncode == 0, f"{node}: docker {line}: {done.stderr}"
         return done.stdout.strip()
 
     def until(self, node: str, line: str, wanted: Callable[[str], bool]) -> str:
-        """Ask again until it succeeds with an answer that is ``wanted``."""
+        """Retry a command until it succeeds with output that satisfies ``wanted``."""
         deadline = time.monotonic() + PATIENCE_S
         while True:
             done = self.try_(node, line)
@@ -63,8 +63,7 @@ class Cli:
             time.sleep(0.25)
 
     def refused(self, node: str, line: str, words: str) -> None:
-        """Ask again until it fails with ``words``: a swarm takes a while to see that it is one no
-        more."""
+        """Retry a command until it fails with ``words``. A swarm needs time to notice a failure."""
         deadline = time.monotonic() + PATIENCE_S
         while True:
             done = self.try_(node, line)
@@ -74,12 +73,11 @@ class Cli:
             time.sleep(0.25)
 
     def firmly(self, node: str, line: str) -> None:
-        """Again until it succeeds: the CLI reads a version and writes what it made of it, and the
-        swarm itself may be faster."""
+        """Retry a command until it succeeds, since it may conflict with the swarm's own writes."""
         self.until(node, line, lambda text: True)
 
     def start(self, node: str, *words: str) -> subprocess.Popen[str]:
-        """A call that goes on."""
+        """Start a command in the background."""
         return subprocess.Popen(
             ["docker", *words],
             cwd=self.folder,
@@ -92,7 +90,7 @@ class Cli:
 
 @contextmanager
 def opened() -> Iterator[Cli]:
-    """Daemons that start when they are asked, in a folder with a short path (sockets' are)."""
+    """Yield a CLI whose daemons start on demand, in a directory short enough for socket paths."""
     folder = Path(tempfile.mkdtemp(prefix="pyswarm-"))
     daemons = Daemons(folder)
     try:

@@ -1,9 +1,8 @@
 """Gives a test run its own namespaces, so that it sees only its own resources.
 
-A process that takes leave of its host's mounts keeps those that are there, and is told of no more:
-not of those of a container engine beside it. What it mounts itself, or what the namespaces of its
-tasks do not keep to themselves, it sees. Its ``/dev/shm`` is new, so all there is its own. It has
-a network of its own, too, in which nobody else has taken a port.
+In its private mount namespace, the run keeps the existing mounts but sees no new ones from the
+host, such as those of a container engine. It does see its own mounts, and any that leak from its
+tasks. It also gets an empty ``/dev/shm``, and a network namespace in which all ports are free.
 """
 
 from __future__ import annotations
@@ -28,8 +27,10 @@ _is_apart = False
 
 
 def take_leave() -> None:
-    """For this thread, and all threads and processes that it starts from now on. Only root can:
-    for others nothing changes, and they mount nothing either."""
+    """Move this thread, and the threads and processes that it starts later, to new namespaces.
+
+    Without root this does nothing, and the tests mount nothing either.
+    """
     global _is_apart
     if can_make_namespaces() and not _is_apart:
         _is_apart = True
@@ -43,9 +44,11 @@ def take_leave() -> None:
 
 
 def mounted(before: Sequence[str] = ()) -> list[str]:
-    """What is mounted, a line each, and was not ``before``. What has gone tells nothing: a mount of
-    others ends here, too, when they remove the directory below it. Nothing for those who can mount
-    nothing, since all that comes and goes is others'."""
+    """Return the lines of the mount table that are not in ``before``.
+
+    Mounts that have disappeared are ignored, because another process can cause that by removing the
+    mount point. Without root, the result is empty, because no change can be ours.
+    """
     if not can_make_namespaces():
         return []
     lines = Path("/proc/self/mounts").read_text(encoding="utf-8").splitlines()
@@ -53,6 +56,8 @@ def mounted(before: Sequence[str] = ()) -> list[str]:
 
 
 def groups_of(pid: int) -> list[str]:
-    """The control groups that a node made for its tasks. Others come and go while this looks, which
-    :mod:`glob` does not mind, and :class:`Path` does."""
+    """Return the cgroups that a node created for its tasks.
+
+    :mod:`glob` tolerates directories that disappear during the search, and :class:`Path` does not.
+    """
     return glob(f"{ROOT}/**/{PREFIX}{pid}-*/*/", recursive=True)

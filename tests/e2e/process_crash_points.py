@@ -1,11 +1,10 @@
 """Kills a process node between every two steps of preparing and starting a task.
 
-``python -m e2e.process_crash_points node|below [DIRECTORY]`` runs nodes until one of them comes
-through: the N-th is killed at the N-th step of its own, or of the processes that it starts. A step
-is what Python tells an audit hook: a file, a directory, a process, a system call. After each, all
-that it had started must end by itself, and the next node must leave nothing behind.
-
-It prints how many steps there were, or raises what was left.
+``python -m e2e.process_crash_points node|below [DIRECTORY]`` runs nodes until one of them finishes.
+Node N is killed at step N, counted in the node itself (``node``) or in the processes that it starts
+(``below``). A step is a Python audit event for a file, directory, process or system call. After
+each crash, the node's processes must exit by themselves, and the next node must clean up everything
+else. The program prints the number of steps, or raises an error that lists the leftovers.
 """
 
 from __future__ import annotations
@@ -57,7 +56,7 @@ _sys.addaudithook(_hook)
 
 
 def task() -> TaskContext:
-    """One that needs a bit of everything."""
+    """Return a task that uses mounts, limits and a secret."""
     container = ContainerSpec(
         "host",
         command=("sleep", "1000"),
@@ -77,7 +76,7 @@ def task() -> TaskContext:
 
 
 async def live(directory: Path | None, counting: Callable[[bool], None]) -> None:
-    """A node that says when the steps begin and end; it comes to an end if it is not cut."""
+    """Prepare and start a task, and call ``counting`` before and after those steps."""
     async with ProcessExecutor(directory) as executor:
         counting(True)
         await executor.prepare(task())
@@ -86,7 +85,7 @@ async def live(directory: Path | None, counting: Callable[[bool], None]) -> None
 
 
 def node(directory: Path | None, number: int, *, below: bool) -> None:
-    """In a process of its own: one life."""
+    """Run a node in a forked process, and kill it at step ``number``."""
     taken = 0
     begun = False
 
@@ -114,7 +113,10 @@ def node(directory: Path | None, number: int, *, below: bool) -> None:
 
 
 def reaped(pid: int) -> bool:
-    """Wait for a node and for all that it started; whether it came through."""
+    """Wait for a node and its descendants.
+
+    Return whether the node finished without being killed.
+    """
     through = False
     while True:
         try:
@@ -127,7 +129,7 @@ def reaped(pid: int) -> bool:
 
 
 def left(directory: Path | None, pid: int) -> list[str]:
-    """What there is that should not be."""
+    """Return the files and cgroups that a node has leaked."""
     temporary = Path(os.environ["TMPDIR"])
     found = [str(path) for path in (*temporary.iterdir(), *MEMORY_PLACE.iterdir())]
     if directory is not None:
@@ -138,7 +140,7 @@ def left(directory: Path | None, pid: int) -> list[str]:
 
 
 def look(directory: Path | None, pid: int, mounts: list[str]) -> None:
-    """After the next start, nothing is left."""
+    """Start another executor, and check that it has removed all leftovers."""
 
     async def start() -> None:
         async with ProcessExecutor(directory):

@@ -23,7 +23,7 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="processes are f
 
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    """Of a daemon in a swarm of its own, with one service that runs and one that cannot."""
+    """Yield the directory of a daemon with one service that runs and one that cannot."""
     folder = tmp_path_factory.mktemp("d")
     command = [sys.executable, "-m", "pyswarm", "daemon", "--state-dir", str(folder)]
     command += ["-H", f"unix://{folder}/docker.sock", "--hostname", "node-1"]

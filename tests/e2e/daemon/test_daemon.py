@@ -1,8 +1,8 @@
 """Five daemons as OS processes on 127.0.0.2-6, driven through their control sockets.
 
-One story, since starting processes is what costs: a swarm of three managers and two workers changes
-roles, tokens and its root, loses its leader and a worker (``kill -9``), is restarted all at once,
-loses its quorum and is begun anew by force.
+Starting processes is slow, so there is one long scenario. A swarm of three managers and two workers
+changes roles, tokens and its root CA, loses its leader and a worker to SIGKILL, restarts all at
+once, loses its quorum, and recovers with ``force_new_cluster``.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class Process:
         self.process.wait()
 
     async def stop(self) -> int:
-        """Gracefully; its exit code."""
+        """Stop the daemon with SIGTERM, and return its exit code."""
         process = self.process
         assert process is not None
         process.send_signal(signal.SIGTERM)
@@ -63,7 +63,7 @@ class Process:
 
     @asynccontextmanager
     async def daemon(self) -> AsyncIterator[Daemon]:
-        """Connected, as soon as it answers."""
+        """Wait until the daemon answers, and yield a client."""
         with trio.fail_after(WAIT_S):
             while True:
                 try:
@@ -76,7 +76,7 @@ class Process:
 
 
 async def eventually(look: Callable[[], Awaitable[bool]]) -> None:
-    """Until it holds; what cannot be said for now is asked again."""
+    """Poll until ``look`` returns true, ignoring any ``SwarmError``."""
     with trio.fail_after(WAIT_S):
         while True:
             try:
@@ -88,7 +88,7 @@ async def eventually(look: Callable[[], Awaitable[bool]]) -> None:
 
 
 async def insist(act: Callable[[], Awaitable[object]]) -> None:
-    """Until it is done: a leader may be elected meanwhile."""
+    """Retry ``act`` until it succeeds, because an election may be in progress."""
 
     async def done() -> bool:
         await act()
@@ -106,7 +106,7 @@ async def places(cluster: Cluster) -> dict[str, int]:
 
 
 async def runs(cluster: Cluster, replicas: int, without: Sequence[str] = ()) -> bool:
-    """Whether ``web`` runs so many tasks, none of them on these nodes."""
+    """Return whether ``web`` runs ``replicas`` tasks, none of them on the nodes in ``without``."""
     found = await places(cluster)
     return sum(found.values()) == replicas and not any(id in found for id in without)
 
@@ -132,7 +132,7 @@ async def five(directory: Path) -> AsyncIterator[list[Process]]:
 
 
 async def form(processes: list[Process]) -> str:
-    """Three managers and two workers, and a service; the worker's token."""
+    """Form a swarm of three managers and two workers with a service. Return the worker token."""
     first, *others = processes
     async with first.daemon() as daemon:
         spec = SwarmSpec(heartbeat_period=HEARTBEAT_S)
@@ -154,8 +154,8 @@ async def form(processes: list[Process]) -> str:
 
 @pytest.mark.long
 def test_five_daemons_go_through_the_swarm_lifecycle(tmp_path: Path) -> None:
-    """Each wait is bounded; on a machine that does other things all of them together take longer
-    than one test of coroutines may."""
+    """This test is synchronous, because on a busy machine it can exceed the async tests'
+    timeout."""
     trio.run(story, tmp_path)
 
 
@@ -209,7 +209,7 @@ async def roles_and_tokens(n1: Process, n4: Process, n5: Process, old_token: str
 
 
 async def the_leader_is_killed(n1: Process, n2: Process) -> None:
-    """The others go on; it comes back as one of them."""
+    """The swarm accepts writes without its leader, which then restarts and becomes ready."""
     async with n2.daemon() as daemon:
         cluster = daemon.cluster
         n1.kill()
@@ -228,7 +228,7 @@ async def the_leader_is_killed(n1: Process, n2: Process) -> None:
 
 
 async def a_worker_is_killed(n2: Process, n5: Process) -> None:
-    """Its tasks move; it comes back without them, and nothing of it runs twice."""
+    """The worker's tasks move to other nodes, and are not duplicated when it returns."""
     async with n2.daemon() as daemon:
         cluster = daemon.cluster
         n5.kill()
@@ -247,7 +247,7 @@ async def all_are_killed_at_once(processes: list[Process]) -> None:
         process.kill()
     for process in processes:
         process.start()
-    for manager in processes[:3]:  # two are a quorum, and the third may know nothing yet
+    for manager in processes[:3]:  # the third manager may lag behind the quorum
         async with manager.daemon() as daemon:
             await insist(daemon.cluster.swarm)
     async with processes[1].daemon() as daemon:
@@ -256,8 +256,7 @@ async def all_are_killed_at_once(processes: list[Process]) -> None:
 
 
 async def the_quorum_is_lost(n1: Process, n2: Process, n3: Process, n4: Process) -> None:
-    """Two of three managers are gone for good: the third begins the swarm anew, and the workers
-    find it."""
+    """Two of three managers are lost. The third forces a new cluster, and the workers reconnect."""
     async with n1.daemon() as daemon:
         swarm_id = (await daemon.cluster.swarm()).id
         n2.kill()
@@ -268,7 +267,7 @@ async def the_quorum_is_lost(n1: Process, n2: Process, n3: Process, n4: Process)
 
         await eventually(has_no_leader)
         assert (await daemon.state()).control_available
-        id = await daemon.init(force_new_cluster=True)  # where it listened before
+        id = await daemon.init(force_new_cluster=True)  # reuses its previous listen address
         assert id == n1.id
         assert (await daemon.cluster.swarm()).id == swarm_id
         assert [one.id for one in await daemon.cluster.nodes.list(role="manager")] == [n1.id]

@@ -31,7 +31,7 @@ NUMBERS = {"plain": 1, "secret": 2}
 
 
 class Node:
-    """The networks of one host, and what passes by on its cable."""
+    """The networks of one host, with a packet capture."""
 
     def __init__(self, number: int, host: str, stack: ExitStack) -> None:
         self.number, self.id, self.host = number, f"n{number}", f"10.99.0.{number}"
@@ -55,7 +55,7 @@ class Node:
         self.rules.update(wanted)
 
     def task(self, network: str) -> socket.socket:
-        """The socket of a task here."""
+        """Attach a task to ``network`` on this host, and return its socket."""
         return self._stack.enter_context(self._do(self._plug, network))
 
     def _plug(self, network: str) -> socket.socket:
@@ -72,7 +72,7 @@ class Node:
         return found
 
     def heard(self) -> Iterator[bytes]:
-        """The packets since the last call."""
+        """Yield the packets captured since the last call."""
         with suppress(BlockingIOError):
             while True:
                 yield self._wire.recv(65536)
@@ -105,7 +105,7 @@ def test_encrypted_network_traffic_is_not_readable_on_the_wire(network: str) -> 
         for node in nodes:
             node.learn(everything(network, nodes))
         sender, receiver = [node.task(network) for node in nodes]
-        for node in nodes:  # one after the other, as the news of another secret spreads
+        for node in nodes:  # the nodes learn the new key one at a time
             sender.sendto(TEXT, receiver.getsockname())
             assert receiver.recv(100) == TEXT
             node.learn(NetworkNews(network, secret=b"2" * 32))

@@ -31,7 +31,7 @@ while True:
 
 
 async def ask(host: str, port: int, said: bytes = b"") -> bytes:
-    """What a client hears until the task closes."""
+    """Send ``said``, and return everything received until the task closes the connection."""
     stream = await trio.open_tcp_stream(host, port)
     async with stream:
         if said:
@@ -41,7 +41,7 @@ async def ask(host: str, port: int, said: bytes = b"") -> bytes:
 
 
 async def ask_until(host: str, port: int, answer: Any = None) -> bytes:
-    """The same, once somebody listens (and says ``answer``)."""
+    """Retry ``ask`` until there is a response, which must equal ``answer`` if that is given."""
     found = b""
 
     async def answers() -> bool:
@@ -72,7 +72,7 @@ async def test_three_replicas_share_one_published_port_on_one_host() -> None:
 
 
 async def test_replicas_with_their_own_addresses_share_the_target_port() -> None:
-    """They all listen at the target port; nothing but the address tells them apart."""
+    """All replicas listen on the target port, each on a different address."""
     port, target = free_ports(2, "127.0.0.37")
     program = SERVER.replace('"", int(os.environ["PYSWARM_PORT_80_TCP"])', f"ADDR, {target}")
     program = program.replace("ADDR", 'os.environ["PYSWARM_LISTEN_ADDR"]')
@@ -109,7 +109,7 @@ async def explained(service: Any, words: str) -> bool:
 
 
 async def echo(task: TaskContext) -> None:
-    """Sends back what it hears, at the port that it was told."""
+    """Run an echo server on the port assigned to the task."""
 
     async def serve(stream: trio.SocketStream) -> None:
         async for part in stream:

@@ -28,7 +28,7 @@ MUCH = bytes(1024 * 1024)
 
 
 async def talker(task: TaskContext) -> None:
-    """Says as much as is read, once it has heard something."""
+    """Answer ``?`` with ``!``, and any other request with an endless stream of data."""
 
     async def serve(stream: trio.SocketStream) -> None:
         with suppress(trio.BrokenResourceError):
@@ -44,7 +44,7 @@ async def talker(task: TaskContext) -> None:
 
 @asynccontextmanager
 async def served() -> AsyncIterator[tuple[str, int]]:
-    """Where a node forwards to a task of another one."""
+    """Yield the address at which one node forwards to a task on another node."""
     [port] = free_ports(1, HOSTS[0])
 
     def options(host: str) -> dict[str, Any]:
@@ -80,7 +80,7 @@ def connected(at: tuple[str, int], count: int) -> Iterator[list[socket.socket]]:
 
 @pytest.fixture
 def handshakes(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """The nodes to which one has opened a connection for clients."""
+    """Record the id of each node to which a tunnel is opened."""
     opened: list[str] = []
     open_tunnel: Callable[..., Any] = TlsEndpoint.open_tunnel
 
@@ -117,7 +117,7 @@ async def test_aborted_client_causes_no_new_handshake(
             if says_end:
                 await client.send_eof()
             client.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-            client.socket.close()  # resets the connection, with much on its way
+            client.socket.close()  # resets the connection with data still in flight
             assert await answers(at)
         assert len(handshakes) == 1
 

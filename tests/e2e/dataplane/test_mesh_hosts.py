@@ -56,7 +56,7 @@ with socket.create_connection((sys.argv[1], int(sys.argv[2])), 20) as stream:
 
 
 def ask(host: str, address: str, port: str) -> str:
-    """What a client on ``host`` hears, once somebody answers."""
+    """Retry from ``host`` until there is a response, and return it."""
     deadline = time.monotonic() + WAIT_S
     while True:
         done = subprocess.run(

@@ -65,7 +65,7 @@ print(*sorted(heard))
 
 
 def heard(host: str, wanted: int) -> set[str]:
-    """The nodes whose tasks answer on ``host``, once there are so many."""
+    """Wait until tasks on ``wanted`` nodes answer a client on ``host``, and return those nodes."""
     asked = on(host, ASK, str(wanted), str(WAIT_S))
     found = subprocess.run(asked, capture_output=True, text=True, check=True).stdout.split()
     assert len(found) == wanted

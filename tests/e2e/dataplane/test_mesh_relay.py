@@ -36,7 +36,8 @@ def tcp_pair() -> tuple[socket.socket, socket.socket]:
 
 @contextmanager
 def relayed(loop: PollLoop, pair: Callable = socket.socketpair) -> Iterator[Joined]:
-    """A client, a task that has room for little, and an event for the relay's end."""
+    """Yield a client socket, a task socket behind a tiny buffer, and an event for the relay's
+    end."""
     (client, near), (task, far) = pair(), socket.socketpair()
     far.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1)
     for inner, outer in ((near, client), (far, task)):

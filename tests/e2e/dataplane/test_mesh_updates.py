@@ -47,7 +47,7 @@ async def two_nodes() -> AsyncIterator[Cluster]:
 
 
 async def ask(host: str, port: int) -> str:
-    """The version that answers; "" if nobody does."""
+    """Return the version of the task that answers, or "" if the request fails."""
     try:
         async with await trio.open_tcp_stream(host, port) as stream:
             await stream.send_all(b"?")
@@ -66,7 +66,7 @@ async def until_all(port: int, answer: str) -> None:
 
 
 class Clients:
-    """Ask both nodes one after the other, all the time, and note what they hear."""
+    """Sends requests to both nodes in turn, and records the responses."""
 
     def __init__(self, port: int) -> None:
         self.port = port
@@ -192,7 +192,7 @@ async def test_udp_flow_moves_off_a_removed_task() -> None:
 
 
 async def hears(client: Any, version: str) -> bool:
-    """Whether a datagram is answered so."""
+    """Return whether a datagram is answered with ``version``."""
     with trio.move_on_after(0.2):
         try:
             await client.send(b"?")
@@ -256,7 +256,7 @@ async def test_port_in_use_is_reported_and_served_by_other_nodes() -> None:
 
 
 async def first_words(task: TaskContext) -> None:
-    """Sends back the first 28 bytes that it hears."""
+    """Echo the first 28 bytes of each connection."""
 
     async def serve(stream: trio.SocketStream) -> None:
         await stream.send_all(await stream.receive_some(28))

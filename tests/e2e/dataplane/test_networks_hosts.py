@@ -160,13 +160,13 @@ def said(folder: Path, name: str) -> str:
 
 
 def do(host: str, port: int, what: str) -> Any:
-    """What a client task finds when it does this."""
+    """Evaluate the expression ``what`` in a client task, and return the result."""
     done = subprocess.run(on(host, DO, str(port), what), capture_output=True, text=True, check=True)
     return json.loads(done.stdout)
 
 
 def links(host: str) -> str:
-    """What there is, but for hardware addresses, and whether a cable is in."""
+    """Return a host's interfaces and nftables rules, without MAC addresses and link states."""
     commands = (["ip", "-o", "link"], ["nft", "list", "ruleset"])
     found = "".join(
         subprocess.run(
@@ -189,9 +189,10 @@ def test_tasks_reach_each_other_on_their_network_and_nowhere_else(tmp_path: Path
             tasks = json.loads(said(tmp_path, "state"))
             web = {id: one for id, one in tasks.items() if one[0] == "web"}
             assert len({node for _, node, *_ in web.values()}) == 2, "on both hosts"
-            early = tracked(first).count("4789")  # came before this host knew of the network
+            early = tracked(first).count("4789")  # tracked before this host knew of the network
             for id, (_, _, address, _) in web.items():
-                # Far more than a packet: the MTU of the network is less than the hosts'.
+                # The payload spans many packets, because the overlay's MTU is smaller than the
+                # hosts'.
                 assert do(first, 9001, f"ask({address!r}, 300000)") == [id, 300000]
             [virtual] = {one[-1] for one in web.values()}
             spread = {do(first, 9001, f"ask({virtual!r})")[0] for _ in range(4)}

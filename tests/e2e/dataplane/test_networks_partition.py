@@ -79,7 +79,7 @@ with socket.create_connection(("127.0.0.1", 9001), 20) as stream:
 
 
 def heard(host: str, wanted: int) -> set[str]:
-    """The nodes whose tasks a task on ``host`` reaches, once there are so many."""
+    """Wait until a task on ``host`` reaches tasks on ``wanted`` nodes, and return those nodes."""
     deadline = time.monotonic() + WAIT_S
     while True:
         found = subprocess.run(on(host, ASK), capture_output=True, text=True, check=False).stdout

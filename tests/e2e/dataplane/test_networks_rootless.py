@@ -22,7 +22,7 @@ from swarms import WAIT_S
 
 NOBODY = 65534
 OUTSIDE = "10.99.7.1"
-"""An address of the host, away from its loopback."""
+"""A non-loopback address of the host."""
 
 NODES = """
 import json, os, socket, sys, threading, trio
@@ -111,7 +111,7 @@ SAME = SAME.format(*sys.version_info[:2])
 
 
 def python() -> str:
-    """A Python that an ordinary user may run, and that finds what this one does."""
+    """Return an interpreter that an unprivileged user can run with the same packages."""
     places = (shutil.which("python3", path=place) for place in ("/usr/local/bin", "/usr/bin"))
     for path in filter(None, (sys.executable, *places)):
         try:
@@ -142,7 +142,7 @@ pytestmark = [
 
 @pytest.fixture(autouse=True)
 def tun() -> Iterator[Path]:
-    """A device that every user may open, as on most hosts, among the mounts of this test run."""
+    """Provide a world-accessible TUN device, as on most hosts, in this run's mount namespace."""
     device = Path(TUN)
     if not (device.exists() and can_make_namespaces()):
         pytest.skip(f"needs {TUN}, and mounts of its own")
@@ -157,7 +157,7 @@ def tun() -> Iterator[Path]:
 
 
 def test_node_reports_an_inaccessible_tun_device(tun: Path) -> None:
-    """Else it would promise networks, and none of its tasks would start."""
+    """Otherwise the node would advertise networking, and none of its tasks would start."""
     ask = "from pyswarm.dataplane.rootless.userns import missing; print(missing())"
     interpreter = python()
     assert as_nobody(interpreter, "-c", ask).stdout == "\n"
@@ -193,7 +193,7 @@ os.kill(os.getpid(), signal.SIGKILL)
 
 
 def test_killed_node_leaves_no_processes_behind() -> None:
-    """Nor does a way outside that has broken stay so."""
+    """The test also checks that broken outbound connectivity is restored."""
     done = as_nobody(python(), "-c", KILLED)
     pids = done.stdout.split()
     assert len(pids) == 2, done.stderr

@@ -18,7 +18,7 @@ from pyswarm.model import DNSConfig
 from swarms import WAIT_S, free_ports
 
 NOBODY = DNSConfig(nameservers=("127.99.99.99",))
-"""Asked for all other names: no test may ask the servers of its machine."""
+"""An unused local address for all other names, so that no test queries the host's DNS servers."""
 
 DB = """
 import os, socket
@@ -58,7 +58,8 @@ def options(host: str) -> dict[str, Any]:
 
 @asynccontextmanager
 async def with_db(host: str) -> AsyncIterator[tuple[Cluster, str, int]]:
-    """A swarm with a service ``db`` on the network ``back``, its task's name and its port."""
+    """Yield a swarm with a service ``db`` on the network ``back``, its task's name, and its
+    port."""
     [port] = free_ports(1, host)
     async with Cluster.init(**options(host)) as cluster:
         await cluster.networks.create("back")
@@ -71,7 +72,7 @@ async def with_db(host: str) -> AsyncIterator[tuple[Cluster, str, int]]:
 
 
 async def said(cluster: Cluster, image: str, port: int, **more: Any) -> list[str]:
-    """What a program prints that looks for ``db``."""
+    """Run ``image`` as a job that looks up ``db``, and return its log lines."""
     options = {"image": image, "mode": "replicated-job", "networks": ["back"], "dns": NOBODY}
     service = await cluster.services.create(image, env={"PORT": str(port)}, **options, **more)
     await service.wait_converged()

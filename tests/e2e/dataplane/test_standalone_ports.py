@@ -71,7 +71,7 @@ def test_a_slow_program_may_bind_its_published_port_itself(monkeypatch, target) 
             return False
 
         trio.run(until, answers)
-        assert len(web.tasks()) == (2 if target else 1)  # another number is learnt from a failure
+        assert len(web.tasks()) == (2 if target else 1)  # a task on another port fails once first
 
 
 async def echo(task: TaskContext) -> None:

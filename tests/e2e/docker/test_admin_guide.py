@@ -1,5 +1,7 @@
-"""Chapters of Docker's guide for swarm administrators, run by the docker CLI, on two daemons: what
-an update, a label or a reader that goes away does on the other node."""
+"""Chapters of Docker's guide for swarm administrators, run with the docker CLI on two daemons.
+
+The tests check how an update, a label or a disconnected reader affects the other node.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +28,7 @@ def cli() -> Iterator[Cli]:
 
 
 def join(cli: Cli, token: str, *, refused: bool = False) -> None:
-    """The worker joins, if the token still opens the door."""
+    """Join the worker with ``token``, and check that it is accepted or ``refused``."""
     addr = cli("n2", "info --format '{{(index .Swarm.RemoteManagers 0).Addr}}'")
     own = "--listen-addr 127.0.0.3:0 --advertise-addr 127.0.0.3"
     done = cli.try_("n3", f"swarm join {own} --token {token} {addr}")
@@ -36,7 +38,7 @@ def join(cli: Cli, token: str, *, refused: bool = False) -> None:
 
 
 def tells(cli: Cli, service: str, *wanted: str) -> None:
-    """The newest task of the service has these files, and no others."""
+    """Wait until the service's newest task reports exactly these files."""
     task = f"$(docker service ps -q --no-trunc -f desired-state=running {service} | head -1)"
     expected = [*wanted, "end"]
     cli.until("n2", f"service logs --raw {task}", lambda text: text.splitlines() == expected)

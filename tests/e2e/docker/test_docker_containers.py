@@ -30,7 +30,7 @@ def cli() -> Iterator[Cli]:
 
 @pytest.fixture(scope="module")
 def web(cli: Cli) -> str:
-    """Its one container."""
+    """Return the id of the service's only container."""
     return cli.until("n2", "ps -q --no-trunc", bool)
 
 
@@ -48,14 +48,14 @@ def test_docker_top_and_stats_report_on_a_task(cli: Cli, web: str) -> None:
         assert not used.startswith("0B")
 
 
-@pytest.mark.filterwarnings("ignore::ResourceWarning")  # docker-py leaves its socket to Python
+@pytest.mark.filterwarnings("ignore::ResourceWarning")  # docker-py does not close its socket
 def test_docker_py_attaches_to_a_task(cli: Cli, web: str) -> None:
     client = docker.DockerClient(base_url=cli.environment("n2")["DOCKER_HOST"])
     try:
         found = client.containers.get(web)
         stream = found.attach(stream=True, demux=True)
         wanted = {(b"out\n", None), (None, b"err\n")}
-        while wanted:  # docker-py drops what comes together with the head
+        while wanted:  # docker-py drops data that arrives with the response headers
             wanted.discard(next(stream))
         stream.close()
         assert found.top()["Titles"][1] == "PID"
@@ -67,7 +67,7 @@ def test_docker_py_attaches_to_a_task(cli: Cli, web: str) -> None:
 
 
 def test_attach_and_wait_return_output_and_exit_code(cli: Cli, web: str) -> None:
-    """One client goes away; others hear all, and how it ends."""
+    """After one client disconnects, the others still get the output and the exit code."""
     gone = cli.start("n2", "attach", web)
     assert gone.stdout is not None and gone.stdout.readline() == "out\n"
     gone.kill()

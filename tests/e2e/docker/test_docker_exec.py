@@ -33,7 +33,7 @@ def cli() -> Iterator[Cli]:
 
 @pytest.fixture(scope="module")
 def web(cli: Cli) -> str:
-    """Its one container."""
+    """Return the id of the service's only container."""
     return cli.until("n2", "ps -q --no-trunc", bool)
 
 
@@ -53,13 +53,13 @@ def test_docker_exec_runs_commands_in_a_task(cli: Cli, web: str) -> None:
     assert done.stderr.endswith("No such container: nosuch\n")
 
 
-@pytest.mark.filterwarnings("ignore::ResourceWarning")  # docker-py leaves its socket to Python
+@pytest.mark.filterwarnings("ignore::ResourceWarning")  # docker-py does not close its socket
 def test_docker_py_exec_run_runs_commands_in_a_task(cli: Cli, web: str) -> None:
     client = docker.DockerClient(base_url=cli.environment("n2")["DOCKER_HOST"])
     try:
         found = client.containers.get(web)
         assert found.exec_run(["sh", "-c", "exit 3"]).exit_code == 3
-        go = cli.folder / "go"  # docker-py drops what comes together with the head
+        go = cli.folder / "go"  # docker-py drops data that arrives with the response headers
         script = f"until [ -e {go} ]; do sleep 0.05; done; echo out; echo err >&2"
         stream = found.exec_run(["sh", "-c", script], stream=True, demux=True).output
         go.touch()

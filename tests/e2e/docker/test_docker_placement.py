@@ -1,5 +1,7 @@
-"""What Swarm's users asked for and Docker's own does not have, through the docker CLI: daemons as
-processes, which run their tasks as processes."""
+"""Placement features that Docker Swarm lacks, used through the docker CLI.
+
+The daemons are real processes, and run their tasks as processes.
+"""
 
 from __future__ import annotations
 
@@ -69,13 +71,14 @@ def test_restart_delay_grows_with_repeated_failures(cli: Cli) -> None:
 
 @pytest.mark.long
 def test_start_first_drain_keeps_a_task_until_its_replacement_runs(cli: Cli) -> None:
-    """A label asks for it; without a place for its successor, the task stays."""
+    """A node label enables start-first. The task stays while its replacement cannot be placed."""
     cli("n2", "service create --name steady --constraint node.labels.gpu==yes -d nginx")
     where = "--label-add gpu=yes --label-add pyswarm.drain.order=start-first"
     cli("n2", f"node update {where} node-3")
     cli.until("n2", f"service ps steady {PLACES}", lambda text: text == "steady.1 node-3")
     with Cluster.connect(cli.folder / "n2" / "control.sock") as cluster:
-        cluster.services.get("steady").wait_converged(timeout=PATIENCE_S)  # else it does not stay
+        # Only a running task is kept.
+        cluster.services.get("steady").wait_converged(timeout=PATIENCE_S)
         node = cluster.nodes.get("node-3")
         with pytest.raises(FailedPrecondition, match=r"steady\.1 stays, as its replacement cannot"):
             node.drain(wait=True, timeout=PATIENCE_S)

@@ -1,5 +1,8 @@
-"""docker-py, unmodified, against two daemons: its swarm, nodes, services, secrets, configs and
-networks, as objects and through its API client. The last test sees that nothing was left out."""
+"""Unmodified docker-py against two daemons, through its object API and its low-level client.
+
+The tests cover swarms, nodes, services, secrets, configs and networks. The last test checks that
+every method was called.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +46,7 @@ NEEDS_CONTAINERS = {
     *("NetworkApiMixin.connect_container_to_network",),
     *("NetworkApiMixin.disconnect_container_from_network",),
 }
-"""A task's service says on which networks it is: these are refused, and tried as such."""
+"""Methods that are tested for their error, because only a service sets its tasks' networks."""
 
 
 def offered() -> dict[str, tuple[type, str]]:
@@ -61,7 +64,7 @@ def offered() -> dict[str, tuple[type, str]]:
 
 @pytest.fixture(scope="module")
 def used() -> Iterator[set[str]]:
-    """The methods that were called, kept as they are."""
+    """Record which docker-py methods are called, without changing their behaviour."""
     called: set[str] = set()
     with pytest.MonkeyPatch.context() as patch:
         for label, (cls, method) in offered().items():
@@ -80,7 +83,7 @@ def _noting(function: Callable[..., Any], label: str, called: set[str]) -> Calla
 
 @pytest.fixture(scope="module")
 def clients(used: set[str]) -> Iterator[list[Any]]:
-    folder = Path(tempfile.mkdtemp(prefix="pyswarm-"))  # a short path: sockets' are
+    folder = Path(tempfile.mkdtemp(prefix="pyswarm-"))  # socket paths must be short
     daemons, found = Daemons(folder), []
     try:
         for node in ("n1", "n2"):
@@ -96,7 +99,7 @@ def clients(used: set[str]) -> Iterator[list[Any]]:
 
 @pytest.fixture(scope="module")
 def here(clients: list[Any]) -> Any:
-    """The first, as the manager of a swarm."""
+    """Create a swarm on the first daemon, and return its client."""
     client = clients[0]
     node_id = client.swarm.init(
         advertise_addr="127.0.0.1",
@@ -123,8 +126,7 @@ def running(service: Any, count: int) -> bool:
 
 
 def in_sequence(change: Callable[[], Any]) -> None:
-    """``change`` reads a version and writes what it made of it: again if the swarm was faster, as
-    a node is that has just joined."""
+    """Retry a read-modify-write while it conflicts with the swarm's own writes."""
 
     def done() -> bool:
         try:
@@ -196,7 +198,7 @@ def test_docker_py_manages_services(here: Any) -> None:
     version = service.version
     service.update(labels={"a": "c"}, mode=docker.types.ServiceMode("replicated", 1))
     service.reload()
-    service.force_update()  # whatever the swarm writes of the update before
+    service.force_update()  # succeeds even while the swarm writes the previous update's status
     service.reload()
     assert service.version > version
     assert service.attrs["Spec"]["Labels"] == {"a": "c"}
@@ -243,7 +245,7 @@ def test_docker_py_manages_nodes_and_the_swarm(clients: list[Any], here: Any) ->
         here.swarm.unlock(key)
 
 
-# -- the client below
+# -- the low-level client
 
 
 def test_docker_py_low_level_client_manages_the_swarm(clients: list[Any], here: Any) -> None:

@@ -15,7 +15,7 @@ from e2e.docker_cli import HAS_CLI, NEEDS_CLI, PATIENCE_S, Cli, opened
 pytestmark = [pytest.mark.long, pytest.mark.skipif(not HAS_CLI, reason=NEEDS_CLI)]
 
 QUICK = "--update-monitor 2s --update-delay 0s --stop-grace-period 1s"
-"""The CLI shows no end of an update that was over, monitor period included, before it looked."""
+"""The CLI misses the end of an update that finishes, monitoring included, before its first poll."""
 CONVERGED = re.compile(r"verify: Service( web)? converged$")  # older CLIs name no service
 
 WORDPRESS = """
@@ -64,7 +64,7 @@ def cli() -> Iterator[Cli]:
 
 
 def connections(path: Path) -> int:
-    """Of a daemon's socket: those that were accepted and are still open."""
+    """Return the number of open connections on a daemon's socket."""
     lines = Path("/proc/net/unix").read_text().splitlines()
     return sum(1 for line in lines if line.endswith(str(path))) - 1
 
@@ -141,8 +141,7 @@ def test_container_commands_work_on_tasks(cli: Cli) -> None:
     cli("n2", f'service create -d --name boxed --restart-condition none busybox sh -c "{trap}"')
     id = cli.until("n2", "ps -q --filter name=boxed.1", bool)
     cli.until("n2", f"logs {id}", lambda text: text == "begun")
-    # Once: a signal is not sent before the task's own program has begun, nor is one lost. That the
-    # shell has set its trap by then is what "begun" tells.
+    # One signal is enough, because "begun" shows that the shell has installed its trap.
     assert cli("n2", f"kill -s HUP {id}") == id
     cli.until("n2", f"logs {id}", lambda text: "hung up" in text)
     waiting = cli.start("n2", "wait", id)

@@ -1,5 +1,8 @@
-"""One stack, deployed by the docker CLI and by ``cluster.stacks`` in turns: neither undoes, or
-restarts, what the other did. The file is the user's guide's, its tasks are processes that sleep."""
+"""One stack, deployed alternately by the docker CLI and by ``cluster.stacks``.
+
+Neither reverts the other's changes or restarts its tasks. The stack file is from Docker's guide,
+and its tasks are processes that sleep.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +38,7 @@ def tasks(cluster: Cluster) -> set[str]:
 
 
 def secrets(cluster: Cluster) -> list[str]:
-    """The versions of the one that changes here."""
+    """Return the names of all versions of the secret that these tests change."""
     found = [one.name for one in cluster.secrets.list()]
     return sorted(name for name in found if "root" in name)
 

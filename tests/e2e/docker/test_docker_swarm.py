@@ -31,7 +31,7 @@ def join(cli: Cli, node: str, role: str) -> str:
 
 
 def ready(count: int, *words: str) -> Callable[[str], bool]:
-    """The node list says so many are ready, and all of these."""
+    """Return a predicate for a node list that has ``count`` ready nodes and contains ``words``."""
 
     def is_so(text: str) -> bool:
         return text.count(" Ready ") == count and all(word in text for word in words)
@@ -40,7 +40,7 @@ def ready(count: int, *words: str) -> Callable[[str], bool]:
 
 
 def promote(cli: Cli, node: str, name: str) -> None:
-    """Make it a manager, and wait until it is one and says so itself."""
+    """Promote a node, and wait until it is reachable and answers as a manager."""
     cli.firmly("n2", f"node promote {name}")
     cli.until("n2", NODES, ready(3, f"{name} Ready Active Reachable"))
     cli.until(node, "node ls -q", lambda text: len(text.split()) == 3)

@@ -1,5 +1,8 @@
-"""A Docker swarm of three managers, each a dockerd of its own on a loopback address: one dies, and
-then too many. An engine without a leader keeps its callers waiting for 20 seconds; ours do not."""
+"""Failover in a Docker swarm of three managers, each a dockerd on its own loopback address.
+
+The swarm loses one manager, and then its quorum. An engine without a leader blocks its callers for
+20 seconds, but our client must fail sooner.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ pytestmark = pytest.mark.long
 
 PATIENCE_S = 120
 ANSWER_S = 16
-"""10 of trying, and one last question with its 4, and 2 for a busy machine: less than 20."""
+"""10 s of retries, 4 s for the last request and 2 s of slack, which is below the engine's 20 s."""
 
 
 @pytest.fixture
@@ -48,9 +51,9 @@ async def test_client_handles_leader_failure_and_quorum_loss(managers: list[Engi
 
         leader.kill()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(web.wait_converged)  # begins without a leader, and bears it
+            nursery.start_soon(web.wait_converged)  # must tolerate the missing leader
             with trio.fail_after(PATIENCE_S):
-                while True:  # one try bears 10 s; an election may take 20
+                while True:  # one call retries for 10 s, but an election may take 20 s
                     try:
                         await web.update(label_add={"after": "the leader"})
                         break
@@ -62,7 +65,7 @@ async def test_client_handles_leader_failure_and_quorum_loss(managers: list[Engi
 
         async def refused(ask: Callable[..., Any]) -> None:
             with trio.fail_after(PATIENCE_S), pytest.raises(Unavailable, match="leader") as lost:
-                while True:  # until the engine has noticed, it still answers what is read
+                while True:  # the engine serves reads until it notices the lost quorum
                     with trio.fail_after(ANSWER_S):
                         await ask()
                     await trio.sleep(0.1)

@@ -46,7 +46,7 @@ PATIENCE_S = 120
 
 
 class Certificates:
-    """An authority, and folders for its clients as the docker CLI has them."""
+    """A certificate authority that writes client directories in the docker CLI's layout."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -54,7 +54,7 @@ class Certificates:
         self.authority = self.issue("authority", "", is_authority=True)
 
     def issue(self, cn: str, place: str, *, days: int = 2, is_authority: bool = False) -> Path:
-        """Write ``cert.pem``, ``key.pem`` and ``ca.pem``; a certificate of past days for < 0."""
+        """Write ``cert.pem``, ``key.pem`` and ``ca.pem``. Negative ``days`` mean expired."""
         folder = self.folder / (place or cn)
         folder.mkdir(parents=True)
         subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, cn)])
@@ -142,7 +142,7 @@ async def test_creating_a_network_that_another_client_removes_at_once_raises_not
 async def test_client_works_with_the_api_of_docker_1_12(
     dockerd: EngineProcess, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Docker's present engine speaks it, too."""
+    """The installed engine still supports that API version."""
     monkeypatch.setenv("DOCKER_API_VERSION", "1.24")
     async with Cluster.connect(dockerd.address, write=True) as swarm:
         network = await swarm.networks.create(name)
@@ -173,7 +173,7 @@ async def test_explain_reports_why_a_task_is_not_running(dockerd: EngineProcess,
         assert outcome.reason == "no suitable node (scheduling constraints not satisfied on 1 node)"
         [first, _] = explained = await swarm.explain(name)
         assert str(explained).count("needs node.labels.disk==ssd") == 2
-        assert first.reason == outcome.reason  # the very sentence that dockerd says
+        assert first.reason == outcome.reason  # dockerd's own message
         node = await swarm.nodes.get("self")
         await node.label(disk="ssd")
         assert isinstance(await web.wait_converged(timeout=PATIENCE_S), Converged)
@@ -220,7 +220,6 @@ async def test_secrets_configs_and_networks_are_managed_on_dockerd(
 async def test_concurrent_updates_with_docker_py_are_not_lost(
     dockerd: EngineProcess, name: str
 ) -> None:
-    """Both change one service again and again: nothing that either did is lost."""
     other = docker.DockerClient(base_url=dockerd.address)
 
     def theirs(number: int) -> None:
@@ -254,7 +253,7 @@ async def test_concurrent_updates_with_docker_py_are_not_lost(
         old = await swarm.services.get(name)
         await web.scale(1)
         with pytest.raises(OutOfSequence):
-            await old.update(old.spec)  # a whole spec replaces only what was seen
+            await old.update(old.spec)  # replacing the whole spec requires the current version
         await web.remove()
     other.close()
 
@@ -307,7 +306,7 @@ async def test_a_stack_is_deployed_rolled_back_exported_and_removed(
         assert (await shop.wait_converged(timeout=PATIENCE_S)).is_converged
         with pytest.raises(FailedPrecondition, match="nothing to go back to"):
             await shop.rollback()
-        assert not await swarm.stacks.diff("shop", [file])  # though Docker shows no secrets
+        assert not await swarm.stacks.diff("shop", [file])  # although Docker hides secret payloads
         (file.parent / "key.txt").write_text("changed")
         file.write_text(STACK.replace("a: b", "a: c"))
         changes = await swarm.stacks.diff("shop", [file])
@@ -347,7 +346,7 @@ services:
 async def test_a_rollback_restores_all_that_a_deployment_changed(
     dockerd: EngineProcess, tmp_path: Path
 ) -> None:
-    """Though Docker writes one service after the other."""
+    """This works although Docker updates the services one at a time."""
     file = tmp_path / "stack.yml"
 
     async def deploy(swarm: Cluster, text: str) -> Any:
@@ -386,7 +385,7 @@ async def test_a_rollback_restores_all_that_a_deployment_changed(
             await deploy(swarm, taken.replace("db", "late"))
         assert "two_late" not in [
             one.name for one in await swarm.services.list()
-        ]  # all or nothing, as far as we can
+        ]  # the failed deployment is undone
         await other.remove()
         await two.remove(timeout=PATIENCE_S)
 
@@ -396,7 +395,7 @@ async def test_a_rollback_restores_all_that_a_deployment_changed(
 async def test_docker_cli_and_sdk_redeploy_each_others_stack_without_restarts(
     dockerd: EngineProcess, file: Path
 ) -> None:
-    """Neither makes a new secret of one that has not changed, and no task is restarted."""
+    """Neither creates a new version of an unchanged secret, and no task is restarted."""
     file.write_text(STACK.replace("replicas: 0", "replicas: 1"))
     deploy = ("stack deploy --resolve-image never -c", str(file), "mixed")
     cli(dockerd, *deploy)
@@ -410,7 +409,7 @@ async def test_docker_cli_and_sdk_redeploy_each_others_stack_without_restarts(
         for _ in range(2):
             await swarm.stacks.deploy("mixed", [file], resolve_image="never")
             assert not await swarm.stacks.diff("mixed", [file], resolve_image="never")
-            cli(dockerd, *deploy)  # writes the labels of secrets anew
+            cli(dockerd, *deploy)  # overwrites the labels of secrets
         assert {task.id for task in await mixed.tasks()} == before
         assert [one.name for one in await swarm.secrets.list()] == ["mixed_key"]
         (file.parent / "key.txt").write_text("changed")
@@ -418,13 +417,13 @@ async def test_docker_cli_and_sdk_redeploy_each_others_stack_without_restarts(
         assert [one.name for one in await swarm.secrets.list()] == ["mixed_key", "mixed_key_v2"]
         said = cli(dockerd, "secret inspect mixed_key_v2")
         assert "org.pyswarm.payload" in said
-        assert sha256(b"changed").hexdigest() not in said  # nobody can try out short secrets
+        assert sha256(b"changed").hexdigest() not in said  # a plain hash could be brute-forced
         await mixed.remove(timeout=PATIENCE_S)
 
 
 @pytest.mark.skipif(not REGISTRY, reason=NEEDS_REGISTRY)
 async def test_images_are_pinned_to_digests(dockerd: EngineProcess, tmp_path: Path) -> None:
-    """By the engine's own question to the registry, as for the docker CLI."""
+    """The engine queries the registry, as it does for the docker CLI."""
     async with (
         registry(tmp_path) as host,
         Cluster.connect(dockerd.address, write=True) as swarm,
@@ -488,7 +487,7 @@ async def test_client_authenticates_with_a_tls_certificate(
     for certificates, reason in {
         authority.issue("me", "expired", days=-1): "expired|bad certificate",
         foreign: "unknown ca|bad certificate",
-        stranger: "certificate verify failed",  # it is the engine that is not known
+        stranger: "certificate verify failed",  # here the client distrusts the engine
     }.items():
         with pytest.raises(Unavailable, match=f"(?i){reason}"):
             async with Cluster.connect(url, certificates=certificates):

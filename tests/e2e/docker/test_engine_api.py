@@ -39,7 +39,7 @@ async def hosted(state_dir: Path, network: Any = None) -> AsyncIterator[Host]:
 
 @asynccontextmanager
 async def served(tmp_path: Path) -> AsyncIterator[str]:
-    """A daemon's socket."""
+    """Run a daemon, and yield the path of its socket."""
     path = str(tmp_path / "s.sock")
     async with hosted(tmp_path / "state") as host, trio.open_nursery() as nursery:
         await nursery.start(serve, host, [f"unix://{path}"])
@@ -121,7 +121,7 @@ def _drive(url: str) -> None:
         client.swarm.reload()
         assert client.swarm.attrs["JoinTokens"]["Worker"] != worker
         assert client.swarm.get_unlock_key()["UnlockKey"].startswith("SWMKEY-1-")
-        # One that ends by itself: docker-py closes no socket, the collector does.
+        # Use a finite stream, because docker-py leaves its socket to the garbage collector.
         wanted = {"since": 1, "until": time.time(), "filters": {"type": "node"}}
         events = list(client.events(decode=True, **wanted))
         assert {event["Actor"]["ID"] for event in events} == {node_id}
@@ -140,7 +140,7 @@ def _code(call: Callable[[], Any]) -> int:
 
 
 async def test_scaling_leaves_tasks_up_to_date(tmp_path: Path) -> None:
-    """The CLI's progress counts the tasks that are as the service wants them now."""
+    """The CLI's progress display counts the tasks that match the current spec."""
     async with hosted(tmp_path) as host:
         await host.init(InitSwarm(listen_addr="x"))
         engine = Engine(host)
@@ -175,7 +175,8 @@ async def test_scaling_leaves_tasks_up_to_date(tmp_path: Path) -> None:
 
 
 async def test_swarm_update_rotates_the_root_ca(tmp_path: Path) -> None:
-    """As `docker swarm ca --rotate` does it: the counter is raised; the swarm shows the rest."""
+    """Like `docker swarm ca --rotate`, the test increments ``ForceRotate`` and inspects the
+    swarm."""
     async with hosted(tmp_path, TlsNetwork()) as host:
         await host.init(InitSwarm(listen_addr="127.0.0.2:0"))
         engine = Engine(host)

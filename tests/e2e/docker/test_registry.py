@@ -1,7 +1,7 @@
 """A real registry on loopback: tags become digests, tokens are fetched, secrets stay sealed.
 
-Debian's ``docker-registry`` is needed; without it the tests are skipped. One of them has the
-registry ask for tokens, which a small server here gives to whoever knows the password.
+The tests are skipped without Debian's ``docker-registry``. For token authentication, a small local
+server issues tokens in exchange for the password.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ async def test_tags_are_resolved(tmp_path: Path) -> None:
     async with registry(tmp_path) as host:
         digest = await push(host, "acme/app", "1", "one")
         image = ImageReference.parse(f"{host}/acme/app:1")
-        for _ in range(2):  # the second time by a HEAD alone
+        for _ in range(2):  # the second lookup needs only a HEAD request
             assert (await client.resolve(image)).digest == digest
         assert (await client.resolve(image.pinned(digest))).digest == digest
         platform = {"architecture": "arm64", "os": "linux"}
@@ -97,7 +97,7 @@ async def test_a_service_keeps_its_digest_until_its_image_is_set(tmp_path: Path)
 
 
 class TokenServer:
-    """Gives a token to whoever shows the password, as the registry's configuration says."""
+    """Issues registry tokens to clients that present the password or a refresh token."""
 
     def __init__(self, directory: Path) -> None:
         self.port = free_ports(1)[0]
@@ -220,12 +220,12 @@ async def test_identity_and_registry_tokens_are_accepted(tmp_path: Path) -> None
         assert "stale-token" not in str(caught.value)
         ready = encoded(registrytoken=tokens.token("pull"))
         assert (await client.resolve(image, ready)).digest == digest
-        assert tokens.seen == ["refresh-me", "stale-token"]  # nobody was asked for another
+        assert tokens.seen == ["refresh-me", "stale-token"]  # no new token was requested
         with pytest.raises(Unauthenticated):
             await client.resolve(image, encoded(registrytoken="nonsense"))
 
 
-# Of the password "pass", by bcrypt at its least cost; it is all that docker-registry takes.
+# The password is "pass", hashed at the lowest bcrypt cost. docker-registry accepts only bcrypt.
 HTPASSWD = "u:$2b$04$abcdefghijklmnopqrstuufznL8bkzdtHwLhca4To/v9Lo9bA7fR6\n"
 
 
@@ -247,7 +247,7 @@ async def test_registry_basic_authentication_works(tmp_path: Path) -> None:
 
 
 class NoHost:
-    """Who logs in needs no swarm."""
+    """A host without a swarm, which is enough for a login."""
 
     def node(self) -> None:
         return None
@@ -272,7 +272,7 @@ async def test_locally_registered_images_are_not_resolved_in_a_registry() -> Non
 
 
 async def log_in(server: str, version: str = "1.50", **fields: str) -> tuple[int, Any]:
-    """What the Engine API answers."""
+    """Call ``POST /auth``, and return the status and the message or body."""
     engine = Engine(NoHost(), images=RegistryClient())  # type: ignore[arg-type]
     body = json.dumps({"serveraddress": server, **fields}).encode()
     kind = {"content-type": "application/json"}
@@ -286,7 +286,7 @@ async def log_in(server: str, version: str = "1.50", **fields: str) -> tuple[int
 async def test_login_responses_match_docker(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Texts and statuses as of Docker 20.10 with the same registries; newer engines say 401."""
+    """Messages and statuses match Docker 20.10. Newer API versions return 401 instead of 500."""
     good, bad = {"username": "u", "password": "pass"}, {"username": "u", "password": "wr0ng"}
     caplog.set_level("DEBUG")
     (tmp_path / "known").write_text(HTPASSWD, encoding="ascii")

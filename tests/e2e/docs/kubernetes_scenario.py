@@ -1,7 +1,7 @@
-"""Takes ``examples/deploy/deployment.yaml`` through its bad days, while a client writes.
+"""Injects failures into ``examples/deploy/deployment.yaml`` while a client writes.
 
-``kube.sh`` runs this program beside a Kubernetes of its own, and ends all processes with it. The
-only argument is a directory for the object store.
+``kube.sh`` runs this program beside a private Kubernetes cluster, and ends all processes with it.
+The only argument is a directory for the object store.
 """
 
 import itertools

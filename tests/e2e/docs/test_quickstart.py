@@ -22,7 +22,7 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="processes are f
 
 
 def heed_interrupts() -> None:
-    """A shell's background job ignores Ctrl-C, and so would what it starts."""
+    """Restore the default SIGINT handler, which a shell's background job inherits as ignored."""
     signal.signal(signal.SIGINT, signal.SIG_DFL)
 
 
@@ -48,9 +48,10 @@ def read_until(program: subprocess.Popen[str], words: str) -> list[str]:
 
 
 def below(pid: int) -> set[int]:
-    """The processes under this one, as /proc shows them."""
+    """Return the ids of all descendants of a process."""
     parents = {}
-    for stat in map(Path, glob("/proc/[0-9]*/stat")):  # a Path's own minds those that end
+    # Path.glob fails if a process exits meanwhile.
+    for stat in map(Path, glob("/proc/[0-9]*/stat")):
         try:
             parents[int(stat.parent.name)] = int(stat.read_text().rpartition(")")[2].split()[1])
         except OSError:
@@ -128,7 +129,7 @@ def test_ctrl_c_leaves_no_processes_or_files(tmp_path: Path) -> None:
     assert program.returncode == 130, out + err
     assert "no process, no thread and no file is left" in out
     said = [line for line in err.splitlines() if not line.startswith("loop.late ")]
-    assert said == []  # but that the computer is busy
+    assert said == []  # a busy machine may log loop.late
     assert [pid for pid in pids if runs(pid)] == []
     assert list(tmp_path.iterdir()) == []
 

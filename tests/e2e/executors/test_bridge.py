@@ -50,7 +50,7 @@ DESCRIPTION = NodeDescription(hostname="node-1")
 
 
 class Harness:
-    """A small driver: agent and bridge, and a leader that is this test."""
+    """A minimal driver for an agent and a bridge. The test acts as the leader."""
 
     def __init__(self) -> None:
         self.agent = Agent("n1", DESCRIPTION, Rng(1))
@@ -141,7 +141,7 @@ async def test_function_task_outcomes_are_reported() -> None:
 
 
 class SlowExecutor:
-    """Does nothing until it is told to; notes what was begun, done and cancelled."""
+    """Blocks each operation until the test releases it, and records its progress."""
 
     def __init__(self) -> None:
         self.story: list[str] = []
@@ -302,7 +302,8 @@ class ProbedExecutor(SlowExecutor):
 async def test_errors_for_a_task_with_a_health_check_are_returned_as_results(
     operation: Operation, error: SwarmError, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """As after a restart, when the node asks for a task that ended with its last life."""
+    """This happens after a restart, when the node asks about a task that died with the old
+    process."""
     container = ContainerSpec("host", healthcheck=Healthcheck(("CMD", "true"), interval=0.001))
     slow, posted = ProbedExecutor(), []  # type: ignore[var-annotated]
     async with open_bridge(slow, posted.append) as bridge:

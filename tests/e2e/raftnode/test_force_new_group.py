@@ -16,7 +16,7 @@ from pyswarm.storage import DiskFull, MemoryStorage
 
 
 async def lost_majority(swarm: Group) -> int:
-    """Three members have two entries, then two of them are gone; the one that is left is down."""
+    """Commit two entries, crash all three members, and return the former leader's id."""
     leader = await swarm.leader()
     for command in (b"1", b"2"):
         await leader.propose(command)
@@ -59,7 +59,7 @@ async def test_forced_member_continues_alone_and_accepts_new_members() -> None:
 
 @pytest.mark.virtual_time
 async def test_forced_group_persists_and_excludes_former_members() -> None:
-    """Started again as usual it is still alone; those of the old group reach nobody."""
+    """After a normal restart the member is still the only voter, and ignores former members."""
     async with group() as swarm:
         left = await lost_majority(swarm)
         async with run_raft(forced(swarm, left, swarm.founders[left])) as node:
@@ -119,7 +119,7 @@ async def test_number_of_peer_claimed_addresses_is_bounded(monkeypatch: pytest.M
 @pytest.mark.parametrize("context", [b"", b"\xff\xfe"])
 @pytest.mark.virtual_time
 async def test_member_with_an_invalid_address_is_rejected(context: bytes) -> None:
-    """Such an entry would end every member that looks at it, whenever it is started."""
+    """Such an entry would crash every member that reads it, again at every restart."""
     async with group() as swarm:
         leader = await swarm.leader()
         with pytest.raises(InvalidArgument, match="must be its address"):
@@ -132,7 +132,7 @@ async def test_member_with_an_invalid_address_is_rejected(context: bytes) -> Non
 
 @pytest.mark.virtual_time
 async def test_invalid_command_is_rejected_without_blocking_the_log() -> None:
-    """In a log it could not be sent or written, and all behind it would wait for ever."""
+    """In the log, the entry could be neither sent nor written, and would block all later ones."""
     import msgpack
 
     async with group() as swarm:
@@ -143,7 +143,7 @@ async def test_invalid_command_is_rejected_without_blocking_the_log() -> None:
         leader = await swarm.leader()
         handshake = FRAME_VERSION, False, 9, b""
         leader.receive([msgpack.packb(("nine", Frame.HANDSHAKE, handshake))])
-        leader.receive([msgpack.packb(("nine", 1, (1, "text")))])  # a peer that checks nothing
+        leader.receive([msgpack.packb(("nine", 1, (1, "text")))])  # a peer without validation
         assert await leader.propose(b"1") == 1
 
 

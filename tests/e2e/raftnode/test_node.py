@@ -28,7 +28,7 @@ OLDER = [pytest.param(one, marks=pytest.mark.long) for one in RELEASED]
 
 
 class Log:
-    """A state machine that remembers everything; refuses what begins with '!'."""
+    """A state machine that records all commands, and rejects those that begin with '!'."""
 
     def __init__(self) -> None:
         self.commands: list[str] = []
@@ -102,7 +102,7 @@ async def group(**options):
 
 
 async def insist(node: RaftNode, command: bytes) -> None:
-    """Again if nobody knows what became of it: on a busy machine another member may lead."""
+    """Retry a proposal whose outcome is unknown. On a busy machine, the leader may change."""
     while True:
         try:
             await node.propose(command)
@@ -158,7 +158,7 @@ async def test_a_leader_is_lost_and_comes_back_from_its_disk() -> None:
         survivor = next(iter(swarm.nodes.values()))
         try:
             await survivor.propose(b"after")
-        except Unavailable as error:  # it was on its way to the lost leader: nobody knows
+        except Unavailable as error:  # the proposal was forwarded to the lost leader
             assert error.outcome == "unknown"
             await survivor.propose(b"after")
         assert (await swarm.leader()) is not lost
@@ -330,7 +330,7 @@ def test_example_survives_kill_9_of_any_member(program: Path, tmp_path: Path) ->
             members[victim].end(kill=True)
             other = victim % 3 + 1
             answer = members[other].say(f"round={victim}")
-            if answer.startswith("error"):  # its fate was not known: the same again does no harm
+            if answer.startswith("error"):  # the outcome is unknown, and a retry is harmless
                 answer = members[other].say(f"round={victim}")
             assert answer == f"round={victim}"
             members[victim] = Process(program, victim, ports, tmp_path)

@@ -1,7 +1,7 @@
 """Snapshots in slices: a RaftNode keeps answering its peers between slices.
 
-In virtual time, where a slice takes as long as it says: a member that did all of them at once would
-be silent for longer than any election timeout.
+The tests run in virtual time, and each slice takes a fixed time. A member that processed all slices
+at once would be silent for longer than the election timeout.
 """
 
 from __future__ import annotations
@@ -34,13 +34,13 @@ TICK = 0.05  # elections after 0.6 to 1.2 s
 
 
 class Slices:
-    """Remembers all commands; gives and takes them ten at a time."""
+    """Records all commands, and snapshots and restores them in slices of ten."""
 
     def __init__(self, pause: Callable[[], None] = lambda: None) -> None:
         self.commands: list[str] = []
         self.pause = pause
         self.held = False
-        self.slices = 0  # of the restoring under way
+        self.slices = 0  # slices restored so far
 
     def apply(self, command: bytes) -> int:
         self.commands.append(command.decode())
@@ -58,7 +58,7 @@ class Slices:
             fresh += json.loads(piece)
             self.slices += 1
             self.pause()
-            yield self.slices  # to nobody: what counts is that it yields
+            yield self.slices  # the value is ignored
             while self.held:
                 self.pause()
                 yield
@@ -66,7 +66,7 @@ class Slices:
 
 
 class Both(Slices):
-    """It was small once."""
+    """Also restores snapshots in the earlier, unsliced format."""
 
     def restore(self, data: bytes) -> None:
         self.commands = json.loads(data)
@@ -107,10 +107,10 @@ async def test_peers_are_answered_while_a_snapshot_is_restored(clock) -> None:
         term = leader.status().term
         back = await swarm.start(id)
         await until(lambda: back.machine.slices)
-        await swarm.crash(other.replica.id)  # from now on the leader needs this one for all it does
+        await swarm.crash(other.replica.id)  # the quorum now depends on the restoring member
         began = trio.current_time()
         assert await leader.propose(b"during") == ENTRIES + 1
-        assert back.machine.slices and not back.machine.commands  # it is not half of anything
+        assert back.machine.slices and not back.machine.commands  # no partial state is visible
 
         async with trio.open_nursery() as nursery:
             done: list[str] = []
@@ -186,7 +186,7 @@ def held_slices(pause: Callable[[], None] = lambda: None) -> Slices:
 
 @pytest.mark.long
 def test_member_restarts_after_a_crash_during_a_sliced_snapshot(tmp_path) -> None:
-    clock = MockClock(autojump_threshold=0)  # it runs away while the disk's thread is at work
+    clock = MockClock(autojump_threshold=0)  # this clock jumps ahead while the disk thread works
     trio.run(crash_in_the_middle, tmp_path, clock, clock=clock)
 
 
@@ -239,7 +239,7 @@ async def test_state_machine_error_in_a_slice_stops_the_member(clock) -> None:
 
 
 async def test_large_snapshot_reaches_a_new_member_over_sockets(tmp_path: Path) -> None:
-    """Of 6 MB: where a snapshot is one message, 4 MB are often the end."""
+    """The snapshot has 6 MB, which exceeds the common message size limit of 4 MB."""
     server, client = tls_contexts(tmp_path)
     first, second = (f"127.0.0.1:{port}" for port in free_ports(2))
     tls = {"server_tls": server, "client_tls": client, "server_hostname": "swarm-manager"}

@@ -24,7 +24,7 @@ from swarms import free_ports
 
 
 class Mailbox(list[bytes]):
-    """What arrived, and a way to wait for it."""
+    """Collects received frames, and lets a test wait for them."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -77,7 +77,7 @@ async def test_send_queue_for_a_slow_peer_is_bounded(contexts) -> None:
         one.send(there, b"first")
         one.flush()
         await got.holds(1)
-        # The loop belongs to us until the next await: nothing is taken out at the other end.
+        # The loop below never awaits, so the receiver cannot drain the queue.
         for _ in range(2 * QUEUE_BYTES_MAX // len(megabyte)):
             one.send(there, megabyte)
             one.flush()
@@ -150,7 +150,7 @@ async def test_a_peer_that_comes_back_is_reached_again(contexts) -> None:
 async def test_links_to_claimed_addresses_are_bounded_and_expire(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """What is no address is dropped, no more than so many are tried, and none is kept for ever."""
+    """Invalid addresses are dropped, the number of links is limited, and failed links expire."""
     monkeypatch.setattr("pyswarm.raftnode.transport.LINKS_MAX", 5)
     monkeypatch.setattr("pyswarm.raftnode.transport.RECONNECT_SECONDS", 0.01)
     here, there, nowhere = (f"127.0.0.1:{port}" for port in free_ports(3))
@@ -310,7 +310,7 @@ async def test_followers_learn_of_a_commit_without_another_proposal() -> None:
 
 
 class FailingDisk(MemoryStorage):
-    """Writes until it is told not to."""
+    """Fails every write while ``error`` is set."""
 
     error: Exception | None = None
 
@@ -352,7 +352,7 @@ async def test_member_resumes_after_a_full_disk_is_freed(monkeypatch: pytest.Mon
 
 
 class SlowDisk(MemoryStorage):
-    """Answers when it is told to."""
+    """Holds back writes while ``is_held`` is set."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -367,7 +367,8 @@ class SlowDisk(MemoryStorage):
 
 
 def test_late_write_failure_does_not_cause_a_duplicate_write() -> None:
-    """Given again behind later writes it would cut their entries off, after they were promised."""
+    """Repeating the write after later ones would truncate entries that were already
+    acknowledged."""
     trio.run(refused_late, SlowDisk(), clock=MockClock(autojump_threshold=0))
 
 
@@ -387,9 +388,9 @@ async def refused_late(disk: SlowDisk) -> None:
         disk.waiting = []
         answer(DiskFull("full"))
         await trio.sleep(1.5)
-        assert disk.waiting  # all of it was given again
+        assert disk.waiting  # all writes were resubmitted
         for _, answer in others:
-            answer(DiskFull("full"))  # a slow disk's last words
+            answer(DiskFull("full"))  # late failures of the first attempt
         while disk.waiting:
             batch, answer = disk.waiting.pop(0)
             disk._write(batch)

@@ -20,7 +20,7 @@ def opened(directory: Path, **options: Any) -> Any:
 
 
 async def test_a_worker_comes_back_at_another_address(tmp_path: Path) -> None:
-    """Its tasks and logs are found there, and where networks' traffic reaches it is known."""
+    """The swarm finds its tasks and logs at the new address, and updates its data path address."""
     async with Cluster.init(listen_addr="127.0.0.2:0", executor=executor()) as founder:
         token = await founder.join_token("worker")
         join = Cluster.join(
@@ -86,7 +86,7 @@ async def test_a_manager_keeps_the_port_that_was_picked_for_it(tmp_path: Path, r
 async def test_lost_host_address_moves_a_worker_and_warns_on_a_manager(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A worker goes along; a manager stays where its log says, and says what to do."""
+    """A worker adopts the new address. A manager keeps the one in its Raft log, and warns."""
     async with Cluster.init(
         state_dir=tmp_path / "m",
         listen_addr="0.0.0.0:0",

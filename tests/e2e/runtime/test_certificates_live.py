@@ -95,7 +95,7 @@ async def test_root_rotation_completes_with_managers_and_a_worker(tmp_path: Path
 
 
 async def test_root_rotation_waits_for_a_node_that_is_down(tmp_path: Path) -> None:
-    """Called off, begun anew with a root of one's own, over a restart of the manager."""
+    """The rotation is cancelled, restarted with a custom root, and survives a manager restart."""
     path = tmp_path / "founder"
     async with founded(state_dir=path) as founder:
         token = await founder.join_token("worker")
@@ -125,8 +125,10 @@ async def test_root_rotation_waits_for_a_node_that_is_down(tmp_path: Path) -> No
 
 
 async def joins_meanwhile(founder: Cluster, root: bytes, coming: bytes) -> None:
-    """A new member trusts the next root before it has heard of its session: that may come to be
-    after the former root was dropped."""
+    """Check that a node that joins during a rotation trusts the next root at once.
+
+    Its session may open only after the former root has been dropped.
+    """
     token = await founder.join_token("worker")
     key, csr = joining.new_key_and_csr()
     wanted = JoinRequest("late", token, "127.0.0.3:1", NodeDescription(hostname="late"), csr)
@@ -186,7 +188,7 @@ async def test_wrong_certificate_from_an_external_ca_is_rejected() -> None:
 
 
 async def test_autolock_replaces_and_encrypts_the_node_key(tmp_path: Path) -> None:
-    """The key that lay on the disk in clear counts no more."""
+    """The key that was stored unencrypted is no longer used."""
     path = tmp_path / "founder"
     file = path / "certificates" / "swarm-node.key"
     async with founded(state_dir=path) as founder:
@@ -210,7 +212,7 @@ async def test_autolock_replaces_and_encrypts_the_node_key(tmp_path: Path) -> No
 async def test_mismatched_node_certificate_is_rejected_at_startup(
     tmp_path: Path,
 ) -> None:
-    """Before anything is changed, also where a new cluster is to be made."""
+    """The check runs before anything on disk changes, also with ``force_new_cluster``."""
     path = tmp_path / "founder"
     async with founded(state_dir=path) as founder:
         state = founder._member.node.store.swarm.root_ca
@@ -246,7 +248,7 @@ async def test_mismatched_node_certificate_is_rejected_at_startup(
 
 
 def keep(path: Path, kept: Credentials) -> None:
-    """Put these in the place of what the stopped node at ``path`` proves itself by."""
+    """Replace the key and certificates of the stopped node at ``path``."""
     place = path / "certificates"
     (place / "swarm-node.key").write_bytes(kept.key_pem)
     (place / "swarm-node.crt").write_bytes(kept.chain_pem)
@@ -270,7 +272,7 @@ async def test_workers_too_refuse_a_removed_node() -> None:
 
 
 class Strict(CallableExecutor):
-    """On a node in FIPS mode."""
+    """An executor that reports FIPS mode."""
 
     def describe(self) -> NodeDescription:
         return attrs.evolve(super().describe(), fips=True)
@@ -296,7 +298,7 @@ async def test_a_hot_backup_has_the_certificate(tmp_path: Path) -> None:
 
 
 def test_blocking_root_rotation_completes_without_tls() -> None:
-    """Nodes of one process have none, so there is nothing to wait for."""
+    """Nodes on an in-memory network have no certificates, so there is nothing to wait for."""
     with blocking.Cluster.init(network=MemoryNetwork(), executor=executor()) as cluster:
         token, old = cluster.join_token("worker"), cluster.swarm().root_ca.cert
         rotation = cluster.rotate_ca()

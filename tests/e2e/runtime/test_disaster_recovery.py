@@ -18,20 +18,23 @@ from swarms import IMAGES, WAIT_S, executor, one_node, until
 
 
 async def running(cluster: Cluster, service: str) -> dict[str, str]:
-    """Running tasks by id → node."""
+    """Return the node id of each running task, by task id."""
     tasks = await cluster.tasks.list(service=service, stale=True)
     return {task.id: task.node_id for task in tasks if task.state is TaskState.RUNNING}
 
 
 async def are_ready(cluster: Cluster, node_ids: list[str]) -> bool:
-    """The leader sees all these nodes."""
+    """Return whether all these nodes are ready."""
     nodes = [await cluster.nodes.get(id) for id in node_ids]
     return all(node.state is NodeState.READY for node in nodes)
 
 
 @pytest.mark.long
 async def test_force_new_cluster_recovers_from_permanent_quorum_loss(tmp_path: Path) -> None:
-    """Management is refused with numbers while tasks run on; then one manager begins anew."""
+    """Without a quorum, writes fail and tasks keep running.
+
+    Then one manager forces a new cluster.
+    """
     async with LocalSwarm(3, 2, images=IMAGES, state_dir=tmp_path, heartbeat_period=5.0) as swarm:
         leader = await swarm.leader()
         last = next(node for node in swarm.managers if node is not leader)
@@ -69,12 +72,12 @@ async def test_force_new_cluster_recovers_from_permanent_quorum_loss(tmp_path: P
         assert await alone.unlock_key() == key
         assert (await alone.secrets.get("token")).id == secret.id
         assert await alone.join_token("worker") == worker_token
-        # Whatever dead managers a worker was asking: it finds this one within its grace.
+        # Workers find this manager within their grace period, whichever dead one they were calling.
         worker_ids = [worker.node_id for worker in swarm.workers]
         await until(lambda: are_ready(alone, worker_ids), 3 * WAIT_S)
         assert await running(alone, "web") == before, "nothing was restarted"
 
-        # The lost managers are workers that do not answer, for people to remove.
+        # The lost managers become unreachable workers, which an operator can remove.
         for id in lost_ids:
             node = await alone.nodes.get(id)
             assert node.spec.desired_role is Role.WORKER and node.role is Role.WORKER
@@ -83,7 +86,7 @@ async def test_force_new_cluster_recovers_from_permanent_quorum_loss(tmp_path: P
             await node.remove(force=True)
         await (await alone.services.get("web")).scale(6)
         await (await alone.services.get("web")).wait_converged(timeout=WAIT_S)
-        # And it can grow again.
+        # New managers can join.
         joined = await swarm.join("node-6", "manager")
         await until(lambda: joined.is_manager)
         assert len(joined._member.node.machine.manager.replica.configuration.voters) == 2
@@ -91,7 +94,7 @@ async def test_force_new_cluster_recovers_from_permanent_quorum_loss(tmp_path: P
 
 
 async def test_event_position_from_before_force_new_cluster_is_rejected(tmp_path: Path) -> None:
-    """Versions go on from where the disk ends; a position knows which cluster it is of."""
+    """Versions continue from the disk's last one, so a position also identifies its cluster."""
     network = MemoryNetwork()
     async with one_node(state_dir=tmp_path) as cluster:
         after = (await cluster.status()).version
@@ -120,7 +123,7 @@ async def test_event_position_from_before_force_new_cluster_is_rejected(tmp_path
 
 
 async def test_force_new_cluster_works_in_memory_with_threaded_nodes(tmp_path: Path) -> None:
-    """The same without a disk, and with nodes in other loops than their caller's."""
+    """The nodes have no disks, and each runs its own event loop."""
     async with LocalSwarm(3, 0, own_thread=True) as swarm:
         await swarm.managers[0].services.create("web", image="none", replicas=0)
         await swarm.managers[0].update(autolock=True)

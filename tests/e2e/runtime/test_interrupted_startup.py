@@ -45,7 +45,7 @@ def test_ctrl_c_interrupts_startup() -> None:
 
 @pytest.mark.parametrize("way", [Cluster.init, Cluster.open_or_init])
 async def test_interrupted_init_does_not_block_the_next_init(way, tmp_path) -> None:
-    """Nobody else has it, so the next start may begin anew."""
+    """No other node knows of the unfinished swarm, so the next start may create a new one."""
     with trio.CancelScope() as scope:
         async with Cluster.init(state_dir=tmp_path, executor=Interrupted(scope.cancel)):
             await trio.sleep_forever()

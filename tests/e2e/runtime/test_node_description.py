@@ -15,7 +15,7 @@ from swarms import WAIT_S, executor, one_node, until
 
 
 async def test_a_changed_description_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Tasks run on; name and labels of the node stay, and its own labels are managers'."""
+    """Tasks keep running, and the node keeps its name and the labels that managers set."""
     monkeypatch.setattr(describing, "DESCRIBE_EVERY_S", 0.05)
     runs = executor()
     now = runs.describe()

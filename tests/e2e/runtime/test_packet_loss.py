@@ -93,7 +93,7 @@ async def test_swarm_survives_a_partitioned_leader_with_20_percent_packet_loss(
 
 
 async def answer(node: Process, command: str) -> dict[str, Any]:
-    """Also while an election is on: then it is empty."""
+    """Send a command and return its result, which is empty during an election."""
     assert node._process.stdin is not None
     await node._process.stdin.send_all(command.encode() + b"\n")
     found = await node.answer()
@@ -102,7 +102,7 @@ async def answer(node: Process, command: str) -> dict[str, Any]:
 
 
 async def create(node: Process, service: str) -> None:
-    """Ask again until it is there: what became of a lost answer's request nobody knows."""
+    """Retry until the service exists, because a request without an answer may have been lost."""
 
     async def is_there() -> bool:
         return bool(await answer(node, f"ensure {service}"))

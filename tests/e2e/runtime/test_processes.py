@@ -1,5 +1,4 @@
-"""Nodes as OS processes: join over TLS, lose the leader by ``kill -9``, and go on; and strangers
-who mean no good."""
+"""Nodes as OS processes: joining over TLS, surviving a killed leader, and hostile peers."""
 
 from __future__ import annotations
 
@@ -88,7 +87,7 @@ async def process(state_dir: Path, listen: str, *join: str) -> AsyncIterator[Pro
 async def started(
     nursery: trio.Nursery, inside: list[str], state_dir: Path, listen: str, *join: str
 ) -> Process:
-    """A node's process, begun by the command ``inside``."""
+    """Start a node process, with ``inside`` as the command prefix."""
     run = partial(
         trio.run_process,
         [*inside, sys.executable, str(NODE), str(state_dir), listen, *join],
@@ -109,7 +108,6 @@ async def _kill(process: trio.Process) -> None:
 
 @pytest.mark.long
 async def test_three_processes_survive_the_loss_of_their_leader(tmp_path: Path) -> None:
-    """Managers on three addresses; the leader's process dies; the next write is accepted."""
     async with AsyncExitStack() as stack:
         first = await stack.enter_async_context(process(tmp_path / "1", "127.0.0.2:0"))
         token = (await first.ask("token manager"))["token"]
@@ -135,7 +133,7 @@ async def test_three_processes_survive_the_loss_of_their_leader(tmp_path: Path) 
 
 @pytest.mark.long
 async def test_all_processes_die_at_once_and_start_again(tmp_path: Path) -> None:
-    """What was answered is there; each proves itself by the certificate it had."""
+    """Acknowledged writes survive, and each node authenticates with its existing certificate."""
     async with AsyncExitStack() as stack:
         nodes = [await stack.enter_async_context(process(tmp_path / "1", "127.0.0.2:0"))]
         token = (await nodes[0].ask("token manager"))["token"]
@@ -203,7 +201,7 @@ def door(cluster: Cluster) -> endpoint.TlsEndpoint:
 
 
 async def still_serves(cluster: Cluster, name: str) -> None:
-    """A write is accepted, and nobody was let in."""
+    """Check that the swarm accepts a write, and that no node has joined."""
     with trio.fail_after(WAIT_S):
         await cluster.configs.create(name, b"x")
     assert len(await cluster.nodes.list()) == 1
@@ -215,14 +213,16 @@ async def call(cluster: Cluster, context: ssl.SSLContext) -> trio.SSLStream[trio
     return trio.SSLStream(tcp, context, https_compatible=False)
 
 
-SILENCE_S = 1.0  # so long is listened to a line on which nothing should come
+SILENCE_S = 1.0  # how long to listen on a connection that should stay silent
 
 
 async def talk(
     cluster: Cluster, context: ssl.SSLContext, *messages: Any, raw: bytes = b"", answers: int = 0
 ) -> list[Any]:
-    """Say hello, then ``messages`` and ``raw``; what is answered until the line is closed, or
-    until there are so many ``answers``."""
+    """Send a hello, ``messages`` and ``raw``, and return the responses.
+
+    Reading stops when the connection closes, or after ``answers`` responses.
+    """
     queue = frames.SendQueue()
     for message in (Hello(), *messages):
         queue.put(wire.Lane.COMMON, wire.encode(message))
@@ -253,7 +253,7 @@ def a_frame(message: bytes) -> bytes:
 
 
 def own_certificate(cluster: Cluster, identity: Identity, now: float | None = None) -> Any:
-    """A certificate that the swarm's own authority signed, whatever it says."""
+    """Return credentials for any identity, signed by the swarm's own CA."""
     state = cluster._member.node.store.swarm.root_ca
     root = RootCA.load(state.cert, state.key)
     made_at = cluster._member.node.clock.realtime() if now is None else now
@@ -329,7 +329,7 @@ async def test_wrong_certificates_are_refused(tmp_path: Path) -> None:
         elsewhere = own_certificate(cluster, Identity("m" * 25, Role.MANAGER, "other"))
         for proof in (foreign, expired, elsewhere):
             context = proof.client_context()
-            context.verify_mode = ssl.CERT_NONE  # a thief does not look at ours
+            context.verify_mode = ssl.CERT_NONE  # an attacker would not verify the server
             assert await talk(cluster, context, WRITE) == []
         assert "stolen" not in [one.name for one in await cluster.networks.list()]
         refused = door(cluster).refused
@@ -340,7 +340,7 @@ async def test_wrong_certificates_are_refused(tmp_path: Path) -> None:
 async def test_idle_and_slow_connections_are_bounded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """200 lines that say nothing, and one that says its hello byte by byte."""
+    """200 connections stay silent, and one sends its hello a byte at a time."""
     patient_s = connection.HANDSHAKE_S
     async with founded(tmp_path) as cluster:
         monkeypatch.setattr(connection, "HANDSHAKE_S", 3 * WAIT_S)
@@ -352,7 +352,7 @@ async def test_idle_and_slow_connections_are_bounded(
             silent.append(sock)
         await until(lambda: door(cluster).refused["crowd"] >= 200 - endpoint.HANDSHAKES_MAX)
         assert len(door(cluster)._handshakes) <= endpoint.HANDSHAKES_MAX
-        # The door is open meanwhile.
+        # The listener still serves other clients.
         (given,) = await talk(cluster, unverified_context(), RootRequest(), answers=1)
         assert isinstance(given, RootResponse)
         monkeypatch.setattr(connection, "HANDSHAKE_S", 1.5)

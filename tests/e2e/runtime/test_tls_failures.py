@@ -58,7 +58,7 @@ def seats(cluster: Cluster) -> int:
 
 @asynccontextmanager
 async def managers(*directories: Path | None) -> AsyncIterator[list[Cluster]]:
-    """So many managers, the first of which leads."""
+    """Yield one manager for each directory. The first is the leader."""
     async with AsyncExitStack() as stack:
         found = [await stack.enter_async_context(founded(state_dir=directories[0]))]
         token = await found[0].join_token("manager")
@@ -74,7 +74,7 @@ async def managers(*directories: Path | None) -> AsyncIterator[list[Cluster]]:
 
 @pytest.mark.long
 async def test_joins_during_a_leader_change_create_one_node_each() -> None:
-    """Whoever asks in the gap is a member in the end, and there is one node for each."""
+    """Every node that joins during the election becomes a member exactly once."""
     async with managers(None, None, None) as (leader, second, third):
         token = await leader.join_token("worker")
         ids: list[str] = []
@@ -108,7 +108,7 @@ async def test_locked_manager_accepts_no_joins(
 async def test_a_joiner_that_dies_with_its_certificate_joins_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What it left on its disk is no node; what it left in the swarm goes down and is removed."""
+    """The interrupted join leaves no usable state on disk, and a node entry that can be removed."""
     from pyswarm.runtime import bootstrap as founding
 
     async with founded() as founder:
@@ -132,8 +132,10 @@ def _die(*_: object, **__: object) -> Any:
 
 
 async def test_replayed_certificate_requests_are_rejected() -> None:
-    """The same join again is the same node until that node has shown its certificate, and nobody's
-    after it was removed; a member's request, said by another member, names that other one."""
+    """A replayed join returns the same node, until that node uses its certificate or is removed.
+
+    A renewal request that another member replays yields a certificate for that other member.
+    """
     async with founded() as founder:
         token = await founder.join_token("worker")
         root, _ = await joining.pinned_root([founder.addr], JoinToken.parse(token))
@@ -164,7 +166,7 @@ async def test_replayed_certificate_requests_are_rejected() -> None:
             assert refused == 2
             assert len(await founder.nodes.list()) == 3
 
-            _, csr = joining.new_key_and_csr()  # the worker's, as the thief heard it
+            _, csr = joining.new_key_and_csr()  # stands for a CSR that the thief intercepted
             heard: list[CertificateResponse] = []
             thief._member.node.message_handlers[CertificateResponse] = lambda who, addr, response: (
                 heard.append(response)
@@ -192,8 +194,7 @@ async def test_manager_leave_warning_reports_the_remaining_managers() -> None:
 
 @pytest.mark.long
 async def test_removed_manager_cannot_return_from_its_state_directory(tmp_path: Path) -> None:
-    """Neither as it was left, nor a copy from when it was a manager: its certificate is refused,
-    and its vote counts nowhere."""
+    """Neither its directory nor a copy from its time as a manager lets it connect or vote."""
     async with managers(None, None) as (first, second):
         token = await first.join_token("manager")
         async with joined(first, token, state_dir=tmp_path / "left") as third:
@@ -218,7 +219,7 @@ async def test_removed_manager_cannot_return_from_its_state_directory(tmp_path: 
 
 
 async def test_force_new_cluster_works_over_tls(tmp_path: Path) -> None:
-    """The tokens are the same, workers join and the lost managers are none any more."""
+    """Join tokens stay valid, workers can join, and the lost managers are demoted."""
     async with managers(tmp_path / "1", tmp_path / "2") as (first, second):
         token = await first.join_token("worker")
         await first.configs.create("kept", b"x")
@@ -241,7 +242,7 @@ async def test_force_new_cluster_works_over_tls(tmp_path: Path) -> None:
 async def test_thousand_idle_connections_do_not_block_peers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """They hold so many places and no more; who has something to say gets in all the same."""
+    """Idle connections take a bounded number of slots, and real peers can still connect."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if hard != resource.RLIM_INFINITY and hard < 2000:
         pytest.skip(f"this process may open {hard} files only")
@@ -250,7 +251,8 @@ async def test_thousand_idle_connections_do_not_block_peers(
         host, _, port = founder.addr.rpartition(":")
         silent = []
         patient_s = connection.HANDSHAKE_S
-        monkeypatch.setattr(connection, "HANDSHAKE_S", 600.0)  # none goes but for another
+        # Connections are evicted, but never time out.
+        monkeypatch.setattr(connection, "HANDSHAKE_S", 600.0)
         try:
             for number in range(1000):
                 sock = socket.socket()

@@ -76,7 +76,7 @@ async def test_a_manager_joins_a_swarm_of_five_megabytes() -> None:
 
 
 async def test_joining_through_a_worker_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its address is that of a member; a manager's token is not shown there."""
+    """The joiner does not send a manager token to a worker."""
     async with founded() as founder:
         token = await founder.join_token("worker")
         async with joined(founder.addr, token) as worker:
@@ -123,7 +123,7 @@ async def asking(founder: Cluster, token: str) -> AsyncIterator[tuple[bytes, Joi
 
 
 async def test_a_joiner_that_asks_again_is_the_same_node() -> None:
-    """It crashed after its first request; its second one has another key."""
+    """The joiner crashed after its first request, so its second request has a new key."""
     async with founded() as founder:
         token = await founder.join_token("worker")
         found = []
@@ -137,7 +137,7 @@ async def test_a_joiner_that_asks_again_is_the_same_node() -> None:
 
 
 async def test_a_request_id_alone_gives_no_certificate() -> None:
-    """The record of an earlier join does not look at tokens; the one who signs does."""
+    """The signer checks the token even if the request id matches an earlier join."""
     async with founded() as founder:
         token = await founder.join_token("worker")
         async with asking(founder, token) as (root, wanted, key):
@@ -158,7 +158,7 @@ async def test_the_token_alone_decides_the_role() -> None:
 
 
 async def test_advertise_address_may_differ_from_the_listen_address() -> None:
-    """What is advertised is not where the node listens: as with a NAT or a host's name."""
+    """This is the case behind NAT, or with a host name."""
     async with Cluster.init(
         network=TlsNetwork(),
         listen_addr="0.0.0.0:0",
@@ -169,7 +169,8 @@ async def test_advertise_address_may_differ_from_the_listen_address() -> None:
         port = founder.addr.rpartition(":")[2]
         token = await founder.join_token("worker")
         async with joined(f"localhost:{port}", token, listen_addr="0.0.0.0:0") as worker:
-            assert worker.addr.startswith("127.0.0.1:")  # what reaches the manager
+            # The local address that reaches the manager.
+            assert worker.addr.startswith("127.0.0.1:")
             await until(lambda: bool(worker._member.node.machine.agent.session_id))
             web = await founder.services.create("web", image="sleeper", replicas=2)
             await web.wait_converged(timeout=WAIT_S)
@@ -195,7 +196,7 @@ async def test_certificates_are_renewed_without_dropping_sessions(
 async def test_failed_renewal_is_logged_and_retried(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Its manager is away for a while: the node goes on with what it has."""
+    """While the manager does not answer, the node keeps its current certificate."""
     said: list[dict[str, Any]] = []
 
     class Listening(Counters):
@@ -218,7 +219,7 @@ async def test_failed_renewal_is_logged_and_retried(
 
 
 async def test_the_key_is_kept_and_never_in_clear_while_locked(tmp_path: Path) -> None:
-    """The unlock key opens it; without, no byte of it can be found on the disk."""
+    """The node's key is encrypted on disk, and the unlock key decrypts it."""
     async with founded(state_dir=tmp_path, autolock=True) as founder:
         unlock_key = await founder.unlock_key()
         credentials = door(founder).credentials

@@ -24,7 +24,7 @@ def opened(path: Path, **options: Any) -> Any:
 
 
 async def refused(path: Path, error: type[Exception], **options: Any) -> str:
-    """Opening raises ``error``; its sentence. Nothing on the disk changes by it."""
+    """Check that opening raises ``error`` and changes nothing on disk. Return the message."""
     before = contents(path)
     with pytest.raises(error) as caught:
         async with opened(path, **options):
@@ -65,7 +65,7 @@ async def test_autolock_can_be_enabled_rotated_and_disabled(tmp_path: Path) -> N
         await cluster.update(autolock=True)
         first = await cluster.unlock_key()
         assert FileDirectory.is_locked(tmp_path)
-        # The data key that lay there in clear is replaced, and a snapshot lets it be forgotten.
+        # The data key that was stored unencrypted is replaced, and is dropped after a snapshot.
         await until(lambda: ring.ids == (2,))
         assert ring.locked
         await cluster.update(autolock=True)
@@ -93,7 +93,7 @@ async def test_autolock_can_be_enabled_rotated_and_disabled(tmp_path: Path) -> N
 
 @pytest.mark.long
 async def test_autolock_locks_every_manager_and_no_worker(tmp_path: Path) -> None:
-    """The running managers' disks follow; one that was down opens with the key of its last run."""
+    """Running managers switch to the new key. A manager that was down still needs the old one."""
 
     def locked(name: str) -> bool:
         return FileDirectory.is_locked(tmp_path / name)
@@ -117,7 +117,7 @@ async def test_autolock_locks_every_manager_and_no_worker(tmp_path: Path) -> Non
         ring = back._member.directory.ring
         await until(lambda: ring._kek == UnlockKey.parse(second))
         assert await back.unlock_key() == second
-        # A manager that becomes a worker has nothing to hide any more.
+        # A demoted manager holds no swarm state, so its disk is unlocked.
         node = await leader.nodes.get(back.node_id)
         await node.demote()
         await until(lambda: not back.is_manager and not locked(down))
@@ -135,13 +135,13 @@ async def test_leaving_leaves_no_lock_behind(tmp_path: Path) -> None:
         await cluster.update(autolock=True)
         assert FileDirectory.is_locked(tmp_path)
         assert await cluster.unlock_key() != ""
-    with pytest.raises(Locked):  # not "invalid key": nobody gave one
+    with pytest.raises(Locked):  # not "invalid key", because no key was given
         async with one_node(state_dir=tmp_path, autolock=True):
             pass
 
 
 async def test_interrupted_data_key_rotation_completes_after_a_restart(tmp_path: Path) -> None:
-    """A node that died right after it drew one: what the old key seals goes at the next start."""
+    """The node dies right after it generates a data key. The next start retires the old key."""
     async with one_node(state_dir=tmp_path, autolock=True) as cluster:
         await cluster.services.create("web", image="sleeper", replicas=0)
         key = await cluster.unlock_key()

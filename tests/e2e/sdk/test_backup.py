@@ -1,5 +1,4 @@
-"""Backups: hot ones of a running manager, cold ones of a stopped one; what is made of them, and
-what is refused."""
+"""Hot backups of a running manager and cold backups of a stopped one: restores and errors."""
 
 from __future__ import annotations
 
@@ -34,7 +33,7 @@ from swarms import IMAGES, WAIT_S, executor, one_node, until
 
 
 async def run(*arguments: object) -> tuple[int, str]:
-    """The command line, in a thread: it has a loop of its own."""
+    """Run the command line in a thread, because it starts its own event loop."""
     invoke = partial(CliRunner().invoke, command, [str(one) for one in arguments])
     result = await trio.to_thread.run_sync(invoke)
     if result.exception and not isinstance(result.exception, SystemExit):
@@ -48,8 +47,7 @@ def tree(path: Path) -> dict[str, bytes]:
 
 @pytest.mark.parametrize("autolock", [False, True], ids=["open", "locked"])
 async def test_swarm_is_restored_from_a_hot_backup(tmp_path: Path, autolock: bool) -> None:
-    """The whole swarm burns; of one backup comes a swarm whose workers, secrets and tokens are
-    those of before."""
+    """All managers are lost. The restored swarm has the same workers, secrets and tokens."""
     backup_dir, state_dir = tmp_path / "backup", tmp_path / "restored"
     async with LocalSwarm(3, 1, images=IMAGES, state_dir=tmp_path, heartbeat_period=5.0) as swarm:
         leader = await swarm.leader()
@@ -129,8 +127,11 @@ async def test_backup_without_a_leader_contains_only_local_state(tmp_path: Path)
 async def test_backup_without_a_quorum_uses_the_unlock_key_of_the_disk(
     tmp_path: Path, snapshot: bool
 ) -> None:
-    """Started without a quorum, a manager knows an older state of its swarm than its log holds,
-    maybe not even the swarm; what opens its disk opens its backup."""
+    """The key that unlocks a manager's disk also unlocks its backup.
+
+    A manager that starts without a quorum has not applied its whole log, so its store may hold an
+    older unlock key, or no swarm at all.
+    """
     network = MemoryNetwork()
 
     def options(name: str) -> dict[str, Any]:
@@ -138,7 +139,7 @@ async def test_backup_without_a_quorum_uses_the_unlock_key_of_the_disk(
 
     async with Cluster.init(autolock=not snapshot, **options("a")) as cluster:
         if snapshot:
-            await cluster.update(autolock=True)  # takes one
+            await cluster.update(autolock=True)  # triggers a snapshot
             manager = cluster._member.node.machine.manager
             assert manager is not None
             await until(lambda: manager.snapshots.count > 0)
@@ -215,7 +216,7 @@ async def test_backup_cannot_be_opened_directly_and_is_validated(tmp_path: Path)
     note.write_text(json.dumps(old))
     with pytest.raises(DamagedBackup, match=r"backup.json is damaged"):
         verify(tmp_path / "backup")
-    del old["sha256"]  # as the first format was
+    del old["sha256"]  # the first format had no checksum
     note.write_text(json.dumps(old))
     assert verify(tmp_path / "backup").node_id == old["node_id"]
     for form in ("{", "[]", '{"format": 1, "files": []}'):
@@ -227,11 +228,11 @@ async def test_backup_cannot_be_opened_directly_and_is_validated(tmp_path: Path)
 
 
 async def test_backup_leaves_neighbouring_files_untouched(tmp_path: Path) -> None:
-    """Nor do several that are made at once of one name get into each other's way."""
+    """Concurrent backups to the same path do not interfere with each other either."""
     (tmp_path / "backup.part").mkdir()
     left = tmp_path / "backup.abcdefgh.part"
     left.mkdir()
-    (left / MARK).write_bytes(b"")  # of a process that was killed
+    (left / MARK).write_bytes(b"")  # left by a killed process
     (tmp_path / "link").symlink_to("nowhere")
     answers: list[object] = []
     async with one_node() as cluster:
@@ -257,7 +258,6 @@ async def test_backup_leaves_neighbouring_files_untouched(tmp_path: Path) -> Non
 
 
 async def test_invalid_backup_paths_are_rejected(tmp_path: Path) -> None:
-    """Refused before anything begins, by a typed error."""
     for wrong in (f"{tmp_path}/a\0b", "", b"bytes", 7):
         with pytest.raises(InvalidArgument, match="path"):
             await restore(tmp_path, wrong)  # type: ignore[arg-type]
@@ -321,7 +321,7 @@ async def test_a_copied_directory_is_restored_too(tmp_path: Path) -> None:
 async def test_commands_are_served_during_a_backup(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Commands are answered between the slices; the backup is of the moment it was asked for."""
+    """Commands are served between slices, and the backup holds the state at its start."""
     # With few slices, the count would depend on how long the thread takes that writes the files.
     monkeypatch.setattr("pyswarm.store.snapshot.CHUNK_OBJECTS_MAX", 1)
     async with one_node() as cluster:

@@ -154,7 +154,7 @@ async def converged(cluster: Cluster, timeout: float) -> None:
 
 
 async def test_rejected_requests_leave_the_store_unchanged() -> None:
-    """Each mistake: its class, its sentence, and the store as it was but for the record."""
+    """Each invalid request raises the expected error, and changes only the request records."""
     async with one_node() as cluster:
         await cluster.services.create("web", image="sleeper", replicas=0)
         await cluster.configs.create("c", b"x")
@@ -224,7 +224,7 @@ async def contents(cluster: Cluster) -> dict[str, list[tuple[str, int]]]:
 
 
 async def test_a_stale_update_is_refused() -> None:
-    """A whole spec replaces only what its author saw."""
+    """Replacing the whole spec requires a handle that has seen the current version."""
     async with one_node() as cluster:
         mine = await make(cluster, "web", replicas=0)
         theirs = await cluster.services.get("web")
@@ -238,7 +238,7 @@ async def test_a_stale_update_is_refused() -> None:
 
 
 async def test_service_name_and_mode_cannot_change() -> None:
-    """A service keeps its name and its mode; two ways of saying are one too many."""
+    """Passing both a spec and keywords is rejected too."""
     async with one_node() as cluster:
         service = await make(cluster, "web", replicas=0)
         task = TaskSpec(container=ContainerSpec("sleeper"))
@@ -292,7 +292,7 @@ async def test_resources_in_use_cannot_be_removed() -> None:
     ],
 )
 def test_init_validates_arguments_immediately(options: dict[str, Any], sentence: str) -> None:
-    """Before anything runs, and without being entered."""
+    """The error is raised by the call itself, before the block is entered."""
     with pytest.raises(InvalidArgument, match=sentence):
         Cluster.init(**options)
 
@@ -307,7 +307,7 @@ def test_join_validates_arguments_immediately() -> None:
 
 
 async def test_wrong_join_token_is_rejected() -> None:
-    """Neither a made-up one nor one that was rotated away; the swarm does not change."""
+    """A token that was rotated is rejected, and the swarm does not change."""
     network = MemoryNetwork()
     async with one_node(network=network) as cluster:
         old = await cluster.join_token("worker")
@@ -354,7 +354,6 @@ async def test_handle_of_a_removed_service_raises_not_found() -> None:
 
 
 async def test_calls_on_a_stopped_node_raise_unavailable() -> None:
-    """A cluster used after its block: typed, at once."""
     async with one_node() as cluster:
         pass
     with pytest.raises(Unavailable, match="stopped"):
@@ -364,7 +363,7 @@ async def test_calls_on_a_stopped_node_raise_unavailable() -> None:
 
 
 async def test_overloaded_node_rejects_further_calls(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Calls are refused and messages of peers lost, before memory suffers."""
+    """The node rejects calls and drops peers' messages, so that its queue stays bounded."""
     async with LocalSwarm(managers=1, workers=1) as swarm:
         node = swarm["node-1"]._member.node
         with monkeypatch.context() as patch:

@@ -119,7 +119,7 @@ class App:
             await self.sleep(0.005)
 
     async def work(self, lease=None):
-        """Be a body that runs until it is stopped, and note how that happened."""
+        """Run until stopped, and record how that happened."""
         if self.is_blocking:
             assert lease.wait_lost(WAIT_S)
             self.seen.append("stopped")
@@ -170,7 +170,7 @@ class App:
         return self.cluster.controller(Note, self.callback(lambda note, _: body(note)), **options)
 
     async def until_stopped(self, argument):
-        """Be a callback that runs until it is stopped."""
+        """A callback that runs until it is stopped."""
         self.seen.append("began")
         if not self.is_blocking:
             await self.work()

@@ -47,7 +47,6 @@ async def converged(service: Any) -> Converged:
 
 
 async def test_service_is_created_scaled_updated_rolled_back_and_removed() -> None:
-    """Created, found, scaled, updated, rolled back, applied, removed."""
     async with one_node() as cluster:
         web = await cluster.services.create(spec("web", replicas=3))
         assert (web.name, web.spec.mode.replicas) == ("web", 3)
@@ -89,7 +88,10 @@ async def test_service_is_created_scaled_updated_rolled_back_and_removed() -> No
 
 
 async def test_an_update_waits_for_its_monitor_period_if_asked() -> None:
-    """Converged while the update is still watched; with ``monitored``, once it is completed."""
+    """By default the wait ends during the monitor period.
+
+    With ``monitored``, it ends afterwards.
+    """
     async with one_node() as cluster:
         watched = await cluster.services.create("watched", image="sleeper", update_monitor=3600)
         web = await cluster.services.create("web", image="sleeper", update_monitor=0.3)
@@ -106,7 +108,7 @@ async def test_an_update_waits_for_its_monitor_period_if_asked() -> None:
 
 
 async def test_an_update_that_fails_is_paused_or_rolled_back() -> None:
-    """Both are typed outcomes with the reason."""
+    """In both cases the outcome is ``Failed``, with the reason."""
     async with one_node() as cluster:
         web = await cluster.services.create(
             "web", image="sleeper", update_monitor=0.2, restart_delay=0.05, rollback_monitor=0.1
@@ -126,7 +128,7 @@ async def test_an_update_that_fails_is_paused_or_rolled_back() -> None:
 
 
 async def test_blocked_service_reports_why_and_runs_once_a_node_fits() -> None:
-    """No node fits: the outcome has Swarm's sentence and the rejections; a label lets it run."""
+    """The outcome has Swarm's message and the rejections. Adding a label unblocks the service."""
     async with one_node() as cluster:
         db = await cluster.services.create(
             "db", image="sleeper", constraints=["node.labels.disk==ssd"]
@@ -171,7 +173,7 @@ async def test_task_without_an_address_names_the_exhausted_subnet() -> None:
 
 
 async def test_waiting_for_a_crash_looping_service_times_out() -> None:
-    """It restarts for ever, so only time ends the wait; the error says what is missing."""
+    """The task restarts forever, so the wait times out with an error that says what is missing."""
     async with one_node() as cluster:
         bad = await cluster.services.create("bad", image="nowhere", restart_delay=0.05)
         with pytest.raises(DeadlineExceeded, match=r"not converge within 0\.3 s: 0 of 1 tasks"):
@@ -217,7 +219,7 @@ async def test_logs_are_read_to_the_end_or_followed() -> None:
 
 
 async def test_secrets_and_configs_become_files() -> None:
-    """Named in the service, seen by its tasks alone, sealed in the store."""
+    """Tasks can read the payloads, and the store holds secrets only in encrypted form."""
     async with one_node() as cluster:
         secret = await cluster.secrets.create("password", "hunter2", labels={"a": "b"})
         config = await cluster.configs.create("motd", b"welcome")
@@ -239,7 +241,7 @@ async def test_secrets_and_configs_become_files() -> None:
 
 
 async def test_subnets_are_allocated_from_the_address_pools() -> None:
-    """As the guide counts them; a subnet of one's own is taken as it is."""
+    """The subnets match those in Docker's guide, and an explicit subnet is used unchanged."""
     pools = ("10.20.0.0/16", "10.30.0.0/16")
     async with one_node(default_addr_pools=pools, subnet_size=26) as cluster:
         one = await cluster.networks.create("net1")
@@ -261,7 +263,7 @@ async def test_subnets_are_allocated_from_the_address_pools() -> None:
 
 
 async def test_events_resume_and_hide_secrets() -> None:
-    """From the first change on; resumed after one they go on with the next; no key is shown."""
+    """Events start at the first change, resume after a given one, and contain no keys."""
     async with one_node() as cluster:
         web = await cluster.services.create("web", image="sleeper")
         await converged(web)
@@ -325,7 +327,7 @@ async def test_status_check_and_swarm_settings_reflect_the_swarm() -> None:
 
 
 async def test_what_if_changes_nothing() -> None:
-    """A turn that is decided and dropped, for each kind of change."""
+    """Each kind of change is planned without being committed."""
     async with one_node() as cluster:
         web = await cluster.services.create("web", image="sleeper", replicas=2)
         await converged(web)
@@ -389,7 +391,7 @@ async def test_reading_compacted_history_raises_compacted() -> None:
 
 @pytest.mark.parametrize("kind", ["directory", "memory"])
 async def test_a_node_starts_again_from_its_state(kind: str, tmp_path: Path) -> None:
-    """What was committed is there; its tasks run again; it is no second founder."""
+    """Committed state survives, tasks run again, and a second ``init`` is rejected."""
     state: Any = MemoryDirectory() if kind == "memory" else tmp_path / "node"
     async with one_node(state_dir=state) as cluster:
         node_id = cluster.node_id
@@ -410,7 +412,6 @@ async def test_a_node_starts_again_from_its_state(kind: str, tmp_path: Path) -> 
 
 
 async def test_open_or_init_creates_a_swarm_once_and_then_reopens_it(tmp_path: Path) -> None:
-    """The first time it founds, then it opens."""
     ids = []
     for _ in range(2):
         async with Cluster.open_or_init(tmp_path, executor=executor()) as cluster:
@@ -423,7 +424,7 @@ async def test_open_or_init_creates_a_swarm_once_and_then_reopens_it(tmp_path: P
 
 
 async def test_the_last_manager_leaves_by_force(tmp_path: Path) -> None:
-    """Then its directory is empty: a new swarm can be founded there."""
+    """Leaving empties the state directory, so a new swarm can be created in it."""
     async with one_node(state_dir=tmp_path) as cluster:
         swarm_id = (await cluster.swarm()).id
         with pytest.raises(FailedPrecondition, match="Removing the last manager erases"):
@@ -437,7 +438,7 @@ async def test_the_last_manager_leaves_by_force(tmp_path: Path) -> None:
 
 
 async def test_node_runs_in_its_own_thread() -> None:
-    """The node lives in a loop of its own; everything works across, cancelling included."""
+    """Calls, errors, streams and cancellation all work across the two event loops."""
     async with one_node(own_thread=True, executor=CallableExecutor()) as cluster:
         assert "pyswarm node" in [thread.name for thread in threading.enumerate()]
         web = await cluster.services.create("web", image="nowhere", replicas=2)
@@ -455,7 +456,7 @@ async def test_node_runs_in_its_own_thread() -> None:
 
 
 async def test_error_in_the_block_propagates_unwrapped() -> None:
-    """No group around it, with a thread or without; and the node has stopped."""
+    """The error is not wrapped in an ``ExceptionGroup``, and the node has stopped."""
     for own_thread in (False, True):
         network = MemoryNetwork()
         with pytest.raises(ZeroDivisionError):
@@ -465,7 +466,7 @@ async def test_error_in_the_block_propagates_unwrapped() -> None:
 
 
 async def test_cancellation_stops_all_tasks_within_the_grace_period(tmp_path: Path) -> None:
-    """The scope around a cluster is cancelled: its processes end, the asked ones gently."""
+    """Cancelling the scope around a cluster stops its processes with SIGTERM."""
     marks = tmp_path / "marks"
     program = (
         "import pathlib, signal, sys, time\n"
@@ -488,7 +489,7 @@ async def test_cancellation_stops_all_tasks_within_the_grace_period(tmp_path: Pa
 
 
 async def test_blocked_event_loop_logs_a_warning(caplog: pytest.LogCaptureFixture) -> None:
-    """Whoever blocks the loop for longer than half an election timeout reads why that is bad."""
+    """The warning is logged when the loop is blocked for more than half an election timeout."""
     import time
 
     async with one_node() as cluster:

@@ -25,7 +25,7 @@ from swarms import IMAGES, WAIT_S, executor
 
 
 def test_blocking_api_mirrors_the_async_api() -> None:
-    """Verbs, collections, attributes, iteration and errors."""
+    """This covers methods, collections, attributes, iteration and errors."""
     network = MemoryNetwork()
     with blocking.Cluster.init(network=network, executor=executor(), name="node-1") as cluster:
         web = cluster.services.create("web", image="sleeper", replicas=2)
@@ -69,7 +69,7 @@ def outcome_logs(service: Any) -> list[Any]:
 
 
 def test_blocking_api_raises_errors_at_the_call_that_caused_them() -> None:
-    """Bad arguments at once; a node that cannot start on entering; the block's own as itself."""
+    """Bad arguments raise at once, start-up errors on entry, and the body's errors unchanged."""
     with pytest.raises(InvalidArgument):
         blocking.Cluster.init(subnet_size=99)
     state = MemoryDirectory()
@@ -89,7 +89,7 @@ def test_blocking_api_raises_errors_at_the_call_that_caused_them() -> None:
 
 
 def test_a_swarm_in_an_asyncio_program() -> None:
-    """Both loops go on in one thread; the value and the error come back."""
+    """trio and asyncio share one thread, and results and errors reach the caller."""
 
     async def swarm(name: str) -> str:
         async with Cluster.init(executor=executor()) as cluster:
@@ -117,7 +117,7 @@ def test_a_swarm_in_an_asyncio_program() -> None:
 
 
 def test_cancelling_the_asyncio_task_stops_the_swarm() -> None:
-    """The block is left properly before the task is over."""
+    """The cluster's block exits before the task finishes."""
     left = []
     is_up = asyncio.Event()
 
@@ -198,7 +198,7 @@ def test_trio(local_swarm):
 
 @pytest.mark.long
 def test_pytest_fixtures_work_in_a_user_project(tmp_path: Path) -> None:
-    """In a pytest of its own, as a user's project has it."""
+    """The tests run in a separate pytest process."""
     (tmp_path / "test_theirs.py").write_text(TESTS)
     environment = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     command = [sys.executable, "-m", "pytest", "-q", "-p", "pyswarm.testing.plugin", str(tmp_path)]
@@ -210,7 +210,6 @@ def test_pytest_fixtures_work_in_a_user_project(tmp_path: Path) -> None:
 
 
 def test_blocking_wrapper_works_for_a_local_swarm() -> None:
-    """Whatever has verbs can be used from plain code: here a whole local swarm."""
     from pyswarm.testing import LocalSwarm
 
     make: Callable[[str], Any] = lambda name: executor()  # noqa: E731

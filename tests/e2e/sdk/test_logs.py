@@ -47,7 +47,7 @@ async def test_logs_support_streams_tail_and_details() -> None:
 
 @pytest.mark.long
 async def test_slow_log_reader_gets_every_line_with_bounded_buffering() -> None:
-    """What it does not take stays in the task's log on its node; only a few batches are ahead."""
+    """Unread lines stay in the task's log on its node. Only a few batches are prefetched."""
     script = f"i=0; while [ $i -lt {MANY} ]; do echo $i; i=$((i+1)); done; sleep 600 & wait"
     async with LocalSwarm(1, 1, executor="process") as swarm:
         cluster = swarm.managers[0]

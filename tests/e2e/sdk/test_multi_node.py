@@ -17,8 +17,8 @@ from pyswarm.sdk import Converged
 from swarms import IMAGES, WAIT_S, executor, until
 
 HEARTBEAT_S = 2.0  # a node is down after three of them, or six after an election
-QUICK_S = 0.3  # where a node that is lost is waited for, and no other one does anything
-PATIENT_S = 1.0  # where a leader is lost, and no node that is well may be taken for lost
+QUICK_S = 0.3  # for tests that wait for a lost node while the others are idle
+PATIENT_S = 1.0  # for tests that lose a leader, where healthy nodes must not time out
 
 
 def local_swarm(managers: int = 3, workers: int = 2, **options: Any) -> LocalSwarm:
@@ -50,7 +50,7 @@ async def wait_state(cluster: Cluster, name: str, state: NodeState) -> None:
 
 
 async def test_five_node_swarm_spreads_tasks_and_drains_a_node() -> None:
-    """Spread evenly, asked through any manager; workers are told so; drained, tasks move."""
+    """Any manager accepts requests, tasks are spread evenly, and a drain moves them."""
     async with local_swarm(labels={"node-4": {"disk": "ssd"}}) as swarm:
         assert [node.node.name for node in swarm.managers] == ["node-1", "node-2", "node-3"]
         assert [swarm.name_of(node) for node in swarm.workers] == ["node-4", "node-5"]
@@ -98,7 +98,7 @@ async def test_five_node_swarm_spreads_tasks_and_drains_a_node() -> None:
 
 
 async def test_the_leader_crashes_and_comes_back() -> None:
-    """Another takes over at once; the dead node's tasks are replaced, all others keep running."""
+    """A new leader takes over, and replaces only the tasks of the crashed node."""
     async with local_swarm(heartbeat_period=PATIENT_S) as swarm:
         leader = await swarm.leader()
         web = await leader.services.create("web", image="sleeper", replicas=5, restart_delay=0.1)
@@ -108,7 +108,7 @@ async def test_the_leader_crashes_and_comes_back() -> None:
         successor = await swarm.leader()
         web = await successor.services.get("web")
         await web.update(labels={"still": "answering"})
-        outcome = await converged(web, 2 * WAIT_S)  # once the lost node is known to be
+        outcome = await converged(web, 2 * WAIT_S)  # includes the time to detect the lost node
         after = {task.id: task.node_id for task in outcome.tasks}
         kept = {id for node_id, id in before.items() if node_id != lost_id}
         assert kept <= set(after)
@@ -135,8 +135,7 @@ async def settled(swarm: LocalSwarm) -> tuple[Cluster, ...]:
 
 
 async def test_writes_fail_without_a_quorum() -> None:
-    """Two of three managers are gone: a typed error with the reason, soon, and no change; reads
-    that need no promise still work."""
+    """With two of three managers down, writes raise ``Unavailable``, and stale reads still work."""
     async with local_swarm(3, 0) as swarm:
         last = swarm.managers[-1]
         await last.services.create("web", image="sleeper")
@@ -154,7 +153,7 @@ async def test_writes_fail_without_a_quorum() -> None:
 
 
 async def test_partitioned_leader_is_replaced_and_catches_up_after_healing() -> None:
-    """A leader that is cut off promises nothing; the others go on; healed, all agree."""
+    """The majority elects a new leader, and all managers agree after the partition heals."""
     async with local_swarm(3, 0) as swarm:
         old = await swarm.leader()
         swarm.network.isolate(old.addr)
@@ -168,7 +167,7 @@ async def test_partitioned_leader_is_replaced_and_catches_up_after_healing() -> 
 
 
 async def test_leadership_can_be_transferred() -> None:
-    """What a leader does that cannot keep time: another one leads, and nothing else changes."""
+    """A leader whose event loop lags hands over to another manager."""
     async with local_swarm(3, 0) as swarm:
         old = await swarm.leader()
 
@@ -181,7 +180,7 @@ async def test_leadership_can_be_transferred() -> None:
 
 
 async def test_nodes_are_promoted_and_demoted() -> None:
-    """A worker gets a seat and a vote; a manager gives up its own, the leader too."""
+    """Promoted workers become voters, and even the leader can be demoted."""
     async with local_swarm(1, 2) as swarm:
         first = swarm.managers[0]
         second, third = swarm.workers
@@ -205,7 +204,10 @@ async def test_nodes_are_promoted_and_demoted() -> None:
 
 
 async def test_nodes_leave_and_are_removed() -> None:
-    """A worker says goodbye and is down at once; removed, it is gone; a manager leaves by force."""
+    """A worker that leaves is down at once and can be removed.
+
+    A manager needs ``force`` to leave.
+    """
     async with local_swarm(3, 2) as swarm:
         leader = await swarm.leader()
         worker = swarm["node-4"]
@@ -232,7 +234,7 @@ async def test_nodes_leave_and_are_removed() -> None:
 
 
 async def test_a_node_that_is_removed_by_force_stops() -> None:
-    """It is refused from then on, and its tasks are replaced elsewhere."""
+    """The swarm rejects the node from then on, and replaces its tasks elsewhere."""
     async with local_swarm(1, 2) as swarm:
         leader = swarm.managers[0]
         web = await leader.services.create("web", image="sleeper", replicas=3, restart_delay=0.1)
@@ -248,7 +250,7 @@ async def test_a_node_that_is_removed_by_force_stops() -> None:
 
 @pytest.mark.long
 async def test_the_whole_swarm_starts_again(tmp_path: Path) -> None:
-    """All nodes stop and start from their directories: identities, services and secrets stay."""
+    """Node identities, services and secrets survive a restart of all nodes."""
     async with local_swarm(3, 1, state_dir=tmp_path) as swarm:
         leader = await swarm.leader()
         await leader.secrets.create("password", "hunter2")
@@ -271,7 +273,7 @@ async def test_the_whole_swarm_starts_again(tmp_path: Path) -> None:
         async def new_ones_read_it() -> bool:
             try:
                 lines = [line async for line in web.logs() if line.task_id not in before]
-            except Unavailable:  # of a node that does not answer yet
+            except Unavailable:  # a node is not answering yet
                 return False
             assert all(line.text == "/run/secrets/password=hunter2" for line in lines)
             return len(lines) == 4
@@ -285,7 +287,6 @@ async def test_the_whole_swarm_starts_again(tmp_path: Path) -> None:
 
 
 async def test_each_node_runs_in_its_own_thread() -> None:
-    """Every node in a loop and thread of its own, over the same network."""
     raft = RaftConfig(id=1, election_timeout_ticks=20)
     async with local_swarm(
         3, 1, own_thread=True, raft=raft, executor="callable", images=IMAGES
@@ -303,7 +304,6 @@ async def test_each_node_runs_in_its_own_thread() -> None:
 
 
 async def test_node_crash_kills_only_its_own_processes() -> None:
-    """Real processes: those of the node that crashed are gone, all others go on."""
     async with local_swarm(1, 2, executor="process") as swarm:
         leader = swarm.managers[0]
         web = await leader.services.create("web", command=["sleep", "600"], replicas=3)

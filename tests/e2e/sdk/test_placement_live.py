@@ -98,7 +98,7 @@ async def test_explanation_ranks_the_nodes_for_a_placed_task() -> None:
 
 
 class WorkersOnly:
-    """Managers run nothing."""
+    """A filter that rejects managers."""
 
     name = "workers only"
 
@@ -113,7 +113,7 @@ class WorkersOnly:
 
 
 async def test_managers_use_a_custom_strategy_and_filters() -> None:
-    """Whoever asks (a what-if, an explanation, an outcome) is answered by the same ones."""
+    """Plans, explanations and outcomes all use the same plug-ins as the scheduler."""
     async with LocalSwarm(
         managers=1,
         workers=2,

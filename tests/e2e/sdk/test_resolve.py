@@ -37,7 +37,7 @@ async def test_service_and_task_names_resolve() -> None:
 
 
 async def test_names_resolve_to_no_old_task_after_an_update() -> None:
-    """Neither while new tasks start first, nor with changed names."""
+    """The update is start-first, so old and new tasks run side by side for a while."""
     async with one_node() as cluster:
         await cluster.networks.create("back")
         web = await cluster.services.create(

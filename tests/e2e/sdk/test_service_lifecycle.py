@@ -29,7 +29,7 @@ QUICK: dict[str, Any] = {"update_monitor": 0.2, "rollback_monitor": 0.2, "restar
 
 
 async def lines_of(service: Any) -> list[str]:
-    """What the running tasks of a service have written, in order of slots."""
+    """Return the log lines of a service's running tasks, in slot order."""
     found = []
     for task in sorted(await service.running(), key=lambda one: one.slot):
         found += [line.text async for line in task.logs()]
@@ -37,7 +37,7 @@ async def lines_of(service: Any) -> list[str]:
 
 
 async def shows(service: Any, lines: list[str]) -> None:
-    """Its tasks have written these lines; what has just started may still be about to."""
+    """Wait until the service's running tasks have logged exactly these lines."""
 
     async def seen() -> bool:
         return await lines_of(service) == lines
@@ -245,7 +245,7 @@ async def test_rotation_moves_every_service_and_removes_the_old_version() -> Non
         assert [config.name for config in await cluster.configs.list()] == ["app.conf_v2"]
         await shows(web, ["/app.conf=mode=2", "/run/secrets/key=three"] * 2)
         with pytest.raises(InvalidArgument, match=r"config not found: app\.conf"):
-            await web.rollback()  # what it would go back to is gone
+            await web.rollback()  # the previous config no longer exists
         with pytest.raises(InvalidArgument):
             await cluster.secrets.rotate("key_v3", "")
         with pytest.raises(NotFound):
@@ -388,7 +388,7 @@ def test_blocking_api_supports_updates_and_progress() -> None:
                 time.sleep(0.02)
 
 
-# -- an update that waits for a person
+# -- an update that pauses for approval
 
 
 async def test_an_update_pauses_until_it_is_resumed_or_rolled_back() -> None:
@@ -423,7 +423,7 @@ async def test_an_update_pauses_until_it_is_resumed_or_rolled_back() -> None:
 
         await web.update(env_add="V=3", pause_after=2)
         assert isinstance(await web.wait_converged(timeout=WAIT_S), Blocked)
-        await web.update(env_add="V=4")  # instead of the one that waits
+        await web.update(env_add="V=4")  # replaces the paused update
         assert isinstance(await web.wait_converged(timeout=WAIT_S), Blocked)
         assert web.value.previous_spec.task.container.env == ()
         await web.resume()
@@ -480,7 +480,7 @@ async def shows_log(service: Any, lines: list[str]) -> None:
 
 
 async def reasons(cluster: Any, service: Any, after: int) -> list[str]:
-    """Why its number of replicas changed."""
+    """Return the reasons of a service's scaling events."""
     async with aclosing(cluster.events(after, kinds=["service"])) as events:
         found = []
         with trio.move_on_after(0.1):

@@ -60,7 +60,7 @@ class Daemon:
         self.process.wait()
 
     def run(self, line: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
-        """``docker LINE``, whatever comes of it."""
+        """Run ``docker LINE`` without checking the exit code."""
         return subprocess.run(
             ["sh", "-c", f"docker {line}"],
             env={**os.environ, "DOCKER_HOST": self.address, "DOCKER_BUILDKIT": "0"},
@@ -86,17 +86,17 @@ class Daemon:
             time.sleep(0.2)
 
     def running(self, name: str, count: int) -> set[str]:
-        """The ids of the containers of a service, once there are so many, none beside."""
+        """Wait until a service has exactly ``count`` running containers, and return their ids."""
         listed = f"ps -q --no-trunc --filter label=com.docker.swarm.service.name={name}"
         return set(self.until(listed, lambda text: len(text.split()) == count).split())
 
     def end(self, name: str) -> None:
-        """Remove the only service, and have no containers."""
+        """Remove the only service, and wait until no containers remain."""
         self(f"service rm {name}")
         self.until("ps -aq", lambda text: not text)
 
     def fetch(self, url: str, wanted: str) -> None:
-        """Have a program of this host find this on a page."""
+        """Fetch ``url`` from the engine's network until the response contains ``wanted``."""
         program = f"import urllib.request as r; print(r.urlopen({url!r}, timeout=5).read())"
         deadline = time.monotonic() + PATIENCE_S
         while True:
@@ -122,7 +122,7 @@ def swarm(one: EngineProcess, **options) -> Iterator[Daemon]:
 
 @pytest.fixture(scope="module", params=NAMES_AS_PARAMS)
 def daemon(request: pytest.FixtureRequest) -> Iterator[Daemon]:
-    """One for all tests of an engine, with a swarm. They leave no service behind."""
+    """Yield a swarm that all tests of an engine share. Tests must remove their services."""
     with engine(request.param) as one, swarm(one) as daemon:
         yield daemon
 
@@ -199,14 +199,14 @@ def test_swarm_recovers_after_the_engine_is_killed(daemon: Daemon) -> None:
 
 
 def live(one: EngineProcess) -> dict[str, object]:
-    """The containers that run, with their names. What has ended may be removed at any time."""
+    """Return the running containers' names by id. Stopped ones may be removed at any time."""
     return {str(c["Id"]): c["Names"] for c in one.containers() if c["State"] == "running"}
 
 
 @pytest.mark.parametrize("name", NAMES)
 @pytest.mark.long
 def test_graceful_engine_restart_keeps_tasks_running(name: str) -> None:
-    """As in an upgrade. Docker has an option for it."""
+    """The engine restarts as in an upgrade. Docker needs ``--live-restore`` for this."""
     options = ("--live-restore",) if name == "docker" else ()
     with engine(name, options=options) as one, swarm(one) as daemon:
         daemon(f"service create --name lasting --replicas 2 {SLEEP}")

@@ -59,7 +59,7 @@ from pyswarm.testing.programs import PROGRAM_CHECKS
 pytestmark = pytest.mark.long
 
 ALL = os.environ.get("ENGINE_CHECKS") == "all"
-"""Both engines do every check; else Docker does those that take seconds, and Podman a few."""
+"""Whether both engines run every check. By default, Docker runs the quick ones and Podman a few."""
 
 CHECKS = (*EXECUTOR_CHECKS, *PROGRAM_CHECKS)
 SLOW = ("refuses_what_it_cannot_give",)  # dockerd looks for an unknown volume driver for 15 s
@@ -71,7 +71,7 @@ FOR_PODMAN = (
 ELSEWHERE = {
     ("podman", "mounts_what_volumes_ask_for"): "it takes a size for a quota of the disk",
 }
-"""What an engine does in its own way: see the table in docs/docker.md."""
+"""Checks in which an engine behaves differently, with the reason."""
 
 
 @pytest.fixture(scope="module", params=NAMES_AS_PARAMS)
@@ -401,7 +401,7 @@ async def test_task_streams_resume_after_an_engine_restart(
 
 
 async def keep_telling(streams: Execution) -> None:
-    """What is said while they are away is lost."""
+    """Send input repeatedly, because input is lost while the streams are disconnected."""
     while True:
         await streams.feed(b"two\n")
         await trio.sleep(0.1)
@@ -437,7 +437,10 @@ async def test_executor_connects_to_an_engine_with_mutual_tls(
 
 
 def self_signed(directory: Path) -> ssl.SSLContext:
-    """One certificate for both sides, in the files of ``DOCKER_CERT_PATH``; the server's side."""
+    """Write one certificate for both sides as in ``DOCKER_CERT_PATH``.
+
+    Return the server context.
+    """
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "engine")])
     now = datetime.now(UTC)

@@ -64,7 +64,7 @@ class BlockingRegistryProxy:
 
 @asynccontextmanager
 async def gated(directory: Path) -> AsyncIterator[tuple[BlockingRegistryProxy, str]]:
-    """A registry for ``me``, behind a gate; and an image that is there."""
+    """Yield a blocking proxy of a password-protected registry, and the name of an image in it."""
     (directory / "passwords").write_text(HTPASSWD)
     auth = f"auth: {{htpasswd: {{realm: here, path: {directory / 'passwords'}}}}}\n"
     async with registry(directory, auth) as host, trio.open_nursery() as nursery:

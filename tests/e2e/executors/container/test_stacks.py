@@ -18,7 +18,7 @@ SHOWS = "cat /run/secrets/*; env | grep DB_HOST; sleep 1000"
 
 @pytest.fixture
 def docker() -> Iterator[EngineProcess]:
-    """Its images of that name print what they were given, and sleep."""
+    """Yield an engine whose ``wordpress`` and ``mysql`` images print their inputs and sleep."""
     with engine("docker") as one:
         for name in ("wordpress", "mysql"):
             run = f'CMD ["sh", "-c", "{SHOWS}"]'

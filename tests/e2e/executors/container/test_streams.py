@@ -40,7 +40,7 @@ async def pass_on(source: trio.SocketStream, sink: trio.SocketStream) -> None:
 
 @asynccontextmanager
 async def behind_proxy(one: EngineProcess, answer: Answer) -> AsyncIterator[Bench]:
-    """An executor that gets its answers by ``answer(request, engine, client)``."""
+    """Yield an executor behind a proxy that responds with ``answer(request, engine, client)``."""
 
     async def serve(client: trio.SocketStream) -> None:
         there = await trio.open_unix_socket(one.address.removeprefix("unix://"))

@@ -1,7 +1,7 @@
-"""Control groups of version 2, on a real hierarchy where there is one, with what it has.
+"""cgroup v2 support, tested on the host's real hierarchy if there is one.
 
-A kernel whose controllers of CPU time, memory and processes are in use by version 1 still has a
-hierarchy of version 2, often with a controller that nobody took: the rules are the same for it.
+A kernel that binds the CPU, memory and pids controllers to cgroup v1 still has a v2 hierarchy,
+often with an unused controller. The same rules apply to that controller, so the tests use it.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ SPARE = (*CONTROLLERS, "hugetlb", "misc", "rdma")
 
 
 def hierarchy() -> Path | None:
-    """Where version 2 is mounted, for us to write to."""
+    """Return the writable cgroup v2 mount point, or None."""
     if can_make_namespaces():
         for line in Path("/proc/self/mounts").read_text(encoding="utf-8").splitlines():
             _, place, kind, options, *_ = line.split()
@@ -42,7 +42,7 @@ V2 = pytest.mark.skipif(hierarchy() is None, reason="no hierarchy of version 2 t
 
 @pytest.fixture
 def unit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[Path, Cgroups, int]]:
-    """A group with one process, as systemd makes for a service, and a node that it is home to."""
+    """Provide a cgroup with one process, like that of a systemd service, for a node to run in."""
     root = hierarchy()
     assert root is not None
     there = (root / "cgroup.controllers").read_text(encoding="ascii").split()
@@ -101,7 +101,7 @@ def test_only_the_groups_of_ended_nodes_are_swept(
 ) -> None:
     own, groups, _ = unit
     [living] = groups.make("t1", ResourceRequirements())
-    ended = own / f"pyswarm-{os.getpid()}-0"  # a process id says nothing in another namespace
+    ended = own / f"pyswarm-{os.getpid()}-0"  # pids are not unique across namespaces
     (ended / "t2").mkdir(parents=True)
     Cgroups.find(own.parent, tmp_path / "cgroup").sweep()
     assert Path(living).exists() and not ended.exists()

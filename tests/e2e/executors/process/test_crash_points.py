@@ -13,7 +13,7 @@ from pyswarm.ioutil.capabilities import can_make_namespaces
 
 TESTS = Path(__file__).parents[3]
 STEPS_MIN = 15
-"""So that a hook that sees nothing is no proof."""
+"""The fewest steps expected, so that the test fails if the audit hook sees nothing."""
 
 
 @pytest.mark.skipif(not can_make_namespaces(), reason="its task has mounts, which only root makes")

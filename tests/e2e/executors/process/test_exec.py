@@ -45,7 +45,7 @@ async def running(*, pids: int = 0, **fields: object) -> AsyncIterator[ProcessEx
 
 
 async def heard(execution: Execution) -> tuple[int, str, str]:
-    """Exit code and what it wrote."""
+    """Read an execution to its end, and return its exit code, stdout and stderr."""
     found = {"stdout": b"", "stderr": b""}
     while (output := await execution.read()) is not None:
         found[output[0]] += output[1]
@@ -58,7 +58,7 @@ def sh(script: str, **more: object) -> Command:
 
 
 async def is_gone(pid: int) -> None:
-    """Or a zombie, for whoever is to reap it."""
+    """Wait until a process has exited. A zombie counts as exited."""
     with suppress(FileNotFoundError, ProcessLookupError):
         while "\nState:\tZ" not in Path(f"/proc/{pid}/status").read_text():  # noqa: ASYNC110
             await trio.sleep(0.01)
@@ -89,7 +89,7 @@ async def test_exec_shares_the_environment_and_privileges_of_the_task() -> None:
 
 
 async def test_exec_streams_large_input_and_output() -> None:
-    """Input larger than any pipe, and output that nobody took yet; both ends are told."""
+    """The input exceeds the pipe buffers, and end-of-file is delivered in both directions."""
     async with running() as executor:
         script = "cat; echo done >&2; exit 3"
         execution = await executor.execute("t1", sh(script, stdin=True))
@@ -104,7 +104,8 @@ async def test_exec_streams_large_input_and_output() -> None:
             nursery.start_soon(feed)
             code, out, err = await heard(execution)
         assert (code, len(out), err) == (3, 8 * 65536, "done\n")
-        # What it leaves behind is the task's, and does not keep its streams open.
+        # A background process of the command belongs to the task, and does not keep the streams
+        # open.
         execution = await executor.execute("t1", sh("sleep 1000 & echo $!"))
         code, out, _ = await heard(execution)
         assert code == 0 and Path(f"/proc/{out.strip()}").exists()

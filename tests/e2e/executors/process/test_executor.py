@@ -47,7 +47,7 @@ async def first_line(bench: Bench, id: str) -> str:
 
 
 async def until(what: Callable[[], bool]) -> None:
-    """Wait for something outside of this process, which cannot tell us."""
+    """Poll for a condition outside this process."""
     while not what():  # noqa: ASYNC110
         await trio.sleep(0.002)
 
@@ -123,7 +123,7 @@ async def test_a_killed_supervisor_spares_a_task_that_has_the_same_id() -> None:
 
 
 async def test_executor_recovers_after_its_fork_server_is_killed() -> None:
-    """Its tasks end with it, and the next one starts as if nothing had been."""
+    """The fork server's tasks die with it, and the next task starts normally."""
     async with open_bench() as bench:
         id, pids = await family(bench)
         (zygote,) = children_of(os.getpid())
@@ -188,7 +188,7 @@ async def test_no_task_survives_its_node(number: int, forked: tuple[str, ...]) -
     await until(lambda: not any(map(is_alive, pids)))
     await until(lambda: not secrets.exists())
     if forked:
-        os.killpg(node.pid, signal.SIGKILL)  # the fork itself is not ours to end
+        os.killpg(node.pid, signal.SIGKILL)  # the executor does not stop the application's fork
         await until(lambda: sweep(secrets.parent.parent.parent) or not secrets.parents[1].exists())
     sweep(secrets.parent.parent.parent)
     assert not secrets.parent.parent.exists()
@@ -211,7 +211,7 @@ async def failure(container: ContainerSpec) -> TaskFailed:
         await bench.executor.prepare(task)
         with pytest.raises(TaskFailed) as caught:
             await bench.executor.start(task.id)
-        with pytest.raises(TaskFailed):  # and it stays so
+        with pytest.raises(TaskFailed):  # a retry fails too
             await bench.executor.start(task.id)
         await bench.executor.shutdown(task.id)
     return caught.value
@@ -290,7 +290,7 @@ async def test_invalid_container_specs_are_rejected(container: ContainerSpec, wh
 
 
 async def test_task_is_rejected_if_its_files_cannot_be_created(tmp_path: Path) -> None:
-    """With what the disk says. Any error of it will do; this one can be had for nothing."""
+    """The rejection includes the OS error. Any error would do, and this one is easy to cause."""
     async with open_bench(state_dir=tmp_path) as bench:
         (tmp_path / "tasks").rmdir()
         (tmp_path / "tasks").write_bytes(b"")

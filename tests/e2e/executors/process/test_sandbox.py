@@ -1,7 +1,7 @@
 """The sandbox of a process (mounts, files, names, limits), as root and as an ordinary user.
 
-As root everything is looked at from inside the task, and then the host is looked at: nothing of it
-may be there. What an ordinary user's node does is tried in a process of such a user.
+The tests for root inspect the sandbox from inside the task, and then check that nothing has leaked
+to the host. The tests for an ordinary user run in a process that has dropped its privileges.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ TARGETS = ("/app.conf", "/data", "/etc/deep", "/run/pyswarm", "/run/secrets")
 
 
 def there() -> list[str]:
-    """Those places of tasks that the host has too."""
+    """Return the tasks' mount targets that also exist on the host."""
     return [path for path in TARGETS if os.path.exists(path)]
 
 
@@ -76,7 +76,7 @@ async def run(
     executor: ProcessExecutor | None = None,
     generic: tuple[GenericResource, ...] = (),
 ) -> tuple[Exited, list[str]]:
-    """One task from preparing to removing; how it ended, and its lines."""
+    """Run one task through its lifecycle, and return its exit status and log lines."""
     spec = TaskSpec(container, resources=limits or ResourceRequirements())
     task = task_context(
         Task("t1", "s1", spec, assigned_generic=generic),
@@ -188,7 +188,7 @@ async def test_bind_mounts_expose_host_files_and_directories(tmp_path: Path) -> 
 
 @AS_ROOT
 async def test_bind_source_is_resolved_on_the_host_despite_other_mounts() -> None:
-    """Sources are those of the host, whatever else is mounted over them."""
+    """A bind source is resolved on the host, even if another mount hides that path in the task."""
     with tempfile.TemporaryDirectory(dir="/tmp") as place:
         Path(place, "f").write_text("there\n", encoding="utf-8")
         hides = Mount("/tmp", type=MountType.TMPFS)
@@ -317,7 +317,7 @@ def following(target: str, source: Path, propagation: str = "rslave") -> Mount:
 
 @contextlib.contextmanager
 def in_memory(path: Path, propagation: int) -> Iterator[None]:
-    """A directory of this host that something is mounted on."""
+    """Mount a tmpfs on ``path`` with the given propagation."""
     path.mkdir(exist_ok=True)
     sandbox.mount("tmpfs", str(path), "tmpfs", 0, "size=64k")
     try:
@@ -329,7 +329,7 @@ def in_memory(path: Path, propagation: int) -> Iterator[None]:
 
 @AS_ROOT
 async def test_slave_bind_propagation_shows_later_host_mounts(tmp_path: Path) -> None:
-    """And only this one, and nothing that the task mounts comes back."""
+    """Other propagation modes do not show them, and the task's own mounts never reach the host."""
     top, later, below = tmp_path / "top", tmp_path / "top/later", tmp_path / "top/below"
     with in_memory(top, MS_SHARED), in_memory(below, MS_SHARED):
         later.mkdir()
@@ -477,7 +477,7 @@ async def test_sandboxed_task_runs_as_another_user() -> None:
 async def test_another_user_can_use_its_work_directory_in_a_private_state_directory(
     tmp_path: Path,
 ) -> None:
-    """The state directory is the node's alone; a task's directory is its own all the same."""
+    """Only the node may enter the state directory, but a task can still use its work directory."""
     closed = tmp_path / "closed"
     closed.mkdir(mode=0o700)
     script = "pwd; touch mine; ls $PWD; touch /run/pyswarm/x 2>/dev/null || ls -d /etc"
@@ -583,7 +583,7 @@ async def test_killed_node_leaves_nothing_behind(tmp_path: Path, step: str) -> N
 
 
 async def as_ordinary_user(python: str) -> None:
-    """Everything that is tried by an ordinary user's node; asserts."""
+    """Run all sandbox checks for a node without root."""
 
     async def tried(
         script: str = "true", limits: ResourceRequirements | None = None, **fields: object
@@ -672,7 +672,7 @@ PYTHONS = (
 
 
 def may_run(python: str) -> bool:
-    """Whether an ordinary user may."""
+    """Return whether an ordinary user can run this interpreter."""
     try:
         return not subprocess.run([python, "-I", "-S", "-c", ""], user=NOBODY, cwd="/").returncode
     except PermissionError:
@@ -681,7 +681,7 @@ def may_run(python: str) -> bool:
 
 @pytest.mark.long
 def test_sandbox_works_without_root(tmp_path: Path) -> None:
-    """In a process of its own, which gives root up."""
+    """The checks run in a forked process that drops root."""
     if os.geteuid() != 0:
         trio.run(as_ordinary_user, sys.executable)
         return

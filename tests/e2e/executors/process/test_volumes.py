@@ -1,6 +1,6 @@
-"""Options of the volume driver ``local``: what is mounted while tasks use a volume, and for whom.
+"""Options of the ``local`` volume driver: what is mounted, for how long, and for which tasks.
 
-Refusals and failures are worded as recorded from Docker.
+Error messages match those recorded from Docker.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def using(
 
 
 async def told(executor: ProcessExecutor, task: TaskContext) -> list[str]:
-    """What a task prints, from its start to its end."""
+    """Run a task to completion, and return its log lines."""
     await executor.prepare(task)
     await executor.start(task.id)
     exited = await executor.wait(task.id)
@@ -49,7 +49,7 @@ async def told(executor: ProcessExecutor, task: TaskContext) -> list[str]:
 
 
 async def failure(executor: ProcessExecutor, task: TaskContext) -> str:
-    """Why a task cannot start."""
+    """Return the error message of a task that fails to start."""
     await executor.prepare(task)
     with pytest.raises(TaskFailed) as caught:
         await executor.start(task.id)
@@ -70,7 +70,7 @@ async def test_concurrent_tasks_share_one_mount(tmp_path: Path) -> None:
         await executor.start("t1")
         async with aclosing(executor.logs("t1", follow=True)) as lines:
             assert (await anext(lines)).data == b"there"
-        # The second one says nothing of a file system: the volume knows what it was made with.
+        # The second task gives no driver options, because the volume remembers them.
         assert await told(executor, using("t2", show, {})) == ["tmpfs", "7 750", "d", "out"]
         for subpath, inside in (("d", ["f"]), ("/d/.", ["f"]), ("/", ["d", "out"])):
             task = using(f"t3-{len(subpath)}{len(inside)}", "ls /mnt/v", {}, subpath=subpath)
@@ -104,7 +104,7 @@ async def test_volume_can_bind_a_host_directory(tmp_path: Path) -> None:
         shown = {one.name: one.options for one in await executor.volumes()}
         assert shown == {"vol": bind, "ro": read_only}
         assert await executor.prune_volumes() == ["ro", "vol"]
-    assert os.listdir(device) == ["f"]  # of the host's, nothing went with the volumes
+    assert os.listdir(device) == ["f"]  # removing the volumes leaves the host's files
 
 
 FAILURES = [
@@ -164,7 +164,7 @@ async def test_invalid_volume_options_are_rejected(
         assert str(caught.value) == why
         assert await executor.volumes() == []
         await executor.create_volume("vol", {})
-        await executor.prepare(using("t1", "true", options))  # it is there, and stays as it is
+        await executor.prepare(using("t1", "true", options))  # the existing volume is unchanged
 
 
 async def test_without_root_nothing_is_mounted(
@@ -178,7 +178,7 @@ async def test_without_root_nothing_is_mounted(
         assert str(caught.value) == f"create vol: its driver options require a mount{why}"
         with pytest.raises(TaskRejected, match='create vol: invalid option: "foo"'):
             await executor.create_volume("vol", {}, {"foo": "1"})
-        made = VolumeOptions(driver_options=TMPFS)  # by a node that did
+        made = VolumeOptions(driver_options=TMPFS)  # as created by an earlier node
         executor._directories.volumes.ensure("vol", made)
         with pytest.raises(TaskRejected) as caught:
             await executor.prepare(using("t1", "true", {}))
@@ -256,7 +256,7 @@ trio.run(main)
 @pytest.mark.long
 @AS_ROOT
 async def test_volume_mounts_disappear_when_the_node_is_killed(tmp_path: Path) -> None:
-    """With the node and its task, before any other node is there to see to it."""
+    """The mounts disappear with the node and its task, without clean-up by another node."""
     name = f"of-{os.getpid()}"
     node = subprocess.Popen(
         [sys.executable, "-c", NODE, str(tmp_path), name],
@@ -276,7 +276,7 @@ async def test_volume_mounts_disappear_when_the_node_is_killed(tmp_path: Path) -
 
 
 def namespaces_with(device: str) -> list[str]:
-    """Processes and threads that see something of that device mounted."""
+    """Return the mount tables of all processes and threads in which ``device`` is mounted."""
     found = []
     for path in (*Path("/proc").glob("[0-9]*/mounts"), *Path("/proc").glob("[0-9]*/task/*/mounts")):
         try:
@@ -289,7 +289,7 @@ def namespaces_with(device: str) -> list[str]:
 
 @AS_ROOT
 async def test_a_subpath_cannot_be_moved_out_of_its_volume(tmp_path: Path) -> None:
-    """Not even by a task that has the volume, after the other one was checked."""
+    """The subpath is replaced with a symlink between ``prepare`` and ``start``."""
     async with ProcessExecutor(tmp_path) as executor:
         await executor.create_volume("vol", {})
         data = tmp_path / "volumes" / "vol" / "data"
