@@ -156,7 +156,7 @@ async def measure(agents: int = 1000, seconds: float = 30.0) -> list[Row]:
                 assert player.stdin is not None
                 player.stdin.write(token + "\n")
                 player.stdin.flush()
-            store = cluster._member.node.store
+            store = cluster._store_backend.node.store
             await until(
                 lambda: sum(node.state is NodeState.READY for node in store.nodes()) == agents + 1
             )

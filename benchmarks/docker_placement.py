@@ -188,7 +188,7 @@ async def placed(swarm: Cluster, name: str, wanted: int) -> list[Task]:
                 seen.setdefault(task.slot or task.node_id, task)
         return list(seen.values()) if len(seen) >= wanted else None
 
-    member: Any = swarm._member
+    member: Any = swarm._store_backend
     found: list[Task] = await member.wait_until(look, timeout=PATIENCE_S)
     return found
 
@@ -212,7 +212,7 @@ async def compare(address: str, swarms: int, seed: int) -> Counter[str]:
 
 
 async def one_service(swarm: Cluster, spec: ServiceSpec) -> Counter[str]:
-    member: Any = swarm._member
+    member: Any = swarm._store_backend
     store = copied(await member.barrier())
     expected = foreseen(store, spec, time.time())
     await swarm.services.create(spec)
@@ -236,7 +236,7 @@ async def one_service(swarm: Cluster, spec: ServiceSpec) -> Counter[str]:
 
 async def emptied(swarm: Cluster) -> None:
     """Wait until no task is left that could hold resources."""
-    member: Any = swarm._member
+    member: Any = swarm._store_backend
 
     def look(store: Any) -> bool | None:
         return None if any(task.state <= TaskState.RUNNING for task in store.tasks()) else True

@@ -314,7 +314,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     @reads(on_workers=True)
     async def status(self) -> sdk.Status:
         """Return this node's view of itself and the swarm, without waiting. Works on workers."""
-        return await self._member.status()
+        return await self._store_backend.status()
 
     @local
     async def health(self) -> sdk.Health:
@@ -331,13 +331,15 @@ class Cluster(ApiObject, Closeable, target="cluster"):
 
     @reads(on_workers=True)
     async def _health(self) -> sdk.Health:
-        status = await self._member.status()
-        return sdk.health_checks.assess(status, sdk.health_checks.stored_contents(self._member))
+        status = await self._store_backend.status()
+        return sdk.health_checks.assess(
+            status, sdk.health_checks.stored_contents(self._store_backend)
+        )
 
     @reads(on_workers=True)
     async def wait_ready(self, *, timeout: float | None = None) -> None:
         """Wait until there is a leader and this node is ready. Raises ``DeadlineExceeded``."""
-        await self._member.wait_ready(timeout)
+        await self._store_backend.wait_ready(timeout)
 
     @reads(on_workers=True)
     async def wait_stopped(self) -> str:
@@ -347,7 +349,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     @writes
     async def leave(self, *, force: bool = False) -> None:
         """Leave the swarm; the node stops and deletes its state. A manager needs ``force``."""
-        await sdk.leave(self._member, force=force)
+        await sdk.leave(self._store_backend, force=force)
 
     @writes
     async def crash(self) -> None:
@@ -360,29 +362,29 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     @reads
     async def swarm(self) -> sdk.Swarm:
         """Return the swarm object: its settings and pools, without keys and tokens."""
-        return await sdk.swarm_object(self._member)
+        return await sdk.swarm_object(self._store_backend)
 
     @reads
     async def join_token(self, role: sdk.Role | str = "worker") -> str:
         """Return the token that admits ``"worker"`` or ``"manager"`` nodes. It is a secret."""
-        return await sdk.join_token(self._member, role)
+        return await sdk.join_token(self._store_backend, role)
 
     @writes
     async def rotate_join_token(self, role: sdk.Role | str = "worker") -> str:
         """Replace the token and return the new one; the old one admits no more nodes."""
-        return await sdk.rotate_join_token(self._member, role)
+        return await sdk.rotate_join_token(self._store_backend, role)
 
     @reads
     async def unlock_key(self) -> str:
         """Return the key that unlocks a restarted manager while autolock is on, ``SWMKEY-1-…``; ""
         while it is off. Keep it outside the swarm, and handle it like a password."""
-        return await sdk.unlock_key(self._member)
+        return await sdk.unlock_key(self._store_backend)
 
     @writes
     async def rotate_unlock_key(self) -> str:
         """Replace the unlock key and return the new one; "" while autolock is off. A manager that
         is down now needs the previous key to restart."""
-        return await sdk.rotate_unlock_key(self._member)
+        return await sdk.rotate_unlock_key(self._store_backend)
 
     @writes
     async def rotate_ca(
@@ -401,17 +403,17 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         root, signed by the current one) is needed if the swarm lacks the current key. Raises
         ``InvalidArgument``.
         """
-        return await sdk.authority.rotate_ca(self._member, cert, key, cross_signed)
+        return await sdk.authority.rotate_ca(self._store_backend, cert, key, cross_signed)
 
     @reads
     async def ca_rotation(self) -> sdk.authority.RotationProgress:
         """Return the progress of the root's rotation; ``is_done`` is true if there is none."""
-        return await sdk.authority.rotation_progress(self._member)
+        return await sdk.authority.rotation_progress(self._store_backend)
 
     @writes
     async def update(self, **settings: Unpack[sdk.SwarmSettings]) -> sdk.Swarm:
         """Change settings of the swarm (see :class:`SwarmSettings`), and return the new object."""
-        return await sdk.update(self._member, settings)
+        return await sdk.update(self._store_backend, settings)
 
     @writes(prepare=_absolute_path)
     async def backup(self, path: str | os.PathLike[str], *, stale: bool = False) -> sdk.Backup:
@@ -425,7 +427,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         and otherwise readable by the files' owner. ``pyswarm restore`` makes a state directory of
         it. Raises ``AlreadyExists``, ``ResourceExhausted`` (the disk is full) and ``Unavailable``.
         """
-        return await sdk.swarm.backup(self._member, path, stale=stale)
+        return await sdk.swarm.backup(self._store_backend, path, stale=stale)
 
     @local
     async def recover(self, *, dry_run: bool = False) -> sdk.Recovery:
@@ -447,7 +449,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         ``tasks.web`` are the addresses of the tasks of ``web``. A worker knows the networks of its
         own tasks. Raises ``NotFound``. See docs/networks.md.
         """
-        return await sdk.resolution.resolve(self._member, name)
+        return await sdk.resolution.resolve(self._store_backend, name)
 
     @streams
     def events(
@@ -460,7 +462,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         ``Compacted`` if the history does not reach back so far, for a position from before a
         restore, and for a reader that is too slow: then list the objects and watch again.
         """
-        return sdk.events.events(self._member, after, kinds)
+        return sdk.events.events(self._store_backend, after, kinds)
 
     def objects(self, cls: type[T], *, kind: str | None = None) -> sdk.Objects[T]:
         """Return the collection of objects whose specs are instances of ``cls``, an attrs class,
@@ -642,7 +644,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         given by name or by a constraint: ``lose="node.labels.rack==3"``.
         """
         changes = sdk.hypotheses(change, drain=drain, lose=lose, scale=scale, remove=remove)
-        return await sdk.plan(self._member, changes)
+        return await sdk.plan(self._store_backend, changes)
 
     @writes
     async def rebalance(
@@ -662,7 +664,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         Raises ``DeadlineExceeded`` after ``timeout`` seconds; the swarm then continues by itself.
         """
         return await sdk.rebalance(
-            self._member, services, max_moves, dry_run=dry_run, timeout=timeout
+            self._store_backend, services, max_moves, dry_run=dry_run, timeout=timeout
         )
 
     @overload
@@ -679,23 +681,23 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     ) -> sdk.Explanation | tuple[sdk.Explanation, ...]:
         """Explain why a task (a handle, a ``Task``, an id) is on its node or has none. For a
         service (also by name), return one :class:`Explanation` for each task it wants."""
-        return await sdk.explain(self._member, what)
+        return await sdk.explain(self._store_backend, what)
 
     @writes
     async def reschedule(self) -> None:
         """Try every waiting task again, because data that a custom filter or strategy reads has
         changed. The scheduler otherwise reuses their answers. Running tasks stay where they are."""
-        await sdk.reschedule(self._member)
+        await sdk.reschedule(self._store_backend)
 
     @writes
     async def remove_plugin(self, name: str) -> None:
         """Stop requiring a plug-in of ``Swarm.plugins``, which no manager may still have."""
-        await sdk.remove_plugin(self._member, name)
+        await sdk.remove_plugin(self._store_backend, name)
 
     @reads
     async def check(self) -> list[sdk.Violation]:
         """Return the invariants that the swarm's state violates; each is a bug in pyswarm."""
-        return await sdk.check(self._member)
+        return await sdk.check(self._store_backend)
 
     # -- running and finding an application's own work
 
@@ -713,7 +715,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         Raises ``Unavailable`` if the task is not running, and ``FailedPrecondition`` if it is on
         another node and no published port leads to it alone.
         """
-        return await sdk.address(self._member, task, port, protocol)
+        return await sdk.address(self._store_backend, task, port, protocol)
 
     @local
     async def run(
@@ -745,7 +747,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
 
     @reads
     async def _wait_for_job(self, id: str, version: int, error: str) -> tuple[sdk.Task, str]:
-        return await sdk.jobs.wait_for_task(self._member, id, version, error)
+        return await sdk.jobs.wait_for_task(self._store_backend, id, version, error)
 
     def __repr__(self) -> str:
         return f"<Cluster {self._backend.describe()}>"
@@ -776,7 +778,7 @@ def _start_node(constructor: str, parameters: Mapping[str, Any]) -> Startable[Cl
 async def _as_cluster(
     cls: type[Cluster], block: AbstractAsyncContextManager[Backend]
 ) -> AsyncIterator[Cluster]:
-    async with block as member, _closing(cls(member)) as cluster:
+    async with block as backend, _closing(cls(backend)) as cluster:
         yield cluster
 
 

@@ -47,7 +47,7 @@ async def obey(cluster: Cluster, command: str, argument: str) -> dict[str, Any]:
         case "leads":
             return {"leads": cluster.is_leader}
         case "refused":
-            endpoint = cluster._member.node.endpoint
+            endpoint = cluster._store_backend.node.endpoint
             return dict(endpoint.refused)  # type: ignore[attr-defined]
     raise AssertionError(command)
 

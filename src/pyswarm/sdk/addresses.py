@@ -18,21 +18,21 @@ LOOPBACK = "127.0.0.1"
 
 
 async def address(
-    member: StoreBackend, reference: object, port: int, protocol: str
+    backend: StoreBackend, reference: object, port: int, protocol: str
 ) -> tuple[str, int]:
     """Return the host and port at which a task serves its target ``port``."""
-    task: Task = await member.find("task", str(getattr(reference, "id", reference)))
+    task: Task = await backend.find("task", str(getattr(reference, "id", reference)))
     if task.state is not TaskState.RUNNING:
         raise Unavailable(
             f"task {task.name} has no address, because its state is {task.state}",
             hint="use a task of `await service.wait_converged()`",
         )
-    node_backend = member if has_node(member) else None
+    node_backend = backend if has_node(backend) else None
     has_network = node_backend is None or node_backend.mesh.has_tunnels
-    local_node = node_backend if task.node_id == member.node_id else None
-    published_port = _direct_port(member.store, task, port, protocol)
+    local_node = node_backend if task.node_id == backend.node_id else None
+    published_port = _direct_port(backend.store, task, port, protocol)
     is_host_port = any(port.published_port == published_port for port in task.port_status)
-    node = member.store.node(task.node_id)
+    node = backend.store.node(task.node_id)
     if published_port and has_network and node is not None:
         return split(node.addr).host, published_port
     if published_port and local_node is not None and local_node.mesh.is_on and not is_host_port:

@@ -63,7 +63,7 @@ class Rotation(ApiObject, target="rotation"):
     @reads
     async def progress(self) -> RotationProgress:
         """Return the current progress. Raises ``FailedPrecondition`` if a newer rotation began."""
-        return await self._member.read(self._read_progress)
+        return await self._store_backend.read(self._read_progress)
 
     @reads
     async def wait(self, *, timeout: float | None = None) -> RotationProgress:
@@ -85,7 +85,7 @@ class Rotation(ApiObject, target="rotation"):
             return progress if progress.is_done else None
 
         await self.progress()  # a follower's store may not show the rotation yet
-        return await self._member.wait_until(done, timeout=timeout, late=timeout_error)
+        return await self._store_backend.wait_until(done, timeout=timeout, late=timeout_error)
 
     def __aiter__(self) -> AsyncIterator[RotationProgress]:
         return self.steps()
@@ -106,7 +106,7 @@ class Rotation(ApiObject, target="rotation"):
             progress = self._read_progress(store)
             return progress if progress != known else None
 
-        return await self._member.wait_until(changed)
+        return await self._store_backend.wait_until(changed)
 
     def _read_progress(self, store: Store) -> RotationProgress:
         progress = progress_of(store)
@@ -134,24 +134,24 @@ def progress_of(store: Store) -> RotationProgress:
     return RotationProgress(False, root.rotation.cert, total - len(behind), total, behind)
 
 
-async def rotation_progress(member: StoreBackend) -> RotationProgress:
+async def rotation_progress(backend: StoreBackend) -> RotationProgress:
     """See ``cluster.ca_rotation``."""
-    require(member, "ca_rotation")
-    return await member.read(progress_of)
+    require(backend, "ca_rotation")
+    return await backend.read(progress_of)
 
 
 async def rotate_ca(
-    member: StoreBackend,
+    backend: StoreBackend,
     cert: Pem | None = None,
     key: Pem | None = None,
     cross_signed: Pem | None = None,
 ) -> Rotation:
     """See ``cluster.rotate_ca``."""
-    member = require_node(member, "ca_rotation")
-    member.check_manager()
+    backend = require_node(backend, "ca_rotation")
+    backend.check_manager()
     cert_pem, key_pem = _pem(cert, "cert"), _pem(key, "key")
     cross_signed_pem = _pem(cross_signed, "cross_signed")
-    await check_external(member, cert_pem, key_pem)
+    await check_external(backend, cert_pem, key_pem)
 
     def make_request(swarm: Swarm) -> UpdateSwarm:
         ca = attrs.evolve(
@@ -161,15 +161,15 @@ async def rotate_ca(
             force_rotate=swarm.spec.ca.force_rotate + (not cert_pem),
         )
         request = UpdateSwarm(swarm.version, attrs.evolve(swarm.spec, ca=ca))
-        return with_root(member, request, swarm, cross_signed=cross_signed_pem)
+        return with_root(backend, request, swarm, cross_signed=cross_signed_pem)
 
-    written = await change_swarm(member, make_request)
+    written = await change_swarm(backend, make_request)
     rotation = written.root_ca.rotation
-    return Rotation(member, written.root_ca.cert if rotation is None else rotation.cert)
+    return Rotation(backend, written.root_ca.cert if rotation is None else rotation.cert)
 
 
 def with_root(
-    member: NodeBackend, request: UpdateSwarm, swarm: Swarm, *, cross_signed: bytes = b""
+    backend: NodeBackend, request: UpdateSwarm, swarm: Swarm, *, cross_signed: bytes = b""
 ) -> UpdateSwarm:
     """Return the request with the root that its settings ask for.
 
@@ -186,9 +186,9 @@ def with_root(
         cert_pem=ca.signing_ca_cert,
         key_pem=ca.signing_ca_key or None,
         force=forced,
-        external=member.external_ca is not None,
+        external=backend.external_ca is not None,
         cross_signed_pem=cross_signed,
-        now=member.now(),
+        now=backend.now(),
     )
     ca = attrs.evolve(ca, signing_ca_cert=b"", signing_ca_key=b"")
     return attrs.evolve(request, spec=attrs.evolve(request.spec, ca=ca), root_ca=root)
@@ -202,10 +202,10 @@ def _pem(text: Pem | None, name: str) -> bytes:
     return text.encode() if isinstance(text, str) else text
 
 
-async def check_external(member: NodeBackend, cert: bytes, key: bytes) -> None:
+async def check_external(backend: NodeBackend, cert: bytes, key: bytes) -> None:
     """Check that the external CA signs for the root before the swarm depends on it."""
-    if cert and not key and member.external_ca is not None:
-        await core.probe(member.external_ca, cert, member.swarm_id, member.now())
+    if cert and not key and backend.external_ca is not None:
+        await core.probe(backend.external_ca, cert, backend.swarm_id, backend.now())
 
 
 def parse_root(cert: Pem | None, key: Pem | None, network: core.Network) -> core.RootCA | None:

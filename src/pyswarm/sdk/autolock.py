@@ -20,11 +20,11 @@ from pyswarm.sdk.backends.protocols import StoreBackend
 from pyswarm.sdk.handles import retry_on_conflict
 
 
-async def change_swarm(member: StoreBackend, make: Callable[[Swarm], UpdateSwarm]) -> Swarm:
+async def change_swarm(backend: StoreBackend, make: Callable[[Swarm], UpdateSwarm]) -> Swarm:
     """Update the swarm object; try again if another request changed it meanwhile."""
 
     async def attempt() -> Any:
-        return await member.request(make(await member.read(lambda store: store.swarm)))
+        return await backend.request(make(await backend.read(lambda store: store.swarm)))
 
     written: Swarm = await retry_on_conflict(attempt)
     return written

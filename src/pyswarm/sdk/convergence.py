@@ -23,7 +23,7 @@ Outcomes = tuple["core.Outcome", ...]
 
 
 async def wait_stable(
-    member: StoreBackend,
+    backend: StoreBackend,
     check: Callable[[Store], Outcomes | None],
     monitor_time_left: Callable[[Outcomes], float],
     *,
@@ -38,14 +38,14 @@ async def wait_stable(
     """
     deadline = trio.current_time() + (math.inf if timeout is None else checked_timeout(timeout))
     while True:
-        outcomes = await member.wait_until(check, timeout=timeout, late=timeout_error)
+        outcomes = await backend.wait_until(check, timeout=timeout, late=timeout_error)
         if (remaining := monitor_time_left(outcomes)) <= 0:
             return outcomes
         running = _running(outcomes)
         with trio.move_on_at(min(trio.current_time() + remaining, deadline)) as period:
-            await member.wait_until(functools.partial(_has_changed, check, running))
+            await backend.wait_until(functools.partial(_has_changed, check, running))
         if period.cancelled_caught:
-            latest = await member.wait_until(lambda view: check(view) or ())
+            latest = await backend.wait_until(lambda view: check(view) or ())
             if latest and _running(latest) <= running:
                 return latest
         if trio.current_time() >= deadline:

@@ -172,7 +172,7 @@ def _keep_registry_auth(spec: ServiceSpec, current: ServiceSpec) -> ServiceSpec:
 
 
 async def draft_deployment(
-    member: StoreBackend,
+    backend: StoreBackend,
     stack: Stack,
     *,
     prune: bool,
@@ -185,10 +185,10 @@ async def draft_deployment(
     """
     if resolve_image not in get_args(ResolveImage):
         raise InvalidArgument(f"resolve_image must be always, changed or never: {resolve_image!r}")
-    chosen = await _choose_versions(member, stack, is_preview)
+    chosen = await _choose_versions(backend, stack, is_preview)
     if stack.docker_services:
-        stack = await member.read(partial(_keep_docker_deployed_services, stack, chosen))
-    warnings = [*stack.warnings, *_start_order_warnings(member, stack)]
+        stack = await backend.read(partial(_keep_docker_deployed_services, stack, chosen))
+    warnings = [*stack.warnings, *_start_order_warnings(backend, stack)]
     warnings += [
         f"{kind} {name} keeps its rotated version {version.name}, because the files have content "
         "that was replaced; rotate it again to return to that content"
@@ -196,7 +196,7 @@ async def draft_deployment(
         if version.is_rotated
     ]
     warnings += [
-        text for network in stack.networks.values() for text in member.ignored_settings(network)
+        text for network in stack.networks.values() for text in backend.ignored_settings(network)
     ]
 
     def read_current(view: Reader) -> list[tuple[ServiceSpec, ServiceSpec | None]]:
@@ -211,13 +211,13 @@ async def draft_deployment(
         return pairs
 
     pinned: dict[str, ServiceSpec] = {}
-    spec_pairs = await member.read(read_current)
+    spec_pairs = await backend.read(read_current)
     limiter = trio.CapacityLimiter(REGISTRY_LOOKUPS_MAX)
 
     async def prepare(spec: ServiceSpec, current: ServiceSpec | None) -> None:
         async with limiter:
             pinned[spec.name], image_warnings = await pin_image(
-                member,
+                backend,
                 spec,
                 current=current,
                 force_resolve=resolve_image == "always",
@@ -238,7 +238,7 @@ async def draft_deployment(
         steps = deployment_steps(view, stack, wanted, chosen, prune=prune)
         return StackDraft(stack.name, steps, inverse_steps(view, steps), tuple(warnings))
 
-    return await member.read(decide)
+    return await backend.read(decide)
 
 
 def _keep_replicas(view: Reader, stack: Stack, spec: ServiceSpec) -> ServiceSpec:
@@ -276,10 +276,10 @@ def _keep_docker_deployed_services(
     return attrs.evolve(stack, services=services, warnings=tuple(warnings))
 
 
-def _start_order_warnings(member: StoreBackend, stack: Stack) -> Iterator[str]:
+def _start_order_warnings(backend: StoreBackend, stack: Stack) -> Iterator[str]:
     """Yield a warning for each service that should start after others, if the swarm cannot do
     that."""
-    for name in () if supports(member, "start_order") else stack.after:
+    for name in () if supports(backend, "start_order") else stack.after:
         location = stack.places.get(("service", name))
         problem = f"{name} starts at once: a Docker swarm does not let services wait for others"
         yield location.refuse(problem).message if location is not None else problem
@@ -306,7 +306,7 @@ def _check_external(view: Reader, stack: Stack) -> None:
 
 
 async def _choose_versions(
-    member: StoreBackend, stack: Stack, is_preview: bool
+    backend: StoreBackend, stack: Stack, is_preview: bool
 ) -> dict[tuple[Kind, str], ChosenVersion]:
     chosen = {}
     for kind in PAYLOAD_KINDS:
@@ -315,7 +315,7 @@ async def _choose_versions(
         for name, spec in specs.items():
             try:
                 version = await _choose_version(
-                    member, kind, spec, payloads.get(name), [*specs], is_preview
+                    backend, kind, spec, payloads.get(name), [*specs], is_preview
                 )
             except InvalidArgument as error:
                 error.details |= {"kind": kind, "name": name}
@@ -325,7 +325,7 @@ async def _choose_versions(
 
 
 async def _choose_version(
-    member: StoreBackend,
+    backend: StoreBackend,
     kind: Kind,
     spec: Any,
     payload: bytes | None,
@@ -335,67 +335,67 @@ async def _choose_version(
     """Return the latest version with the same payload, the version to which that payload was
     rotated, or a new version."""
     core.stack_rules.check_content(kind, spec, payload)
-    existing = await member.read(lambda view: versions(view, kind, spec.name, taken))
-    rotated, same = await _rotated_from(member, existing, payload), None
+    existing = await backend.read(lambda view: versions(view, kind, spec.name, taken))
+    rotated, same = await _rotated_from(backend, existing, payload), None
     for version in existing:
-        if await _is_same(member, version, spec, payload):
+        if await _is_same(backend, version, spec, payload):
             same = version
             break
     candidates = [version for version in existing if version is same or version in rotated]
-    if found := await member.read(lambda view: current_version(view, kind, candidates)):
+    if found := await backend.read(lambda view: current_version(view, kind, candidates)):
         return ChosenVersion(found.spec.name, is_rotated=found is not same)
     if (
         is_preview
         and kind == "secret"
         and payload is not None
-        and _is_incomparable(member, existing)
+        and _is_incomparable(backend, existing)
     ):
         return ChosenVersion(existing[0].spec.name)
-    name = await member.read(lambda view: next_name(view, kind, spec.name, taken))
-    sealed = None if payload is None else await member.seal(payload)
+    name = await backend.read(lambda view: next_name(view, kind, spec.name, taken))
+    sealed = None if payload is None else await backend.seal(payload)
     return ChosenVersion(name, is_new=True, sealed=sealed)
 
 
 async def _rotated_from(
-    member: StoreBackend, existing: Sequence[Payload], payload: bytes | None
+    backend: StoreBackend, existing: Sequence[Payload], payload: bytes | None
 ) -> list[Payload]:
     """Return the versions by which rotations have replaced ``payload``, since a deployment last
     changed it."""
     rotated = list(takewhile(lambda version: version.predecessors, existing))
     if not rotated or payload is None:
         return []
-    digest = (await member.seal(payload)).digest
+    digest = (await backend.seal(payload)).digest
     return [one for one in rotated if one.predecessors and digest in one.predecessors.digests]
 
 
 async def _is_same(
-    member: StoreBackend, existing: Payload, spec: Any, payload: bytes | None
+    backend: StoreBackend, existing: Payload, spec: Any, payload: bytes | None
 ) -> bool:
     """Return whether a version has this payload, and the same spec apart from name and labels."""
     if attrs.evolve(existing.spec, name=spec.name, labels=spec.labels) != spec:
         return False
     if payload is None:
         return existing.payload is None
-    return await member.has_payload(existing, payload)
+    return await backend.has_payload(existing, payload)
 
 
-async def compare_secrets(member: StoreBackend, stack: Stack) -> None:
+async def compare_secrets(backend: StoreBackend, stack: Stack) -> None:
     """If the swarm does not reveal secrets, ask it to compare them with those of the stack, so that
     unchanged secrets are recognized."""
-    if not isinstance(member, ComparesSecrets):
+    if not isinstance(backend, ComparesSecrets):
         return
     for name, payload in stack.secret_data.items():
-        for secret in await member.read(partial(_secret_versions, name, [*stack.secrets])):
-            if await member.has_payload(secret, payload) or await member.compare(secret, payload):
+        for secret in await backend.read(partial(_secret_versions, name, [*stack.secrets])):
+            if await backend.has_payload(secret, payload) or await backend.compare(secret, payload):
                 break
 
 
-async def unknown_secrets(member: StoreBackend, stack: Stack) -> tuple[str, ...]:
+async def unknown_secrets(backend: StoreBackend, stack: Stack) -> tuple[str, ...]:
     """Return a warning for each secret that cannot be compared without a write."""
     warnings = []
     for name in stack.secret_data:
-        existing = await member.read(partial(_secret_versions, name, [*stack.secrets]))
-        if _is_incomparable(member, existing):
+        existing = await backend.read(partial(_secret_versions, name, [*stack.secrets]))
+        if _is_incomparable(backend, existing):
             problem = f"whether secret {name} changes is not known before it is deployed"
             location = stack.places.get(("secret", name))
             description = location.refuse(problem).message if location is not None else problem
@@ -405,11 +405,11 @@ async def unknown_secrets(member: StoreBackend, stack: Stack) -> tuple[str, ...]
     return tuple(warnings)
 
 
-def _is_incomparable(member: StoreBackend, existing: Sequence[Any]) -> bool:
+def _is_incomparable(backend: StoreBackend, existing: Sequence[Any]) -> bool:
     """Return whether a secret has versions, none of which can be compared without a write."""
-    if not existing or not isinstance(member, ComparesSecrets):
+    if not existing or not isinstance(backend, ComparesSecrets):
         return False
-    return not any(member.is_known(secret) for secret in existing)
+    return not any(backend.is_known(secret) for secret in existing)
 
 
 def _secret_versions(name: str, taken: Sequence[str], view: Reader) -> list[Any]:

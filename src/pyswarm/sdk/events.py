@@ -258,12 +258,12 @@ class _EventSource:
 
     def __init__(
         self,
-        member: StoreBackend,
+        backend: StoreBackend,
         after: After,
         kinds: Collection[str],
         called_at: float | None = None,
     ) -> None:
-        self._member = member
+        self._backend = backend
         self._called_at = called_at
         """The time of the call, if the store was still catching up then. In that case ``after`` is
         too early, and older commits must be skipped."""
@@ -281,7 +281,7 @@ class _EventSource:
         try:
             await self._start()
         except Unavailable as error:
-            if not has_node(self._member) or self._member.has_stopped:
+            if not has_node(self._backend) or self._backend.has_stopped:
                 raise
             self._log_wait(error)  # the watch starts in `take`, once there is a leader
 
@@ -289,21 +289,21 @@ class _EventSource:
         if error.message != self._wait_reason:
             self._wait_reason = error.message
             fields = {"kind": "events", "reason": error.message}
-            log_event(self._member.node_id, "watch.waiting", "warning", fields)
+            log_event(self._backend.node_id, "watch.waiting", "warning", fields)
 
     def _can_resume_locally(self) -> bool:
         """Return whether this node has applied the position to resume at, so that it needs no
         leader."""
-        member, after = self._member, self._after
-        if not has_node(member) or not member.is_manager or self._called_at is not None:
+        backend, after = self._backend, self._after
+        if not has_node(backend) or not backend.is_manager or self._called_at is not None:
             return False
         if isinstance(after, Position):
-            after = after.version if after.epoch == member.epoch else None
-        return isinstance(after, int) and member.store.has_swarm and after <= member.store.version
+            after = after.version if after.epoch == backend.epoch else None
+        return isinstance(after, int) and backend.store.has_swarm and after <= backend.store.version
 
     async def _start(self) -> None:
-        store = self._member.store if self._can_resume_locally() else await self._member.barrier()
-        self._epoch = self._member.epoch
+        store = self._backend.store if self._can_resume_locally() else await self._backend.barrier()
+        self._epoch = self._backend.epoch
         after = version_of(self._after, self._epoch)
         if self._called_at is not None and after is not None:
             self._caught_up = store.version
@@ -318,23 +318,23 @@ class _EventSource:
 
     async def take(self) -> list[Event] | None:
         """Return the events committed since the last call; None once the node has stopped."""
-        member = self._member
+        backend = self._backend
         while (watch := self._watch) is None:
             try:
                 await self._start()
             except Unavailable as error:
-                if member.has_stopped:
+                if backend.has_stopped:
                     return None
                 self._log_wait(error)
-                await member.wait_changed()
+                await backend.wait_changed()
         while not (commits := self._take_new(watch)):
-            if member.has_stopped:
+            if backend.has_stopped:
                 return None
-            if member.store is not self._store:
+            if backend.store is not self._store:
                 raise Compacted(
                     "a snapshot replaced the store", hint="list the objects and start a new watch"
                 )
-            await member.wait_changed()
+            await backend.wait_changed()
         return [event for commit in commits for event in events_of(commit, self._epoch)]
 
     def _take_new(self, watch: core.Watch) -> list[Commit]:

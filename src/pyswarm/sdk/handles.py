@@ -88,12 +88,14 @@ class Handle(ApiObject, Generic[T]):
     @reads
     async def refresh(self, *, stale: bool = False) -> T:
         """Read the object again. Raises ``NotFound`` if it was removed."""
-        self.value = await self._member.read(self._current, stale=stale)
+        self.value = await self._store_backend.read(self._current, stale=stale)
         return self.value
 
     async def _refresh_first(self, timeout: float | None) -> T:
         """Read the object again, at the beginning of a wait."""
-        self.value = await with_timeout(lambda: self._member.read_first(self._current), timeout)
+        self.value = await with_timeout(
+            lambda: self._store_backend.read_first(self._current), timeout
+        )
         return self.value
 
     def _current(self, store: Any) -> T:
@@ -102,7 +104,7 @@ class Handle(ApiObject, Generic[T]):
 
     async def _send_request(self, body: Any) -> None:
         """Send one request that writes this object."""
-        self.value = await self._member.request(body)
+        self.value = await self._store_backend.request(body)
 
     async def _change(self, make: Callable[[T], Any]) -> None:
         """Send the request that ``make``, which may be async, builds from the current object. Retry
@@ -161,10 +163,10 @@ class Collection(ApiObject, Generic[H]):
 
         Raises ``NotFound``, and ``InvalidArgument`` if a prefix fits several objects.
         """
-        return self._wrap(await self._member.find(self.handle.kind, reference, stale=stale))
+        return self._wrap(await self._store_backend.find(self.handle.kind, reference, stale=stale))
 
     async def _list(self, filters: Mapping[str, object], stale: bool) -> builtins.list[H]:
-        objects = await self._member.list(self.handle.kind, dict(filters), stale=stale)
+        objects = await self._store_backend.list(self.handle.kind, dict(filters), stale=stale)
         return Handles(self._wrap(value) for value in objects)
 
     @reads

@@ -283,8 +283,8 @@ def _with_files(
 class JobRequests(ApiObject, target="jobs"):
     """Starts jobs, in the node or in a daemon."""
 
-    def __init__(self, member: Backend) -> None:
-        self._backend = member
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
 
     @writes
     async def _start(
@@ -292,23 +292,23 @@ class JobRequests(ApiObject, target="jobs"):
     ) -> Lock | None:
         """Create a job, its secrets and the lock that owns them in one commit. Return None, and
         change nothing, unless all managers can do that."""
-        member = self._member
-        check_not_worker(member, "locks")
-        if not member.store.has_swarm or member.store.swarm.format < ONE_COMMIT_FORMAT:
+        backend = self._store_backend
+        check_not_worker(backend, "locks")
+        if not backend.store.has_swarm or backend.store.swarm.format < ONE_COMMIT_FORMAT:
             return None
-        spec, _ = await pin_image(member, await resolve_references(member, spec))
+        spec, _ = await pin_image(backend, await resolve_references(backend, spec))
         spec, secrets = _with_files(spec, files)
         steps: list[Step] = [
-            CreateSecret(SecretSpec(name=name), await member.seal(data))
+            CreateSecret(SecretSpec(name=name), await backend.seal(data))
             for name, data in secrets.items()
         ]
-        lock = AcquireLock(lock_id, spec.name, ttl, member.node_id, pid, wait=False)
-        granted: Lock = await member.request(Together((*steps, CreateService(spec)), lock=lock))
+        lock = AcquireLock(lock_id, spec.name, ttl, backend.node_id, pid, wait=False)
+        granted: Lock = await backend.request(Together((*steps, CreateService(spec)), lock=lock))
         return granted
 
 
 async def wait_for_task(
-    member: StoreBackend, service: str, version: int, error: str
+    backend: StoreBackend, service: str, version: int, error: str
 ) -> tuple[Task, str]:
     """Wait until the task of the job that ``version`` created is over, or has an error other than
     ``error``. ``service`` is the job's id or name. Return the task and the name of its node."""
@@ -324,7 +324,7 @@ async def wait_for_task(
         node = store.node(task.node_id)
         return task, (node.hostname if node else "") or task.node_id
 
-    return await member.wait_until(read_task)
+    return await backend.wait_until(read_task)
 
 
 def _has_finished(task: Task) -> bool:

@@ -23,9 +23,9 @@ LINE_CHARACTERS = 500
 TIMEOUT_S = 2.0  # the lines are optional, so an unresponsive node must not delay the result
 
 
-async def last_lines(member: StoreBackend, task: Task | None) -> tuple[str, ...]:
+async def last_lines(backend: StoreBackend, task: Task | None) -> tuple[str, ...]:
     """Return the end of a failed task's log; nothing if it cannot be read."""
-    if task is None or task.state is not TaskState.FAILED or not supports(member, "last_lines"):
+    if task is None or task.state is not TaskState.FAILED or not supports(backend, "last_lines"):
         return ()
     collected: list[str] = []
 
@@ -34,19 +34,19 @@ async def last_lines(member: StoreBackend, task: Task | None) -> tuple[str, ...]
             truncated(line.data.decode(errors="replace"), LINE_CHARACTERS) for line in lines
         )
 
-    node = member.store.node(task.node_id)
+    node = backend.store.node(task.node_id)
     if node is not None and node.state is not NodeState.DOWN:
         with trio.move_on_after(TIMEOUT_S), suppress(SwarmError):
-            await member.log_broker.fetch(
+            await backend.log_broker.fetch(
                 node.id, node.addr, core.LogQuery(task.id, tail=LINES), put
             )
     return tuple(collected[-LINES:])
 
 
-async def with_last_lines(member: StoreBackend, explanation: core.Explanation) -> core.Explanation:
+async def with_last_lines(backend: StoreBackend, explanation: core.Explanation) -> core.Explanation:
     """Add the output of the explained task if it failed, or else of the failed task that it
     replaces."""
-    store = member.store
+    store = backend.store
     task = store.task(explanation.task_id)
     service = store.service(task.service_id) if task is not None else None
     # In a crash loop the replacement runs for a moment, and its note mentions the failure.
@@ -55,32 +55,32 @@ async def with_last_lines(member: StoreBackend, explanation: core.Explanation) -
         slot_tasks = core.tasks_of_slot(store, service, task.slot, task.node_id)
         ended = [task for task in slot_tasks if task.state > TaskState.RUNNING]
         task = max(ended, key=lambda task: task.created_at, default=None)
-    lines = await last_lines(member, task)
+    lines = await last_lines(backend, task)
     return attrs.evolve(explanation, last_lines=lines) if lines else explanation
 
 
-async def outcomes_with_last_lines(member: StoreBackend, outcomes: Outcomes) -> Outcomes:
+async def outcomes_with_last_lines(backend: StoreBackend, outcomes: Outcomes) -> Outcomes:
     """Add the output of a failed task to as many ``Failed`` outcomes as time allows."""
     results = list(outcomes)
     with trio.move_on_after(TIMEOUT_S):
         for position, outcome in enumerate(outcomes):
             if isinstance(outcome, core.Failed) and outcome.tasks:
-                lines = await last_lines(member, outcome.tasks[0])
+                lines = await last_lines(backend, outcome.tasks[0])
                 results[position] = attrs.evolve(outcome, last_lines=lines)
     return tuple(results)
 
 
 async def timeout_with_last_lines(
-    member: StoreBackend, service_id: str, error: DeadlineExceeded
+    backend: StoreBackend, service_id: str, error: DeadlineExceeded
 ) -> DeadlineExceeded:
     """Return the timeout of a wait for a service, with the output of its latest failed task."""
-    service = member.store.service(service_id)
+    service = backend.store.service(service_id)
     failed = [
         task
-        for task in member.store.tasks_of_service(service_id)
+        for task in backend.store.tasks_of_service(service_id)
         if task.state is TaskState.FAILED and service and task.spec_version == service.spec_version
     ]
-    lines = await last_lines(member, max(failed, key=lambda task: task.created_at, default=None))
+    lines = await last_lines(backend, max(failed, key=lambda task: task.created_at, default=None))
     if not lines:
         return error
     hint = [error.hint, "the last task that failed wrote:", *(f"  | {line}" for line in lines)]
@@ -91,11 +91,11 @@ async def timeout_with_last_lines(
 
 
 async def all_with_last_lines(
-    member: StoreBackend, explanations: tuple[core.Explanation, ...]
+    backend: StoreBackend, explanations: tuple[core.Explanation, ...]
 ) -> tuple[core.Explanation, ...]:
     """Apply :func:`with_last_lines` to as many explanations as time allows."""
     results = list(explanations)
     with trio.move_on_after(TIMEOUT_S):
         for position, explanation in enumerate(explanations):
-            results[position] = await with_last_lines(member, explanation)
+            results[position] = await with_last_lines(backend, explanation)
     return type(explanations)(results)

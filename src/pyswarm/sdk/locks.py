@@ -75,13 +75,13 @@ class Locks(ApiObject, target="locks"):
         of arrival. A lock that nobody holds is not listed.
         """
         require(self._backend, "locks")
-        check_not_worker(self._member, "locks")
+        check_not_worker(self._store_backend, "locks")
 
         def read_locks(store: Store) -> builtins.list[Lock]:
             matching = (lock for lock in store.all("lock") if name in (None, lock.name))
             return sorted(matching, key=lambda lock: lock.name)
 
-        return await self._member.read(read_locks, stale=stale)
+        return await self._store_backend.read(read_locks, stale=stale)
 
     @writes
     async def release(self, name: str) -> None:
@@ -92,31 +92,33 @@ class Locks(ApiObject, target="locks"):
         ``ttl``, and keep running until then. Raises ``NotFound`` if nobody holds the lock.
         """
         require(self._backend, "locks")
-        check_not_worker(self._member, "locks")
+        check_not_worker(self._store_backend, "locks")
         core.check_lock(name)
-        await self._member.request(ReleaseLock(name=name))
+        await self._store_backend.request(ReleaseLock(name=name))
 
     @writes
     async def _acquire(
         self, id: str, name: str, ttl: float, pid: int, wait: bool, limit: int = 1, rank: int = 0
     ) -> Lock | None:
-        check_not_worker(self._member, "locks")
+        check_not_worker(self._store_backend, "locks")
         if rank:
-            await self._member.barrier()  # a node that has just started may not know the format yet
-            rank = rank if has_format(self._member, core.RELEASES_FORMAT) else 0
-        body = AcquireLock(id, name, ttl, self._member.node_id, pid, wait, limit, rank)
-        lock: Lock | None = await self._member.request(body)
+            await (
+                self._store_backend.barrier()
+            )  # a node that has just started may not know the format yet
+            rank = rank if has_format(self._store_backend, core.RELEASES_FORMAT) else 0
+        body = AcquireLock(id, name, ttl, self._store_backend.node_id, pid, wait, limit, rank)
+        lock: Lock | None = await self._store_backend.request(body)
         return lock
 
     @writes
     async def _renew(self, id: str) -> None:
         # For a retried request, the leader returns the lock's current state: None if it is gone.
-        if await self._member.request(RenewLock(id)) is None:
+        if await self._store_backend.request(RenewLock(id)) is None:
             raise LeaseLost("the lease has expired")
 
     @writes
     async def _release(self, id: str, error: str) -> None:
-        await self._member.request(ReleaseLock(id, error))
+        await self._store_backend.request(ReleaseLock(id, error))
 
     @reads
     async def _wait_granted(self, id: str, version: int) -> int:
@@ -130,13 +132,13 @@ class Locks(ApiObject, target="locks"):
                 return 0 if store.version >= version else None
             return lock.token or None
 
-        return await self._member.wait_until(read_token)
+        return await self._store_backend.wait_until(read_token)
 
     @reads
     async def _wait_outranked(self, name: str, rank: int) -> None:
         """Wait until the lock's queue has an entry of a higher rank."""
-        await self._member.barrier()
-        await self._member.wait_until(
+        await self._store_backend.barrier()
+        await self._store_backend.wait_until(
             lambda store: (
                 any(lock.rank > rank for lock in store.select("lock", "queue", name)) or None
             )

@@ -152,13 +152,13 @@ class _LogStreamSource:
 
     def __init__(
         self,
-        member: StoreBackend,
+        backend: StoreBackend,
         select_tasks: TaskSelector,
         query: core.LogQuery,
         is_single_task: bool,
         display: dict[str, bool],
     ) -> None:
-        self._member = member
+        self._backend = backend
         self._select_tasks = select_tasks
         self._log_query = query
         self._is_single_task = is_single_task
@@ -172,9 +172,9 @@ class _LogStreamSource:
 
     async def open(self) -> None:
         """Start the sources. Raises ``FailedPrecondition`` on a worker."""
-        await self._member.barrier()
+        await self._backend.barrier()
         self._is_open = True
-        self._member.nursery.start_soon(self._run)
+        self._backend.nursery.start_soon(self._run)
 
     async def _run(self) -> None:
         with self._scope:
@@ -187,11 +187,11 @@ class _LogStreamSource:
     async def _follow_tasks(self, nursery: trio.Nursery) -> None:
         """Open a source for each task that has started and, while following, for each task that
         starts later."""
-        member = self._member
+        backend = self._backend
         while True:
             pending = False
             try:
-                tasks = self._select_tasks(member.store)
+                tasks = self._select_tasks(backend.store)
             except NotFound:
                 return  # the service or task was removed, so its open streams end too
             for task in tasks:
@@ -208,21 +208,21 @@ class _LogStreamSource:
                 nursery.start_soon(self._read, task)
             if not self._log_query.follow or (self._is_single_task and not pending):
                 return
-            member.check_alive()
-            await member.wait_changed()
+            backend.check_alive()
+            await backend.wait_changed()
 
     async def _read(self, task: Task) -> None:
         async def put(lines: core.Lines) -> None:
             await self._send.send([self._line(task, line) for line in lines])
 
-        node = self._member.store.node(task.node_id)
+        node = self._backend.store.node(task.node_id)
         query = attrs.evolve(self._log_query, task_id=task.id)
         try:
             if not task.keeps_log:
                 raise Unimplemented(NO_READING)
             if node is None or node.state is NodeState.DOWN:
                 raise Unavailable("the task's node is down or was removed")
-            await self._member.log_broker.fetch(task.node_id, node.addr, query, put)
+            await self._backend.log_broker.fetch(task.node_id, node.addr, query, put)
         except Unavailable:
             self._missing[f"node {task.node_id} is not available"] = None
         except SwarmError as error:
@@ -284,7 +284,7 @@ class LogOptions(TypedDict, total=False):
 
 
 def read_logs(
-    member: StoreBackend, select_tasks: TaskSelector, options: LogOptions, *, task_id: str = ""
+    backend: StoreBackend, select_tasks: TaskSelector, options: LogOptions, *, task_id: str = ""
 ) -> Stream[TaskLine]:
     """Yield the lines of the tasks that ``select_tasks`` finds, as they arrive. ``task_id`` is set
     for the log of a single task.
@@ -296,7 +296,7 @@ def read_logs(
     """
     remaining: dict[str, Any] = dict(options)
     display = {name: bool(remaining.pop(name, False)) for name in ("timestamps", "details")}
-    query = log_query(task_id, now=member.now(), **remaining)
+    query = log_query(task_id, now=backend.now(), **remaining)
     return Stream(
-        member.loop, _LogStreamSource(member, select_tasks, query, bool(task_id), display)
+        backend.loop, _LogStreamSource(backend, select_tasks, query, bool(task_id), display)
     )

@@ -52,7 +52,7 @@ class NetworkHandle(Handle[Network], target="network"):
     @writes
     async def remove(self) -> None:
         """Remove the network. Raises ``FailedPrecondition`` while a service or task uses it."""
-        await self._member.request(core.RemoveNetwork(self.id))
+        await self._store_backend.request(core.RemoveNetwork(self.id))
 
 
 @exported_by("pyswarm")
@@ -85,11 +85,11 @@ class Networks(Collection[NetworkHandle], target="networks"):
         ``AlreadyExists``, ``PoolExhausted``, and ``FailedPrecondition`` if an IPAM driver fails.
         """
         spec = network_spec(spec, subnet, gateway, ip_range, fields)
-        network = await self._member.request(core.CreateNetwork(spec))
+        network = await self._store_backend.request(core.CreateNetwork(spec))
         if supports(self._backend, "own_store") and core.awaits_subnets(network):
             network = await self._with_subnets(network.id, spec.name)
         handle = self._wrap(network)
-        handle.warnings = self._member.ignored_settings(spec)
+        handle.warnings = self._store_backend.ignored_settings(spec)
         return handle
 
     async def _with_subnets(self, network_id: str, name: str) -> Network:
@@ -102,13 +102,13 @@ class Networks(Collection[NetworkHandle], target="networks"):
             return network if network.ipam else None
 
         try:
-            await self._member.barrier()
-            return await self._member.wait_until(
+            await self._store_backend.barrier()
+            return await self._store_backend.wait_until(
                 has_driver_answered, timeout=core.REQUEST_TIMEOUT_S
             )
         except (FailedPrecondition, DeadlineExceeded):
             with suppress(SwarmError):
-                await self._member.request(core.RemoveNetwork(network_id))
+                await self._store_backend.request(core.RemoveNetwork(network_id))
             raise
 
 

@@ -59,19 +59,20 @@ class ApiObject:
     The server recreates an object as ``cls(backend)``, or as ``cls(backend, state)`` if the class
     defines ``_state``.
 
-    Throughout the SDK, a parameter or attribute named ``member`` holds a backend. Earlier releases
-    had only one kind of backend, ``Member``.
+    Released signatures call their backend parameter ``member``, and have to keep that name.
     """
 
     _target: ClassVar[str]
     _backend: Backend
 
     @property
-    def _member(self) -> StoreBackend:
+    def _store_backend(self) -> StoreBackend:
         """The backend, for the body of a declared method, which runs only where the store is."""
         backend = self._backend
         assert has_store(backend), "code that runs in a client must use _backend"
         return backend
+
+    _member = _store_backend  # the former name, until its last users are renamed
 
     def __init_subclass__(cls, target: str = "", **options: Any) -> None:
         super().__init_subclass__(**options)

@@ -56,7 +56,7 @@ class SecretHandle(Handle[Secret], target="secret"):
     @writes
     async def remove(self) -> None:
         """Remove the secret. Raises ``InvalidArgument`` while a service refers to it."""
-        await self._member.request(RemoveSecret(self.id))
+        await self._store_backend.request(RemoveSecret(self.id))
 
 
 @exported_by("pyswarm")
@@ -80,7 +80,7 @@ class ConfigHandle(Handle[Config], target="config"):
             raise FailedPrecondition(
                 "this config is supplied by a driver, so only tasks can read it"
             )
-        return await self._member.open_sealed(config.payload)
+        return await self._store_backend.open_sealed(config.payload)
 
     @writes
     async def update(self, *, labels: Mapping[str, str]) -> None:
@@ -94,7 +94,7 @@ class ConfigHandle(Handle[Config], target="config"):
     @writes
     async def remove(self) -> None:
         """Remove the config. Raises ``InvalidArgument`` while a service refers to it."""
-        await self._member.request(RemoveConfig(self.id))
+        await self._store_backend.request(RemoveConfig(self.id))
 
 
 async def _read_data(collection: _Payloads[Any], arguments: dict[str, Any]) -> None:
@@ -151,20 +151,20 @@ class _Payloads(Collection[H]):
         if driver_spec is not None:
             if data is not None:
                 raise InvalidArgument("pass either a payload or a driver, not both")
-            self._member.check_driver(driver)
+            self._store_backend.check_driver(driver)
         else:
             if data is None:
                 raise InvalidArgument(f"{self.handle.kind} needs a payload, or a driver")
             sealed = await self._seal_payload(data, templating)
         create: Any = self.create_class
-        return self._wrap(await self._member.request(create(spec, sealed)))
+        return self._wrap(await self._store_backend.request(create(spec, sealed)))
 
     async def _seal_payload(self, data: Source, templating: str = "") -> Sealed:
         kind: Any = self.handle.kind
         plaintext = await read_payload(kind, data)
         core.check_payload_size(kind, len(plaintext))
         core.check_payload(plaintext, templating)
-        return await self._member.seal(plaintext)
+        return await self._store_backend.seal(plaintext)
 
     @writes(prepare=_read_data)
     async def rotate(
@@ -186,7 +186,12 @@ class _Payloads(Collection[H]):
         sealed = await self._seal_payload(data)
         return self._wrap(
             await rotate(
-                self._member, kind, trimmed(name), sealed, timeout=timeout, remove_old=remove_old
+                self._store_backend,
+                kind,
+                trimmed(name),
+                sealed,
+                timeout=timeout,
+                remove_old=remove_old,
             )
         )
 

@@ -14,7 +14,7 @@ from pyswarm.sdk.backends.protocols import StoreBackend
 
 
 async def pin_image(
-    member: StoreBackend,
+    backend: StoreBackend,
     spec: ServiceSpec,
     *,
     current: ServiceSpec | None = None,
@@ -31,16 +31,16 @@ async def pin_image(
     auth = spec.task.container.registry_auth if spec.task.container is not None else ""
     sealed = sealed_auth(auth)
     if sealed is not None:
-        auth = (await member.open_sealed(sealed)).decode("utf-8", "replace")
+        auth = (await backend.open_sealed(sealed)).decode("utf-8", "replace")
     warning = ""
     pinned = core.keep_pinned(spec, current) if current is not None and not force_resolve else None
     if pinned is not None:
         spec = pinned
     elif resolve and (current is None or force_resolve or _image(spec) != _image(current)):
-        spec, warning = await core.pin(member.images, spec, auth=auth)
+        spec, warning = await core.pin(backend.images, spec, auth=auth)
     if auth and sealed is None:
-        spec = await _with_sealed_auth(member, spec, current, auth)
-    return spec, (*([warning] if warning else []), *member.ignored_settings(spec))
+        spec = await _with_sealed_auth(backend, spec, current, auth)
+    return spec, (*([warning] if warning else []), *backend.ignored_settings(spec))
 
 
 def _image(spec: ServiceSpec) -> str:
@@ -48,7 +48,7 @@ def _image(spec: ServiceSpec) -> str:
 
 
 async def _with_sealed_auth(
-    member: StoreBackend, spec: ServiceSpec, current: ServiceSpec | None, auth: str
+    backend: StoreBackend, spec: ServiceSpec, current: ServiceSpec | None, auth: str
 ) -> ServiceSpec:
     """Return ``spec`` with sealed credentials. If ``current`` has the same credentials, its
     ciphertext is reused."""
@@ -59,7 +59,7 @@ async def _with_sealed_auth(
         current.task.container.registry_auth if current and current.task.container else ""
     )
     current_sealed = sealed_auth(current_auth)
-    if current_sealed is not None and await member.open_sealed(current_sealed) == auth.encode():
+    if current_sealed is not None and await backend.open_sealed(current_sealed) == auth.encode():
         encoded = current_auth
-    encoded = encoded or auth_text(await member.seal(auth.encode()))
+    encoded = encoded or auth_text(await backend.seal(auth.encode()))
     return with_container(spec, registry_auth=encoded)

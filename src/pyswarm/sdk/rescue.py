@@ -22,33 +22,33 @@ class Rescue(ApiObject, target="rescue"):
     """The steps that run on a replica. A recovery has two, so that a client whose replica restarts
     during the second step repeats that step instead of planning again."""
 
-    def __init__(self, member: Backend) -> None:
-        self._backend = member
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
 
     @reads
     async def _plan(self) -> Recovery:
-        return await require_node(self._member, "recover").plan_recovery()
+        return await require_node(self._store_backend, "recover").plan_recovery()
 
     @writes
     async def _carry_out(self, plan: Recovery) -> None:
-        await require_node(self._member, "recover").recover(plan)
+        await require_node(self._store_backend, "recover").recover(plan)
 
     @streams
     def _backup_parts(self, stale: bool) -> Stream[bytes]:
-        member = require_node(self._member, "backup")
-        return Stream(member.loop, _BackupParts(member, stale))
+        backend = require_node(self._store_backend, "backup")
+        return Stream(backend.loop, _BackupParts(backend, stale))
 
 
 class _BackupParts:
     """The state of a manager at the moment when the stream is opened."""
 
-    def __init__(self, member: NodeBackend, stale: bool) -> None:
-        self._member = member
+    def __init__(self, backend: NodeBackend, stale: bool) -> None:
+        self._backend = backend
         self._stale = stale
         self._parts: deque[bytes] = deque()
 
     async def open(self) -> None:
-        self._parts.extend(core.encode_image(await self._member.capture(stale=self._stale)))
+        self._parts.extend(core.encode_image(await self._backend.capture(stale=self._stale)))
 
     async def take(self) -> list[bytes] | None:
         count = min(len(self._parts), PARTS_PER_FRAME)

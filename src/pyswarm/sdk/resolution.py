@@ -58,19 +58,19 @@ class Resolved(Serializable):
         return f"<{self.name}: {listed}{'' if self.is_reachable else ' (not reachable from here)'}>"
 
 
-async def resolve(member: StoreBackend, name: str) -> Resolved:
+async def resolve(backend: StoreBackend, name: str) -> Resolved:
     """Find the addresses of ``name``. Raises ``NotFound``, which suggests a similar name."""
-    member = require_node(member, "resolve")
+    backend = require_node(backend, "resolve")
     check_type("name", name, str, "a string")
     normalized = trimmed(name).rstrip(".").lower()
-    local_names, node_id = member.names, member.node_id
-    if member.is_manager:
-        return await member.read(
+    local_names, node_id = backend.names, backend.node_id
+    if backend.is_manager:
+        return await backend.read(
             lambda store: _look_up(
                 candidate_names(store, normalized), local_names, node_id, normalized, store
             )
         )
-    member.check_alive()
+    backend.check_alive()
     return _look_up(
         local_names, local_names, node_id, normalized, None
     )  # a worker has no store to read

@@ -85,7 +85,7 @@ def kind_of(obj: core.Payload) -> core.Kind:
 
 
 async def rotate(
-    member: StoreBackend,
+    backend: StoreBackend,
     kind: core.Kind,
     name: str,
     sealed: Sealed,
@@ -101,14 +101,14 @@ async def rotate(
             hint="the running updates continue, and the old version still exists",
         )
 
-    run = partial(_run_rotation, member, kind, name, sealed, remove_old)
+    run = partial(_run_rotation, backend, kind, name, sealed, remove_old)
     return await with_timeout(run, timeout, timeout_error)
 
 
 async def _run_rotation(
-    member: StoreBackend, kind: core.Kind, name: str, sealed: Sealed, remove_old: bool
+    backend: StoreBackend, kind: core.Kind, name: str, sealed: Sealed, remove_old: bool
 ) -> core.Payload:
-    versions, next_name = await member.read(lambda view: find_versions(view, kind, name))
+    versions, next_name = await backend.read(lambda view: find_versions(view, kind, name))
     old, ids = versions[0], tuple(version.id for version in versions)
     core.check_name(next_name)
     if old.spec.driver is not None:
@@ -117,9 +117,9 @@ async def _run_rotation(
         )
     spec = attrs.evolve(old.spec, name=next_name)
     create: Any = CreateSecret if kind == "secret" else CreateConfig
-    replaces = ids if has_format(member, core.ROTATIONS_FORMAT) else ()
-    new: core.Payload = await member.request(create(spec, sealed, replaces=replaces))
-    users = await member.read(lambda view: _services_using(view, kind, ids))
+    replaces = ids if has_format(backend, core.ROTATIONS_FORMAT) else ()
+    new: core.Payload = await backend.request(create(spec, sealed, replaces=replaces))
+    users = await backend.read(lambda view: _services_using(view, kind, ids))
     # An unused later version may have been created by hand for future use, so it is kept.
     to_remove = [
         version
@@ -132,11 +132,11 @@ async def _run_rotation(
         async with trio.open_nursery() as nursery:
             for service in users:
                 nursery.start_soon(
-                    _migrate_service, member, service.id, ids, new, failures, refusals
+                    _migrate_service, backend, service.id, ids, new, failures, refusals
                 )
     if users and len(refusals) == len(users):
         with suppress(SwarmError):  # no service uses it, so the rotation leaves nothing behind
-            await member.request((RemoveSecret if kind == "secret" else RemoveConfig)(new.id))
+            await backend.request((RemoveSecret if kind == "secret" else RemoveConfig)(new.id))
         raise refusals[users[0].id]
     for refusal in refusals.values():
         if not isinstance(refusal, FailedPrecondition | InvalidArgument):
@@ -151,7 +151,7 @@ async def _run_rotation(
         )
     if remove_old:
         for version in to_remove:
-            await _remove(member, kind, version)
+            await _remove(backend, kind, version)
     return new
 
 
@@ -162,7 +162,7 @@ def _services_using(view: Reader, kind: core.Kind, ids: Iterable[str]) -> list[S
 
 
 async def _migrate_service(
-    member: StoreBackend,
+    backend: StoreBackend,
     service_id: str,
     old: Collection[str],
     new: core.Payload,
@@ -172,7 +172,7 @@ async def _migrate_service(
     """Update one service and wait for the outcome. A failure is added to ``failures``, and to
     ``refusals`` too if the update was refused."""
     try:
-        service = await _update(member, service_id, old, new)
+        service = await _update(backend, service_id, old, new)
     except SwarmError as error:
         if error.details.get("outcome") == "unknown":
             raise
@@ -182,11 +182,11 @@ async def _migrate_service(
         return
     update = service.spec.update
     is_monitored = update is not None and update.failure_action is FailureAction.ROLLBACK
-    watcher = core.ConvergenceWatcher(service, member.make_scheduler, monitored=is_monitored)
+    watcher = core.ConvergenceWatcher(service, backend.make_scheduler, monitored=is_monitored)
     try:
         # A read barrier, so that this member's store contains the update.
-        await member.read(lambda view: None)
-        outcome: Any = await member.wait_until(watcher.check)
+        await backend.read(lambda view: None)
+        outcome: Any = await backend.wait_until(watcher.check)
     except NotFound:
         return  # the service was removed meanwhile, so it no longer uses the old version
     if not isinstance(outcome, core.Converged):
@@ -194,14 +194,14 @@ async def _migrate_service(
 
 
 async def _update(
-    member: StoreBackend, service_id: str, old: Collection[str], new: core.Payload
+    backend: StoreBackend, service_id: str, old: Collection[str], new: core.Payload
 ) -> Service | None:
     async def attempt() -> Any:
-        current = await member.read(lambda view: view.service(service_id))
+        current = await backend.read(lambda view: view.service(service_id))
         spec = with_new_version(current.spec, old, new) if current is not None else None
         if current is None or spec is None or spec == current.spec:
             return None
-        return await member.request(UpdateService(current.id, current.version, spec))
+        return await backend.request(UpdateService(current.id, current.version, spec))
 
     with suppress(NotFound):
         written: Service | None = await retry_on_conflict(attempt)
@@ -209,7 +209,7 @@ async def _update(
     return None
 
 
-async def _remove(member: StoreBackend, kind: core.Kind, old: core.Payload) -> None:
+async def _remove(backend: StoreBackend, kind: core.Kind, old: core.Payload) -> None:
     """Remove the old version once no task needs it. It stays if a service uses it again."""
 
     def is_free(view: Reader) -> bool | None:
@@ -217,9 +217,9 @@ async def _remove(member: StoreBackend, kind: core.Kind, old: core.Payload) -> N
             return False
         return None if any(_task_needs(task, old) for task in view.tasks()) else True
 
-    if await member.wait_until(is_free):
+    if await backend.wait_until(is_free):
         try:
-            await member.request((RemoveSecret if kind == "secret" else RemoveConfig)(old.id))
+            await backend.request((RemoveSecret if kind == "secret" else RemoveConfig)(old.id))
         except (InvalidArgument, NotFound):
             return  # it is in use again, or was removed concurrently
 

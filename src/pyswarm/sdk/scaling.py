@@ -33,13 +33,13 @@ AUTOSCALING_FORMAT = 5  # the format that introduced ``Service.is_autoscaled``
 class ScalingRequests(ApiObject, target="scaling"):
     """The requests of an autoscaler, in the node or in a daemon."""
 
-    def __init__(self, member: Backend) -> None:
-        self._backend = member
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
 
     @writes
     async def _mark_autoscaled(self, service_id: str) -> None:
-        if has_format(self._member, AUTOSCALING_FORMAT):
-            await self._member.request(core.UpdateService(service_id, 0, autoscale=True))
+        if has_format(self._store_backend, AUTOSCALING_FORMAT):
+            await self._store_backend.request(core.UpdateService(service_id, 0, autoscale=True))
 
 
 @exported_by("pyswarm")

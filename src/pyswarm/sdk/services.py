@@ -131,16 +131,16 @@ class ServiceHandle(Handle[Service], target="service"):
         changes = with_host_paths(changes)
 
         async def change(current: Service) -> core.UpdateService:
-            ids = await network_ids(self._member, changes)
+            ids = await network_ids(self._store_backend, changes)
             wanted = changed(
                 current.spec,
                 changes,
                 network_id=lambda name: ids.get(name, name),
                 endpoint=current.endpoint,
             )
-            wanted = await resolve_references(self._member, wanted)
+            wanted = await resolve_references(self._store_backend, wanted)
             wanted, self.warnings = await pin_image(
-                self._member, wanted, current=current.spec, force_resolve="image" in changes
+                self._store_backend, wanted, current=current.spec, force_resolve="image" in changes
             )
             return _update(current, wanted)
 
@@ -148,11 +148,13 @@ class ServiceHandle(Handle[Service], target="service"):
 
     async def _replace(self, spec: ServiceSpec) -> None:
         seen = (self.value.spec_version, self.value.spec_written)
-        spec = await resolve_references(self._member, core.with_force_count(spec, self.value.spec))
-        spec, self.warnings = await pin_image(self._member, spec, current=self.value.spec)
+        spec = await resolve_references(
+            self._store_backend, core.with_force_count(spec, self.value.spec)
+        )
+        spec, self.warnings = await pin_image(self._store_backend, spec, current=self.value.spec)
 
         async def attempt() -> None:
-            current = await self._member.read(self._current)
+            current = await self._store_backend.read(self._current)
             if (current.spec_version, current.spec_written) != seen:
                 raise OutOfSequence(
                     "update out of sequence",
@@ -195,7 +197,7 @@ class ServiceHandle(Handle[Service], target="service"):
     @writes
     async def remove(self) -> None:
         """Remove the service; its tasks are shut down."""
-        await self._member.request(core.RemoveService(self.id))
+        await self._store_backend.request(core.RemoveService(self.id))
 
     @reads
     async def tasks(
@@ -204,7 +206,7 @@ class ServiceHandle(Handle[Service], target="service"):
         """Return the service's tasks, ended ones included; filters as in ``tasks.list``."""
         if "service" in filters:
             raise InvalidArgument("the tasks of a service cannot be filtered by service")
-        return await Tasks(self._member)._list({**filters, "service": self.id}, stale)
+        return await Tasks(self._store_backend)._list({**filters, "service": self.id}, stale)
 
     @reads
     async def running(self) -> list[TaskHandle]:
@@ -214,8 +216,8 @@ class ServiceHandle(Handle[Service], target="service"):
     @reads
     async def usage(self) -> list[core.TaskUsage]:
         """Measure the service's running tasks. A task whose node does not answer is left out."""
-        member = require_node(self._backend, "usage")
-        return await member.usage_broker.usage_of([task.value for task in await self.running()])
+        backend = require_node(self._backend, "usage")
+        return await backend.usage_broker.usage_of([task.value for task in await self.running()])
 
     @reads
     async def wait_converged(
@@ -228,36 +230,38 @@ class ServiceHandle(Handle[Service], target="service"):
         default), and three failures in one slot result in ``Failed``. Raises ``DeadlineExceeded``
         after ``timeout`` seconds, and ``NotFound`` if the service was removed.
         """
-        member = self._member
-        member.check_manager()
-        watcher = core.ConvergenceWatcher(self.value, member.make_scheduler, monitored=monitored)
+        backend = self._store_backend
+        backend.check_manager()
+        watcher = core.ConvergenceWatcher(self.value, backend.make_scheduler, monitored=monitored)
         await self._refresh_first(timeout)
         try:
             (outcome,) = await wait_stable(
-                member,
+                backend,
                 lambda view: None if (outcome := watcher.check(view)) is None else (outcome,),
                 lambda outcomes: (
-                    core.monitor_time_left(outcomes[0], member.cluster_time()) if monitored else 0.0
+                    core.monitor_time_left(outcomes[0], backend.cluster_time())
+                    if monitored
+                    else 0.0
                 ),
                 timeout=timeout,
                 timeout_error=lambda: watcher.timeout_error(timeout or 0.0),
             )
         except DeadlineExceeded as error:
-            raise await timeout_with_last_lines(member, self.id, error) from None
+            raise await timeout_with_last_lines(backend, self.id, error) from None
         self.value = outcome.service
-        return (await outcomes_with_last_lines(member, (outcome,)))[0]
+        return (await outcomes_with_last_lines(backend, (outcome,)))[0]
 
     @reads
     async def progress(self) -> core.Progress:
         """Return the service's progress: how many slots are wanted and done, and what the remaining
         slots are waiting for."""
-        watcher = core.ConvergenceWatcher(self.value, self._member.make_scheduler)
+        watcher = core.ConvergenceWatcher(self.value, self._store_backend.make_scheduler)
 
         def read_progress(store: Reader) -> core.Progress:
             watcher.check(store)
             return watcher.progress
 
-        return await self._member.read(read_progress)
+        return await self._store_backend.read(read_progress)
 
     @streams
     def update_progress(self) -> Stream[UpdateStep]:
@@ -267,17 +271,17 @@ class ServiceHandle(Handle[Service], target="service"):
         The stream ends after the last monitor period, or when the update has failed or is blocked.
         The last step has the ``outcome``. Raises ``NotFound`` if the service is removed.
         """
-        return Stream(self._member.loop, UpdateSource(self._member, self.value))
+        return Stream(self._store_backend.loop, UpdateSource(self._store_backend, self.value))
 
     @reads
     async def explain(self) -> tuple[core.Explanation, ...]:
         """Explain why each task that should run is on its node, or has none. Pending tasks come
         first."""
-        make_scheduler, now = self._member.make_scheduler, self._member.cluster_time()
-        explanations = await self._member.read(
+        make_scheduler, now = self._store_backend.make_scheduler, self._store_backend.cluster_time()
+        explanations = await self._store_backend.read(
             lambda store: core.explain_service(store, self._current(store), make_scheduler, now)
         )
-        return await all_with_last_lines(self._member, explanations)
+        return await all_with_last_lines(self._store_backend, explanations)
 
     @streams
     def logs(self, **options: Unpack[LogOptions]) -> Stream[TaskLine]:
@@ -293,7 +297,7 @@ class ServiceHandle(Handle[Service], target="service"):
                 raise NotFound(f"service {self.id} not found")
             return store.tasks_of_service(self.id)
 
-        return read_logs(self._member, select_tasks, options)
+        return read_logs(self._store_backend, select_tasks, options)
 
 
 async def _prepare_create(services: object, arguments: dict[str, Any]) -> None:
@@ -330,10 +334,12 @@ class Services(Collection[ServiceHandle], target="services"):
         ``AlreadyExists``, ``NotFound`` (a network), ``FailedPrecondition``.
         """
         check_keywords(options)
-        wanted = await resolve_references(self._member, spec_from_arguments(spec, name, options))
-        wanted, warnings = await pin_image(self._member, wanted)
+        wanted = await resolve_references(
+            self._store_backend, spec_from_arguments(spec, name, options)
+        )
+        wanted, warnings = await pin_image(self._store_backend, wanted)
         return self._wrap_with_warnings(
-            await self._member.request(core.CreateService(wanted)), warnings
+            await self._store_backend.request(core.CreateService(wanted)), warnings
         )
 
     def _wrap_with_warnings(self, value: Service, warnings: tuple[str, ...]) -> ServiceHandle:
@@ -354,7 +360,7 @@ class Services(Collection[ServiceHandle], target="services"):
                 f"resolver must be an object with a method resolve, not {type(resolver).__name__}",
                 hint="pass a RegistryClient, or None to stop pinning images",
             )
-        self._member.images = resolver
+        self._store_backend.images = resolver
 
     @writes(prepare=resolve_host_paths)
     async def apply(
@@ -381,17 +387,19 @@ class Services(Collection[ServiceHandle], target="services"):
             service = store.by_name("service", requested.name)
             return service, core.with_current_versions(store, requested, service and service.spec)
 
-        current, spec = await self._member.read(read)
+        current, spec = await self._store_backend.read(read)
         if current is None:
             return await self.create(spec)
         if not has_count:
             spec = core.with_autoscaled_replicas(spec, current)
-        wanted = await resolve_references(self._member, core.with_force_count(spec, current.spec))
-        wanted, warnings = await pin_image(self._member, wanted, current=current.spec)
+        wanted = await resolve_references(
+            self._store_backend, core.with_force_count(spec, current.spec)
+        )
+        wanted, warnings = await pin_image(self._store_backend, wanted, current=current.spec)
         if wanted == current.spec:
             return self._wrap_with_warnings(current, warnings)
         return self._wrap_with_warnings(
-            await self._member.request(_update(current, wanted)), warnings
+            await self._store_backend.request(_update(current, wanted)), warnings
         )
 
 
@@ -414,13 +422,13 @@ def spec_from_arguments(spec: ServiceSpec | str | None, name: str, options: Any)
     return service_spec(spec or name, **with_host_paths(options))
 
 
-async def resolve_references(member: StoreBackend, spec: ServiceSpec) -> ServiceSpec:
+async def resolve_references(backend: StoreBackend, spec: ServiceSpec) -> ServiceSpec:
     """Return ``spec`` with ids for the networks, secrets and configs that it names.
 
     Raises ``NotFound`` for one that does not exist.
     """
     if has_probe(spec):
-        require(member, "probes")
+        require(backend, "probes")
     if not spec.task.networks and not references(spec.task):
         return spec
 
@@ -435,10 +443,10 @@ async def resolve_references(member: StoreBackend, spec: ServiceSpec) -> Service
         linked = with_networks(spec, lambda name: str(core.find(store, "network", name).id))
         return attrs.evolve(linked, task=with_references(linked.task, with_id))
 
-    return await member.read(look_up)
+    return await backend.read(look_up)
 
 
-async def network_ids(member: StoreBackend, changes: Mapping[str, Any]) -> dict[str, str]:
+async def network_ids(backend: StoreBackend, changes: Mapping[str, Any]) -> dict[str, str]:
     """Return the ids of the networks that ``network_add`` and ``network_rm`` name.
 
     Raises ``NotFound`` for one that does not exist.
@@ -446,6 +454,6 @@ async def network_ids(member: StoreBackend, changes: Mapping[str, Any]) -> dict[
     names = edited_networks(changes)
     if not names:
         return {}
-    return await member.read(
+    return await backend.read(
         lambda store: {name: core.find(store, "network", name).id for name in names}
     )

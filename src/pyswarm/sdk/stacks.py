@@ -143,7 +143,7 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
     async def services(self) -> list[ServiceHandle]:
         """Return the stack's services, in order of creation."""
         stack = await self.refresh()
-        return [ServiceHandle(self._member, service) for service in stack.services]
+        return [ServiceHandle(self._store_backend, service) for service in stack.services]
 
     @reads
     async def tasks(self) -> list[TaskHandle]:
@@ -153,7 +153,10 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
             services = self._current(store).services
             return [task for service in services for task in store.tasks_of_service(service.id)]
 
-        return [TaskHandle(self._member, task) for task in await self._member.read(read_tasks)]
+        return [
+            TaskHandle(self._store_backend, task)
+            for task in await self._store_backend.read(read_tasks)
+        ]
 
     @reads
     async def wait_converged(
@@ -166,17 +169,21 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
         its service's updates. Raises ``DeadlineExceeded`` after ``timeout`` seconds with the
         services that are still in progress, ``NotFound`` if the stack is gone.
         """
-        self._member.check_manager()
+        self._store_backend.check_manager()
         stack = await self._refresh_first(timeout)
-        stack_watcher = _StackWatcher(stack.services, self._member, monitored=monitored)
+        stack_watcher = _StackWatcher(stack.services, self._store_backend, monitored=monitored)
         outcomes = await wait_stable(
-            self._member,
+            self._store_backend,
             stack_watcher.check,
-            lambda outcomes: stack_watcher.monitor_time_left(outcomes, self._member.cluster_time()),
+            lambda outcomes: stack_watcher.monitor_time_left(
+                outcomes, self._store_backend.cluster_time()
+            ),
             timeout=timeout,
             timeout_error=lambda: stack_watcher.timeout_error(self.name, timeout or 0.0),
         )
-        return StackOutcome(self.name, await outcomes_with_last_lines(self._member, outcomes))
+        return StackOutcome(
+            self.name, await outcomes_with_last_lines(self._store_backend, outcomes)
+        )
 
     @writes
     async def rollback(self) -> None:
@@ -192,12 +199,12 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
         )
 
         async def attempt() -> Together:
-            request = await self._member.read(build_request)
-            await self._member.request(request)
+            request = await self._store_backend.read(build_request)
+            await self._store_backend.request(request)
             return request
 
-        await remove_unused_networks(self._member, await retry_on_conflict(attempt))
-        self.value = await self._member.read(partial(_find_deployed, self.name))
+        await remove_unused_networks(self._store_backend, await retry_on_conflict(attempt))
+        self.value = await self._store_backend.read(partial(_find_deployed, self.name))
 
     @writes
     async def remove(self, *, timeout: float | None = None) -> None:
@@ -209,18 +216,18 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
         its networks, secrets or configs, and ``DeadlineExceeded`` after ``timeout`` seconds: then
         another ``remove`` removes the rest.
         """
-        await remove_stack(self._member, self.name, timeout)
+        await remove_stack(self._store_backend, self.name, timeout)
 
 
 class _StackWatcher:
     """Checks several services after each commit."""
 
     def __init__(
-        self, services: tuple[Service, ...], member: StoreBackend, *, monitored: bool
+        self, services: tuple[Service, ...], backend: StoreBackend, *, monitored: bool
     ) -> None:
         self._watchers = {
             service.spec.name: core.ConvergenceWatcher(
-                service, member.make_scheduler, monitored=monitored
+                service, backend.make_scheduler, monitored=monitored
             )
             for service in services
         }
@@ -298,24 +305,24 @@ def _blocked_by_dependency(
     )
 
 
-async def remove_unused_networks(member: StoreBackend, request: Together) -> None:
+async def remove_unused_networks(backend: StoreBackend, request: Together) -> None:
     """Remove the networks of the services that ``request`` removed. Conflicts with concurrent
     changes are ignored."""
     if any(isinstance(step, RemoveService) for step in request.steps):
-        removals = await member.read(lambda store: core.remaining_network_removals(store, request))
+        removals = await backend.read(lambda store: core.remaining_network_removals(store, request))
         if removals.steps:
             with suppress(*CONFLICT_ERRORS):
-                await member.request(removals)
+                await backend.request(removals)
 
 
-async def remove_stack(member: StoreBackend, name: str, timeout: float | None) -> None:
+async def remove_stack(backend: StoreBackend, name: str, timeout: float | None) -> None:
     """See :meth:`StackHandle.remove`."""
-    stack = await member.read(lambda store: core.deployed_stack(store, name))
+    stack = await backend.read(lambda store: core.deployed_stack(store, name))
     services = [RemoveService(service.id) for service in stack.services]
     secrets = [RemoveSecret(secret.id) for secret in stack.secrets]
     configs = [RemoveConfig(config.id) for config in stack.configs]
     if services or secrets or configs:
-        await member.request(Together((*services, *secrets, *configs)))
+        await backend.request(Together((*services, *secrets, *configs)))
     ids = [service.id for service in stack.services]
 
     def tasks_are_gone(view: Reader) -> bool | None:
@@ -328,9 +335,9 @@ async def remove_stack(member: StoreBackend, name: str, timeout: float | None) -
             hint="they are being stopped; remove the stack again for its networks",
         )
 
-    await member.wait_until(tasks_are_gone, timeout=timeout, late=timeout_error)
+    await backend.wait_until(tasks_are_gone, timeout=timeout, late=timeout_error)
     if stack.networks:
-        await member.request(
+        await backend.request(
             Together(tuple(RemoveNetwork(network.id) for network in stack.networks))
         )
 
@@ -384,7 +391,7 @@ class Stacks(Collection[StackHandle], target="stacks"):
         stack = await read_stack(trimmed(name), files, env, dialect, profiles)
         if with_registry_auth:
             stack = await with_credentials(stack)
-        await compare_secrets(self._member, stack)
+        await compare_secrets(self._store_backend, stack)
         make_draft = partial(self._draft, stack, prune, resolve_image)
         for tries_left in reversed(range(CHANGE_ATTEMPTS)):
             draft = await make_draft()
@@ -399,8 +406,8 @@ class Stacks(Collection[StackHandle], target="stacks"):
                     raise _with_location(error, stack) from None
             except SwarmError as error:
                 raise _with_location(error, stack) from None
-        await remove_unused_networks(self._member, draft.request)
-        handle = self._wrap(await self._member.read(partial(_find_deployed, stack.name)))
+        await remove_unused_networks(self._store_backend, draft.request)
+        handle = self._wrap(await self._store_backend.read(partial(_find_deployed, stack.name)))
         handle.warnings = draft.warnings
         return handle
 
@@ -426,17 +433,17 @@ class Stacks(Collection[StackHandle], target="stacks"):
             stack = await with_credentials(stack)
         draft = await self._draft(stack, prune, resolve_image, is_preview=True)
         rng = Rng(int.from_bytes(loop_entropy(8), "big"))
-        now, make_scheduler = self._member.cluster_time(), self._member.make_scheduler
-        is_own, admission = supports(self._backend, "own_store"), self._member.admission
+        now, make_scheduler = self._store_backend.cluster_time(), self._store_backend.make_scheduler
+        is_own, admission = supports(self._backend, "own_store"), self._store_backend.admission
         try:
-            changes = await self._member.read(
+            changes = await self._store_backend.read(
                 lambda store: core.changes_of(
                     store, draft.steps, now, rng, make_scheduler, is_own=is_own, admission=admission
                 )
             )
         except SwarmError as error:
             raise _with_location(error, stack) from None
-        unknown = await unknown_secrets(self._member, stack)
+        unknown = await unknown_secrets(self._store_backend, stack)
         return core.StackDiff(stack.name, changes, (*draft.warnings, *unknown))
 
     @reads
@@ -456,7 +463,7 @@ class Stacks(Collection[StackHandle], target="stacks"):
             kinds = ("network", "config", "node")
             return services, *([*store.all(kind)] for kind in kinds)
 
-        services, networks, configs, nodes = await self._member.read(read_objects)
+        services, networks, configs, nodes = await self._store_backend.read(read_objects)
         used = {
             config.config_id
             for service in services
@@ -464,7 +471,7 @@ class Stacks(Collection[StackHandle], target="stacks"):
             for config in service.spec.task.container.configs
         }
         contents = {
-            config.spec.name: await self._member.open_sealed(config.payload)
+            config.spec.name: await self._store_backend.open_sealed(config.payload)
             for config in configs
             if config.id in used and config.payload is not None
         }
@@ -482,21 +489,27 @@ class Stacks(Collection[StackHandle], target="stacks"):
     ) -> StackDraft:
         try:
             return await draft_deployment(
-                self._member, stack, prune=prune, resolve_image=resolve_image, is_preview=is_preview
+                self._store_backend,
+                stack,
+                prune=prune,
+                resolve_image=resolve_image,
+                is_preview=is_preview,
             )
         except SwarmError as error:
             raise _with_location(error, stack) from None
 
     async def _write(self, draft: StackDraft) -> None:
         if draft.steps:
-            await self._member.request(draft.request)
+            await self._store_backend.request(draft.request)
 
     @reads
     async def get(self, reference: str, *, stale: bool = False) -> StackHandle:
         """Return the stack of that name. Raises ``NotFound``."""
         name = trimmed(str(getattr(reference, "name", reference)))
         return self._wrap(
-            await self._member.read(lambda store: core.deployed_stack(store, name), stale=stale)
+            await self._store_backend.read(
+                lambda store: core.deployed_stack(store, name), stale=stale
+            )
         )
 
     @reads
@@ -506,7 +519,7 @@ class Stacks(Collection[StackHandle], target="stacks"):
         """Return all stacks, sorted by name, including those that the docker CLI deployed."""
         if filters:
             raise InvalidArgument("stacks have no filters")
-        stacks = await self._member.read(core.deployed_stacks, stale=stale)
+        stacks = await self._store_backend.read(core.deployed_stacks, stale=stale)
         return [self._wrap(value) for value in stacks]
 
 

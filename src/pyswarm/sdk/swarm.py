@@ -131,11 +131,11 @@ async def update(member: StoreBackend, settings: Mapping[str, Any]) -> Swarm:
     return redacted
 
 
-async def reschedule(member: StoreBackend) -> None:
+async def reschedule(backend: StoreBackend) -> None:
     """Have the leader's scheduler try every waiting task again."""
-    require(member, "reschedule")
+    require(backend, "reschedule")
     await change_swarm(
-        member, lambda swarm: UpdateSwarm(swarm.version, swarm.spec, reschedule=True)
+        backend, lambda swarm: UpdateSwarm(swarm.version, swarm.spec, reschedule=True)
     )
 
 
@@ -155,15 +155,15 @@ def _with_settings(spec: SwarmSpec, settings: Mapping[str, Any]) -> SwarmSpec:
     return spec
 
 
-async def remove_plugin(member: StoreBackend, name: str) -> None:
+async def remove_plugin(backend: StoreBackend, name: str) -> None:
     """Remove a plug-in's name from the swarm."""
-    require(member, "plugins")
+    require(backend, "plugins")
 
     async def attempt() -> None:
-        swarm = await member.read(lambda store: store.swarm)
+        swarm = await backend.read(lambda store: store.swarm)
         # Validate the name here, because the request would treat an empty name as "remove nothing".
-        core.without_plugin(member.store, name)
-        await member.request(UpdateSwarm(swarm.version, swarm.spec, remove_plugin=name))
+        core.without_plugin(backend.store, name)
+        await backend.request(UpdateSwarm(swarm.version, swarm.spec, remove_plugin=name))
 
     await retry_on_conflict(attempt)
 
@@ -221,7 +221,7 @@ async def check(member: StoreBackend) -> list[Any]:
 
 
 async def replace_settings(
-    member: NodeBackend,
+    backend: NodeBackend,
     version: int,
     spec: SwarmSpec,
     *,
@@ -236,11 +236,11 @@ async def replace_settings(
     Raises ``OutOfSequence`` if ``version`` is not the swarm's current version, and
     ``InvalidArgument``.
     """
-    current = await member.read(lambda store: store.swarm)
+    current = await backend.read(lambda store: store.swarm)
     if version != current.version:
         raise OutOfSequence(f"the swarm is at version {current.version}, not {version}")
-    await check_external(member, spec.ca.signing_ca_cert, spec.ca.signing_ca_key)
-    request = with_root(member, with_fresh_key(UpdateSwarm(version, spec), current), current)
+    await check_external(backend, spec.ca.signing_ca_cert, spec.ca.signing_ca_key)
+    request = with_root(backend, with_fresh_key(UpdateSwarm(version, spec), current), current)
     root = current.root_ca
     if rotate_worker_token:
         request = attrs.evolve(request, rotate_worker_token=_rotate_token(root.worker_token))
@@ -248,9 +248,9 @@ async def replace_settings(
         request = attrs.evolve(request, rotate_manager_token=_rotate_token(root.manager_token))
     if rotate_unlock_key and spec.autolock:
         request = attrs.evolve(request, rotate_unlock_key=core.UnlockKey.generate().key)
-    written: Swarm = await member.request(request)
+    written: Swarm = await backend.request(request)
     if written.unlock_key != current.unlock_key:
-        await member.wait_unlock_key_in_use(written)
+        await backend.wait_unlock_key_in_use(written)
     return written
 
 

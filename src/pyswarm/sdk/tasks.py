@@ -87,11 +87,11 @@ class TaskHandle(Handle[Task], target="task"):
     @reads
     async def explain(self) -> core.Explanation:
         """Explain the task's placement, or why it has none: filter by filter, node by node."""
-        make_scheduler, now = self._member.make_scheduler, self._member.cluster_time()
-        explanation = await self._member.read(
+        make_scheduler, now = self._store_backend.make_scheduler, self._store_backend.cluster_time()
+        explanation = await self._store_backend.read(
             lambda store: core.explain_task(store, self._current(store), make_scheduler, now)
         )
-        return await with_last_lines(self._member, explanation)
+        return await with_last_lines(self._store_backend, explanation)
 
     @streams
     def logs(self, **options: Unpack[LogOptions]) -> Stream[TaskLine]:
@@ -106,12 +106,12 @@ class TaskHandle(Handle[Task], target="task"):
             task = store.task(self.id)
             return [] if task is None else [task]
 
-        return read_logs(self._member, select_task, options, task_id=self.id)
+        return read_logs(self._store_backend, select_task, options, task_id=self.id)
 
     @writes
     async def remove(self) -> None:
         """Remove the task at once, whatever its state."""
-        await self._member.request(core.RemoveTask(self.id))
+        await self._store_backend.request(core.RemoveTask(self.id))
 
 
 @exported_by("pyswarm")

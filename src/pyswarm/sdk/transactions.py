@@ -227,26 +227,28 @@ class ObjectWrites(ApiObject, Generic[S]):
 class TransactionRequests(ApiObject, target="transactions"):
     """Commits the writes of a transaction, in the node or in a daemon."""
 
-    def __init__(self, member: Backend) -> None:
-        self._backend = member
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
 
     @writes
     async def _commit(self, changes: Sequence[Write]) -> None:
-        check_not_worker(self._member, "transactions")
+        check_not_worker(self._store_backend, "transactions")
         # The swarm itself changes a service's version, for example as an update proceeds. That is
         # no conflict, so the request is repeated for as long as the service's spec is unchanged.
         for tries_left in reversed(range(CHANGE_ATTEMPTS)):
             expected: list[tuple[str, str, int]] = []
             steps = [await self._step(write, expected) for write in changes]
             try:
-                await self._member.request(requests.Together(tuple(steps), expect=tuple(expected)))
+                await self._store_backend.request(
+                    requests.Together(tuple(steps), expect=tuple(expected))
+                )
                 return
             except OutOfSequence as conflict:
                 if not tries_left or conflict.details.get("kind") != "service":
                     raise
 
     async def _step(self, write: Write, expected: list[tuple[str, str, int]]) -> Any:
-        member = self._member
+        backend = self._store_backend
         match write:
             case "create", "object", *arguments:
                 return requests.CreateObject(*arguments)
@@ -255,12 +257,12 @@ class TransactionRequests(ApiObject, target="transactions"):
             case "remove", "object", *arguments:
                 return requests.RemoveObject(*arguments)
             case "create", "service", spec:
-                return requests.CreateService((await pin_image(member, spec))[0])
+                return requests.CreateService((await pin_image(backend, spec))[0])
             case "create", "network", spec:
                 return requests.CreateNetwork(spec)
             case "create", kind, spec, data:
                 _, collection, create, _ = _PAYLOADS[kind]
-                return create(spec, await collection(member)._seal_payload(data, spec.templating))
+                return create(spec, await collection(backend)._seal_payload(data, spec.templating))
             case "update", "service", seen, wanted:
                 return await self._service_update(await self._check_unchanged(seen), wanted)
             case "update", kind, seen, labels:
@@ -275,7 +277,9 @@ class TransactionRequests(ApiObject, target="transactions"):
 
     async def _check_unchanged(self, seen: Service) -> Service:
         """Return the current state of a service. Raises ``OutOfSequence`` if it has a new spec."""
-        current: Service = await self._member.read(lambda store: store.need("service", seen.id))
+        current: Service = await self._store_backend.read(
+            lambda store: store.need("service", seen.id)
+        )
         if (current.spec_version, current.spec_written) != (seen.spec_version, seen.spec_written):
             raise OutOfSequence(
                 f"service {seen.spec.name} was changed by another writer",
@@ -288,7 +292,7 @@ class TransactionRequests(ApiObject, target="transactions"):
         if isinstance(wanted, ServiceSpec):
             spec, force_resolve = core.with_force_count(wanted, current.spec), False
         else:
-            store = await self._member.barrier()
+            store = await self._store_backend.barrier()
 
             # The leader resolves networks that an earlier step creates.
             def network_id(name: str) -> str:
@@ -297,24 +301,24 @@ class TransactionRequests(ApiObject, target="transactions"):
             spec = changed(current.spec, wanted, network_id=network_id, endpoint=current.endpoint)
             force_resolve = "image" in wanted
         spec, _ = await pin_image(
-            self._member, spec, current=current.spec, force_resolve=force_resolve
+            self._store_backend, spec, current=current.spec, force_resolve=force_resolve
         )
         return requests.UpdateService(current.id, current.version, spec)
 
 
 @asynccontextmanager
-async def transaction(member: Backend) -> AsyncIterator[ClusterTransaction]:
+async def transaction(backend: Backend) -> AsyncIterator[ClusterTransaction]:
     """Collect changes during the block, and commit them unless it raises."""
-    tx = ClusterTransaction(member)
+    tx = ClusterTransaction(backend)
     try:
         yield tx
     finally:
         tx._is_open = False
     changes = [await _with_payload(write) for write in tx._writes]
     if changes:
-        await member.wait_cleaned_up()
+        await backend.wait_cleaned_up()
         if any(write[:2] == ("remove", "object") for write in changes):
-            await register_finalizers(member)
+            await register_finalizers(backend)
         tx._is_sent = True
         await TransactionRequests(tx._fenced_backend())._commit(changes)
 

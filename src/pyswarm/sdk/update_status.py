@@ -80,29 +80,29 @@ class UpdateStep(Serializable):
 class UpdateSource:
     """The steps of one service, until it has converged or cannot."""
 
-    def __init__(self, member: StoreBackend, service: Service) -> None:
-        self._member = member
+    def __init__(self, backend: StoreBackend, service: Service) -> None:
+        self._backend = backend
         self._id = service.id
-        self._watcher = core.ConvergenceWatcher(service, member.make_scheduler, monitored=True)
+        self._watcher = core.ConvergenceWatcher(service, backend.make_scheduler, monitored=True)
         self._last: UpdateStep | None = None
 
     async def open(self) -> None:
         """Wait until the store is up to date. Raises ``FailedPrecondition`` on a worker."""
-        await self._member.barrier()
+        await self._backend.barrier()
 
     async def take(self) -> Sequence[UpdateStep] | None:
         """Return the next step that differs from the one before."""
         if self._last is not None and self._last.is_last:
             return None
-        member = self._member
+        backend = self._backend
         while True:
-            member.check_alive()
-            step = self.current_step(member.store, member.cluster_time())
+            backend.check_alive()
+            step = self.current_step(backend.store, backend.cluster_time())
             if step != self._last:
                 self._last = step
                 return (step,)
             with trio.move_on_after(VERIFY_EVERY_S):
-                await member.wait_changed()
+                await backend.wait_changed()
 
     def close(self) -> None:
         """Release nothing: this source holds no resources."""

@@ -590,7 +590,9 @@ class _Node:
         try:
             await call_user(run)
         except SwarmError:
-            if not self.cluster._member.has_stopped:  # a real program would have died with its node
+            if (
+                not self.cluster._store_backend.has_stopped
+            ):  # a real program would have died with its node
                 raise
 
     @trio.lowlevel.enable_ki_protection

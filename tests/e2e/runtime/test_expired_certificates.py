@@ -21,7 +21,7 @@ DAY_S = 86_400.0
 
 
 def root_of(manager: Cluster) -> RootCA:
-    state = manager._member.node.store.swarm.root_ca
+    state = manager._store_backend.node.store.swarm.root_ca
     return RootCA.load(state.cert, state.key)
 
 
@@ -77,8 +77,8 @@ async def test_a_whole_swarm_returns_without_its_removed_node(tmp_path: Path) ->
             assert is_valid(nodes[name])
         worker = await nodes["first"].nodes.get("worker")
         assert (worker.id, worker.state) == (expired["worker"].identity.node_id, NodeState.READY)
-        await until(lambda: nodes["removed"]._member.node.halted is not None)
-        assert nodes["removed"]._member.node.halted.reason == "removed"
+        await until(lambda: nodes["removed"]._store_backend.node.halted is not None)
+        assert nodes["removed"]._store_backend.node.halted.reason == "removed"
         assert not is_valid(nodes["removed"])
 
 

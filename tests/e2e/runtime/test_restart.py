@@ -43,9 +43,11 @@ async def test_distinct_listen_advertise_and_data_path_addresses_are_restored(
     for _ in range(2):
         async with Cluster.open(tmp_path, executor=executor()) as manager:
             await manager.wait_ready(timeout=WAIT_S)
-            endpoint = manager._member.node.endpoint
+            endpoint = manager._store_backend.node.endpoint
             assert (endpoint.host, endpoint.port, manager.addr) == (host, port, "127.0.0.9:9")
-            assert manager._member.node.machine.agent.description.data_path_addr == "127.0.0.13"
+            assert (
+                manager._store_backend.node.machine.agent.description.data_path_addr == "127.0.0.13"
+            )
 
 
 async def test_a_directory_without_saved_addresses_listens_where_it_advertised(
@@ -125,7 +127,10 @@ async def test_a_manager_that_lost_its_disk_replaces_its_old_membership(name, ad
             assert lost.node_id in await managers.voters(), "a worker's token demotes nobody"
             await (await first.nodes.get(new.node_id)).promote()
             await until(
-                lambda: first._member.node.machine.manager.replica.configuration.voters == (1, 2, 4)
+                lambda: (
+                    first._store_backend.node.machine.manager.replica.configuration.voters
+                    == (1, 2, 4)
+                )
             )
         assert await managers.voters() == {first.node_id, second.node_id, new.node_id}
         assert (await first.status()).counters["events.manager.replaced"] == 1
@@ -139,7 +144,9 @@ async def test_a_manager_that_joins_beside_an_unreachable_one_causes_a_warning()
         first, _, lost = await managers.start()
         assert "events.manager.extra-voter" not in (await first.status()).counters
         await lost.crash()
-        await until(lambda: 3 not in first._member.node.machine.manager.replica.active_members())
+        await until(
+            lambda: 3 not in first._store_backend.node.machine.manager.replica.active_members()
+        )
         await managers.join("other", "other")
         assert (await first.status()).counters["events.manager.extra-voter"] == 1
 
@@ -150,6 +157,6 @@ async def test_a_manager_that_answers_is_not_replaced() -> None:
         first, *_ = await managers.start()
         twin = JoinNode(await first.join_token("manager"), addr="a3", description=NodeDescription())
         with pytest.raises(Unavailable, match="has the same address and may still be running"):
-            await first._member.request(twin, timeout=0.01)
+            await first._store_backend.request(twin, timeout=0.01)
         await managers.join("n3", "a4")
         assert len(await managers.voters()) == 4

@@ -38,7 +38,7 @@ def joined(founder: Cluster, token: str, name: str, **options: Any) -> Any:
 
 
 def votes(cluster: Cluster) -> bool:
-    manager = cluster._member.node.machine.manager
+    manager = cluster._store_backend.node.machine.manager
     return manager is not None and manager.replica.id in manager.replica.configuration.voters
 
 

@@ -41,7 +41,7 @@ def in_asyncio(test):
 
 
 async def node_tasks(cluster: Cluster) -> int:
-    return cluster._member.loop.ask(lambda: trio.lowlevel.current_statistics().tasks_living)
+    return cluster._store_backend.loop.ask(lambda: trio.lowlevel.current_statistics().tasks_living)
 
 
 @in_asyncio

@@ -361,7 +361,7 @@ networks: {front: , inner: }
         await shop.rollback()
         assert await parts(cluster) == second
         await shop.remove(timeout=WAIT_S)
-        assert await cluster._member.read(lambda store: list(store.all("resource"))) == []
+        assert await cluster._store_backend.read(lambda store: list(store.all("resource"))) == []
 
 
 @pytest.mark.parametrize(

@@ -55,13 +55,13 @@ def disks(monkeypatch: pytest.MonkeyPatch) -> list[Disk]:
 
 
 def the_disk(cluster: Cluster) -> Disk:
-    return cluster._member.directory._files
+    return cluster._store_backend.directory._files
 
 
 async def one_try(cluster: Cluster, name: str) -> None:
     """Asks once, where the front door would try again."""
     body = CreateService(service_spec(name, image="sleeper"))
-    await cluster._member.call(Request(name, body))
+    await cluster._store_backend.call(Request(name, body))
 
 
 async def disk_error(cluster: Cluster) -> str:
@@ -154,7 +154,7 @@ async def test_failed_disk_stays_unused_until_the_node_restarts(
         await until(lambda: any(node.is_leader for node in others))
         the_disk(old).code = 0
         await others[0].services.create("two", image="sleeper", replicas=0)
-        await until(lambda: old._member.node.store.count("service") == 2)
+        await until(lambda: old._store_backend.node.store.count("service") == 2)
         stable = (await old.status()).log.stable_index
         assert "Input/output error" in await disk_error(old), "what lies there is uncertain"
         name = await swarm.crash(old)
@@ -178,9 +178,9 @@ async def test_autolock_encrypts_keys_once_the_full_disk_is_freed(
         name = swarm.name_of(slow)
         the_disk(slow).code = errno.ENOSPC
         await leader.update(autolock=True)
-        await until(lambda: slow._member.node.store.swarm.spec.autolock)
+        await until(lambda: slow._store_backend.node.store.swarm.spec.autolock)
         assert not directory.FileDirectory.is_locked(tmp_path / name)
         the_disk(slow).code = 0
         await until(lambda: directory.FileDirectory.is_locked(tmp_path / name))
-        ring = slow._member.directory.ring
+        ring = slow._store_backend.directory.ring
         await until(lambda: len(ring.ids) == 1)

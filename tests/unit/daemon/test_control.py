@@ -417,7 +417,7 @@ async def test_invalid_calls_are_rejected(tmp_path: Path) -> None:
             ("services", "__class__"),
             ("secrets", "register_driver"),
             ("os", "system"),
-            ("_member", "crash"),
+            ("_store_backend", "crash"),
             (5, None),
         ):
             with pytest.raises(InvalidArgument):

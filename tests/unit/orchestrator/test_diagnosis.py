@@ -72,7 +72,7 @@ async def test_a_manager_without_a_leader_reports_how_old_its_state_is() -> None
         await swarm.advance(20)
         cluster = swarm["node-3"]
         assert (await cluster.status()).stale_since is None
-        crashed_at = cluster._member.now()
+        crashed_at = cluster._store_backend.now()
         await swarm.crash("node-1")
         await swarm.crash("node-2")
         await swarm.advance(10)
@@ -103,7 +103,7 @@ async def test_a_program_that_keeps_exiting_with_0_never_looks_healthy() -> None
         ]
         await swarm.advance(5)
         for _ in range(30):
-            now = cluster._member.now()
+            now = cluster._store_backend.now()
             found = await summary(looping, now)
             assert service_state(looping.value, found) == "failing"
             assert "exit code 0" in found.problem

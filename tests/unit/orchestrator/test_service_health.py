@@ -73,7 +73,7 @@ class Monitors:
         for one in current.values():
             self._overview.put(one)
         self._known = current
-        self._overview.summarize(cluster._member.now())
+        self._overview.summarize(cluster._store_backend.now())
         [row] = [one for one in self._overview.full()["service"] if one["name"] == name]
         is_starting = row["state"] == "starting" and not row["mode"].endswith("job")
         is_healthy = not row["problem"] and not is_starting

@@ -62,7 +62,7 @@ async def test_to_dict_is_plain_json_without_secrets() -> None:
         objects += [*await cluster.networks.list(), await cluster.swarm(), await cluster.status()]
         objects += [await task.explain(), await web.progress(), await cluster.ca_rotation()]
         objects += [await cluster.plan(scale={"web": 2}), await cluster.rebalance(dry_run=True)]
-        stored = cluster._member.store.swarm
+        stored = cluster._store_backend.store.swarm
         hidden = ["hunter2", await cluster.join_token(), await cluster.join_token("manager")]
     for key in (stored.root_ca.key, stored.unlock_key, stored.sealing_keys[0].key, b"hunter2"):
         hidden.append(base64.b64encode(key).decode())

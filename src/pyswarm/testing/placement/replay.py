@@ -247,7 +247,7 @@ async def _wait_until(
 ) -> None:
     """Poll the store of ``manager``, or else of the leader, until the condition is true."""
     with trio.move_on_after(REST_MAX_S):
-        while not await (manager or await swarm.leader())._member.read(condition):  # noqa: ASYNC110
+        while not await (manager or await swarm.leader())._store_backend.read(condition):  # noqa: ASYNC110
             await trio.sleep(POLL_S)
         return
     raise DeadlineExceeded(

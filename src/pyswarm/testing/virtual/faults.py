@@ -88,7 +88,7 @@ class FaultInjector:
         await trio.sleep_until(min(trio.current_time() + rng.uniform(0, longest_s), self._end))
 
     async def _crash(self, rng: Rng) -> None:
-        nodes = [node for node in self._swarm.nodes if not node._member.has_stopped]
+        nodes = [node for node in self._swarm.nodes if not node._store_backend.has_stopped]
         if nodes:
             with trio.CancelScope(shield=True):
                 name = await self._swarm.crash(rng.choice(nodes))

@@ -78,11 +78,11 @@ async def docker_swarm(
         check_is_manager(info, address)
         with plain_errors():
             async with trio.open_nursery() as nursery:
-                member = DockerMember(engine, info, nursery, write=write)
-                await member.fetch(EVERYTHING)
-                nursery.start_soon(member.watcher.run)
+                backend = DockerMember(engine, info, nursery, write=write)
+                await backend.fetch(EVERYTHING)
+                nursery.start_soon(backend.watcher.run)
                 try:
-                    yield cls(member)
+                    yield cls(backend)
                 finally:
                     nursery.cancel_scope.cancel()
     finally:
