@@ -1,9 +1,9 @@
 """The replicas of ``Cluster.form`` behind one DNS name, each under a supervisor.
 
 This module does for a simulated host what ``Cluster.form`` does around a real node, with the same
-decisions (:mod:`pyswarm.node.formation` and :mod:`pyswarm.node.peer_watch`).
- The name's answers may be out of date. The supervisor
-starts a process again whenever it exits, unless it was asked to stop.
+decisions (:mod:`pyswarm.node.formation` and :mod:`pyswarm.node.peer_watch`). The name's answers
+may be out of date. The supervisor starts a process again whenever it exits, unless it was asked to
+stop.
 """
 
 from __future__ import annotations
@@ -77,6 +77,7 @@ class ReplicaSet:
         self._misled_until: dict[str, float] = {}  # by host name
         self._forming: dict[str, Formation] = {}  # by host name
         self._watches: dict[str, _Watch] = {}  # by host name
+        self._refused_in: dict[str, int] = {}  # by host name, the ``life`` of its last refusal
         self._successors: dict[str, list[str]] = {}
         """By host name, the addresses of the peers to whose swarm the host's own has yielded."""
         self._hosts_added = self._addresses = 0
@@ -129,6 +130,10 @@ class ReplicaSet:
         """Return what the health check of a running replica says about a second swarm, or ""."""
         return self._watch_of(host).problem if host.is_up else ""
 
+    def refuses_to_start(self, host: SimulatedHost) -> bool:
+        """Return whether a replica keeps exiting with an error about a second swarm."""
+        return self._refused_in.get(host.name) == host.life
+
     # -- one replica
 
     def restart(self, host: SimulatedHost) -> None:
@@ -139,7 +144,7 @@ class ReplicaSet:
         try:
             refusal = self._examine(host, host.disk.record.member_id)
         except ForeignPeer:
-            refusal = None
+            refusal, self._refused_in[host.name] = None, host.life
         if refusal is None or (refusal and host.disk.is_full):
             self._world.at(SUPERVISOR_S, partial(self.restart, host))
         elif refusal:

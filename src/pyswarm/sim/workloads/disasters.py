@@ -11,7 +11,8 @@ replicas remember a later start, since nothing else could reveal its age.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
+from functools import partial
 
 import attrs
 
@@ -25,7 +26,7 @@ from pyswarm.node.messages import RaftPacket
 from pyswarm.node.peer_watch import WATCH_EVERY_S
 from pyswarm.node.timekeeping import TOLERANCE_S
 from pyswarm.node.voters import REPLACE_AFTER_S
-from pyswarm.raft.message import StartReply, VoteReply, VoteRequest
+from pyswarm.raft.message import VoteReply, VoteRequest
 from pyswarm.sim.certificates import first_root, newest_store
 from pyswarm.sim.replica_set import is_ready
 from pyswarm.sim.steps import Steps, pause, run_steps, until
@@ -48,8 +49,6 @@ class DisasterWorkload(ReplicaWorkload):
         super().__init__(world, rng)
         self._suspect = ""  # the id of the node with an old disk or a damaged state
         self._is_refused = False  # whether that node has halted because of its disk
-        self._reminded: dict[tuple[str, str], None] = {}
-        """The pairs of a host and a node, if the host has stored a start of that node."""
         self._replicas.root = first_root("root 0")
 
     def start(self) -> None:
@@ -110,14 +109,14 @@ class DisasterWorkload(ReplicaWorkload):
         world, voters = self._world, self._voters()
         rng.shuffle(voters)
         host, lagging, *others = voters
-        copy, peers = host.disk.copy(), [name for name in world.hosts if name != host.name]
+        assert host.disk.record is not None
+        copy, member_id = host.disk.copy(), host.disk.record.member_id
         for _ in range(1 + rng.below(2)):
+            number = host.disk.hard_state.starts.own
             self._start_again([host], [host.addr])
-            self._reminded.clear()
-            yield from pause(
-                self._world, ANNOUNCED_WITHIN_S, lambda: self._all_remember(peers, host)
-            )
-            if not self._all_remember(peers, host):
+            is_known = partial(self._all_know_later_start, host, member_id, number)
+            yield from pause(self._world, ANNOUNCED_WITHIN_S, is_known)
+            if not is_known():
                 return
         away = others if rng.chance(0.6) else []
         if away:
@@ -136,8 +135,16 @@ class DisasterWorkload(ReplicaWorkload):
             self.restart(stopped)
         yield from until(lambda: host.node_id != self._suspect or is_ready(host))
 
-    def _all_remember(self, peers: Sequence[str], host: SimulatedHost) -> bool:
-        return all((peer, host.node_id) in self._reminded for peer in peers)
+    def _all_know_later_start(self, host: SimulatedHost, member_id: int, number: int) -> bool:
+        """Return whether all peers of ``host`` have stored a start after its start ``number``."""
+        return all(
+            any(
+                start.member == member_id and start.number > number
+                for start in peer.disk.hard_state.starts.known
+            )
+            for peer in self._world.hosts.values()
+            if peer is not host
+        )
 
     def _on_halt(self, host: SimulatedHost, halt: Halted) -> None:
         if host.node_id == self._suspect and halt.error is not None:
@@ -156,9 +163,7 @@ class DisasterWorkload(ReplicaWorkload):
             super()._observe(now, host, effect)
         elif type(effect.message) is RaftPacket:
             message = effect.message.message
-            if type(message) is StartReply and message.latest:
-                self._reminded[host.name, effect.node_id] = None
-            elif self._is_refused and host.node_id == self._suspect and _is_vote(message):
+            if self._is_refused and host.node_id == self._suspect and _is_vote(message):
                 self._violate("refusals last", f"{host.name} votes with a disk that was refused")
 
     # -- full disks
@@ -202,9 +207,16 @@ class DisasterWorkload(ReplicaWorkload):
                 self._violate("data never yields", f"{host.name} gives up an acknowledged write")
             elif silent_s > SILENCE_MAX_S:
                 self._violate("two swarms", f"{host.name} serves a second swarm in silence")
-            elif not (_has_data(host) and all(map(self._replicas.problem, hosts))):
+            elif not self._is_reported(host):
                 continue
             self._replicas.delete(host)
+
+    def _is_reported(self, stray: SimulatedHost) -> bool:
+        """Return whether the operator has been told to choose between two swarms with data."""
+        hosts = self._world.hosts.values()
+        if any(map(self._replicas.refuses_to_start, hosts)):
+            return True
+        return _has_data(stray) and all(map(self._replicas.problem, hosts))
 
     # -- damaged states
 
@@ -217,8 +229,10 @@ class DisasterWorkload(ReplicaWorkload):
         world.noted("damaged states", host.name)
         host.machine.store.add_restored("extension", [Extension("damage", ExtensionSpec("Damage"))])
         host.is_damaged, self._suspect = True, host.node_id
-        yield from pause(world, DAMAGE_FOUND_S, lambda: not host.is_damaged)
-        if host.is_damaged:
+        yield from pause(world, DAMAGE_FOUND_S, lambda: not host.is_damaged or _is_cured(host))
+        if _is_cured(host):
+            host.is_damaged = False
+        elif host.is_damaged:
             self._violate("different states are noticed", f"{host.name} keeps serving")
             world.wipe(host)
 
@@ -256,6 +270,12 @@ def _is_vote(message: object) -> bool:
 
 def _is_manager(host: SimulatedHost) -> bool:
     return host.machine is not None and host.machine.manager is not None
+
+
+def _is_cured(host: SimulatedHost) -> bool:
+    """Return whether a snapshot from the leader has replaced a damaged state."""
+    manager = host.machine.manager if host.machine is not None else None
+    return manager is not None and manager.store.get("extension", "damage") is None
 
 
 def _has_disk_error(host: SimulatedHost) -> bool:
