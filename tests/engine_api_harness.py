@@ -17,8 +17,11 @@ JSON = {"content-type": "application/json"}
 def talk(
     method: str, target: str, body: Any = None, answers: Mapping[Any, Any] | None = None
 ) -> tuple[Response | Streamed, list[Any]]:
-    """The answer, and what was asked for. ``answers``: by class of ask, for ``Host`` by verb; an
-    exception is raised at the ask, a function is called with it."""
+    """Run a request through its handler. Return the response and the requested operations.
+
+    ``answers`` has the result of each operation, keyed by its class or, for ``Host``, by method
+    name. An exception is raised inside the handler, and a function is called with the operation.
+    """
     raw = body if isinstance(body, bytes) else b"" if body is None else json.dumps(body).encode()
     asked: list[Any] = []
     try:
@@ -41,7 +44,7 @@ def talk(
 
 
 def told(answer: Response | Streamed) -> tuple[int, Any]:
-    """Status and decoded body; of an error its message."""
+    """Return the status and the decoded body, or the message of an error response."""
     assert isinstance(answer, Response)
     if not answer.body:
         return answer.status, None

@@ -1,9 +1,8 @@
-"""Real container engines of a test's own: dockerd and Podman's service, in folders of their own.
+"""Private container engines for tests: dockerd and Podman's service, in temporary directories.
 
-Both need root, and their programs (``.ci/run`` installs them); a test without its engine is
-skipped with the reason. Nothing is pulled from afar: the one image is made from Debian's
-``busybox-static``, and what an engine asks of other registries than loopback's goes to a port
-where nobody listens.
+Both need root and their programs, which ``.ci/run`` installs. A test whose engine is unavailable is
+skipped with the reason. Nothing is pulled from the internet: the only image is built from Debian's
+``busybox-static``, and requests to registries outside loopback go to a closed port.
 """
 
 from __future__ import annotations
@@ -61,17 +60,17 @@ SUBORDINATES = ("/etc/subuid", "/etc/subgid")
 
 @attrs.define(eq=False)
 class EngineProcess:
-    """One engine; ``start`` again after ``kill`` finds what the last one left."""
+    """One engine process. Its state survives ``kill`` and another ``start``."""
 
     name: str
     directory: Path
     has_network: bool = False
-    """dockerd alone: with its bridge, in a network namespace of its own."""
+    """Whether the engine has a bridge, in its own network namespace. For dockerd only."""
     process: subprocess.Popen[bytes] | None = None
     options: tuple[str, ...] = ()
-    """More of its command line."""
+    """Additional command line arguments."""
     is_rootless: bool = False
-    """Podman alone: as the user ``nobody``, in a test that has mounts of its own."""
+    """Whether the engine runs as ``nobody``, which needs a private mount namespace. Podman only."""
     _watchdog: subprocess.Popen[bytes] | None = attrs.field(default=None, init=False)
 
     @property
@@ -120,7 +119,7 @@ class EngineProcess:
 
     @property
     def beside(self) -> tuple[str, ...]:
-        """What a command begins with to run in the engine's network."""
+        """The prefix that runs a command in the engine's network namespace."""
         assert self.process is not None
         return ("nsenter", "-t", str(self.process.pid), "-n") if self.has_network else ()
 
@@ -141,7 +140,8 @@ class EngineProcess:
         return [
             *(("sh", "-c", ROOTLESS, str(root)) if self.is_rootless else ()),
             *("podman", "--root", f"{root}/data", "--runroot", f"{root}/run"),
-            *(() if self.is_rootless else ("--tmpdir", f"{root}/tmp")),  # else all share events
+            # Otherwise all engines share their events.
+            *(() if self.is_rootless else ("--tmpdir", f"{root}/tmp")),
             *("--storage-driver", "vfs", "system", "service", "--time", "0", self.address),
         ]
 
@@ -153,23 +153,26 @@ class EngineProcess:
         return True
 
     def ask(self, method: str, path: str, query: object = None, body: object = None) -> object:
-        """One request, in a loop of its own."""
+        """Send one request, in a new event loop."""
         client = EngineClient(EngineAddress(self.address))
         with ThreadPoolExecutor(1) as thread:
             return thread.submit(trio.run, client.ask, method, path, query, body).result()
 
     def containers(self) -> list[dict[str, object]]:
-        """All of them, also those that have ended."""
+        """Return all containers, including stopped ones."""
         found = self.ask("GET", "/containers/json", {"all": True})
         return found if isinstance(found, list) else []
 
     def clear(self) -> None:
-        """Have no containers."""
+        """Remove all containers."""
         for one in self.containers():
             self.remove(str(one["Id"]))
 
     def remove(self, id: str) -> None:
-        """Have a container gone. One that is ending may be refused, or be gone already."""
+        """Remove a container if it exists.
+
+        Retry while the engine refuses because it is stopping.
+        """
         until = time.monotonic() + PATIENCE_S
         while True:
             try:
@@ -187,7 +190,7 @@ class EngineProcess:
         self.ask("POST", "/images/create", query, busybox())
 
     def kill(self) -> None:
-        """As by a crash. Containers go on."""
+        """Kill the engine as in a crash. Its containers keep running."""
         assert self.process is not None
         self._stop_watchdog()
         self.process.kill()
@@ -195,8 +198,8 @@ class EngineProcess:
         below = self.directory / "run/containerd/containerd.pid"
         with suppress(FileNotFoundError, ProcessLookupError):
             os.kill(int(below.read_text()), SIGKILL)
-            below.unlink()  # a dead process that nobody waits for looks alive to the next dockerd
-        with suppress(FileNotFoundError):  # what it would have removed itself
+            below.unlink()  # an unreaped process looks alive to the next dockerd
+        with suppress(FileNotFoundError):  # a clean stop would remove the pid file
             (self.directory / "pid").unlink()
 
     def stop(self) -> None:
@@ -213,7 +216,7 @@ class EngineProcess:
                 self._end_rootless()
 
     def _end_rootless(self) -> None:
-        """What Podman leaves of an ordinary user: the service, and what holds its namespaces."""
+        """Kill rootless Podman's service, and the pause process that holds its namespaces."""
         assert self.process is not None
         holder = self.directory / "libpod/tmp/pause.pid"
         with suppress(FileNotFoundError, ProcessLookupError):
@@ -223,12 +226,12 @@ class EngineProcess:
 
 
 def busybox() -> bytes:
-    """An image's tree: one program under many names."""
+    """Return a root file system with busybox and its applets, as a tar archive."""
     program = shutil.which("busybox")
     assert program is not None
     out = io.BytesIO()
     with tarfile.open(fileobj=out, mode="w") as tar:
-        for name in ("bin", "etc"):  # dockerd makes missing ones for root alone
+        for name in ("bin", "etc"):  # dockerd would create them accessible only to root
             folder = tarfile.TarInfo(name)
             folder.type, folder.mode = tarfile.DIRTYPE, 0o755
             tar.addfile(folder)
@@ -252,7 +255,7 @@ def busybox() -> bytes:
 
 @cache
 def missing(name: str) -> str:
-    """Why this engine cannot be had here; "" if it can."""
+    """Return why this engine is unavailable, or "" if it is available."""
     if os.geteuid() != 0:
         return f"{name} is started by root alone"
     needed = ["dockerd" if name == "docker" else "podman", "runc", "busybox"]
@@ -268,7 +271,7 @@ def engine(
     is_rootless: bool = False,
     options: tuple[str, ...] = (),
 ) -> Iterator[EngineProcess]:
-    """One that runs, with the image :data:`IMAGE`. Skips where it cannot run containers."""
+    """Yield a running engine with :data:`IMAGE`, or skip the test if it cannot run containers."""
     if reason := missing(name):
         pytest.skip(reason)
     with TemporaryDirectory(prefix=f"pyswarm-{name}-", ignore_cleanup_errors=True) as directory:
@@ -291,21 +294,21 @@ def engine(
 
 
 def give_subordinates(file: Path) -> None:
-    """Let ``nobody`` have user namespaces with more than one user, as far as this test run sees."""
+    """Give ``nobody`` subordinate ids, within this test run's mount namespace."""
     file.write_text("nobody:200000:65536\n")
     for place in SUBORDINATES:
         subprocess.run(["mount", "--bind", file, place], check=True)
 
 
 def unmount(directory: str) -> None:
-    """What an engine that was killed left mounted, so that its folder can be removed."""
+    """Unmount what a killed engine left behind, so that its directory can be removed."""
     places = [line.split()[1] for line in Path("/proc/mounts").read_text().splitlines()]
     for place in reversed([place for place in places if place.startswith(f"{directory}/")]):
         subprocess.run(["umount", "-l", place], check=False)
 
 
 def _refuses_to_run(one: EngineProcess) -> str:
-    """Some machines, themselves containers, lack the right to it."""
+    """Return why the engine cannot run containers, as happens inside a container, or ""."""
     body = {"Image": IMAGE, "Cmd": ["true"], "HostConfig": {"NetworkMode": "none"}}
     made = json.loads(json.dumps(one.ask("POST", "/containers/create", None, body)))
     try:

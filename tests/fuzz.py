@@ -24,7 +24,7 @@ from typing import Any
 MEMORY_MB = 1024
 INPUT_S = 10
 WALL_S = 100_000
-"""libFuzzer measures inputs by the clock, and cannot be told not to."""
+"""libFuzzer's wall-clock timeout cannot be disabled, so it is set very high."""
 INPUT_BYTES_MAX = 4096
 
 

@@ -29,7 +29,7 @@ HTPASSWD = "me:$2b$04$rORKEEz730B64vkLHdjQmegnFz6hdUQZXX8Lj60OhDVp6rpsKkKIW"
 
 @asynccontextmanager
 async def registry(directory: Path, auth: str = "") -> AsyncIterator[str]:
-    """Its address, while it runs."""
+    """Run a registry, and yield its address."""
     port = free_ports(1)[0]
     config = directory / "config.yml"
     config.write_text(
@@ -64,9 +64,9 @@ async def push(
     *,
     layer: bytes = b"",
 ) -> str:
-    """Put an image there that is told from others by its config; its digest.
+    """Push an image whose config contains ``content``, and return its digest.
 
-    ``layer``, a tar, is the tree of one that can run.
+    To make the image runnable, pass its root file system as the tar archive ``layer``.
     """
     base, own = f"http://{host}/v2/{path}", headers or {}
     config: dict[str, Any] = {"architecture": "amd64", "os": "linux", "content": content}

@@ -29,7 +29,7 @@ from typing import NamedTuple
 ROOT = Path(__file__).resolve().parent.parent
 TESTS = ("tests/properties", "tests/unit", "tests/sim")
 HANGS_S = 1800
-"""A guard for one test: making an example small alone may take Hypothesis five minutes."""
+"""The timeout for one test. Hypothesis can spend five minutes on shrinking alone."""
 
 
 class Finding(NamedTuple):
@@ -50,8 +50,10 @@ def command(tests: list[str], seed: int) -> list[str]:
 
 
 def files(wanted: str) -> list[str]:
-    """The files below a directory that have such tests: only they need be imported. A file or a
-    single test is itself."""
+    """Return the files in a directory that have seeded tests, so that only those are imported.
+
+    A file or a test id is returned unchanged.
+    """
     if not (ROOT / wanted).is_dir():
         return [wanted]
     found = []
@@ -63,7 +65,7 @@ def files(wanted: str) -> list[str]:
 
 
 def play(what: str, words: str, seed: int, until: float) -> Run | None:
-    """One run of pytest; None when the time is up."""
+    """Run pytest once, or return None if the time is up."""
     if time.monotonic() > until:
         return None
     with tempfile.TemporaryDirectory() as directory:
@@ -86,7 +88,7 @@ def play(what: str, words: str, seed: int, until: float) -> Run | None:
 
 
 def name_of(case: ET.Element) -> str:
-    """What pytest calls the test: its file, its class if it has one, its name."""
+    """Return the pytest node id of a test case."""
     file = case.get("file", "")
     module = file.removesuffix(".py").replace("/", ".")
     classes = case.get("classname", "").removeprefix(module).split(".")
@@ -94,14 +96,14 @@ def name_of(case: ET.Element) -> str:
 
 
 def example_of(trouble: ET.Element) -> str:
-    """The error, which Hypothesis ends with its example: the lines that pytest begins with E."""
+    """Return pytest's ``E`` lines, which hold the error and Hypothesis's failing example."""
     text = trouble.text or trouble.get("message", "")
     lines = [line[1:].removeprefix("   ") for line in text.splitlines() if line.startswith("E ")]
     return "\n".join(lines) or text
 
 
 def search(chosen: argparse.Namespace) -> tuple[int, list[Finding]]:
-    """How many tests ran, and what they found; Ctrl-C ends the search, not its report."""
+    """Return the number of tests run and the findings, also after Ctrl-C."""
     begin, ran, found = time.monotonic(), 0, []
     until = begin + chosen.minutes * 60
     seeds = range(chosen.seed, chosen.seed + chosen.times)
@@ -131,7 +133,7 @@ def search(chosen: argparse.Namespace) -> tuple[int, list[Finding]]:
 
 
 def smallest(found: list[Finding]) -> list[Finding]:
-    """For each test the finding that is the shortest to read."""
+    """Return the shortest finding of each test."""
     best: dict[str, Finding] = {}
     for finding in sorted(found, key=lambda one: (len(one.example), one.seed)):
         best.setdefault(finding.test.partition("[")[0], finding)

@@ -47,7 +47,7 @@ Host farm
 
 @attrs.frozen
 class SshServer:
-    """What a test may take away from it."""
+    """The paths that a test needs to connect to the server."""
 
     programs: Path
     """A folder with an ``ssh`` that has the settings for the host ``farm``."""
@@ -56,7 +56,7 @@ class SshServer:
 
 @contextmanager
 def ssh_server(folder: Path) -> Iterator[SshServer]:
-    """One that runs and lets this user in."""
+    """Yield a running server that accepts the current user."""
     (port,) = free_ports(1)
     for name in ("host", "user"):
         make = ["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", str(folder / name)]

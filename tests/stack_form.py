@@ -1,10 +1,10 @@
 """The normal form of Engine API requests made from a stack file.
 
-Two lists of requests with the same normal form ask the Engine for the same. ``normal`` takes what
-the docker CLI sent, or what ``pyswarm stack config --requests`` prints, and drops what says
-nothing: ids and nulls, what is empty or the Engine's default (see ``KEEP``, ``FREE``,
-``DEFAULTS``), and the order of things that have none. The folder of the first stack file is written
-``$DIR``, also in paths beside it (``$DIR/../shared``).
+Two lists of requests with the same normal form are equivalent. ``normal`` takes what the docker CLI
+sent, or what ``pyswarm stack config --requests`` prints, and drops irrelevant details: ids and
+nulls, what is empty or the Engine's default (see ``KEEP``, ``FREE``, ``DEFAULTS``), and the order
+of unordered collections. The folder of the first stack file is written ``$DIR``, also in paths
+beside it (``$DIR/../shared``).
 """
 
 from __future__ import annotations
@@ -13,14 +13,14 @@ import json
 import os
 from typing import Any
 
-# Here an empty or zero value is not the same as none: {} chooses a mode, 0 replicas are not 1, …
+# For these keys, empty or zero differs from absent: {} selects a mode, and 0 replicas are not 1.
 KEEP = {
     *("Global", "GlobalJob", "ReplicatedJob", "Runtime", "Replicas", "MaxConcurrent"),
     *("TotalCompletions", "Init", "Parallelism", "StopGracePeriod", "Soft", "Hard"),
 }
-# Keys that people choose: whatever stands there stays, empty text too.
+# User-defined mappings, whose entries are kept even if they are empty.
 FREE = {"Labels", "Options", "Sysctls", "DriverOpts"}
-# (where, key): what the Engine takes where nothing is said.
+# The Engine's default values, by (parent, key).
 DEFAULTS = {
     ("Replicated", "Replicas"): 1,
     ("ReplicatedJob", "MaxConcurrent"): 1,
@@ -75,7 +75,7 @@ def _tidy(value: Any, where: str, folder: str) -> Any:
 
 
 _NEVER = object()
-UP_MAX = 3  # folders; what lies further away is no neighbour
+UP_MAX = 3  # the most parent directories in a path relative to $DIR
 
 
 def _placed(path: str, folder: str) -> str:

@@ -15,22 +15,22 @@ from pyswarm.agent import TaskContext
 from pyswarm.executors import CallableExecutor
 from pyswarm.runtime import MemoryNetwork
 
-WAIT_S = 100.0  # a guard, far above what anything here takes on a busy machine
+WAIT_S = 100.0  # only catches hangs: far longer than any wait on a busy machine
 
 
 async def sleeper(task: TaskContext) -> None:
-    """Says hello and runs until it is stopped."""
+    """Log a greeting, and run until stopped."""
     task.log(f"hello from {task.name}")
     await trio.sleep_forever()
 
 
 async def finisher(task: TaskContext) -> None:
-    """Ends well at once."""
+    """Succeed at once."""
     task.log("done")
 
 
 async def failer(task: TaskContext) -> None:
-    """Ends badly at once."""
+    """Fail at once."""
     raise RuntimeError("this function always fails")
 
 
@@ -61,7 +61,7 @@ async def one_node(**options: Any) -> AsyncIterator[Cluster]:
 async def until(
     condition: Callable[[], bool] | Callable[[], Awaitable[bool]], seconds: float = WAIT_S
 ) -> None:
-    """Look again and again until ``condition()`` holds."""
+    """Poll until ``condition()`` is true."""
     with trio.fail_after(seconds):
         while True:
             found = condition()
@@ -71,10 +71,10 @@ async def until(
 
 
 def free_ports(count: int, host: str = "127.0.0.1") -> list[int]:
-    """Ports that stay this process's own until it ends, for addresses that are told beforehand.
+    """Reserve ports until this process exits, for addresses that must be known in advance.
 
-    On Linux a port that is bound, and not listened at, is given to nobody by chance; yet whoever
-    names it may listen there, as long as both set ``SO_REUSEADDR``, as servers do.
+    Linux never assigns a bound port as an ephemeral one. A server can still bind it explicitly, if
+    it sets ``SO_REUSEADDR`` and the reserving socket is not listening.
     """
     ports = []
     for _ in range(count):
@@ -83,7 +83,7 @@ def free_ports(count: int, host: str = "127.0.0.1") -> list[int]:
         held.bind((host, 0))
         ports.append(held.getsockname()[1])
         if sys.platform == "linux":
-            held.detach()  # it goes with the process
+            held.detach()  # closed when the process exits
         else:
             held.close()
     return ports

@@ -1,7 +1,7 @@
 """Runs a program on Linux without what macOS lacks: ``python simulate_macos.py PROGRAM [ARG ...]``.
 
-This shows that the ways for other systems are taken, and work together. It cannot show how the
-kernel of a Mac behaves. Libraries are imported first, and keep their ways for Linux.
+This exercises the code paths for other systems, but not the behaviour of the macOS kernel.
+Third-party libraries are imported first, so they keep their Linux code paths.
 
 ``ALIASES`` in the environment lists the loopback addresses that root has added to 127.0.0.1.
 """
@@ -55,7 +55,7 @@ def resemble():
 
 
 def run_text(text, *args):
-    """As ``python -c``: the zygote is started so."""
+    """Run code like ``python -c``, which is how the zygote is started."""
     resemble()
     sys.argv = ["-c", *args]
     exec(text, {"__name__": "__main__"})

@@ -1,7 +1,7 @@
-"""A switch between network namespaces, as a program: it forwards Ethernet frames, and loses some.
+"""A user-space Ethernet switch between network namespaces that drops some frames.
 
-Where the kernel has no ``netem``, this is a real bad network all the same: nodes' TCP runs in their
-own kernel stacks, and what is lost here they have to send again. Needs root.
+It provides real packet loss on kernels without ``netem``: each node's own TCP stack has to
+retransmit what is dropped here. It needs root.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from contextlib import ExitStack, contextmanager
 _SOL_PACKET = 263
 _PACKET_VNET_HDR = 15
 _VNET_HEADER_BYTES = 10
-"""What the kernel tells of checksums and segments that it left to the (virtual) hardware."""
+"""The size of the header in which the kernel describes checksum and segmentation offload."""
 _ETH_P_ALL = 3
 _FRAME_BYTES_MAX = 70_000
 
@@ -29,7 +29,7 @@ def ip(*words: str) -> None:
 
 
 class Switch:
-    """Ports named by a node's number; ``loss`` and ``apart`` may be changed at any time."""
+    """A switch with one port per node number. ``loss`` and ``apart`` may change at any time."""
 
     def __init__(self, ports: dict[int, socket.socket], seed: int) -> None:
         self.loss = 0.0

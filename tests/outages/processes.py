@@ -202,8 +202,10 @@ class Replicas:
             self._cut(kind, minority)
 
     def _may_wipe(self):
-        """Return whether all replicas that lost their disks have joined again. A node that is gone
-        for good would also leave its containers behind."""
+        """Return whether all replicas that lost their disks have joined again.
+
+        A permanently lost node would also leave its containers behind.
+        """
         ready = read_history(self._directory).events("ready")
         return self._engine is None and all(
             any(row.at > at and row.client.startswith(f"replica-{replica}.") for row in ready)

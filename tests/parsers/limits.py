@@ -1,8 +1,7 @@
-"""Hostile inputs for every parser, in a process that may have little memory and time.
+"""Hostile inputs for every parser, run under memory and CPU limits.
 
-    PYTHONPATH=tests python -m parsers.limits
-
-They are nested as deep as they are long, or announce more than they have. Each is read or refused.
+Run it as ``PYTHONPATH=tests python -m parsers.limits``. The inputs are deeply nested, or declare
+more data than they contain. Each must be parsed or rejected.
 """
 
 from __future__ import annotations
@@ -16,10 +15,10 @@ from pathlib import Path
 from parsers import PARSERS
 
 MEMORY_MAX = 512 << 20
-"""More than the process has once all parsers are loaded."""
+"""The bytes allowed beyond what the process uses once all parsers are loaded."""
 
 CPU_S = 2.0
-"""For one input."""
+"""The CPU time allowed for one input."""
 
 DEEP = 20_000
 BOMBS = {
@@ -41,7 +40,7 @@ BOMBS = {
 
 
 class TooSlow(BaseException):
-    """An input took longer than it may."""
+    """An input exceeded its time limit."""
 
 
 def main() -> int:

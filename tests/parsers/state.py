@@ -64,13 +64,13 @@ HEADER = FileHeader(SEGMENT, 1, 1, b"swarm", b"member")
 
 
 def segment(count: int) -> bytes:
-    """A segment with so many entries, each a record."""
+    """Return a log segment with ``count`` entries, one per record."""
     records = [one for _ in range(count) for one in encode_entries(ENTRIES[:1])]
     return HEADER.encode() + RecordCodec(HEADER, None).encode_group(records, HEADER_BYTES, 1)
 
 
 def turn(count: int) -> bytes:
-    """The entry of a turn that creates so many networks."""
+    """Return the log entry of a turn that creates ``count`` networks."""
     store = Store()
     tx = store.begin(1, 1.0)
     for number in range(count):
@@ -79,7 +79,7 @@ def turn(count: int) -> bytes:
 
 
 def snapshot(count: int) -> bytes:
-    """The chunks of a store with so many networks."""
+    """Return the snapshot chunks of a store with ``count`` networks."""
     store = Store()
     store.apply(1, turn(count))
     return msgpack.packb(list(store.snapshot().chunks()))
@@ -92,31 +92,31 @@ _AFTER = Store.restore(CHUNKS)
 
 
 def read_segment(data: bytes) -> None:
-    """A segment of the log, as at a start."""
+    """Parse a log segment, as a node does at start-up."""
     codec = RecordCodec(decode_header(data, SEGMENT, "log"), None)
     for record in codec.scan(data, "log").records:
         decode_log_record(record, "log")
 
 
 def read_record(data: bytes) -> None:
-    """The bodies behind the checksums, as every type of record."""
+    """Parse data as the body of every type of record, bypassing the checksum."""
     for type in RecordType:
         with suppress(DamagedRecords):
             decode_log_record(Record(type, data, 0, 1, True), "log")
 
 
 def read_entry(data: bytes) -> None:
-    """The changes of one turn, to an empty store and to a full one."""
+    """Decode a log entry against an empty store and against a populated one."""
     for store in (Store(), _AFTER):
         with suppress(SwarmError):
             decode_entry(data, 1000, store.get)
 
 
 def read_snapshot(data: bytes) -> None:
-    """A store, from the chunks of a message or file."""
+    """Restore a store from snapshot chunks."""
     try:
         chunks = msgpack.unpackb(data)
     except Exception:
-        return  # only a right list reaches the parser
+        return  # only a well-formed list reaches the parser
     if isinstance(chunks, list) and all(isinstance(one, bytes) for one in chunks):
         Store.restore(chunks)

@@ -1,7 +1,7 @@
 """Every parser of external input, with valid inputs of any size.
 
-``right`` are inputs to be spoiled: noise alone would hardly get past the first check. ``many(n)``
-is an input with ``n`` parts, for ``benchmarks/parser_growth.py``.
+``right`` holds valid inputs to corrupt, because random bytes rarely pass the first check.
+``many(n)`` is an input with ``n`` parts, for ``benchmarks/parser_growth.py``.
 """
 
 from __future__ import annotations
@@ -112,7 +112,7 @@ def assignments(count: int) -> bytes:
 
 
 def services(count: int) -> bytes:
-    """A stack file with so many services."""
+    """Return a stack file with ``count`` services."""
     return b"services:\n" + b"".join(
         b"  web%d: {image: nginx, ports: ['%d:80']}\n" % (one, 10_000 + one) for one in range(count)
     )

@@ -1,7 +1,7 @@
-"""A scheduler that is obviously right: for each task look at every node, take the best.
+"""A simple reference scheduler: for each task, it examines every node and takes the best.
 
-It keeps nothing. What a node has left and how many tasks of a service it has are counted from the
-list of all tasks whenever they are asked for. The real one must decide exactly the same.
+It caches nothing, and recomputes free resources and task counts from the list of all tasks. The
+real scheduler must make exactly the same decisions.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class Reference:
         self.tasks: dict[str, Task] = {}
         self.reserved: list[Task] = []  # a stand-in for each task that has reserved a node
         self.lines: set[object] = set()
-        self.coming: list[str] = []  # the nodes that the service in turn has reserved so far
+        self.coming: list[str] = []  # the nodes that the current service has reserved so far
         self.ended: Callable[[Task], bool] = lambda task: False  # for questions about the future
 
     def on(self, node: Node) -> list[Task]:
@@ -107,10 +107,10 @@ class Reference:
         )
 
     def is_avoided(self, node: Node, text: str, task: Task, other: Task) -> bool:
-        """Whether a constraint of ``other``, which is on the node, ends to hold with ``task``."""
+        """Return whether placing ``task`` on the node would break a constraint of ``other``."""
         staying = [one for one in self.on(node) if one.desired_state <= TaskState.COMPLETE]
         beside = [one for one in staying if one.service_id != other.service_id]
-        newcomer = replace(task, desired_state=TaskState.SHUTDOWN)  # present, and no more
+        newcomer = replace(task, desired_state=TaskState.SHUTDOWN)  # counts only as a neighbour
         return self.holds(node, text, other, beside) and not self.holds(
             node, text, other, [*beside, newcomer]
         )
@@ -175,7 +175,7 @@ class Reference:
         return number if number >= 5 else 0
 
     def rank(self, node: Node, task: Task, now: float) -> tuple[int, ...]:
-        """Branches by their tasks, outermost first; failures; tasks; the order of the nodes."""
+        """Return a sort key: tasks per spread branch, then failures, task counts and node order."""
         key: list[int] = []
         same: list[Node] = list(self.nodes.values())
         for preference in task.spec.placement.preferences:
@@ -208,7 +208,7 @@ class Reference:
         ]
 
     def schedule(self, now: float) -> None:
-        """Serve the tasks in order, those that were created for a node first; then say why not."""
+        """Place tasks in order, those bound to a node first, and explain the ones that remain."""
         self.reserved, self.lines = [], set()
         places = list(self.nodes)
         bound = [task for task in self.waiting() if task.node_id in self.nodes]
@@ -233,7 +233,7 @@ class Reference:
                 queue = [one for one in queue if one not in group]
         for task in self.waiting():
             if not task.node_id:
-                everybodys = self.reserved  # the group's own reservations are not in its way
+                everybodys = self.reserved  # a service's own reservations do not block it
                 self.reserved = [
                     one for one in everybodys if one.service_id != task.service_id or not one.slot
                 ]

@@ -1,5 +1,8 @@
-"""An agent under a line that loses, repeats and reorders messages, an executor that fails, and
-restarts of its node: no state ever goes back, and in the end the leader knows everything."""
+"""An agent with a lossy connection, a failing executor and node restarts.
+
+Messages are lost, duplicated and reordered. Task states never regress, and the leader eventually
+learns every status.
+"""
 
 from __future__ import annotations
 
@@ -48,12 +51,12 @@ HEALED_SECONDS = 30.0  # longer than any back-off, time-out and retry of the age
 
 
 class Leader:
-    """Remembers tasks as a dispatcher does: last status wins, and lower states are not news."""
+    """Tracks tasks like a dispatcher: the latest status wins, unless its state is lower."""
 
     def __init__(self) -> None:
         self.tasks: dict[str, Task] = {}
         self.known: dict[str, TaskStatus] = {}
-        self.used: list[str] = []  # a task's id never comes back
+        self.used: list[str] = []  # task ids are never reused
         self.session = ""
         self.sequence = 0
         self.sessions = 0
@@ -79,7 +82,7 @@ class Leader:
         return Assignments(self.session, self.sequence, True, tuple(self.tasks.values()))
 
     def change(self, rng: Rng) -> list[ToAgent]:
-        """Make a task, move a desired state forward, or take a task away."""
+        """Create a task, advance a desired state, or remove a task."""
         id = f"t{rng.below(TASKS)}"
         task, removed = self.tasks.get(id), False
         if task is None:
@@ -103,7 +106,7 @@ class Leader:
 
 
 class Line:
-    """Agent, leader, executor and disk, with everything between them in one bag."""
+    """An agent, a leader, an executor and a disk. ``bag`` holds the messages in flight."""
 
     def __init__(self, seed: int) -> None:
         self.rng = Rng(seed)
@@ -133,7 +136,7 @@ class Line:
                 self.put(effect.message)
 
     def perform(self, id: str, operation: Operation) -> None:
-        """What is asked for cancels what it replaces, sometimes too late."""
+        """Start an operation, and cancel the ones that it supersedes, sometimes too late."""
         replaced = list(Operation)[: list(Operation).index(operation)]
         if operation is not Operation.REMOVE:
             replaced = [other for other in replaced if other is not Operation.WAIT]
@@ -158,7 +161,7 @@ class Line:
             self.bag += [message] * copies
 
     def deliver(self) -> None:
-        """The next message, or in wild times any of them."""
+        """Deliver the next message, or a random one while faults are active."""
         at = 0 if self.healed else self.rng.below(len(self.bag))
         message = self.bag.pop(at)
         if isinstance(message, OpenSession | Heartbeat | ReportStatus):
@@ -168,7 +171,7 @@ class Line:
             self.step(FromManager(LEADER, message))  # type: ignore[arg-type]
 
     def operate(self) -> None:
-        """Let one operation of the executor end, in some way."""
+        """Finish one operation of the executor with a random result."""
         keys = [key for key in self.running if not self.healed or key[1] is not Operation.WAIT]
         if not keys:
             return
@@ -207,7 +210,7 @@ class Line:
             self.begin()
 
     def is_quiet(self) -> bool:
-        """Nothing to deliver, nothing to do, and a session that has all."""
+        """Return whether nothing is pending, and the leader knows every task's status."""
         ids = [id for id, _ in self.agent.tasks()]
         return (
             not self.bag
@@ -227,7 +230,7 @@ def test_task_states_are_monotonic_and_every_report_arrives(seed: int) -> None:
     for _ in range(STEPS_WILD):
         line.wild()
     line.healed = True
-    line.bag.clear()  # a broken connection loses what was on its way
+    line.bag.clear()  # a broken connection loses the messages in flight
     tasks = dict(line.agent.tasks())
     for key in [key for key in line.running if key[0] not in tasks]:
         if key[1] is not Operation.REMOVE:
@@ -250,7 +253,8 @@ def test_task_states_are_monotonic_and_every_report_arrives(seed: int) -> None:
         if task.desired_state >= TaskState.SHUTDOWN:
             assert status.state >= TaskState.COMPLETE
         elif status.state < TaskState.COMPLETE:
-            # It came as far as it should, and is waited for where it runs.
+            # The task has reached its desired state, and the agent waits on it only if it is
+            # running.
             assert status.state >= min(task.desired_state, TaskState.RUNNING)
             waited = (id, Operation.WAIT) in line.running
             assert waited == (status.state is TaskState.RUNNING)

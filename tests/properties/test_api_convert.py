@@ -1,4 +1,4 @@
-"""A spec rendered as Engine JSON and read again is the same spec; so is a body, once normalised."""
+"""Specs round-trip through Engine JSON, and request bodies do so after normalisation."""
 
 from __future__ import annotations
 
@@ -188,7 +188,7 @@ def tasks(draw: st.DrawFn) -> TaskSpec:
 
 
 def _possible(task: TaskSpec) -> list[tuple[str, ...]]:
-    """What may be said without content: only what is empty."""
+    """Return the combinations of empty sections that a request could state explicitly."""
     wanted, parts = task.resources, []
     parts += [LIMITS] if wanted.limits == Limits() else []
     parts += [RESERVATIONS] if wanted.reservations == Resources() else []

@@ -50,7 +50,7 @@ def test_ranges_behave_like_a_set(
 
 
 class PlainSerial:
-    """Serial allocation by walking."""
+    """A reference allocator that searches linearly from a cursor."""
 
     def __init__(self, low: int, high: int) -> None:
         self.low, self.high, self.cursor = low, high, low
@@ -117,7 +117,7 @@ SUBNETS = [f"10.0.{third}.{fourth}/{prefix}" for third, fourth, prefix in [
 
 
 class PlainPool:
-    """Pools by trying every block."""
+    """A reference subnet pool that tries every block."""
 
     def __init__(self, pools: list[str], size: int) -> None:
         self.blocks: list[IPv4Network] = []
@@ -266,7 +266,7 @@ def test_ports_are_never_allocated_twice(lives: list[tuple[str, str, int, str]])
 @given(st.lists(st.integers(0, 9), max_size=60), st.sampled_from([24, 27, 28]))
 @settings(max_examples=100, deadline=None)
 def test_a_rebuilt_subnet_decides_the_same(lives: list[int], prefix: int) -> None:
-    """Restored in the order of creation, as long as the youngest holder is among them."""
+    """This holds if addresses are restored in creation order, and the newest is still in use."""
     cidr = f"10.9.8.0/{prefix}"
     live = Subnet(cidr)
     held: list[str] = []

@@ -1,7 +1,7 @@
 """Three managers, a client that retries with the same request id, and faults at any moment.
 
-The model is a dictionary: whatever the faults, each command has happened exactly once when its
-answer is there, the managers hold the same, and rebuilt reconcilers decide what the old ones would.
+The model is a dictionary. Each answered command has been applied exactly once, all managers have
+the same state, and rebuilt reconcilers decide like the running ones.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ faults = st.tuples(
 
 
 class Client:
-    """Puts one command after the other, each again and again until the answer is certain."""
+    """Sends commands one at a time, and retries each until its outcome is known."""
 
     def __init__(self, cluster: SteppedCluster) -> None:
         self.cluster = cluster
@@ -84,7 +84,7 @@ class Client:
                 host.is_disk_held = True
 
     def _outcome(self, token: int | None, via: str, body: Any, request_id: str) -> Any:
-        """What finally became of it, after faults have ended."""
+        """End the faults, and retry a request until its outcome is known."""
         for attempt in range(TRIES_MAX):
             replies = self.cluster[via].replies
             if token is not None and token in replies:
@@ -154,7 +154,7 @@ def test_each_command_happens_exactly_once(steps: list[Any], seed: int) -> None:
 def test_rebuilt_reconcilers_decide_the_same_after_any_turn(
     steps: list[tuple[str, int]], ticks: int
 ) -> None:
-    """Law 15 at every quiet moment, while tasks are still on their way."""
+    """The comparison runs after every tick, while tasks are still starting."""
     cluster = SteppedCluster.formed(1, 2)
     for name, replicas in steps:
         service = cluster["m1"].store.by_name("service", name)

@@ -56,7 +56,7 @@ steps = st.one_of(
 
 
 class Leader:
-    """A store, the sessions of its nodes, what each of them sees, and what its kernel has."""
+    """A store and its nodes' sessions, with each node's view and kernel rules."""
 
     def __init__(self) -> None:
         self.store = Store()
@@ -115,7 +115,7 @@ class Leader:
                 self.apply(id, overlay_rules(view, id, touched))
 
     def apply(self, id: str, wanted: Rules) -> None:
-        """As a kernel does: what belongs to a segment comes and goes with it."""
+        """Apply rules like a kernel, where deleting a segment also deletes the rules on it."""
         gone, new = difference(self.rules[id], wanted)
         self.rules[id].update(wanted)
         there = self.kernels[id]

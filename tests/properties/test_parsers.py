@@ -1,6 +1,6 @@
 """Every parser of external input accepts it or rejects it with its own error.
 
-Hypothesis spoils right inputs: noise alone would hardly get past the first check. For long runs:
+Hypothesis corrupts valid inputs, because random bytes rarely pass the first check. For long runs:
 ``PYTHONPATH=tests python -m fuzz``.
 """
 
@@ -25,7 +25,7 @@ EDITS = st.lists(
     ),
     max_size=5,
 )
-"""Each replaces so many bytes at a place by others."""
+"""Each edit replaces a range of bytes with other bytes."""
 
 
 def spoiled(right: bytes, edits: list[tuple[int, int, bytes]]) -> bytes:
@@ -50,7 +50,7 @@ def test_corrupted_input_is_parsed_or_rejected(name: str, data: st.DataObject) -
 
 @pytest.mark.parametrize("name", PARSERS)
 def test_valid_inputs_are_parsed(name: str) -> None:
-    """Otherwise the spoiled ones would all fail at the first check."""
+    """Otherwise all corrupted inputs would fail at the first check."""
     parser = PARSERS[name]
     good = 0
     for right in parser.right:
@@ -64,5 +64,5 @@ def test_valid_inputs_are_parsed(name: str) -> None:
 
 @pytest.mark.long
 def test_hostile_sizes_stay_within_limits() -> None:
-    """Of memory and time: the process has a cap on both."""
+    """The subprocess limits both its memory and its CPU time."""
     subprocess.run([sys.executable, "-m", "parsers.limits"], cwd="tests", check=True)

@@ -29,7 +29,7 @@ MEMBERS_MAX = 6
 
 
 class RaftMachine(RuleBasedStateMachine):
-    """Members moved by hand in any order. The model is the one log that all of them share."""
+    """Steps Raft members in any order. The model is the single log that they must agree on."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -42,7 +42,7 @@ class RaftMachine(RuleBasedStateMachine):
         self.proposed = 0
 
     def see(self, id: MemberID, ready: Ready) -> None:
-        """Every Ready passes the checkers; what is applied first anywhere is the model."""
+        """Check every Ready. The first member to apply an index defines the model's entry."""
         replica = self.cluster[id]
         self.checkers.check_entries(replica, ready)
         if ready.restore is not None:
@@ -85,7 +85,7 @@ class RaftMachine(RuleBasedStateMachine):
 
     @rule(number=st.integers(0, 9), keep=st.booleans())
     def deliver(self, number: int, keep: bool) -> None:
-        """All that waits for one member, once or (it comes again later) twice."""
+        """Deliver all messages for one member. With ``keep``, some are delivered again later."""
         id = self.pick(number)
         taken = self.cluster.deliver(id)
         if keep:
@@ -104,7 +104,7 @@ class RaftMachine(RuleBasedStateMachine):
 
     @rule()
     def go_on(self) -> None:
-        """Everything happens that can: without it, few histories would come far."""
+        """Run until idle. Without this rule, few histories would make progress."""
         self.cluster.stabilize()
 
     @rule(count=st.integers(1, 4))
@@ -172,7 +172,7 @@ class RaftMachine(RuleBasedStateMachine):
 
     @rule(number=st.integers(0, 9))
     def read(self, number: int) -> None:
-        """A read that begins now sees everything that is applied anywhere now."""
+        """Start a read, which must see every entry that any member has applied."""
         if (id := self.running(number)) is not None:
             try:
                 self.cluster[id].read_index(len(self.model))
@@ -245,7 +245,7 @@ def test_a_slice_holds_as_much_as_fits(sizes: list[int], data: st.DataObject) ->
 def test_accepting_entries_gives_the_leaders_log(
     mine: list[int], leaders: list[int], prev: int
 ) -> None:
-    """Whatever this log holds after the predecessor, it then agrees with the leader."""
+    """After accepting entries, the log agrees with the leader's, whatever it held before."""
     agreed = 0
     while agreed < min(len(mine), len(leaders)) and mine[agreed] == leaders[agreed]:
         agreed += 1

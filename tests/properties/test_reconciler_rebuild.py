@@ -1,9 +1,9 @@
-"""In random histories, a rebuilt reconciler always decides like the running one (law 15).
+"""In random histories, a rebuilt reconciler always decides like the running one.
 
-Every turn of the harness is decided twice, by the long-lived reconcilers and by twins made from the
-store, and both must write the same. Here the turns come from random specs, updates, failures, node
-changes and times. At the end the world is healed and must converge: each service has what its spec
-says, nothing is leaked, no address or port is given twice.
+The harness decides each turn twice, with the long-lived reconcilers and with twins rebuilt from the
+store, and both must write the same changes. The turns come from random specs, updates, failures,
+node changes and delays. Finally all faults end, and the swarm must converge: each service matches
+its spec, nothing has leaked, and no address or port is allocated twice.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ ENDPOINTS = (
     None,
     EndpointSpec(),
     EndpointSpec(ports=(PortConfig(80),)),
-    EndpointSpec(ports=(PortConfig(80), PortConfig(81, 70_000))),  # of which there is none
+    EndpointSpec(ports=(PortConfig(80), PortConfig(81, 70_000))),  # 70,000 is not a valid port
     EndpointSpec(mode=EndpointMode.DNSRR),
 )
 
@@ -171,7 +171,7 @@ def _fitting(service: Any, change: dict[str, Any]) -> dict[str, Any]:
 
 
 def heal(world: ReconcilerHarness) -> None:
-    """Every node is well, every program works, every update gets its time."""
+    """Make all nodes ready and all programs succeed, and let the updates finish."""
     for node in list(world.store.nodes()):
         world.node(node.id, state=NodeState.READY, availability=Availability.ACTIVE)
         world.node(node.id, labels={"z": "1"})
@@ -243,7 +243,7 @@ def _check_service(world: ReconcilerHarness, service: Any) -> None:
 
 
 def life(story: list[tuple[Any, ...]], changes_max: int | None) -> ReconcilerHarness:
-    # With little room both do the same in the end, but may leave another part over meanwhile.
+    # With a limit on changes, twins converge to the same state but may defer different work.
     world = ReconcilerHarness(3, changes_max=changes_max, history=3, twins=changes_max is None)
     world.programs = dict(PROGRAMS)
     world.network("small", ipam=_small())

@@ -129,7 +129,7 @@ ENDPOINTS = st.sampled_from(
 
 
 class World:
-    """The same changes told to both; what the real one decides is told to nobody else."""
+    """Applies the same changes to the real and the reference scheduler, which decide separately."""
 
     def __init__(self, draw: st.DrawFn) -> None:
         self.draw = draw
@@ -186,7 +186,7 @@ class World:
             self.put_task(replace(task, state=max(task.state, state), status_at=self.now))
 
     def fail_slot(self) -> None:
-        """Five failures on one node: it is to be avoided."""
+        """Fail a slot five times on one node, so that the scheduler avoids that node."""
         task = self.some_task()
         if task is not None and task.node_id and task.slot:
             for _ in range(5):
@@ -231,7 +231,7 @@ class World:
             decisions = self.real.schedule(self.now, limit or 1 << 30)
             for decision in decisions:
                 before[decision.old.id] = decision.new
-                self.real.upsert_task(decision.new)  # the store tells it back
+                self.real.upsert_task(decision.new)  # the store reports the write back
             if not decisions and not self.real.is_due:
                 break
         waiting = None
@@ -242,7 +242,7 @@ class World:
         }
 
     def twin(self) -> Scheduler:
-        """A scheduler that sees the outcome alone."""
+        """Return a new scheduler that knows only the current state."""
         twin = Scheduler()
         for node in self.reference.nodes.values():
             twin.upsert_node(node)
@@ -306,7 +306,7 @@ def test_a_loaded_scheduler_decides_as_the_reference(data: st.DataObject) -> Non
 @settings(max_examples=100)
 @given(st.data())
 def test_scheduler_matches_the_reference_with_tiny_caches(data: st.DataObject) -> None:
-    """With the limits set so low that every structure is used, evicted and filled anew."""
+    """The limits are so low that every cache is used, evicted and refilled."""
     with (
         mock.patch.object(placement_module, "SKIPPED_MAX", 0),
         mock.patch.object(rankings_module, "POOL_ENTRIES_MIN", data.draw(st.integers(0, 20))),
@@ -325,7 +325,7 @@ def test_scheduler_matches_the_reference_with_tiny_caches(data: st.DataObject) -
 
 
 def test_a_task_that_waited_for_its_neighbour_comes_before_a_younger_one() -> None:
-    """So it does on a new leader, where all three are due."""
+    """A new leader, for which all three tasks are due at once, uses the same order."""
     cpu = ResourceRequirements(reservations=Resources(nano_cpus=NANO))
     specs = {
         "cache": TaskSpec(),
@@ -347,7 +347,7 @@ def test_a_task_that_waited_for_its_neighbour_comes_before_a_younger_one() -> No
 @settings(max_examples=30)
 @given(st.data(), st.integers(1, 3))
 def test_limited_batches_lose_no_pending_task(data: st.DataObject, limit: int) -> None:
-    """A turn has room for some decisions only; the rest stays due and nothing is lost."""
+    """A turn holds a limited number of decisions. The remaining tasks stay due."""
     world = World(data.draw)
     for _ in steps(world):
         before = {task.id for task in world.reference.waiting()}
@@ -398,7 +398,7 @@ def test_never_over_committed_and_constraints_never_violated(data: st.DataObject
 def assert_generic(
     wished: tuple[GenericResource, ...], task: Task, on: list[Task], offer: Resources
 ) -> None:
-    """The task has what it wished for, all of it the node's and nobody else's."""
+    """Check that a task has the generic resources it requested, and shares none of them."""
     held = {g.kind: g.count or len(g.names) for g in task.assigned_generic}
     assert held == {g.kind: g.count for g in wished}
     for resource in offer.generic:
@@ -457,9 +457,9 @@ def test_rejections_name_exactly_the_nodes_that_fail(data: st.DataObject) -> Non
 def test_spread_is_within_one_task_of_even_whenever_capacity_allows(
     made: list[tuple[int, int]], replicas: int, over_racks: bool, shuffle: Any
 ) -> None:
-    """Whoever has two tasks less than another is full; and the order of equal nodes is no matter.
+    """A node with two tasks fewer than another is full, whatever the order of the nodes.
 
-    With a preference this holds between racks, and within each rack between its nodes.
+    With a spread preference, this holds between racks, and between the nodes of each rack.
     """
     listed: list[dict[str, Any]] = [
         {"name": f"n{number}", "cpus": cpus, "labels": {"rack": str(rack)}}
@@ -559,7 +559,7 @@ def test_any_document_is_read_or_refused_with_its_place(document: dict[str, Any]
 
 
 class SlowBinPack(BinPack):
-    """The same scores without the promise that goes with them."""
+    """``BinPack`` with the same scores, but without caching them by shape."""
 
     by_shape = False
 

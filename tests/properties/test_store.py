@@ -227,7 +227,7 @@ class _World:
 
 
 def check_net(changes: Any, before: Naive, after: Naive) -> None:
-    """Each object once, from what it was to what it is."""
+    """Check that the net changes list each object once, with its old and new value."""
     touched = [(change.kind, change.id) for change in changes]
     assert len(touched) == len(set(touched))
     for kind, old, new, _ in changes:
@@ -273,7 +273,7 @@ def _ids(objects: Any) -> list[str]:
 
 
 def check_questions(reader: Reader, naive: Naive) -> None:
-    """Every question, answered by looking at everything."""
+    """Compare every query of the store with a scan of the naive model."""
     for kind, table in naive.items():
         assert {obj.id: obj for obj in reader.all(kind)} == table
         assert reader.count(kind) == len(table)
@@ -337,7 +337,7 @@ def test_store_matches_the_naive_model(history: list[tuple[int, int]]) -> None:
 def test_rolled_back_writes_leave_no_trace(
     settled: list[tuple[int, int]], refused: list[tuple[int, int]]
 ) -> None:
-    """The log form after a roll-back is the one without the writes, byte for byte."""
+    """After a rollback, the encoded entry is byte for byte what it was before the writes."""
     world = _World()
     for op, pick in settled:
         world.step(op, pick)
@@ -388,7 +388,7 @@ def test_watches_resume_whole_or_not_at_all(
 def test_corrupt_entries_and_snapshots_raise_typed_errors(
     noise: bytes, place: int, header: bool
 ) -> None:
-    """Random bytes, and an entry or a snapshot damaged somewhere: an error of the tree or none."""
+    """Random bytes and corrupted entries or snapshots raise only ``SwarmError``, if anything."""
     world = _World()
     for pick in range(0, 80, 4):
         world.step(0, pick)

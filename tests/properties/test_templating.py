@@ -39,7 +39,7 @@ SOUP = st.lists(WORDS | st.text(max_size=3), max_size=30).map(" ".join)
 
 @st.composite
 def expressions(draw: st.DrawFn, depth: int = 0) -> str:
-    """Something that can be read, most of the time."""
+    """Draw a template expression that is usually valid."""
     if depth == 2 or draw(st.booleans()):
         return draw(
             st.sampled_from([".", ".A", ".A.B", ".A.L", ".N", ".Z", ".F", '"k"', "1", "$", "true"])

@@ -1,7 +1,7 @@
 """``PYTHONPATH=tests python -m recorded [--topics a,b] [--nodes n1] [--numbers 0-40,100-172]``.
 
-Plays all recorded calls, or those chosen, and prints what differs and is not known to. Exits with 1
-if there was any.
+Replays all recorded calls, or the chosen ones, and prints unexpected differences. Exits with 1 if
+there are any.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ PATIENCE_S = 20.0
 
 
 def main() -> int:
-    """Play, compare, count; how many calls differ and are not known to."""
+    """Replay the chosen calls, and report unexpected differences."""
     parser = argparse.ArgumentParser(prog="recorded", description=__doc__)
     parser.add_argument("--topics", default="")
     parser.add_argument("--numbers", default="")

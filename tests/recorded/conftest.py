@@ -1,4 +1,4 @@
-"""These tests use the ports of the recording or the release, in a network of their own."""
+"""These tests use fixed ports from the recording, so they run in a private network namespace."""
 
 from __future__ import annotations
 
@@ -6,5 +6,5 @@ from e2e.private_namespaces import take_leave
 
 
 def pytest_configure() -> None:
-    """Before any test has started a thread: that would stay in the network of the host."""
+    """Enter the namespaces before any thread starts, because existing threads would not follow."""
     take_leave()

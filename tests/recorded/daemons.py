@@ -1,4 +1,4 @@
-"""The recording's nodes as daemon processes of ours, each with a loopback address of its own."""
+"""Runs the recording's nodes as pyswarm daemons, each on its own loopback address."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ STOP_S = 30.0
 
 SLEEPERS = ("nginx", "redis", "mysql", "wordpress")
 IMAGES = ("busybox=", *(f"{name}=sleep infinity" for name in SLEEPERS))
-"""What services run; the recorded image of busybox had no command of its own."""
+"""The command of each image. The recorded busybox image had none."""
 
 LABELLED = "12345"
 
@@ -54,11 +54,11 @@ networks: {front: {}}
 secrets: {db_password: {file: ./site.conf}, db_root_password: {file: ./site.conf}}
 configs: {site: {file: ./site.conf}}
 """
-"""Written after what the recording says of its own."""
+"""The recording's stack file, reconstructed from its output."""
 
 
 class Daemons:
-    """One process a node, started when the node is first asked."""
+    """One daemon process per node, started on first use."""
 
     def __init__(self, folder: Path, images: tuple[str, ...] = ()) -> None:
         self.images = images
@@ -70,7 +70,7 @@ class Daemons:
         programs(folder / "bin")
 
     def socket(self, node: str) -> Path:
-        """Where ``node`` serves the Engine API; it runs from now on."""
+        """Return the node's Engine API socket, and start the node if necessary."""
         if node not in self._running:
             self.start(node)
         return self.folder / f"{node}.sock"
@@ -120,23 +120,23 @@ class Daemons:
             _wait(process)
 
     def wipe(self, node: str) -> None:
-        """Stopped, with nothing on its disk any more."""
+        """Stop a node, and delete its state directory."""
         self.stop(node)
         shutil.rmtree(self.folder / node, ignore_errors=True)
 
     def save(self, node: str) -> None:
-        """Stopped, and a copy of its disk kept."""
+        """Stop a node, and copy its state directory."""
         self.stop(node)
         shutil.rmtree(self.folder / f"{node}.saved", ignore_errors=True)
         shutil.copytree(self.folder / node, self.folder / f"{node}.saved", ignore=_sockets)
 
     def restore(self, node: str) -> None:
-        """Stopped, with the disk as it was kept."""
+        """Stop a node, and restore the saved copy of its state directory."""
         self.wipe(node)
         shutil.copytree(self.folder / f"{node}.saved", self.folder / node)
 
     def stop_all(self) -> None:
-        """All of them, gracefully."""
+        """Stop all nodes gracefully."""
         for process in self._running.values():
             process.terminate()
         for process in self._running.values():
@@ -166,7 +166,7 @@ def _answers(path: Path) -> bool:
 
 
 def files(folder: Path) -> None:
-    """The files that the recorded commands name."""
+    """Create the files that the recorded commands refer to."""
     folder.mkdir(parents=True, exist_ok=True)
     for name, size in SIZES.items():
         (folder / name).write_bytes(b"x" * size)
@@ -177,7 +177,7 @@ def files(folder: Path) -> None:
 
 
 def programs(folder: Path) -> None:
-    """Programs of the recorded images that a host may not have, or that want a terminal."""
+    """Create stand-ins for programs that a host may lack, or that need a terminal."""
     folder.mkdir(parents=True, exist_ok=True)
     for name in ("top", "ping"):
         path = folder / name

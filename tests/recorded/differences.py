@@ -1,6 +1,6 @@
-"""Where the recorded calls and ours differ, and why: the one table.
+"""The known differences between the recorded calls and ours, with their reasons.
 
-What differs in every run is taken out before two outputs are compared (:data:`EVERYWHERE`); single
+Systematic differences are removed before two outputs are compared (:data:`EVERYWHERE`); single
 calls that differ are listed by number, with the reason. If users can notice a difference, also
 describe it in ``docs/docker.md``.
 """
@@ -36,7 +36,7 @@ class Difference:
     numbers: tuple[int | tuple[int, int], ...]
 
     def all(self) -> Iterable[int]:
-        """The numbers, one by one."""
+        """Yield each call number, with ranges expanded."""
         for one in self.numbers:
             first, last = (one, one) if isinstance(one, int) else one
             yield from range(first, last + 1)
@@ -168,4 +168,4 @@ DIFFERENCES: tuple[Difference, ...] = (
 )
 
 KNOWN: Mapping[int, str] = {number: one.reason for one in DIFFERENCES for number in one.all()}
-"""Reason by number."""
+"""The reason for each known difference, by call number."""

@@ -1,9 +1,9 @@
 """Normalises command output, so that it does not depend on who ran the command or when.
 
-Ids, times, addresses of nodes, versions, tokens and the widths of columns say nothing. Outputs that
-are JSON are compared as such, whatever the order of keys. Of a service's progress the beginning and
-the end count; of a service's tasks, not on which of equal nodes they run, nor what ran before. A
-name that was invented for a service says nothing, and may fit a filter by chance.
+Ids, times, node addresses, versions, tokens and column widths are ignored. JSON is compared
+regardless of key order. Only the start and end of a service's progress are compared. For tasks, the
+choice between equal nodes and the history are ignored. So are generated service names, which may
+match a filter by chance.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ _MEANT = tuple(
         (r"^(Log|Network|Volume): [a-z, -]+$", r"\1: <plugins>"),
     )
 )
-"""What differs everywhere, and is meant to: see :data:`recorded.differences.EVERYWHERE`."""
+"""Intended differences in all outputs: see :data:`recorded.differences.EVERYWHERE`."""
 
 _DEFAULT_MONITORS = (5_000_000_000, 30_000_000_000)
 _ADDRESSES = ("Addr", "Subnet", "Gateway", "IPv4Address", "MacAddress", "VIP", "EndpointIP")
@@ -62,7 +62,7 @@ _RANDOM_NAME = re.compile(r"(^|(?<= ))[a-z]+_[a-z]+(?= replicated )")
 _ROW = re.compile(r"^[0-9a-z]{12}(?= |$)")
 
 _OWN_NETWORK = re.compile(r"<id12> (bridge bridge|docker_gwbridge bridge) local")
-"""What a node had before it was in a swarm: with the recorded ones that differs too."""
+"""Node-local networks from before the swarm, which vary even among the recorded nodes."""
 
 _PROGRESS = re.compile(
     r"^(overall progress: .*|active tasks: .*|verify: (Waiting|Detected) .*|\d+/\d+:.*|<id>: .*"
@@ -104,7 +104,7 @@ def _meant(line: str) -> str:
 
 
 def _tasks(lines: list[str]) -> list[str]:
-    """The rows of tasks as a set, those of now apart from those before."""
+    """Return the distinct task rows, sorted, without their nodes and slots."""
     rows = [
         re.sub(r"\bnode-\d\b", "<node>", _UNDER_WAY.sub("<under way> ", line)) for line in lines
     ]
@@ -112,7 +112,7 @@ def _tasks(lines: list[str]) -> list[str]:
 
 
 def _documents(text: str) -> list[Any] | None:
-    """The JSON documents that ``text`` is; None if it is something else."""
+    """Parse ``text`` as a sequence of JSON documents, or return None."""
     decoder = json.JSONDecoder()
     found, at = [], 0
     stripped = text.strip()
@@ -156,7 +156,7 @@ def _leaf(text: str) -> str:
 
 
 def _progress(lines: list[str]) -> Iterator[str]:
-    """How progress went depends on timing; that it began and how it ended does not."""
+    """Drop intermediate progress lines, which depend on timing."""
     in_progress = False
     for line in lines:
         if line.startswith(("overall progress:", "job progress:", "active tasks:")):

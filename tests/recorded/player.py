@@ -1,11 +1,10 @@
-"""Plays recorded calls of the real ``docker`` CLI against daemons of ours, and compares.
+"""Replays recorded calls of the real ``docker`` CLI against our daemons, and compares them.
 
-A record is one call: who made it, the command line, what came out and with which exit code. What
-was done between the calls (a node killed, a label set by other means) is a table
-(:mod:`recorded.script`). Two outputs are the same when they agree after
-:func:`recorded.normal.normal`. What only looks is asked again until it agrees or ``patience_s`` is
-over: the recording was made some time after what it shows. Ids and tokens of the recording that
-appear in later commands are replaced by ours, learnt from the outputs.
+A record is one call: its node, command line, output and exit code. :mod:`recorded.script` lists
+what happened between calls, such as a node being killed. Outputs are compared after
+:func:`recorded.normal.normal`. A read-only call is repeated until it matches or ``patience_s`` has
+passed, because the recorded swarm had time to settle. Recorded ids and tokens in later commands are
+replaced with ours, which are learnt from the outputs.
 """
 
 from __future__ import annotations
@@ -27,21 +26,21 @@ from recorded.registry import Registries
 from recorded.script import BEFORE, PATIENCE_S, PREFIXES, RENAMED, STDIN
 
 NETWORK = f"127.{os.getpid() % 250 + 1}.{os.getpid() // 250 % 250}."
-"""Of this process alone: two that play at once on one machine must not meet."""
+"""A loopback subnet for this process, so that concurrent replays do not collide."""
 REGISTRY = f"{NETWORK}200"
 REGISTRY_IMAGES = (f"{REGISTRY}:5000/busybox=sleep infinity",)
-"""What nodes can have of the registries."""
+"""The registry images that nodes can run."""
 GOLDEN = Path(__file__).parent.parent / "golden"
 API_VERSION = "1.41"
 CALL_S = 30.0
 GIVEN_UP = -1
-"""Stands for the exit code of a call that did not end in this time."""
+"""The exit code of a call that exceeded ``CALL_S``."""
 STEP_S = 60.0
 HOLD_UP_S = 3.0
-"""Longer than managers wait for a leader."""
+"""Longer than the election timeout."""
 PAUSE_S = 0.2
 NOT_YET = ("update out of sequence", "requires at least 1 argument")
-"""An update of before was still under way, or what the call is about was not there."""
+"""Errors to retry: an earlier update was still in progress, or the object did not exist yet."""
 
 _LOOKS = re.compile(
     r"(sleep \d+; ?)?docker (\S+ )?"
@@ -54,7 +53,7 @@ _TOKEN = re.compile(r"SWMTKN-1-[0-9a-z]{50}-[0-9a-z]{25}|SWMKEY-1-[0-9A-Za-z+/]{
 
 @attrs.frozen
 class Record:
-    """One recorded call; ``rc`` is None where it was given up."""
+    """One recorded call. ``rc`` is None if it timed out."""
 
     number: int
     topic: str
@@ -68,7 +67,7 @@ class Record:
 
 @attrs.frozen
 class Outcome:
-    """What one call said here, and whether it agrees with the recording."""
+    """The result of replaying one call."""
 
     record: Record
     rc: int
@@ -77,7 +76,7 @@ class Outcome:
 
     @property
     def agrees(self) -> bool:
-        """Exit code and both outputs."""
+        """Whether the exit code, stdout and stderr match the recording."""
         return not self.differences()
 
     def differences(self) -> list[str]:
@@ -95,7 +94,7 @@ class Outcome:
         return found
 
     def show(self) -> str:
-        """For people."""
+        """Format the call and its differences for display."""
         head = f"#{self.record.number} {self.record.node} $ {self.record.cmd[:300]}"
         return "\n".join([head, *self.differences()])
 
@@ -108,17 +107,17 @@ def records(path: Path = GOLDEN / "transcripts.jsonl") -> list[Record]:
 
 
 def _text(said: bytes | str | None) -> str:
-    """What a command that was given up had said: bytes, whatever was asked for."""
+    """Decode the output of a timed-out command, which is bytes even in text mode."""
     return said.decode(errors="replace") if isinstance(said, bytes) else said or ""
 
 
 def _renamed(text: str, names: Mapping[str, str]) -> str:
-    """``text`` with other words in place of these."""
+    """Replace the words of ``text`` according to ``names``."""
     return re.sub(r"\S+", lambda word: names.get(word[0], word[0]), text)
 
 
 class Player:
-    """Plays records, and learns what the ids of the recording are called here."""
+    """Replays records, and learns which of our ids corresponds to each recorded one."""
 
     def __init__(
         self, daemons: Daemons, *, patience_s: float, registries: Registries | None = None
@@ -130,7 +129,7 @@ class Player:
         self.keys: dict[str, str] = {}
 
     def play(self, record: Record, *, patience_s: float | None = None) -> Outcome:
-        """What was done before, then the call; again while it only looks and does not agree."""
+        """Run the preceding script steps and the call. Repeat a read-only call until it matches."""
         patience = PATIENCE_S.get(record.topic, self._patience_s)
         if patience_s is not None:
             patience = patience_s
@@ -147,7 +146,7 @@ class Player:
         return outcome
 
     def do(self, step: str) -> None:
-        """``n1 kill``, ``n1 leads`` …, or ``n1 docker …``."""
+        """Run a script step, such as ``n1 kill``, ``n1 leads`` or ``n1 docker …``."""
         node, _, what = step.partition(" ")
         if what == "key":
             self.keys[node] = self._run(node, "docker swarm unlock-key -q").stdout.strip()
@@ -172,8 +171,7 @@ class Player:
             time.sleep(PAUSE_S)
 
     def _let_lead(self, node: str) -> None:
-        """Who follows a leader that is gone is chance; to have it be ``node``, any other that leads
-        is held up until it does not."""
+        """Pause every other leader until ``node`` wins an election."""
         deadline = time.monotonic() + STEP_S
         while (leader := self._leader(node)) != node:
             assert time.monotonic() < deadline, f"{leader} leads, not {node}"
@@ -246,7 +244,7 @@ class Player:
         return cmd
 
     def _learn(self, outcome: Outcome) -> None:
-        """Ids of lines that say the same are the same; else those at the same place."""
+        """Pair recorded ids with ours: first in matching lines, and then by position."""
         cmd = outcome.record.cmd
         here: dict[str, list[str]] = {}
         for line in outcome.stdout.splitlines():

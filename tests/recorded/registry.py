@@ -1,7 +1,7 @@
-"""The two registries of the recording: one for everybody, one that wants a password.
+"""The recording's two registries: an open one, and one that requires a password.
 
-As much of the protocol as resolves tags and tries credentials: lists of manifests, which are all
-that is asked for, since nothing is fetched.
+They implement only tag resolution and authentication. Manifest lists are enough for that, because
+no image is pulled.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 LIST = "application/vnd.docker.distribution.manifest.list.v2+json"
 PORTS = (5000, 5001)
-"""Of the open one, and of the one for user ``u`` with password ``p``."""
+"""The ports of the open registry, and of the one for user ``u`` with password ``p``."""
 
 TAGS = ("busybox:latest", "busybox:v2", "acme/my_image:latest")
 PASSWORD = "Basic " + base64.b64encode(b"u:p").decode()
 
 
 class Registries:
-    """Both of them, on an address of their own until they are closed."""
+    """Serves both registries on ``host`` until closed."""
 
     def __init__(self, host: str) -> None:
         self.editions: dict[str, int] = dict.fromkeys(TAGS, 1)
@@ -30,7 +30,7 @@ class Registries:
             threading.Thread(target=server.serve_forever, daemon=True).start()
 
     def move_tag(self, name: str) -> None:
-        """The tag stands for another image from now on."""
+        """Point a tag at a new image."""
         self.editions[name] += 1
 
     def close(self) -> None:
@@ -66,7 +66,7 @@ def _handler(registries: Registries) -> type[BaseHTTPRequestHandler]:
             self.wfile.write(body)
 
         def log_message(self, format: str, *args: object) -> None:
-            """Nothing: the output is the replay's."""
+            """Log nothing, to keep the replay's output clean."""
 
     return Handler
 

@@ -1,8 +1,8 @@
 """Replays recorded requests (golden/errors.jsonl), over a socket or in memory.
 
-They are made in order against one swarm, so that what an earlier one made is there for a later one.
-Compared are status and text, letter by letter but for ids; of what was accepted, the status. What
-differs on purpose is in golden/differences.py.
+The requests run in order against one swarm, because later ones use the objects of earlier ones.
+Errors must match in status and exact text, apart from ids. Successes must match in status.
+golden/differences.py lists the intended differences.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ RECORDS = Path(__file__).parents[1] / "golden" / "errors.jsonl"
 SIZE = re.compile(r"size (\d+)")
 VERSION = re.compile(r"version=(\d+)")
 STALE = 1
-"""The version of nothing that anybody updates."""
+"""A version that is stale for every object that the requests update."""
 
 ID = re.compile(r"\b([0-9a-z]{25}|[0-9a-f]{64})\b")
 
@@ -29,7 +29,7 @@ Ask: TypeAlias = Callable[[str, str, Any], tuple[int, Any]]
 
 
 def records(*states: str) -> list[Any]:
-    """Those of some states, in their order."""
+    """Return the records made in the given swarm states, in order."""
     found = [json.loads(line) for line in RECORDS.read_text().splitlines()]
     found = [one for one in found if one["state"] in states and one["case"] not in NOT_REPLAYED]
     assert found
@@ -37,7 +37,7 @@ def records(*states: str) -> list[Any]:
 
 
 def difference(record: Any) -> Difference | None:
-    """Whether it is answered otherwise on purpose."""
+    """Return the intended difference for a record, if it has one."""
     case, body = record["case"], json.dumps(record["body"])
     found = (one for one in DIFFERENCES if re.fullmatch(one.case, case) and one.body in body)
     return next(found, None)
@@ -48,7 +48,7 @@ def without_ids(value: Any) -> Any:
 
 
 def problems(wanted: Sequence[Any], answer: Callable[[Any], tuple[int, Any]]) -> list[str]:
-    """Where ``answer(record)`` is not what was recorded."""
+    """Describe each record for which ``answer(record)`` differs from the recording."""
     found = []
     for record in wanted:
         status, said = answer(record)
@@ -65,7 +65,7 @@ def problems(wanted: Sequence[Any], answer: Callable[[Any], tuple[int, Any]]) ->
 
 
 class Replay:
-    """One swarm, and what recorded ids and versions stand for in it."""
+    """Replays requests against one swarm, and maps recorded ids and versions to ours."""
 
     def __init__(self, ask: Ask, ids: Mapping[str, str] | None = None) -> None:
         self._ask = ask
@@ -73,7 +73,7 @@ class Replay:
         self._known: dict[str, dict[str, int]] = {}
 
     def prepare(self) -> None:
-        """What was there before the first record."""
+        """Create the objects that existed before the first record."""
         self._make("/networks/create", {"Name": "my-network", "Driver": "overlay"})
         self._make("/configs/create", {"Name": "a" * 64, "Data": "eA=="})
 
@@ -85,7 +85,7 @@ class Replay:
             self._ask("DELETE", "/v1.41/services/user1", None)
         target = self._id(self._version(record))
         body = record["body"]
-        if size := SIZE.search(record["case"]):  # recorded without the most of it
+        if size := SIZE.search(record["case"]):  # the recorded body is truncated
             name = re.search(r'"Name": "(\w+)"', body)
             assert name is not None
             body = {"Name": name[1], "Data": b64encode(b"a" * int(size[1])).decode()}

@@ -1,11 +1,11 @@
-"""What was done between the recorded calls, by the number of the call that came next.
+"""The steps between the recorded calls, keyed by the number of the following call.
 
-``node word``: ``kill`` (SIGKILL), ``stop``, ``start``, ``pause`` (SIGSTOP, for a line that is cut)
+``node word``: ``kill`` (SIGKILL), ``stop``, ``start``, ``pause`` (SIGSTOP, to simulate a partition)
 and ``resume``, ``wipe`` (its disk), ``save`` and ``restore`` (a backup), ``key`` (remember its
 unlock key), ``leads`` (it is the leader from now on), ``joins node role``, ``moves image:tag`` (in
 its registry), or a command line of docker, which is tried until it succeeds.
 
-Where the calls after it depend on which of equal nodes ran a task, that is seen to as well.
+Some steps also put a task on the node that later calls expect.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ ALIVE = (
 INIT = "docker swarm init --advertise-addr"
 
 WORKER = "SWMTKN-1-0g8jmfu2lhus98globeb8j1mvf8mg7uax29ivrf7p1h7b90pkl-59l69uvo0fnz6smiyuqb68kb0"
-"""The recorded worker's token; the player knows ours."""
+"""The recorded worker token, which the player replaces with ours."""
 
 OLD_NODE_1, NEW_NODE_1 = "h7x8vzgl1229e6lmu406qc7km", "bjk0suf9cru8ib0uvny83gi4o"
 OLD_NODE_3 = "wcvdjqf0dq9yfxzfcucqjntmc"
-"""Recorded nodes of hosts that left and joined again; the player knows ours."""
+"""The recorded ids of hosts that left and rejoined, which the player replaces with ours."""
 
 SECRETS = ("a" * 64, "ql", "qmax", "qt")
-"""What other recordings left in the swarm for a while."""
+"""Secrets that other recordings temporarily left in the swarm."""
 
 
 def _availability(**numbers: tuple[int, ...]) -> tuple[str, ...]:
@@ -95,8 +95,10 @@ PREFIXES: Mapping[int, str] = {1277: "4qjx", 1280: "4qj"}
 """Calls that name an object by the beginning of its recorded id."""
 
 RENAMED: Mapping[str, str] = {"r4": "r-4"}
-"""Short names that calls must not find, and what stands for them here. Ids are random, and an
-object is also found by the beginning of its id; no id has a dash."""
+"""Replacements for short names that calls must not find.
+
+Such a name could match the prefix of a random id, but no id contains a dash.
+"""
 
 STDIN = frozenset({780, 990})
 """Calls that were given the node's unlock key."""
@@ -107,4 +109,4 @@ PATIENCE_S: Mapping[str, float] = {
     **dict.fromkeys(("leader-down", "leader-back", "quorum", "quorum-back"), 45.0),
     **dict.fromkeys(("quorum-lost", "force-new-cluster"), 45.0),
 }
-"""Topics whose calls wait for heartbeats that do not come: three periods, six with a new leader."""
+"""Timeouts for topics that wait for missed heartbeats: three periods, or six after an election."""

@@ -1,8 +1,8 @@
-"""Recorded refusals as raw requests over sockets of real daemons, in every state of a node.
+"""Recorded errors, replayed as raw requests to real daemons in every state of a node.
 
-One story, since starting processes is what costs: four daemons outside a swarm, three managers and
-a worker, one manager of three that is left, that one begun anew, and locked. The same records are
-replayed in memory by tests/unit/api.
+Starting processes is slow, so there is one long scenario: four daemons outside a swarm, three
+managers and a worker, a lost quorum, a forced new cluster, and a locked manager.
+tests/unit/docker/api replays the same records in memory.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ pytestmark = [
 PATIENCE_S = 60.0
 JSON = {"Content-Type": "application/json"}
 HOSTS = {"n1": "127.0.0.1", "n2": "127.0.0.2", "n3": "127.0.0.3", "n4": "127.0.0.4"}
-RECORDED = {  # who the recorded nodes are here; n2 leads
+RECORDED = {  # our node for each recorded id; n2 is the leader
     "h7x8vzgl1229e6lmu406qc7km": "n2",
     "rtdmdqo32hhvybbws9umebxkt": "n3",
     "7pb7e42o6atc5np8gtz6y7el7": "n4",
@@ -80,7 +80,7 @@ def eventually(question: Callable[[], Any]) -> None:
 
 @pytest.fixture
 def daemons() -> Iterator[Daemons]:
-    folder = Path(tempfile.mkdtemp(prefix="pyswarm-"))  # a short path: sockets' are
+    folder = Path(tempfile.mkdtemp(prefix="pyswarm-"))  # socket paths must be short
     found = Daemons(folder)
     try:
         yield found
@@ -90,7 +90,7 @@ def daemons() -> Iterator[Daemons]:
 
 
 class Story:
-    """The daemons, and what they are asked."""
+    """Sends requests to the scenario's daemons."""
 
     def __init__(self, daemons: Daemons) -> None:
         self.daemons = daemons
@@ -104,13 +104,13 @@ class Story:
         return said
 
     def replay(self, node: str, state: str) -> None:
-        """Make the requests of a state as they are."""
+        """Replay the requests recorded in ``state``, unchanged."""
         asked = self.of(node)
         wanted = records(state)
         assert problems(wanted, lambda one: asked(one["method"], one["path"], one["body"])) == []
 
     def addr(self) -> str:
-        """Where the leader is."""
+        """Return the leader's address."""
         found: str = self.get("n2", "/info")["Swarm"]["RemoteManagers"][0]["Addr"]
         return found
 
@@ -129,7 +129,7 @@ class Story:
         assert joined[0] == 200, joined
 
     def ready(self) -> frozenset[str]:
-        """The ids of the nodes that are there."""
+        """Return the ids of the ready nodes."""
         nodes = self.get("n2", "/nodes")
         return frozenset(one["ID"] for one in nodes if one["Status"]["State"] == "ready")
 
@@ -155,7 +155,7 @@ def test_error_responses_match_the_recording(daemons: Daemons) -> None:
 
 
 def outside(story: Story) -> None:
-    """Where init succeeds, the node leaves again."""
+    """Replay the requests to a node outside a swarm. It leaves again after each successful init."""
     asked = story.of("n2")
 
     def answer(record: Any) -> tuple[int, Any]:
@@ -173,7 +173,7 @@ def outside(story: Story) -> None:
 
 
 def joining(story: Story) -> None:
-    """Joins that are refused, and one that Docker takes."""
+    """Replay the rejected joins, and the one that Docker accepts."""
     asked, addr, token = story.of("n1"), story.addr(), story.token("Worker")
     digest, secret = WORKER.split("-")[2:]
 
@@ -193,7 +193,7 @@ def joining(story: Story) -> None:
 
 
 def _altered(token: str, recorded: str, digest: str, secret: str) -> str:
-    """Our token, wrong in the part in which the recorded one is."""
+    """Return our token, corrupted in the same part as the recorded one."""
     ours = token.split("-")
     for number, right in ((2, digest), (3, secret)):
         if recorded.split("-")[number] != right:
@@ -203,7 +203,7 @@ def _altered(token: str, recorded: str, digest: str, secret: str) -> str:
 
 
 def led(story: Story) -> None:
-    """Three managers and a worker, all of them there."""
+    """Replay the requests to a healthy swarm of three managers and a worker."""
     ids = {recorded: story.node_id(node) for recorded, node in RECORDED.items()}
     eventually(lambda: story.ready().issuperset(ids.values()))
     found = Replay(story.of("n2"), ids)
@@ -213,7 +213,7 @@ def led(story: Story) -> None:
 
 
 def asking_a_registry(story: Story) -> None:
-    """One that wants a password."""
+    """Replay the requests that involve a password-protected registry."""
     recorded = records("local registry, basic auth")
     moved = json.loads(json.dumps(recorded).replace("127.0.0.1:5001", f"{REGISTRY}:5001"))
     asked, registries = story.of("n2"), Registries(REGISTRY)
@@ -246,7 +246,7 @@ def without_quorum(story: Story) -> None:
 
 
 def begun_anew(story: Story) -> None:
-    """What is left is a swarm again, with this manager alone."""
+    """Force a new cluster on the last manager, and replay the single-manager requests."""
     story.init(ForceNewCluster=True)
     managers = story.get("n2", '/nodes?filters={"role":["manager"]}')
     assert [one["Status"]["State"] for one in managers if one.get("ManagerStatus")] == ["ready"]
@@ -255,7 +255,7 @@ def begun_anew(story: Story) -> None:
 
 
 def locked(story: Story) -> None:
-    """Locked, and started again."""
+    """Enable autolock, restart the manager, and replay the requests to a locked node."""
     swarm = story.get("n2", "/swarm")
     spec = {**swarm["Spec"], "EncryptionConfig": {"AutoLockManagers": True}}
     target = f"/swarm/update?version={swarm['Version']['Index']}"

@@ -1,6 +1,6 @@
-"""Recorded calls of the real CLI against daemons of ours: those that need no waiting.
+"""Replays the recorded CLI calls that need no waiting against our daemons.
 
-All of them: ``PYTHONPATH=tests python -m recorded`` (docs/contributing.md).
+``PYTHONPATH=tests python -m recorded`` replays all calls.
 """
 
 from __future__ import annotations
@@ -26,11 +26,13 @@ PLAYED = {
     "n5": ((82, 99), (110, 120)),
     "n7": ((747, 763), (802, 813)),
 }
-"""A node outside a swarm, its first swarm, its tokens; configs and secrets; a
-worker; networks; settings, and the last manager."""
+"""The ranges of calls to replay, by node.
+
+They cover init, tokens, configs, secrets, a worker, networks, settings and the last manager.
+"""
 
 JOIN = {225: f"n4 docker swarm join --token {WORKER} 10.99.0.11:2377"}
-"""The recorded one went through another manager."""
+"""The recorded join went through another manager."""
 
 
 def cli_version() -> str:
@@ -48,7 +50,7 @@ pytestmark = pytest.mark.skipif(
 
 @pytest.fixture
 def player() -> Iterator[Player]:
-    folder = Path(tempfile.mkdtemp(prefix="pyswarm-"))  # a short path: sockets' are
+    folder = Path(tempfile.mkdtemp(prefix="pyswarm-"))  # socket paths must be short
     daemons = Daemons(folder)
     try:
         yield Player(daemons, patience_s=PATIENCE_S)

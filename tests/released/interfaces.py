@@ -1,7 +1,8 @@
 """The interfaces outside Python: commands, requests and the environment of tasks.
 
-Each function gives lines that are recorded at a release. Where it can be, a line is what somebody
-sends, so that later it is sent again; how today's package takes it is told by the function below.
+For each interface, one function yields the lines that are recorded at a release. Where possible, a
+line is an input that can be replayed, and a second function checks that the current package still
+accepts it.
 """
 
 from __future__ import annotations
@@ -30,8 +31,10 @@ from released import surface
 
 
 def command_lines(command: click.Command = pyswarm, name: str = "pyswarm") -> Iterator[str]:
-    """The shortest line for each command, and one for each of its options and their choices. What
-    stands in brackets is meant where nothing is said."""
+    """Yield the shortest line for each command, and one for each option and choice.
+
+    Brackets mark a default value.
+    """
     if isinstance(command, click.Group):
         for below, one in sorted(command.commands.items()):
             yield from command_lines(one, f"{name} {below}")
@@ -53,7 +56,7 @@ def command_lines(command: click.Command = pyswarm, name: str = "pyswarm") -> It
 
 
 def said(parameter: click.Parameter) -> Iterator[str]:
-    """How it is given, in each way."""
+    """Yield each way to pass a parameter."""
     kind = parameter.type
     values = [parameter.metavar or "text"]
     if isinstance(kind, click.Choice):
@@ -69,7 +72,7 @@ def said(parameter: click.Parameter) -> Iterator[str]:
     elif parameter.metavar == "TIME" and "--at" in parameter.opts:
         values = ["2027-01-05T09:30:00Z"]
     elif isinstance(kind, click.Path | click.File) or parameter.metavar == "STATE_DIR|SOCKET|URL":
-        values = ["/dev/null"]  # is there, and neither a file nor a directory
+        values = ["/dev/null"]  # exists, and is neither a regular file nor a directory
     if isinstance(parameter, click.Argument):
         yield from map(shlex.quote, values)
         return
@@ -84,7 +87,7 @@ searches for violations, with the same output, and the former default can still 
 
 
 def misread(line: str) -> str:
-    """Why a line of commands is not understood as it was; empty if it is."""
+    """Return why a recorded command line is no longer parsed the same way, or ""."""
     if line.startswith(FORMER_DEFAULTS[0]) and line.endswith(FORMER_DEFAULTS[1]):
         line = line.replace("[", "").replace("]", "")
     line, bracket, implied = line.partition(" [")
@@ -97,7 +100,7 @@ def misread(line: str) -> str:
 
 
 def _parsed(line: str) -> dict[str, object]:
-    """What a command is called with."""
+    """Return the parameters that a command line passes to its command."""
     command: click.Command = pyswarm
     name, *words = shlex.split(line)
     while isinstance(command, click.Group):
@@ -117,7 +120,7 @@ def _parsed(line: str) -> dict[str, object]:
 
 
 def requests() -> Iterator[str]:
-    """One for each route, in the oldest version that has it."""
+    """Yield one request for each route, in the oldest API version that has it."""
     for one in (one for table in TABLES for one in table):
         path = re.sub(r"\{\w+\.\.\.\}", "some/name", one.pattern)
         path = re.sub(r"\{\w+\}", "name", path)
@@ -125,7 +128,7 @@ def requests() -> Iterator[str]:
 
 
 def unanswered(line: str) -> str:
-    """Why nobody answers a request; empty if somebody does."""
+    """Return why a request has no route, or "" if it has one."""
     method, target = line.split()
     try:
         route(request_of(method, target, {}))
@@ -138,16 +141,16 @@ def unanswered(line: str) -> str:
 
 
 def filters() -> Iterator[str]:
-    """By kind of object; those that all kinds have are asked of services."""
+    """Yield each kind of object with each filter. Filters common to all kinds use services."""
     yield from (f"{kind or 'service'} {name}" for kind, name in lookup._FILTERS)
 
 
 def unknown(line: str) -> str:
-    """Why a filter is not known; empty if it is."""
+    """Return the error for an unknown filter, or "" if it is known."""
     kind, name = line.split()
     try:
         lookup.list_objects(Store(), kind, {name: "1"})
-    except SwarmError as error:  # the value may well be refused
+    except SwarmError as error:  # only the name matters, so an invalid value is fine
         return str(error) if "invalid filter" in str(error) else ""
     return ""
 
@@ -156,7 +159,7 @@ def unknown(line: str) -> str:
 
 
 def verbs() -> Iterator[str]:
-    """Stubs: a class for each target, with its verbs. A client may be older than the daemon."""
+    """Yield a stub class with the RPC methods of each target, which older clients may call."""
     for target, cls in all_targets().items():
         yield f"class {target}:"
         for name, operation in sorted(remote_methods(cls).items()):
@@ -177,7 +180,7 @@ END = "that is all"
 
 
 async def variables() -> list[str]:
-    """What a task that was given something of everything finds in its environment."""
+    """Return the environment variables of a task that uses every feature."""
     gpus = GenericResource("gpu", 1)
     async with Cluster.init(executor=ProcessExecutor(generic=(gpus,))) as cluster:
         await cluster.secrets.create("secret", b"1")

@@ -1,8 +1,8 @@
-"""What a program written against a released commit would miss today.
+"""Finds changes that would break a program written against a released commit.
 
-The released stubs are compared with stubs of today's package, made for the same modules and names
-in the same way: by griffe, and here for what griffe does not look at. Each finding is a sentence
-that begins with the name it is about.
+The released stubs are compared with stubs generated in the same way from the current package.
+griffe does most of the comparison, and this module adds the checks that it lacks. Each finding
+begins with the affected name.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ from released.surface import definition, is_class
 
 
 def broken(stubs: Mapping[str, str]) -> list[str]:
-    """What today's modules lack of the ``stubs`` of then, which are given by module."""
+    """Return the breaking changes since the released ``stubs``, which are keyed by module."""
     with warnings.catch_warnings():
-        warnings.simplefilter("ignore", DeprecationWarning)  # what has moved may say so
+        warnings.simplefilter("ignore", DeprecationWarning)  # moved names may warn
         return list(_broken({name: tree(name, text) for name, text in stubs.items()}))
 
 
@@ -52,7 +52,7 @@ def _broken(released: Mapping[str, griffe.Module]) -> Iterator[str]:
 
 
 def tree(module: str, text: str) -> griffe.Module:
-    """A stub as griffe has it."""
+    """Parse a stub with griffe."""
     made = griffe.visit(module, filepath=Path(f"{module}.pyi"), code=text)
     assert isinstance(made, griffe.Module)
     return made
@@ -70,7 +70,7 @@ def imported(module: str) -> ModuleType | None:
 
 
 def differences(then: Any, now: Any) -> Iterator[str]:
-    """What ``now`` lacks, or has in another way."""
+    """Yield the breaking changes between two versions of a module."""
     yield from by_griffe(then, now)
     for name, member in then.members.items():
         if name in now.members and not member.is_alias:
@@ -78,7 +78,7 @@ def differences(then: Any, now: Any) -> Iterator[str]:
 
 
 def by_griffe(then: Any, now: Any) -> Iterator[str]:
-    """Its findings about what two modules or classes have."""
+    """Yield the breaking changes that griffe finds in a module or class."""
     for one in griffe.find_breaking_changes(then, now):
         value = one.old_value or one.new_value
         place, change = "", ""
@@ -99,7 +99,7 @@ def _has_keywords(function: Any) -> bool:
 
 
 def beyond_griffe(then: Any, now: Any) -> Iterator[str]:
-    """Bases by name, protocols that ask for more, ``async``, the values of constants."""
+    """Yield changes that griffe misses: in bases, protocols, ``async`` and constants."""
     if then.is_class and now.is_class:
         lost = {str(one) for one in then.bases} - {str(one) for one in now.bases}
         yield from (f"{then.path}: is no {name} any more" for name in sorted(lost))
@@ -118,8 +118,10 @@ def beyond_griffe(then: Any, now: Any) -> Iterator[str]:
 
 
 def is_kept(then: Any, now: Any) -> bool:
-    """Whether a constant is what a program takes it for: a word, a list of words, a member of an
-    enumeration. Another number may be the better one."""
+    """Return whether a constant is still compatible.
+
+    Strings and enum members must be equal, tuples of strings may grow, and numbers may change.
+    """
     if str(then.value) == str(now.value) or then.name == "__version__":
         return True
     old, new = (ast.literal_eval(str(one.value)) for one in (then, now))

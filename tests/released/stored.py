@@ -35,7 +35,7 @@ from released.objects import SPECS, STATUS
 
 CERTIFICATE_S = 19 * 365 * 86_400.0
 MANAGER, WORKER, LOCKED = "127.22.12.1:2377", "127.22.12.2:2377", "127.22.12.3:2377"
-"""Managers are at home where their log says. These addresses are used by nothing else."""
+"""Reserved addresses, because a manager must restart at the address in its Raft log."""
 FORMED = ["127.22.12.4:2377", "127.22.12.5:2377", "127.22.12.6:2377"]
 FORM_SECRET = "k3Jq8vN2xW7pL5tR9cY4hB6mZ1dF0gSaUeIoTn"
 MEMBERS = {1: "one", 2: "two", 3: "three"}
@@ -43,18 +43,18 @@ WAIT_S = 60.0
 
 
 async def reader(task: TaskContext) -> None:
-    """Says what secrets and configs it was given."""
+    """Log the task's secrets and configs."""
     for path, file in sorted(task.files.items()):
         task.log(f"{path}={file.data.decode()}")
     await trio.sleep_forever()
 
 
 async def finisher(task: TaskContext) -> None:
-    """Ends well at once."""
+    """Succeed at once."""
 
 
 def options(addr: str, name: str) -> dict[str, Any]:
-    """Those of a node here."""
+    """Return the options for a node."""
     executor = CallableExecutor({"reader": reader, "finisher": finisher}, own_thread=False)
     return {"listen_addr": addr, "name": name, "network": TlsNetwork(), "executor": executor}
 
@@ -77,7 +77,7 @@ class Words:
 
 
 async def facts(cluster: Cluster) -> dict[str, Any]:
-    """What people would miss."""
+    """Return the state that must survive an upgrade."""
     swarm = await cluster.swarm()
     services = await cluster.services.list()
     networks = await cluster.networks.list()
@@ -106,7 +106,7 @@ async def facts(cluster: Cluster) -> dict[str, Any]:
 
 
 async def fill(cluster: Cluster) -> None:
-    """Some of everything."""
+    """Create objects of every kind."""
     await cluster.networks.create("back", subnet="10.77.0.0/24", labels={"tier": "back"})
     await cluster.secrets.create("password", b"hunter2", labels={"team": "a"})
     await cluster.configs.create("motto", b"festina lente")
@@ -132,7 +132,7 @@ async def fill(cluster: Cluster) -> None:
     job = await cluster.services.create("job", image="finisher", mode="replicated-job", replicas=2)
     for service in (web, everywhere, job):
         await service.wait_converged(timeout=WAIT_S)
-    await web.update(env={"COLOUR": "red"})  # there is something to go back to
+    await web.update(env={"COLOUR": "red"})  # creates a previous spec for rollbacks
     await web.wait_converged(timeout=WAIT_S)
 
 
@@ -252,7 +252,7 @@ async def formed_swarm(directory: Path) -> str:
 
 
 async def last_long(manager: Cluster) -> None:
-    """Certificates of the ordinary ninety days are replaced."""
+    """Replace the default 90-day certificates with long-lived ones."""
     await manager.update(node_cert_expiry=CERTIFICATE_S)
     rotation = await manager.rotate_ca()
     await rotation.wait(timeout=WAIT_S)
@@ -273,8 +273,10 @@ async def locked(directory: Path) -> dict[str, Any]:
 
 
 async def processes(directory: Path) -> None:
-    """A node that runs processes: what one wrote to a volume, and what it said. And what a daemon
-    remembers. The program of the task ends, so that nothing of it is left here."""
+    """Store a process task's volume and log, and a daemon's saved addresses.
+
+    The task exits, so no process is left running.
+    """
     state = directory / "processes"
     async with Cluster.init(state_dir=state, name="processes") as node:
         script = "echo kept > /diary/page; echo written"

@@ -1,8 +1,8 @@
-"""Records the public Python API as stubs.
+"""Records the public Python API as stubs, without annotations.
 
-Read from the running package: the source alone does not show what is exported lazily, what attrs
-generates, and which keywords an ``**options: Unpack[…]`` takes. A class stands with all that it has
-from other classes of the package, so that a method may move to a base. Annotations are left out.
+The stubs come from the imported package, because the source does not show lazy exports, methods
+that attrs generates, or the keywords of ``**options: Unpack[…]``. A class includes the members that
+it inherits within the package, so that a method may move to a base class.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ except ImportError:  # while a release is recorded whose classes all name their 
     defining_module = attrgetter("__module__")
 
 ELSEWHERE = "..."
-"""Stands for a body, and for a value that has no short text of its own."""
+"""The placeholder for a function body, or for a value that has no literal form."""
 
 OF_THIS_MACHINE = (sys.executable, gettempdir())
-"""A constant that holds one of these is another elsewhere."""
+"""Constants that contain one of these values differ between machines."""
 
 Known = Mapping[type, str]
-"""What classes are called where they are offered; a base that is offered nowhere is left out."""
+"""The public name of each class. Base classes without one are omitted."""
 
 
 def definition(name: str, thing: Any, known: Known) -> list[str]:
@@ -48,17 +48,17 @@ def definition(name: str, thing: Any, known: Known) -> list[str]:
 
 
 def is_class(thing: Any) -> bool:
-    """Whether it is a class, not another name for one of Python's own."""
+    """Return whether ``thing`` is a class, other than an alias of a built-in one."""
     return inspect.isclass(thing) and thing.__module__ != "builtins"
 
 
 def _outside(base: type) -> str:
-    """Of Python's own classes those that ``except`` and ``isinstance`` are about."""
+    """Return the name of a standard base class that matters to ``except`` or ``isinstance``."""
     return base.__name__ if base.__module__ == "builtins" or base in (Enum, Protocol) else ""
 
 
 def text(value: Any) -> str:
-    """A constant or default, where it is plain; of a mapping its keys."""
+    """Return a value as a literal if it has one. A mapping is reduced to its keys."""
     if isinstance(value, Enum):
         return f"{type(value).__name__}.{value.name}"
     if isinstance(value, (frozenset, Mapping)):
@@ -79,7 +79,7 @@ _EMPTY, _PLAIN = inspect.Parameter.empty, inspect.Parameter.POSITIONAL_OR_KEYWOR
 
 
 class _Shown:
-    """A default that is shown as a text."""
+    """A default value with a given ``repr``."""
 
     def __init__(self, shown: str) -> None:
         self._shown = shown
@@ -89,8 +89,8 @@ class _Shown:
 
 
 def function(name: str, thing: Callable[..., Any]) -> str:
-    """One line."""
-    is_awaited = inspect.iscoroutinefunction(inspect.unwrap(thing))  # also where it is chained
+    """Return the stub line of a function."""
+    is_awaited = inspect.iscoroutinefunction(inspect.unwrap(thing))  # also for wrapped coroutines
     kind = "async def" if is_awaited else "def"
     given = inspect.signature(thing).parameters.values()
     return _line(f"{kind} {name}", [one for each in given for one in _as_given(thing, each)])
@@ -101,7 +101,7 @@ def _line(head: str, parameters: list[inspect.Parameter]) -> str:
 
 
 def _as_given(thing: Callable[..., Any], given: inspect.Parameter) -> Iterator[inspect.Parameter]:
-    """A parameter without its annotation; keywords that have a class of their own one by one."""
+    """Yield a parameter without its annotation. ``Unpack[…]`` is expanded to its keywords."""
     keywords = re.fullmatch(r"Unpack\[(\w+)\]", str(given.annotation))
     if keywords is None:
         default = _EMPTY if given.default is _EMPTY else _Shown(text(given.default))
@@ -119,7 +119,7 @@ def _function_of(thing: Any) -> Any:
 
 
 def members(cls: type) -> Iterator[str]:
-    """The lines inside a class: how it is made, and what its objects have."""
+    """Yield the stub lines of a class's constructor and members."""
     house = cls.__module__.partition(".")[0]
     own = [one for one in cls.__mro__ if one.__module__.partition(".")[0] == house]
     if issubclass(cls, Enum):
@@ -135,13 +135,13 @@ def members(cls: type) -> Iterator[str]:
 
 
 def _makes(cls: type) -> bool:
-    """Whether a class says how its objects are made; a protocol does not."""
+    """Return whether a class defines a constructor. A protocol does not."""
     makers = [vars(cls).get(name) for name in ("__init__", "__new__")]
     return any(inspect.isfunction(one) and one.__module__ != "typing" for one in makers)
 
 
 def constructor(cls: Any) -> str:
-    """Of a class of attrs from its fields: some write their ``__init__`` when it is first used."""
+    """Return the stub of ``__init__``. For attrs classes, use the fields: it may be made lazily."""
     maker = next(one for one in cls.__mro__ if "__init__" in vars(one))
     if "__attrs_attrs__" not in vars(maker) or hasattr(maker, "__attrs_init__"):
         return function("__init__", cls).replace("(", "(self, ", 1).replace(", )", ")", 1)
@@ -155,7 +155,7 @@ def constructor(cls: Any) -> str:
 
 
 def _has(cls: type) -> Iterator[tuple[str, Any]]:
-    """The names that a class brings itself, with what it keeps under them."""
+    """Yield the public members that a class defines itself, with their values."""
     kept = dict(vars(cls))
     for name in dict.fromkeys([*inspect.get_annotations(cls), *kept, *_set_by(cls)]):
         thing = kept.get(name)
@@ -183,7 +183,7 @@ def _member(name: str, thing: Any) -> Iterator[str]:
 
 
 def merely_set(cls: type) -> set[str]:
-    """The attributes that objects get by ``self.name = …`` alone: the class does not name them."""
+    """Return the attributes that are assigned by ``self.name = …`` but never declared."""
     named = {name for one in cls.__mro__ for name in (*vars(one), *inspect.get_annotations(one))}
     return {name for one in cls.__mro__ for name in _set_by(one)} - named
 
@@ -196,7 +196,7 @@ def _set_by(cls: type) -> list[str]:
 
 @cache
 def _set_in(module: ModuleType) -> dict[str, list[str]]:
-    """By class of a module, what its methods set."""
+    """Return the attributes that each class of a module assigns on ``self``."""
     tree = ast.parse(inspect.getsource(module))
     return {
         cls.name: [

@@ -35,7 +35,7 @@ EXAMPLE = HERE.parents[1] / "examples" / "replicated_dict.py"
 
 @pytest.fixture(scope="module", params=COMMITS)
 def release(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Where the released package is imported from."""
+    """Extract a release's package, and return the directory to import it from."""
     directory = tmp_path_factory.mktemp("release") / request.param
     with tarfile.open(HERE / request.param / "sources.tar.xz") as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)  # from 3.11.4 on
@@ -72,7 +72,7 @@ async def _kill(process: trio.Process) -> None:
 
 @asynccontextmanager
 async def program(package: Path, *words: object) -> AsyncIterator[Program]:
-    """The program, with ``package`` to import from; killed at the end."""
+    """Run a program with ``package`` on its import path, and kill it at the end."""
     run = partial(
         trio.run_process,
         [sys.executable, *map(str, words)],
@@ -88,14 +88,14 @@ async def program(package: Path, *words: object) -> AsyncIterator[Program]:
 
 
 class Lives:
-    """What runs in the background and ends one by one, in any order."""
+    """Holds context managers open in the background, so that they can exit in any order."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery
         self._ends: dict[object, tuple[trio.Event, trio.Event]] = {}
 
     async def begin(self, name: object, life: AbstractAsyncContextManager[T]) -> T:
-        """Enter ``life``; what it gives."""
+        """Enter ``life``, and return its value."""
         wanted, ended = self._ends[name] = trio.Event(), trio.Event()
 
         async def run(*, task_status: trio.TaskStatus[T]) -> None:
@@ -108,13 +108,13 @@ class Lives:
         return value
 
     async def end(self, name: object) -> None:
-        """Leave it again."""
+        """Exit the context manager with this name."""
         wanted, ended = self._ends.pop(name)
         wanted.set()
         await ended.wait()
 
     async def end_all(self) -> None:
-        """Leave them all."""
+        """Exit all context managers."""
         async with trio.open_nursery() as nursery:
             for name in list(self._ends):
                 nursery.start_soon(self.end, name)
@@ -144,7 +144,7 @@ class OldManager:
 
 
 class NewManager:
-    """One of today's, in this process."""
+    """A manager that the current package runs in this process."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
@@ -177,7 +177,7 @@ class Upgrade:
         self._lives = lives
 
     async def start(self, name: str, *join: str, is_new: bool = False) -> str:
-        """Begin or go on; where it listens."""
+        """Start or restart a manager, and return its address."""
         state, addr = self._directory / name, f"127.0.0.1:{self._ports[name]}"
         if is_new:
             opening = Cluster.open(state, **options(addr, name))
@@ -195,7 +195,7 @@ class Upgrade:
         await self._lives.end(name)
 
     async def leader(self) -> str:
-        """Who leads, as soon as somebody does."""
+        """Wait for a leader, and return its name."""
         found: list[str] = []
 
         async def is_led() -> bool:
@@ -206,7 +206,7 @@ class Upgrade:
         return found[0]
 
     async def all_work(self) -> None:
-        """Each manager takes a command, and each knows of all."""
+        """Create a service through each manager, and check that all managers list them all."""
         for manager in self.managers.values():
             self.made.append(f"service-{len(self.made):02}")
             await manager.create(self.made[-1])
@@ -215,7 +215,7 @@ class Upgrade:
 
 
 async def use_features_of_format_2(manager: NewManager, *, is_known: bool) -> None:
-    """They work beside a manager that knows them, and are refused beside one that does not."""
+    """Check that these features work only if all managers support them."""
     services = manager.cluster.services
     if is_known:
         await services.create("nightly", image="reader", schedule="@daily")
@@ -230,7 +230,7 @@ async def use_features_of_format_2(manager: NewManager, *, is_known: bool) -> No
 
 
 async def test_a_swarm_is_upgraded_manager_by_manager(release: Path, tmp_path: Path) -> None:
-    """Each version leads the other, and each forwards to the other; nothing is lost."""
+    """Each version leads the other and forwards requests to it, and no write is lost."""
     async with trio.open_nursery() as nursery:
         lives = Lives(nursery)
         swarm = Upgrade(tmp_path, release, lives)
@@ -282,7 +282,7 @@ async def test_a_swarm_is_upgraded_manager_by_manager(release: Path, tmp_path: P
 
 
 class Member:
-    """What the example's program answers, from today's member in this process."""
+    """Implements the example program's commands on a current member in this process."""
 
     def __init__(self, node: RaftNode) -> None:
         self._node = node
@@ -324,7 +324,7 @@ async def answers(one: Program | Member, command: str, expected: str) -> None:
 
 
 async def test_a_raft_group_is_upgraded_member_by_member(release: Path, tmp_path: Path) -> None:
-    """Whoever starts again has lost the lead: so each version leads the other."""
+    """A restarted member loses leadership, so each version leads the other at some point."""
     ports = free_ports(3)
     members: dict[int, Program | Member] = {}
     async with trio.open_nursery() as nursery:

@@ -1,8 +1,9 @@
 """Programs of a release learn the published port of their service from ``PYSWARM_PORT_80_TCP``.
 
-Most listen there, since nothing else brought clients to them. That variable therefore goes on being
-a port to listen at whose clients come by the published port. Where the node itself has the
-published port, it is another number; ``PYSWARM_TASK_PORTS`` has the published one, as ever.
+Most of them listen on that port, because those releases did not forward traffic. The variable must
+therefore still name a port on which the task receives the published port's clients. If the node
+itself binds the published port, the variable has a different number. ``PYSWARM_TASK_PORTS`` always
+has the published one.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ COMMAND = (sys.executable, "-c", PROGRAM)
 
 
 class OldExecutor:
-    """As one was written for the release: it knows the protocol of that time, and no more."""
+    """An executor that implements only the release's protocol."""
 
     def __init__(self) -> None:
         self.tasks: dict[str, TaskContext] = {}
@@ -86,7 +87,7 @@ def processes() -> ProcessExecutor:
 
 @pytest.mark.parametrize("make", [processes, OldExecutor])
 async def test_published_port_reaches_a_task_that_uses_the_port_variable(make: Any) -> None:
-    """On every node, wherever the task is."""
+    """The port answers on every node, wherever the task runs."""
     [port] = free_ports(1, HOSTS[0])
     async with (
         Cluster.init(
@@ -108,7 +109,7 @@ async def test_published_port_reaches_a_task_that_uses_the_port_variable(make: A
 
 
 async def test_task_listening_on_the_published_port_eventually_binds_it() -> None:
-    """Also on a node that has opened it before."""
+    """This works even if the node has already opened that port."""
     [port] = free_ports(1, HOSTS[0])
     fixed = PROGRAM.replace('int(os.environ["PYSWARM_PORT_80_TCP"])', str(port))
     images = {"web": Image(entrypoint=(sys.executable, "-c", fixed))}

@@ -30,7 +30,7 @@ def missing_variables(commit: Path) -> Iterable[str]:
 
 
 def refused(file: str, reason: Callable[[str], str]) -> Callable[[Path], Iterable[str]]:
-    """A comparison that sends each recorded line again."""
+    """Return a comparison that replays each recorded line."""
 
     def compare(commit: Path) -> Iterable[str]:
         lines = (commit / file).read_text().splitlines()

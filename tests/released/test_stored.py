@@ -48,7 +48,7 @@ def known(stored: Path, what: str) -> Any:
 
 @asynccontextmanager
 async def opened(directory: Path, addr: str, **more: Any) -> AsyncIterator[Cluster]:
-    """The node, where it was at home. Another run of these tests may be there just now."""
+    """Open a node at its stored address. Retry while another test run is using that address."""
     late = trio.current_time() + WAIT_S
     async with AsyncExitStack() as node:
         cluster = None
@@ -66,7 +66,7 @@ async def opened(directory: Path, addr: str, **more: Any) -> AsyncIterator[Clust
 
 
 async def goes_on(cluster: Cluster, secret: str) -> None:
-    """Old secrets open, and new services run."""
+    """Check that a new service runs and can read an old secret."""
     service = await cluster.services.create("new", image="reader", secrets=["password"])
     await service.wait_converged(timeout=WAIT_S)
     assert [line.text async for line in service.logs()] == [f"/run/secrets/password={secret}"]

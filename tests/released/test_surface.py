@@ -53,7 +53,7 @@ def build(name, floors=1, *, roof=True, **options: Unpack[Options]): ...
 
 
 def missed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, **after: str) -> list[str]:
-    """What a program that was written for the house lacks in other modules, given by source."""
+    """Return the breaking changes from ``HOUSE`` to the modules whose sources are in ``after``."""
     for folder, sources in {"then": {"house": HOUSE}, "now": after}.items():
         (tmp_path / folder).mkdir()
         for name, text in sources.items():

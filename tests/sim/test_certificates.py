@@ -1,7 +1,7 @@
 """Certificates in virtual time: rotations through crashes, and more than a year of renewals.
 
-A few seeds of ``pyswarm simulate --workload certificates --seeds 300``, and bugs planted in what
-they put to the test.
+A few seeds of ``pyswarm simulate --workload certificates --seeds 300``, and planted bugs that the
+workload must detect.
 """
 
 from __future__ import annotations
@@ -21,9 +21,11 @@ from pyswarm.sim.workloads.certificates import DAY_S, YEAR_S, CertificateWorkloa
 from pyswarm.store import Store
 
 ROTATIONS = ((11, 2, 25.0), (87, 5, 60.0), (150, 2, 25.0))
-"""Seed, workers, seconds. In 11 a node joined during a rotation and heard no more until the next
-one: it knew nobody; in 87 one that was demoted and promoted again got its certificate as a worker
-when it voted already; in 150 one that had renewed never said so, and the rotation waited for ever.
+"""Regression cases as (seed, workers, seconds).
+
+In seed 11, a node that joined during a rotation never learnt the new root. In 87, a node that was
+demoted and promoted again received a worker certificate while it was a voter. In 150, a node never
+reported its renewal, so the rotation never finished.
 """
 A_ROTATION, A_YEAR = 1, 154
 
@@ -41,8 +43,7 @@ def replay(seed: int, *options: str) -> str:
 
 @pytest.mark.long
 def test_root_rotations_survive_crashes() -> None:
-    """Roots are replaced one after the other, begun anew, called off, and half of the swarm crashes
-    meanwhile."""
+    """Rotations are completed, restarted and cancelled while half of the swarm crashes."""
     because: dict[str, int] = {}
 
     def observe(now: float, host: object, effect: object) -> None:
@@ -62,7 +63,7 @@ def test_root_rotations_survive_crashes() -> None:
 
 @pytest.mark.long
 def test_certificates_are_renewed_throughout_a_year() -> None:
-    """Everyone renews several times, whoever was off for too long joins anew."""
+    """Nodes renew several times, and a node that was off for too long joins again."""
     one, workload = simulated_swarm(A_YEAR, workers=1)
     history = one.run()
     assert not history.violations, replay(A_YEAR, "--workers 1")
@@ -77,10 +78,10 @@ def invariants(one: Simulation) -> dict[str, str]:
 
 
 def test_a_renewal_that_never_happens_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Only what is asked for is renewed; on the day that a certificate runs out it is too late."""
+    """The planted bug renews only when forced, which must be reported before the expiry."""
     monkeypatch.setattr(Renewal, "is_due", lambda self, now, *, forced: forced)
     one, workload = simulated_swarm(A_YEAR, workers=1)
-    workload.stop()  # nobody is restarted, no root replaced
+    workload.stop()  # no restarts and no root rotations
     assert one.form()
     one.suffer(80 * DAY_S)
     assert "has not renewed its certificate" in invariants(one)["renewal"]
@@ -99,7 +100,7 @@ def store_of(one: Simulation) -> Store:
 
 
 def test_a_root_that_is_dropped_too_early_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A rotation that waits for nobody: those that renewed are strangers to those that did not."""
+    """The planted bug waits for no node, so renewed and unrenewed nodes distrust each other."""
     monkeypatch.setattr(orchestrated, "_is_up_to_date", lambda node, root: True)
     one, workload = simulated_swarm(A_ROTATION, faults=Faults.none())
     assert one.form()
@@ -111,7 +112,7 @@ def test_a_root_that_is_dropped_too_early_is_reported(monkeypatch: pytest.Monkey
 
 
 def test_role_missing_from_a_certificate_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Who is promoted is not heard as a manager."""
+    """The planted bug leaves a promoted node with a worker certificate."""
     monkeypatch.setattr(simulation, "CONVERGE_MAX_S", 10.0)
     monkeypatch.setattr(
         simulated, "needs_new_certificate", lambda node, role, *, is_outdated: False

@@ -80,7 +80,6 @@ class Swarm:
 
 
 def test_leader_with_a_full_disk_hands_over_and_recovers() -> None:
-    """It hands over leadership, no request is lost, and it comes back."""
     swarm = Swarm()
     lost = swarm.leader
     lost.disk.is_full = True
@@ -103,7 +102,7 @@ def test_leader_with_a_full_disk_hands_over_and_recovers() -> None:
 
 
 def test_writes_fail_but_tasks_run_while_all_manager_disks_are_full() -> None:
-    """Management is refused by name, tasks run on, and all goes on when there is room again."""
+    """Writes raise ``Unavailable`` until there is space again."""
     swarm = Swarm()
     before = swarm.held()
     for host in swarm.managers:
@@ -129,7 +128,7 @@ def test_writes_fail_but_tasks_run_while_all_manager_disks_are_full() -> None:
 
 
 def test_worker_with_a_full_disk_keeps_running_tasks() -> None:
-    """Its tasks run on, new ones start; what could not be noted is told by the manager anew."""
+    """New tasks start too. After a restart, the manager resends those that could not be saved."""
     swarm = Swarm()
     before = swarm.held()
     for host in swarm.workers:
@@ -157,7 +156,7 @@ def test_histories_with_full_disks_have_no_violations(workload: str, seed: int) 
     assert history.faults["disks filled"] > 0
 
 
-# -- bugs that are put in on purpose are found
+# -- planted bugs are detected
 
 
 def found(seeds: range = range(3)) -> set[str]:

@@ -1,6 +1,6 @@
 """Many tasks failing at once take a few turns, and the state does not grow over time.
 
-No clock is read: what is counted are log entries, bytes and objects.
+The tests count log entries, bytes and objects, and measure no time.
 """
 
 from __future__ import annotations
@@ -91,8 +91,8 @@ def test_ten_thousand_tasks_change_state_at_once() -> None:
             storm.world.kill_task(worker, task_id)
     assert storm.world.run_until(lambda: storm.failed >= TASKS, 2.0)
     assert storm.states()[TaskState.FAILED] == TASKS
-    # Each report of up to 1,024 statuses is one message; those that come during a turn share the
-    # next one, with as many successors as its budget has room for.
+    # A report holds up to 1,024 statuses. Reports that arrive during a turn share the next turn,
+    # along with as many replacement tasks as its budget allows.
     assert max(storm.reports) > 100
     assert TASKS // TURN_CHANGES_MAX <= len(storm.entries) <= 12
     assert max(storm.entries) <= 1 << 20, "no turn is larger than its budget"
@@ -103,7 +103,7 @@ def test_ten_thousand_tasks_change_state_at_once() -> None:
 
 
 def test_tasks_that_crash_all_the_time_do_not_pile_up() -> None:
-    """A tight crash loop keeps to the restart delay, and the swarm to its history."""
+    """A tight crash loop respects the restart delay and the task history limit."""
     storm = Storm()
     tasks = 50
     storm.create(tasks, command=["exit", "1", "0.01"], restart_delay=1.0)
@@ -116,5 +116,5 @@ def test_tasks_that_crash_all_the_time_do_not_pile_up() -> None:
         entries.append(len(storm.entries))
     assert max(sizes) <= 5 * tasks, "the history limit, the running one counted"
     assert max(entries) <= 1.5 * min(entries), "the load does not grow"
-    # Some eight restarts of each in ten seconds, six changes a restart, and no turn for nothing.
+    # Each task restarts about eight times in ten seconds, with six changes per restart.
     assert max(entries) < 10 * tasks * 6

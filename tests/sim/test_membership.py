@@ -1,6 +1,6 @@
 """Members that come and go under faults: joins, leaves, promotions, removals, nodes that flap.
 
-In the end everyone who should be a member is one, with the seat that was wanted. The campaign is
+In the end, every node that should be a member is one, in the requested role. The campaign is
 ``pyswarm simulate --workload members --seeds 1000``.
 """
 
@@ -33,8 +33,11 @@ def test_membership_workload_has_no_violations(first: int) -> None:
 @pytest.mark.parametrize("seed", [4, 17, 110])
 @pytest.mark.long
 def test_regression_seeds_have_no_violations(seed: int) -> None:
-    """A sole voter that left before anybody else could vote; a manager whose fellows had all gone
-    before it heard that it had no seat; an agent that did not hear of its new managers."""
+    """These seeds found three bugs.
+
+    The only voter left before another node could vote. All peers of a manager left before it learnt
+    of its removal from Raft. An agent never learnt of its new managers.
+    """
     assert not Simulation(seed, workload="members").run(60.0).violations
 
 
@@ -62,7 +65,7 @@ def test_workload_covers_every_membership_event() -> None:
 
 @pytest.mark.parametrize("hours", [20, 30])
 def test_tasks_of_a_node_that_is_gone_for_a_day_are_orphans(hours: int) -> None:
-    """Its successors run elsewhere all the while; back within the day, it shuts its own down."""
+    """Replacements run elsewhere. A node that returns within a day shuts its old tasks down."""
     world = World(1, tick_s=10.0)
     manager, worker = world.add_host("manager"), world.add_host("worker")
     world.found(manager, spec=SwarmSpec(heartbeat_period=120.0))

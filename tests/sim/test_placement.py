@@ -47,7 +47,7 @@ def test_placement_workload_has_no_violations(first: int) -> None:
 
 @pytest.mark.parametrize("way", ["drain", "rebalance"])
 def test_moves_survive_a_leader_failure_without_repeating(way: str) -> None:
-    """The next one neither forgets the moves nor makes them twice, and no task is missing."""
+    """The next leader neither forgets nor repeats the moves, and no task is missing."""
     simulation = Simulation(5, managers=3, workers=3, faults=SLOW)
     assert simulation.form()
     world, done = simulation.world, lambda value, error: None
@@ -107,7 +107,10 @@ def test_moves_survive_a_leader_failure_without_repeating(way: str) -> None:
 @pytest.mark.parametrize("seed", [126, 308, 544])
 @pytest.mark.long
 def test_regression_seeds_have_no_violations(seed: int) -> None:
-    """A task that waited for a node when an update came found one later, and stayed beside its
-    successor; a successor whose old task had failed did not count among those that move; and one
-    without a place outlived its rebalance."""
+    """These seeds found three bugs.
+
+    A task that was pending during an update was placed later, and ran beside its successor. A
+    successor whose old task had failed was not counted as moving. An unplaced successor outlived
+    its rebalance.
+    """
     assert Simulation(seed, workload="placement").run(45.0).violations == ()

@@ -15,7 +15,7 @@ PERIOD_S = 1.0
 
 
 def swarm_of(seed: int, managers: int, workers: int) -> World:
-    """A swarm whose nodes answer once a second, all of them ready."""
+    """Return a swarm of ready nodes with a heartbeat period of one second."""
     world = World(seed)
     first, *others = [world.add_host(f"manager-{n}") for n in range(managers)]
     world.found(first)
@@ -39,7 +39,7 @@ def store_of(host: SimulatedHost):
 
 
 def fallen(manager: SimulatedHost, hosts) -> list[str]:
-    """Which of these hosts' nodes are not ready, as this manager knows it."""
+    """Return the names of the hosts that this manager does not consider ready."""
     view = store_of(manager)
     nodes = {host.name: view.node(host.node_id) for host in hosts}
     return [name for name, node in nodes.items() if node.state is not NodeState.READY]
@@ -48,7 +48,7 @@ def fallen(manager: SimulatedHost, hosts) -> list[str]:
 @pytest.mark.seeds("seed", range(6))
 @pytest.mark.parametrize("silent", [False, True], ids=["crashed", "cut off"])
 def test_leader_failures_mark_no_live_node_down(seed: int, silent: bool) -> None:
-    """Two of five managers, one after the other, each while it leads."""
+    """Two successive leaders out of five managers fail."""
     world = swarm_of(seed, managers=5, workers=4)
     down: list[str] = []
     lost: list[SimulatedHost] = []
@@ -80,8 +80,7 @@ def test_leader_failures_mark_no_live_node_down(seed: int, silent: bool) -> None
 
 
 def stand_still(world: World, seconds: float) -> None:
-    """The computer that all of them run on does nothing else for so long: whatever was due
-    meanwhile happens afterwards, in its order."""
+    """Pause all nodes for ``seconds``. Events that were due meanwhile then run in order."""
     until = world.now + seconds
     world._queue[:] = [(max(at, until), tie, action) for at, tie, action in world._queue]
     heapq.heapify(world._queue)
@@ -89,8 +88,10 @@ def stand_still(world: World, seconds: float) -> None:
 
 @pytest.mark.parametrize("pause_s", [0.5, 1.5, 2.9])
 def test_paused_host_marks_no_live_node_down(pause_s: float) -> None:
-    """Again and again, for longer than an election takes and almost as long as a node's grace;
-    also while agents look for the next leader, which hardly has time to hear them."""
+    """The pauses repeat, and last between an election timeout and a node's grace period.
+
+    They also occur while agents are looking for a new leader.
+    """
     world = swarm_of(1, managers=3, workers=2)
     leader = world.leader()
     assert leader is not None

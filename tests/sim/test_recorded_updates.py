@@ -53,7 +53,7 @@ Event = tuple[float, str, str, str, str]
 
 
 class Programs(SimulatedExecutor):
-    """What the recorded commands did, in the time they took."""
+    """Simulates the recorded commands with their recorded durations."""
 
     def _outcome(
         self, now: float, effect: Perform
@@ -93,7 +93,7 @@ WAITS: dict[str, tuple[float, Exited, None]] = {
 
 
 class Replay:
-    """A manager and four workers; what the manager commits, from now on."""
+    """A manager and four workers, with a record of the manager's commits."""
 
     def __init__(self) -> None:
         self.world = World(1)
@@ -127,7 +127,7 @@ class Replay:
         return service
 
     def ask(self, body: Any) -> None:
-        """Put a request to the manager and wait for its answer; the record begins here."""
+        """Start a new record, send a request to the manager, and wait for its answer."""
         answers: list[SwarmError | None] = []
         self._begin()
         self.world.request(self.first, body, lambda _, error: answers.append(error))
@@ -185,7 +185,7 @@ def _seen(task: Any) -> tuple[str, str, str, str]:
 
 
 def recorded_tasks(events: list[dict[str, Any]]) -> dict[int, list[list[Event]]]:
-    """Slot → its tasks in order of their making → what was seen of each."""
+    """Return the recorded events of each task, by slot and in order of creation."""
     slots: dict[int, dict[str, list[Event]]] = {}
     for one in events:
         if "task" not in one:
@@ -203,7 +203,7 @@ def recorded_tasks(events: list[dict[str, Any]]) -> dict[int, list[list[Event]]]
 
 
 def _age(events: list[Event]) -> tuple[int, float]:
-    """What had ended before comes first, then what ran, then what was made."""
+    """Return a key that sorts finished tasks first, then running ones, then new ones."""
     at, state, _, message, _ = events[0]
     if message in ("scheduler assigned task to node", "preparing", "prepared", "starting"):
         return 2, at
@@ -222,7 +222,7 @@ def follows(recorded: list[Event], ours: list[Event]) -> bool:
             place += 1
         if place == len(ours):
             return False
-        # The poll may have come long after; what was there at the start was there before.
+        # The recording polled, so it may have seen an event late, but never early.
         if not is_within(event[0], ours[place][0]) and ours[place][0] > event[0]:
             return False
     return True
@@ -231,7 +231,10 @@ def follows(recorded: list[Event], ours: list[Event]) -> bool:
 def slot_follows(
     recorded: list[list[Event]], ours: list[list[Event]], end: float = float("inf")
 ) -> bool:
-    """Whether the tasks of a slot agree; those made about the recording's end may be missing."""
+    """Return whether a slot's tasks match.
+
+    Those created near the recording's end may be missing.
+    """
     made = [one for one in ours if one[0][0] <= end - (0.8 + end / 10)]
     return len(made) <= len(recorded) <= len(ours) and all(
         follows(one, other) for one, other in zip(recorded, ours, strict=False)
@@ -239,7 +242,7 @@ def slot_follows(
 
 
 def check(replay: Replay, name: str, *, slots_too: bool = True) -> None:
-    """Let as much time pass as the recording has, and compare."""
+    """Run for the duration of the recording, and compare the results."""
     events = [one for one in RECORDED[name]["events"] if "t" in one or "UpdateStatus" in one]
     length = max((one["t"] for one in events if "t" in one), default=0.0)
     replay.world.run(max(0.0, replay.began + length * 1.1 + 1.1 - replay.world.now))
@@ -279,7 +282,7 @@ def _difference(slots: Any, mine: Any) -> str:
 
 
 def created(**options: Any) -> Replay:
-    """A service that runs, as the recordings begin with one."""
+    """Return a replay with a running service, which is how the recordings begin."""
     replay = Replay()
     replay.create(**options)
     replay.world.run(5.0)
@@ -436,7 +439,7 @@ def test_task_history_limits_match_the_recording(limit: int, kept: int) -> None:
 
 
 def test_scaling_matches_the_recording() -> None:
-    """Two slots have a history; five replicas, then one, then three: the free numbers again."""
+    """The service scales to five, one and three replicas, and reuses the free slot numbers."""
     replay = created(replicas=2)
     for slot in (1, 2):
         replay.kill(slot)
@@ -464,7 +467,7 @@ def test_scaling_matches_the_recording() -> None:
 
 
 def test_global_job_matches_the_recording() -> None:
-    """Recorded on a swarm of one node: here each of the five must go as that one did."""
+    """The recording had one node. Each of our five must behave like it."""
     replay = Replay()
     replay.create(args=["true"], mode="global-job")
     replay.world.run(3.0)
@@ -490,11 +493,11 @@ def test_global_job_matches_the_recording() -> None:
 def test_state_after_a_failed_update_matches_the_recording(
     name: str, options: dict[str, Any]
 ) -> None:
-    """A look at the end: the state of the update, and which tasks there are.
+    """Compare only the final update state and the final tasks.
 
-    The failure was seen before the next slot had its turn, so here the program ends at its start.
-    With a rollback the reference made one task more: it restarts the failed one with the spec that
-    failed.
+    The recorded failure was seen before the next slot was updated, so here the program exits at
+    once. With a rollback, Docker created one more task, because it restarts the failed one with the
+    failed spec.
     """
     events = RECORDED[name]["events"]
     replay = created(replicas=2, restart_delay=0.5, **options)
@@ -514,7 +517,7 @@ def test_state_after_a_failed_update_matches_the_recording(
 
 
 def test_automatically_assigned_ports_match_the_recording() -> None:
-    """From 30000 on, per protocol, in the order of their making; none for a host port."""
+    """Ports count up from 30000 per protocol, in order of creation. Host-mode ports get none."""
     replay = Replay()
     rows = sorted(RECORDED["auto-ports"]["events"], key=lambda row: str(row["svc"]))
     for row in rows:
@@ -541,8 +544,8 @@ def test_automatically_assigned_ports_match_the_recording() -> None:
 
 def test_every_recording_is_replayed_or_explicitly_excluded() -> None:
     meant = {
-        # The words are made up by Docker's daemon in front of the managers, which refuse a service
-        # without a name; so here that is the business of the Docker API, not of a service's life.
+        # Docker's daemon generates these names before the request reaches a manager, so the tests
+        # of the Engine API cover them.
         "random-names",
     }
     here = {

@@ -36,7 +36,7 @@ def test_service_lifecycle_workload_has_no_violations(first: int) -> None:
 
 @pytest.mark.long
 def test_workload_covers_every_update_state_and_event() -> None:
-    """The histories are worth their time: every end of an update, secrets on the move."""
+    """The workload must reach every update state, and must change secrets and configs."""
     states: dict[UpdateState, int] = {}
     because: dict[str, int] = {}
 
@@ -57,7 +57,7 @@ def test_workload_covers_every_update_state_and_event() -> None:
         simulation.world.observers.append(observe)
         simulation.run(45.0)
         if set(states) == set(UpdateState) and wanted <= set(because):
-            break  # all that was to be shown, in fewer histories
+            break  # everything is covered
     assert set(states) == set(UpdateState)
     assert wanted <= set(because)
 
@@ -67,12 +67,12 @@ def test_workload_covers_every_update_state_and_event() -> None:
 )
 @pytest.mark.long
 def test_regression_seeds_have_no_violations(seed: int, seconds: float) -> None:
-    """A task that failed beside its successor got another one."""
+    """These seeds found that a task that failed beside its successor got a second replacement."""
     assert Simulation(seed, workload="life").run(seconds).violations == ()
 
 
 def test_an_update_may_wait_for_room() -> None:
-    """Its new tasks found no node, since other tasks took the room of the old ones."""
+    """The update's new tasks cannot be placed, because others took the old tasks' capacity."""
     only = ("request-1", "request-3", "request-6", "crash-1", "request-9")
     plan = Plan(managers=1, workers=0, seconds=5.0, workload="any", only=only)
     assert plan.play(13199).violations == ()
@@ -80,7 +80,7 @@ def test_an_update_may_wait_for_room() -> None:
 
 @pytest.mark.parametrize("is_updating", [True, False])
 def test_only_an_update_excuses_tasks_of_an_old_spec(is_updating: bool) -> None:
-    """A new task without a place does not, once the update is over."""
+    """After the update has completed, an unplaced new task is no longer an excuse."""
     state = UpdateState.UPDATING if is_updating else UpdateState.COMPLETED
     spec, status = service_spec("web", image="new"), UpdateStatus(state, "", 0.0)
     service = Service(id="s", spec=spec, spec_version=2, update_status=status)

@@ -1,7 +1,7 @@
-"""A swarm in virtual time under faults: nothing forbidden ever happens, and then it converges.
+"""A swarm under faults in virtual time violates no invariant, and converges afterwards.
 
-The normal run has ten histories of a minute, and fifty of five seconds with everything that there
-is; campaigns are a command (``pyswarm simulate --seeds N``). A failure prints what replays it.
+The default run has ten histories of a minute, and fifty of five seconds with all features.
+``pyswarm simulate --seeds N`` runs longer campaigns. A failure prints the command that replays it.
 """
 
 from __future__ import annotations

@@ -28,7 +28,7 @@ def test_a_planted_bug_is_found(name: str) -> None:
 
 
 def test_failing_history_is_shrunk() -> None:
-    """And its plan repeats it: to lose an address, two requests are enough."""
+    """The shrunk plan reproduces the leaked address with at most two requests."""
     with pytest.MonkeyPatch.context() as patch:
         BUGS["leaks-an-address"].plant(patch)
         shrinking = Shrinker(Plan(managers=2, workers=0, seconds=8.0, workload="mixed"), 4)
@@ -45,7 +45,7 @@ def invariants(violations: Any) -> set[str]:
 
 
 def test_a_swarm_that_does_not_converge_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
-    """An executor that never gets anything running."""
+    """The planted bug is an executor that never starts a task."""
     outcome = SimulatedExecutor._outcome
 
     def slow(self: SimulatedExecutor, now: float, effect: Any) -> Any:

@@ -1,5 +1,4 @@
-"""What goes on by itself for long, under faults: updates that wait for a person, jobs on a
-schedule.
+"""Long-lived timers under faults: updates that wait for approval, and scheduled jobs.
 
 The campaign is ``pyswarm simulate --workload timers --seeds 2000``.
 """
@@ -31,7 +30,7 @@ def test_timer_workload_has_no_violations(first: int) -> None:
 
 @pytest.mark.parametrize("delay", [-0.01, 0.0, 0.003, 0.1])
 def test_scheduled_job_runs_once_despite_a_leader_failure(delay: float) -> None:
-    """Before, while or after it writes the run: there is one; and the update goes on waiting."""
+    """The leader fails before, during or after writing the run. A paused update stays paused."""
     world = World(int(1000 * delay) + 10)
     first, *others = [world.add_host(f"manager-{number}") for number in range(3)]
     world.found(first)

@@ -1,8 +1,8 @@
-"""Stacks deployed one after the other, as the docker CLI did it with the same files.
+"""Successive deployments of a stack, compared with those of the docker CLI.
 
-``deployments.jsonl`` has what the CLI 28.2 asked of the Engine for each of the ``steps``. The swarm
-comes to the same services here, with two differences: what says the same is left alone, and a
-changed config is a new version, where the CLI fails.
+``deployments.jsonl`` has the requests that the CLI 28.2 sent for each of the ``steps``. We arrive
+at the same services, with two differences: an unchanged service is not written, and a changed
+config becomes a new version where the CLI fails.
 """
 
 from __future__ import annotations

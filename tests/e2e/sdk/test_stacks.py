@@ -61,7 +61,7 @@ def service(name: str, image: str = "sleeper", *, replicas: int = 1, **options: 
 
 
 def stack(*services: ServiceSpec, key: bytes = b"one", **fields: Any) -> Stack:
-    """As it is read from a file."""
+    """Return a stack like one loaded from a file."""
     return Stack(
         "shop",
         networks={"shop_default": NetworkSpec("shop_default", labels=LABELS)},
@@ -126,7 +126,7 @@ async def test_changed_secret_gets_a_new_version_and_keeps_the_old_for_rollback(
 
 
 async def test_a_rollback_looks_past_writes_that_changed_nothing() -> None:
-    """As the docker CLI writes them: every service of the stack, changed or not, in any order."""
+    """The docker CLI writes every service of a stack, changed or not, in any order."""
     async with one_node() as cluster:
         shop = await cluster.stacks.deploy("shop", stack(service("web"), service("db")))
         web = await cluster.services.get("shop_web")

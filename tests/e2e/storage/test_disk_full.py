@@ -21,7 +21,7 @@ from swarms import IMAGES, WAIT_S, executor, one_node, until
 
 
 class Disk(SystemFiles):
-    """Writing fails with ``code`` while it is set; half of what was to be written gets there."""
+    """While ``code`` is set, each write stores half of its data and fails with that errno."""
 
     def __init__(self) -> None:
         self.code = 0
@@ -59,7 +59,7 @@ def the_disk(cluster: Cluster) -> Disk:
 
 
 async def one_try(cluster: Cluster, name: str) -> None:
-    """Asks once, where the front door would try again."""
+    """Send a request once, without the retries of the public API."""
     body = CreateService(service_spec(name, image="sleeper"))
     await cluster._store_backend.call(Request(name, body))
 
@@ -73,8 +73,10 @@ async def disk_error(cluster: Cluster) -> str:
 async def test_single_manager_resumes_after_its_full_disk_is_freed(
     tmp_path: Path, disks: list[Disk]
 ) -> None:
-    """It refuses and says why, its tasks run on, and it goes on by itself when there is room; what
-    was under way is not applied twice."""
+    """While the disk is full, the manager rejects writes with the reason, and tasks keep running.
+
+    It resumes by itself when there is space, and applies the pending request exactly once.
+    """
     async with one_node(state_dir=tmp_path) as cluster:
         (disk,) = disks
         web = await cluster.services.create("web", image="sleeper")
@@ -126,7 +128,7 @@ async def test_a_leader_with_a_full_disk_is_replaced(tmp_path: Path, disks: list
         await others[0].services.create("one", image="sleeper", replicas=0)
         await until(lambda: any(node.is_leader for node in others))
         assert not old.is_leader and await disk_error(old)
-        # The log goes on, in one batch after the other, while this member holds all of it back.
+        # The other members commit more batches, which this member cannot write yet.
         for number in range(30):
             await others[0].services.create(f"s{number}", image="sleeper", replicas=0)
         stable = (await old.status()).log.stable_index
@@ -171,7 +173,7 @@ async def test_failed_disk_stays_unused_until_the_node_restarts(
 async def test_autolock_encrypts_keys_once_the_full_disk_is_freed(
     tmp_path: Path, disks: list[Disk]
 ) -> None:
-    """Three managers, one disk full while autolock is switched on: its keys follow later."""
+    """A manager whose disk is full when autolock is enabled encrypts its keys later."""
     async with LocalSwarm(3, 0, images=IMAGES, state_dir=tmp_path) as swarm:
         leader = await swarm.leader()
         slow = next(node for node in swarm.managers if node is not leader)

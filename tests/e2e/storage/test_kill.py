@@ -1,5 +1,7 @@
-"""A manager in a process of its own is killed with -9 while it accepts requests: everything it had
-acknowledged is there when its directory is opened again, and nothing secret lies in clear."""
+"""A manager is killed with SIGKILL while it accepts requests.
+
+After a restart, every acknowledged write is present, and no secret is stored unencrypted.
+"""
 
 from __future__ import annotations
 
@@ -33,14 +35,14 @@ trio.run(main, sys.argv[1], int(sys.argv[2]))
 
 
 def run_until(directory: Path, first: int, count: int) -> list[str]:
-    """Names acknowledged by a node that is killed after ``count`` of them."""
+    """Kill a node after ``count`` acknowledged writes, and return all acknowledged names."""
     process = subprocess.Popen(
         [sys.executable, "-c", NODE, str(directory), str(first)], stdout=subprocess.PIPE, text=True
     )
     assert process.stdout is not None
     names = [process.stdout.readline().strip() for _ in range(count)]
     process.send_signal(signal.SIGKILL)
-    rest = process.stdout.read().split()  # what it said before the signal reached it
+    rest = process.stdout.read().split()  # printed before the signal arrived
     process.wait()
     process.stdout.close()
     return [*names, *rest]
@@ -54,7 +56,7 @@ async def test_everything_acknowledged_survives_kill_9(tmp_path) -> None:
     first = 0
     for count in (1, 7, 40):
         acknowledged += run_until(directory, first, count)
-        # One more than was acknowledged may have been written: go on behind it.
+        # One unacknowledged write may have been stored, so skip its number.
         first = int(acknowledged[-1].rpartition("-")[2]) + 2
     async with Cluster.open(directory) as cluster:
         await cluster.wait_ready()

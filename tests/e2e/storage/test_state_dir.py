@@ -1,5 +1,4 @@
-"""State directories that cannot be used: each stops the start with its own error, and nothing on
-the disk is changed by it."""
+"""Each kind of unusable state directory fails the start with its own error, and is unchanged."""
 
 from __future__ import annotations
 
@@ -159,7 +158,7 @@ async def test_torn_log_tail_is_truncated_and_reported(
     shutil.copytree(stopped[0], state)
     last = sorted((state / "raft").glob("*.wal"))[-1]
     with last.open("ab") as file:
-        file.write(last.read_bytes()[-40:-7])  # a write that has not come to its end
+        file.write(last.read_bytes()[-40:-7])  # a torn write
     network = MemoryNetwork()
     async with Cluster.open(state, network=network, executor=executor()) as cluster:
         await cluster.wait_ready(timeout=WAIT_S)
@@ -186,7 +185,7 @@ async def test_directory_is_locked_against_other_processes(tmp_path: Path) -> No
         command = [sys.executable, "-c", code, str(tmp_path)]
         other = await trio.run_process(command, capture_stdout=True, stderr=subprocess.STDOUT)
         assert other.stdout.decode().endswith("is in use by another process\n")
-        await cluster.services.create("web", image="sleeper")  # undisturbed
+        await cluster.services.create("web", image="sleeper")  # the running node is unaffected
     options = {"network": MemoryNetwork(), "executor": executor()}
     async with Cluster.open(tmp_path, **options) as cluster:
         await cluster.wait_ready(timeout=WAIT_S)
@@ -198,7 +197,7 @@ async def test_open_requires_a_node_and_init_requires_none(tmp_path: Path) -> No
         async with Cluster.open(tmp_path / "none", network=MemoryNetwork()):
             pass
     assert not (tmp_path / "none").exists()
-    async with one_node(state_dir=tmp_path / "none"):  # and may have one now
+    async with one_node(state_dir=tmp_path / "none"):  # init creates the directory
         pass
     with pytest.raises(FailedPrecondition, match="already part of a swarm"):
         async with one_node(state_dir=tmp_path / "none"):

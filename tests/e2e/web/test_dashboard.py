@@ -242,7 +242,7 @@ async def test_a_viewer_beyond_the_limit_sees_the_reason_until_there_is_room(mon
 
 
 def test_dashboard_rejects_foreign_hosts_methods_and_paths() -> None:
-    """Another site that was pointed at this address, another method, and another path."""
+    """A foreign ``Host`` header is what a DNS rebinding attack would send."""
 
     async def main() -> None:
         async with Cluster.init() as cluster, cluster.web("127.0.0.1:0") as page:

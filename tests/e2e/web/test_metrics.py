@@ -17,8 +17,8 @@ from prometheus_client import CollectorRegistry
 from pyswarm import Cluster
 from swarms import free_ports
 
-# As the engine 20.10 answers at its `metrics-addr`: all names with their types and labels, but for
-# swarm_store_lookup_latency_seconds, which docs/monitoring.md gives a reason for.
+# The names, types and labels that Docker 20.10 serves at its `metrics-addr`, except for
+# swarm_store_lookup_latency_seconds, which pyswarm omits on purpose.
 DOCKERS = {
     "swarm_node_info": ("gauge", {"node_id", "swarm_id"}),
     "swarm_node_manager": ("gauge", set()),
@@ -92,7 +92,7 @@ async def test_prometheus_scrapes_the_metrics(tmp_path) -> None:
             with urlopen(url, timeout=30) as answer:
                 return json.load(answer)["data"]["result"]
         except URLError:
-            return []  # it has not begun
+            return []  # Prometheus has not started yet
 
     async with Cluster.init() as cluster, cluster.web("127.0.0.1:0") as page:
         target = page.url.removeprefix("http://").rstrip("/")

@@ -28,7 +28,7 @@ NUMBERS = {"parallelism": int, "delay": float, "monitor": float, "max-failure": 
 
 
 class Telling(ReconcilerHarness):
-    """A world whose log also says where a task is, and of which image."""
+    """A harness whose log includes each task's node and image."""
 
     def _remember(self, change: Any) -> None:
         old, new = change.old, change.new
@@ -44,13 +44,13 @@ class Telling(ReconcilerHarness):
 
 
 class Story:
-    """A world that is told what to do line by line."""
+    """Runs a script's commands against a harness."""
 
     def __init__(self) -> None:
         self.world: ReconcilerHarness = Telling()
 
     def run(self, line: str) -> list[str]:
-        """Do one command; what happened."""
+        """Run one command, and return its output and the task changes."""
         name, *words = line.split()
         given = dict(word.split("=", 1) for word in words if "=" in word)
         plain = [word for word in words if "=" not in word]
@@ -90,7 +90,7 @@ class Story:
         self.world.run(float(seconds))
 
     def do_show(self, name: str) -> list[str]:
-        """The update's state, and what of each slot should run."""
+        """Return the update's state, and the live tasks of each slot."""
         service = self.world.service(f"service-{name}")
         status = service.update_status
         done, total = progress(service, self.world.store)
@@ -112,7 +112,7 @@ def _value(key: str, text: str) -> Any:
 
 
 def _changed(spec: ServiceSpec, **given: str) -> ServiceSpec:
-    """``spec`` with what the words say."""
+    """Return ``spec`` with the script's settings applied."""
     task = spec.task
     if image := given.pop("image", ""):
         task = attrs.evolve(task, container=ContainerSpec(image=image))
@@ -141,7 +141,7 @@ def _settings(config: UpdateConfig | None, given: dict[str, str]) -> UpdateConfi
 
 
 def _when_and_where(entry: str) -> tuple[float, str]:
-    """What happens at one moment is told slot by slot."""
+    """Return a key that sorts log entries by time, and then by slot."""
     at, who, *_ = entry.split()
     return float(at), who
 

@@ -1,4 +1,4 @@
-"""Which files a task gets and where (spec of secrets, sections 2 to 4)."""
+"""Which files a task gets, and at which paths."""
 
 from __future__ import annotations
 

@@ -15,7 +15,7 @@ TEST = ("CMD", "true")
 
 
 def played(check: Healthcheck, codes: str, took: float = 0.0) -> list[tuple[float, str]]:
-    """(when each probe began, what was known after it); ``.`` is a success, ``x`` a failure."""
+    """Return each probe's start time and the state after it. ``.`` succeeds and ``x`` fails."""
     health = Health(check, 0.0)
     seen = []
     for code in codes:

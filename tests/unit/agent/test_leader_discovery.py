@@ -46,7 +46,8 @@ class Swarm:
         self.world.say(HeartbeatAnswer("session-1", period, 1), self.all[0])
 
     def run(self, limit: float) -> None:
-        """Until the new leader was asked, or ``limit`` seconds after it began to lead."""
+        """Run until the agent contacts the new leader, or until ``limit`` seconds after its
+        election."""
         self.answer([])
         while self.found_at is None and self.world.now < self.leads_at + limit:
             at = self.world.agent.wake_at()
@@ -125,7 +126,7 @@ def test_a_leader_that_a_refusal_names_is_asked_next_but_not_twice_a_round() -> 
 
 
 def test_late_answer_from_a_slow_leader_is_accepted() -> None:
-    """A slow leader has time, while others are asked meanwhile."""
+    """The agent tries other managers meanwhile, but still accepts the slow leader's answer."""
     world = AgentHarness()
     world.step(ManagersKnown(ALL))
     slow = world.agent.manager

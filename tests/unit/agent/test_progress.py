@@ -1,4 +1,4 @@
-"""The rule of progress (spec of tasks, section 3): every state with every desired state."""
+"""The agent's next step for every combination of a task's state and desired state."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from unit.agent.harness import AgentHarness, make_task, performed, reports, save
 
 S, Op = TaskState, Operation
 
-# One row a state: where a step leads for desired READY, RUNNING, COMPLETE, SHUTDOWN, REMOVE.
+# Each row has a state's next step for desired READY, RUNNING, COMPLETE, SHUTDOWN and REMOVE.
 TABLE = {
     S.NEW: "accepted accepted accepted shutdown shutdown",
     S.PENDING: "accepted accepted accepted shutdown shutdown",
@@ -220,7 +220,7 @@ def test_desired_shutdown_stops_the_task(at: TaskState) -> None:
     world.assign(make_task())
     run_to(world, at)
     assert performed(world.assign(make_task(desired=S.SHUTDOWN))) == [Op.SHUTDOWN]
-    # What was under way may still answer; it changes nothing any more.
+    # The operation in progress may still finish, but its result is ignored.
     late = {S.PREPARING: Op.PREPARE, S.STARTING: Op.START, S.RUNNING: Op.WAIT}[at]
     assert performed(world.done(late, Exited(143) if at is S.RUNNING else None)) == []
     assert performed(world.assign(make_task(desired=S.REMOVE))) == []
@@ -290,7 +290,7 @@ def test_unassigned_task_is_removed() -> None:
     world.assign(make_task("t1"), make_task("t2"))
     assert performed(world.assign(removed=("t1",))) == [Op.REMOVE]
     assert world.agent.status("t1") is None
-    kept = saved(world.effects)["t1"]  # a next life has to know of it
+    kept = saved(world.effects)["t1"]  # a restarted node must finish the removal
     assert kept.task.desired_state is S.REMOVE
     world.done(Op.PREPARE)  # too late
     world.done(Op.REMOVE)

@@ -1,4 +1,4 @@
-"""The session with the leader (spec of dispatcher and agent, sections 3 and 4)."""
+"""The agent's session with the leader."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ from unit.agent.harness import (
 
 
 def tick_until(world: AgentHarness, kind: type, limit: float = 60.0) -> float:
-    """Let time pass from one deadline to the next until ``kind`` is sent; how long that took."""
+    """Advance from deadline to deadline until ``kind`` is sent, and return the elapsed time."""
     begin = world.now
     while world.now - begin < limit:
         wake = world.agent.wake_at()
@@ -291,8 +291,10 @@ def test_a_new_description_opens_the_session_again_at_once() -> None:
 
 
 def test_description_changed_while_opening_a_session_is_sent() -> None:
-    """What was asked for with the old one is answered, and there would be no reason to ask again: a
-    rotation of the root waited for ever for a node that had renewed at this moment."""
+    """The session opens with the old description, so the agent must register again.
+
+    Otherwise a root rotation would wait forever for a node that renewed at this moment.
+    """
     world = AgentHarness()
     world.step(ManagersKnown((LEADER,)))
     assert opened(world.step(DescriptionChanged(NodeDescription(hostname="node-9")))) == []
@@ -304,7 +306,7 @@ def test_description_changed_while_opening_a_session_is_sent() -> None:
 
 
 def test_session_opened_by_a_pre_upgrade_request_is_reopened() -> None:
-    """It came late. Whoever seems to run the old version is told nothing of published ports."""
+    """The old request arrives late, and the leader sends no published ports to an old version."""
     world = AgentHarness()
     world.step(ManagersKnown((LEADER,)))
     old = Node("n1", description=NodeDescription(hostname="node-1"))
@@ -329,7 +331,7 @@ def test_a_changed_list_of_managers_is_taken_over() -> None:
 
 
 def after_a_moment(world: AgentHarness) -> list[ReportStatus]:
-    """What is reported of tasks that take so long."""
+    """Wait for the delay of transient states, and return the agent's reports."""
     world.now += TRANSIENT_DELAY_SECONDS
     return reports(world.step(Tick()))
 
@@ -418,7 +420,8 @@ def test_stop_shuts_down_all_tasks_before_reporting_stopped() -> None:
     assert world.agent.wake_at() is None
     assert world.done(Operation.SHUTDOWN, task_id="t1") == []
     assert world.done(Operation.SHUTDOWN, task_id="t2") == [AgentStopped()]
-    assert world.state("t1") is TaskState.RUNNING  # it is resumed as that, and found gone
+    # After a restart, the agent finds that it is gone.
+    assert world.state("t1") is TaskState.RUNNING
     assert world.step(Stop()) == []
 
 
