@@ -99,8 +99,8 @@ class Restored:
         tx.update(replace(node, spec=spec, role=Role.MANAGER, addr=addr, manager=status), reason)
         swarm = replace(tx.swarm, is_forming=is_forming)
         if swarm.format >= CHECKS_FORMAT:
-            rewound = self.token_time + TOKEN_MARGIN_S - store.stamp
-            swarm = replace(swarm, clock_rewound=max(rewound, swarm.clock_rewound))
+            token_time = max(self.token_time, swarm.token_time(store.stamp))
+            swarm = replace(swarm, token_floor=token_time + TOKEN_MARGIN_S)
         tx.update(swarm, reason)
         # The former members are left out of the whole log. A joining manager would otherwise try
         # to reach them while it catches up, at addresses that may belong to the new members.

@@ -104,7 +104,7 @@ class Record:
     time: float = 0.0
     """The cluster time at which the state was read."""
     token_time: float = 0.0
-    """That time plus ``Swarm.clock_rewound``, from which fencing tokens are made."""
+    """``Swarm.token_time`` at that time, from which fencing tokens are made."""
     age: float = 0.0
     """The seconds since the first record, by monotonic clocks. Retention is measured in it."""
     oldest: int = 1

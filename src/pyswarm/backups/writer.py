@@ -171,7 +171,7 @@ class Writer:
         head, swarm = self.head, self._manager.store.swarm
         if head is None or head.owner != self._owner or swarm.format < CHECKS_FORMAT:
             return None
-        token_time = self._manager.clock.at(self._now()) + swarm.clock_rewound
+        token_time = swarm.token_time(self._manager.clock.at(self._now()))
         return head.token_time if token_time < head.token_time - TOKEN_MARGIN_S / 2 else None
 
     @property
@@ -336,7 +336,7 @@ class Writer:
         record = record.successor(
             self._owner,
             addrs=tuple(peer.addr for peer in manager_addresses(manager.replica.configuration)),
-            token_time=max(token_floor, time + manager.store.swarm.clock_rewound),
+            token_time=max(token_floor, manager.store.swarm.token_time(time)),
             age=max(record.age, now + self._age_offset),
             oldest=max(record.oldest, self._oldest),
         )

@@ -684,6 +684,13 @@ class Swarm(Serializable):
     """The seconds by which the swarm's time was set back in all. Fencing tokens include them."""
     superseded_epoch: int | None = attrs.field(default=None, metadata=since(5))
     """The epoch that accepts no more writes, because another swarm has taken over its backup."""
+    token_floor: float = attrs.field(default=0.0, metadata=since(5))
+    """The least :meth:`token_time`. A recovery or a restore sets it beyond the lost history."""
+
+    def token_time(self, now: float) -> float:
+        """Return the time from which fencing tokens are made when the swarm's time is ``now``.
+        Unlike the swarm's time, it never goes back."""
+        return max(now + self.clock_rewound, self.token_floor)
 
 
 @value

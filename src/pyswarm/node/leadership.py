@@ -756,8 +756,8 @@ def _supersede(epoch: int, tx: Transaction) -> None:
 
 
 def _advance_tokens(token_time: float, tx: Transaction) -> None:
-    if (rewound := token_time - tx.now) > tx.swarm.clock_rewound:
-        tx.update(replace(tx.swarm, clock_rewound=rewound), Reason("new-cluster"))
+    if token_time > tx.swarm.token_time(tx.now):
+        tx.update(replace(tx.swarm, token_floor=token_time), Reason("new-cluster"))
 
 
 def _end_forming(tx: Transaction) -> None:

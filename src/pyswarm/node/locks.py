@@ -148,11 +148,11 @@ def _has_room(holders: list[Lock], lock: Lock) -> bool:
 
 
 def _with_token(tx: Transaction, lock: Lock, earlier: list[Lock]) -> Lock:
-    # The version makes the token increase from turn to turn. Cluster time, in microseconds, keeps
-    # it increasing after a restore from a backup, which lowers the version. Further grants in the
-    # same turn increment the token.
-    rewound = tx.swarm.clock_rewound if tx.has_swarm else 0.0
-    token = int((tx.now + rewound) * 1_000_000) + tx.version
+    # The version makes the token increase from turn to turn. The time, in microseconds, keeps it
+    # increasing after a recovery or a restore, which lowers the version. Further grants in the same
+    # turn increment the token.
+    time, version = tx.as_of
+    token = int(time * 1_000_000) + version
     return replace(lock, token=max([token, *(other_lock.token + 1 for other_lock in earlier)]))
 
 

@@ -51,6 +51,11 @@ LEFT_OUT_MESSAGE = "the swarm was recreated without this manager"
 """The status message of a manager that ``force_new_cluster`` left out, until it returns as a
 worker."""
 
+TOKEN_FLOOR_FORMAT = 5
+RECOVERY_MARGIN_S = 86_400.0
+"""Fencing tokens keep growing across a recovery unless both the survivor's state and its wall clock
+are further behind than this."""
+
 
 def member_context(node_id: str, addr: str) -> bytes:
     """Return a member's context in the configuration: its node id and its address."""
@@ -182,9 +187,11 @@ class RaftMembership:
         """Write the configuration into the node objects. The reasons ``seat`` and ``no-seat``
         record that a node gained or lost its Raft membership."""
         members = {node_of_member(member).node_id: member for member in configuration.members}
-        self._demote_lost_managers(tx, configuration, members)
+        is_new_cluster = self._demote_lost_managers(tx, configuration, members)
         if (common := self._format(tx, members)) > tx.swarm.format:
             tx.update(replace(tx.swarm, format=common), Reason("format", (common,)))
+        if is_new_cluster and tx.swarm.format >= TOKEN_FLOOR_FORMAT:
+            _pass_lost_tokens(tx)
         if (plugins := self._plugins(tx, members)) != tx.swarm.plugins:
             tx.update(replace(tx.swarm, plugins=plugins), because("plugins", ", ".join(plugins)))
         for node_id, member in members.items():
@@ -203,17 +210,17 @@ class RaftMembership:
 
     def _demote_lost_managers(
         self, tx: Transaction, configuration: Configuration, members: Mapping[str, Member]
-    ) -> None:
+    ) -> bool:
         """If the cluster was recreated by force from one member, demote the managers that are not
         Raft members, since they are considered lost. They get no tasks unless they return. Such a
         cluster is recognized by nodes whose member id is from another epoch.
 
         After ``cluster.recover()``, the other replicas are removed instead, because they join again
-        as new nodes."""
+        as new nodes. Return whether the cluster was recreated."""
         member_nodes = [tx.node(node_id) for node_id in self._members]
         statuses = [node.manager for node in member_nodes if node is not None and node.manager]
         if all(status.epoch == configuration.epoch for status in statuses):
-            return
+            return False
         is_recovery = any(succeeds(configuration.epoch, status.epoch) for status in statuses)
         for node in list(tx.nodes()):
             was_manager = node.manager is not None or node.spec.desired_role is Role.MANAGER
@@ -227,6 +234,16 @@ class RaftMembership:
                 if node.state is not NodeState.DOWN:
                     lost = replace(lost, state=NodeState.UNKNOWN, message=LEFT_OUT_MESSAGE)
                 tx.update(lost, Reason("new-cluster"))
+        return True
+
+
+def _pass_lost_tokens(tx: Transaction) -> None:
+    """Make further fencing tokens greater than those of the history that a recovery has lost."""
+    swarm = tx.swarm
+    # The margin is not added to an earlier floor, or restoring a backup from before two recoveries
+    # would give lower tokens. A minute on the floor is worth 60 million versions.
+    floor = max(tx.now + swarm.clock_rewound + RECOVERY_MARGIN_S, swarm.token_floor + 60.0)
+    tx.update(replace(swarm, token_floor=floor), Reason("new-cluster"))
 
 
 class ChangeProposer:

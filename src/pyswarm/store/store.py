@@ -51,8 +51,8 @@ class Store(Reader):
 
     @property
     def as_of(self) -> tuple[float, int]:
-        rewound = 0.0 if self._swarm is None else self._swarm.clock_rewound
-        return self.stamp + rewound, self.version
+        swarm = self._swarm
+        return self.stamp if swarm is None else swarm.token_time(self.stamp), self.version
 
     # -- writing
 

@@ -161,7 +161,7 @@ class Transaction(Reader):
 
     @property
     def as_of(self) -> tuple[float, int]:
-        return self.now, self.version
+        return self.swarm.token_time(self.now) if self.has_swarm else self.now, self.version
 
     # -- writing
 

@@ -64,9 +64,10 @@ from pyswarm.node import (
     Wake,
     WrapKeys,
 )
+from pyswarm.node.membership import member_context
 from pyswarm.node.messages import JoinReply, JoinRequest, RaftPacket
 from pyswarm.node.record import RECORD
-from pyswarm.raft import Ready
+from pyswarm.raft import Ready, force_new_cluster
 from pyswarm.raft.message import AppendEntries
 from pyswarm.sim.disk import DiskFaults, SimulatedDisk
 from pyswarm.store import Commit, Store
@@ -241,6 +242,24 @@ class SteppedCluster:
         )
         host.machine = NodeMachine(config, self.now)
         self.step(name, Wake(self.wall(host)))
+
+    def force_new_cluster(self, name: str, epoch: int) -> None:
+        """Start a manager that is down as the only member of a new epoch."""
+        disk = self[name].disk
+        record = disk.record
+        log = disk.log(record.member_id)
+        forced = force_new_cluster(
+            record.member_id,
+            log.hard_state,
+            log.snapshot,
+            log.entries,
+            epoch=epoch,
+            context=member_context(record.identity.node_id, name),
+        )
+        ready = Ready(0, forced.hard_state, forced.entries)
+        disk.write(self.now, ready)
+        disk.done(ready)
+        self.start(name)
 
     def crash(self, name: str) -> None:
         """Crash a node. Its disk keeps only the data that was synced."""

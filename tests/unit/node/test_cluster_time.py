@@ -137,6 +137,21 @@ def test_a_sole_manager_returns_from_a_wrong_year() -> None:
     assert cluster["m1"].store.as_of > trust
 
 
+def test_tokens_grow_across_a_recovery_from_a_lagging_survivor_with_a_slow_clock() -> None:
+    cluster = SteppedCluster.formed(3)
+    cluster.crash("m3")
+    cluster.wait(10)
+    token = cluster.ask("m1", AcquireLock("first", "billing", 5.0)).token
+    trust = cluster["m1"].store.as_of
+    cluster.crash("m1")
+    cluster.crash("m2")
+    cluster["m3"].skew_s = -3 * HOUR
+    cluster.force_new_cluster("m3", epoch=7)
+    cluster.wait_until(lambda: cluster["m3"].leads)
+    assert cluster.ask("m3", AcquireLock("second", "billing", 5.0)).token > token
+    assert cluster["m3"].store.as_of > trust
+
+
 def test_a_sole_manager_that_has_lost_its_date_keeps_the_stored_times() -> None:
     cluster = SteppedCluster.formed(1)
     made = cluster.ask("m1", JOB)
@@ -177,7 +192,8 @@ def test_only_a_majority_of_the_voters_moves_the_time(aheads, step) -> None:
 
 def test_every_stored_time_moves_with_a_step_of_the_clock() -> None:
     """A new field for a cluster time must be named so that ``clock_steps`` finds it."""
-    other_floats = {"ttl", "scheduled_until", "certificates_until", "clock_steps", "clock_rewound"}
+    other_floats = {"ttl", "scheduled_until", "certificates_until"}
+    other_floats |= {"clock_steps", "clock_rewound", "token_floor"}
     classes, missed = list(KINDS.values()), []
     for cls in classes:
         hints = typing.get_type_hints(cls)

@@ -9,9 +9,8 @@ from pyswarm.errors import Unavailable
 from pyswarm.model import NodeState, Role, SwarmSpec, replace, service_spec
 from pyswarm.model.requests import CreateService, LeaveNode, UpdateNode, UpdateSwarm
 from pyswarm.node import KeysWrapped, Persisted, SnapshotSaved
-from pyswarm.node.membership import member_context
 from pyswarm.node.snapshots import SAVE_RETRY_S
-from pyswarm.raft import HardState, Ready, force_new_cluster
+from pyswarm.raft import HardState
 from pyswarm.raft.pipeline import RETRY_SECONDS
 from unit.node.stepped_cluster import SteppedCluster, SteppedHost
 
@@ -276,21 +275,8 @@ def test_a_forced_swarm_dismisses_the_lost_managers(leaves: bool) -> None:
     for name in ("m1", "m2", "m3"):
         cluster.crash(name)
     m3 = cluster["m3"]
+    cluster.force_new_cluster("m3", epoch=7)
     record = m3.disk.record
-    assert record is not None
-    log = m3.disk.log(record.member_id)
-    forced = force_new_cluster(
-        record.member_id,
-        log.hard_state,
-        log.snapshot,
-        log.entries,
-        epoch=7,
-        context=member_context(record.identity.node_id, "m3"),
-    )
-    ready = Ready(0, forced.hard_state, forced.entries)
-    m3.disk.write(cluster.now, ready)
-    m3.disk.done(ready)
-    cluster.start("m3")
     cluster.wait_until(lambda: m3.leads and m3.store.node(others[0]).role is Role.WORKER)
     for id in others:
         node = m3.store.node(id)
@@ -309,7 +295,7 @@ def test_a_forced_swarm_dismisses_the_lost_managers(leaves: bool) -> None:
     cluster.start("m1")
     cluster.start("m2")
     cluster.wait(5.0)
-    assert m3.leads and m3.node.manager.replica.term >= forced.hard_state.term
+    assert m3.leads and m3.node.manager.replica.epoch == 7
     create(cluster, 2, 3, via="m3")
     assert m3.store.count("service") == 3
     assert HardState(epoch=7).epoch == m3.node.manager.replica.epoch

@@ -228,7 +228,7 @@ class DisasterWorkload(ReplicaWorkload):
         assert host.machine is not None
         world.noted("damaged states", host.name)
         host.machine.store.add_restored("extension", [Extension("damage", ExtensionSpec("Damage"))])
-        host.is_damaged, self._suspect = True, host.node_id
+        host.is_damaged, self._suspect, self._is_refused = True, host.node_id, False
         yield from pause(world, DAMAGE_FOUND_S, lambda: not host.is_damaged or _is_cured(host))
         if _is_cured(host):
             host.is_damaged = False
