@@ -13,7 +13,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import redirect_stdout, suppress
+from contextlib import ExitStack, redirect_stdout, suppress
 from io import BytesIO, StringIO
 from itertools import count
 from pathlib import Path
@@ -22,10 +22,10 @@ from types import SimpleNamespace
 from typing import Any, NamedTuple
 
 import trio
-from pytest import MonkeyPatch
+from pytest import MonkeyPatch, importorskip
 
 import pyswarm.errors
-from pyswarm import Cluster, Daemon, Event
+from pyswarm import Cluster, Daemon, Event, blocking, new_secret
 from pyswarm.ca import RootCA
 from pyswarm.errors import SwarmError, Unavailable
 from pyswarm.storage import FileDirectory
@@ -40,7 +40,7 @@ ONE_PROGRAM = {"scheduler.md", "testing-placement.md"}
 CONTINUED = re.compile(r"^## Testing placement\n.*?(?=^## )", re.S | re.M)
 """A section whose examples form one program."""
 
-OWN_TESTS = {"tutorial.md", "recipes.md", "parts.md"}
+OWN_TESTS = {"tutorial.md", "frameworks.md", "recipes.md", "parts.md"}
 """Pages with tests of their own, which check more or provide a prompt or server: see
 ``tests/e2e/docs``."""
 
@@ -241,7 +241,7 @@ def _beside_a_daemon(text: str, out: StringIO) -> None:
 
     try:
         trio.run(until, begun, DAEMON_S)
-        if "await" in text:
+        if "await" in text and "asyncio.run(" not in text:
             trio.run(_until_an_event, text, url)
         else:
             exec(text, {})
@@ -338,7 +338,7 @@ def _on_an_engine(text: str, out: StringIO) -> None:
 
         try:
             trio.run(until, begun, DAEMON_S)
-            if "trio.run(" in text:
+            if ".run(main" in text:
                 exec(text, {})
             else:
                 trio.run(_awaited, text, {})
@@ -347,7 +347,28 @@ def _on_an_engine(text: str, out: StringIO) -> None:
             process.wait()
 
 
+def _with_fastapi(text: str, out: StringIO) -> None:
+    """Import the application. ``tests/e2e/docs/test_replicas.py`` runs it as three replicas."""
+    importorskip("fastapi")
+    exec(text, {})
+
+
+def _among_replicas(text: str, out: StringIO) -> None:
+    """Replace ``app.internal`` with one replica on loopback, and the bucket with a directory."""
+    address, secret = f"127.0.0.1:{free_ports(1)[0]}", new_secret()
+    text = text.replace('"app.internal", managers=3', f'["{address}"], listen_addr="{address}"')
+    text = text.replace("app.internal", address).replace("s3://company/app", "backup")
+    with MonkeyPatch.context() as patch, ExitStack() as stack:
+        patch.setenv("SECRET", secret)
+        if "Cluster.form(" not in text:
+            form = blocking.Cluster.form(None, peers=[address], listen_addr=address, secret=secret)
+            stack.enter_context(form)
+        exec(text, {"__name__": "__main__"})
+
+
 AROUND: dict[str, Callable[[str, StringIO], None]] = {
+    "from fastapi import": _with_fastapi,
+    "app.internal": _among_replicas,
     "my_authority(": _with_an_authority,
     'connect("docker"': _on_an_engine,
     "/control.sock": _beside_a_daemon,

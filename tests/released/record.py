@@ -39,7 +39,7 @@ Offered = dict[str, dict[str, Any]]
 
 def main(commit: Path) -> None:
     name = commit.name
-    sources = [commit / "README.md", *commit.glob("docs/*.md"), *commit.glob("examples/*.py")]
+    sources = [commit / "README.md", *commit.glob("docs/**/*.md"), *commit.glob("examples/*.py")]
     pages = [path.read_text(encoding="utf-8") for path in sources]
     pages += [path.read_text(encoding="utf-8") for path in commit.glob("docs/api/*.rst")]
     lines = {
@@ -57,6 +57,7 @@ def main(commit: Path) -> None:
         (HERE / name / folder).mkdir(parents=True)
     for file, each in lines.items():
         if text := "\n".join(each):
+            (HERE / name / file).parent.mkdir(exist_ok=True)
             (HERE / name / file).write_text(f"{text}\n", encoding="utf-8")
     shutil.copy(commit / "tests" / "golden" / "field_numbers.json", HERE / name / "fields.json")
 
@@ -67,7 +68,8 @@ def examples_of(path: Path) -> list[str]:
     if path.suffix == ".md" and path.name not in OWN_TESTS:
         # The headings around a continued section show which blocks form one program.
         headings = r"|^## .*?$" if CONTINUED.search(text) else ""
-        return [one[0] for one in re.finditer(BLOCK.pattern + headings, text, BLOCK.flags)]
+        pattern = BLOCK.pattern + r"|^<!-- continued -->$" + headings
+        return [one[0] for one in re.finditer(pattern, text, BLOCK.flags)]
     return text.splitlines()
 
 

@@ -84,6 +84,11 @@ def test_the_readme_shows_each_of_the_three_uses_in_a_short_program() -> None:
     assert [len(one.splitlines()) <= 20 for one in programs] == [True] * 3
 
 
+def test_the_guide_to_replicas_shows_the_example_that_the_tests_deploy() -> None:
+    example = (ROOT / "examples" / "replicated_app.py").read_text()
+    assert f"```python\n{example}```" in (ROOT / "docs" / "how-to" / "replicas.md").read_text()
+
+
 def test_every_example_is_run() -> None:
     """By a test that names it, and looks at what it prints."""
     tests = "".join(path.read_text() for path in (ROOT / "tests" / "e2e").rglob("test_*.py"))

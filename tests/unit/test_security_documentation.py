@@ -7,20 +7,22 @@ import re
 from pathlib import Path
 
 REPOSITORY = Path(__file__).parents[2]
-PAGE = REPOSITORY / "docs" / "security.md"
-NAME = re.compile(r"`(tests/[\w/]+\.py)::(\w+)`")
+PAGE = REPOSITORY / "docs" / "reference" / "security.md"
+NAME = re.compile(r"(tests/[\w/]+\.py)::(\w+)")
 
 
 def cases() -> list[str]:
-    """The text of each case, starting with its heading."""
-    return re.split(r"^### ", PAGE.read_text(), flags=re.MULTILINE)[1:]
+    """Return the heading of each case on the page."""
+    return re.findall(r"^### (.+)", PAGE.read_text(), flags=re.MULTILINE)
 
 
 def test_every_case_names_tests_that_exist() -> None:
+    _, *entries = (REPOSITORY / "tests" / "security_cases.txt").read_text().split("\n\n")
+    tests = {entry.splitlines()[0]: NAME.findall(entry) for entry in entries}
     assert len(cases()) >= 15
-    for case in cases():
-        names = NAME.findall(case)
-        assert names, f"no test for: {case.splitlines()[0]}"
+    assert set(cases()) <= set(tests)
+    for case, names in tests.items():
+        assert names, f"no test for: {case}"
         for path, name in names:
             tree = ast.parse((REPOSITORY / path).read_text())
             functions = (ast.FunctionDef, ast.AsyncFunctionDef)
@@ -29,6 +31,6 @@ def test_every_case_names_tests_that_exist() -> None:
 
 
 def test_security_model_covers_every_stealable_asset() -> None:
-    text = " ".join(case.splitlines()[0] for case in cases())
+    text = " ".join(cases())
     for thing in ("worker", "manager", "token", "backup", "disk", "unlock key"):
         assert thing in text

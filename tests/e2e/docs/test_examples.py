@@ -66,10 +66,21 @@ def test_the_replicated_application_keeps_its_settings_under_faults(tmp_path: Pa
 
 
 @pytest.mark.long
-def test_the_gpu_queue_does_what_the_guide_shows() -> None:
+def test_the_gpu_queue_preempts_queues_and_enforces_its_quota() -> None:
     code, output = _run("gpu_queue.py")
-    assert code == 0 and output.endswith("left: []\n")
-    assert f"```text\n{output}```" in (EXAMPLES.parent / "docs" / "orchestrators.md").read_text()
+    assert code == 0
+    assert output.splitlines() == [
+        "pretrain: 3 running",
+        "sweep: no suitable node (the gang needs room for all its tasks at once; "
+        "insufficient resources on 1 node)",
+        "team research would have 7 GPUs, but its quota is 6",
+        "hotfix: 4 running",
+        "pretrain: 0 running",
+        "hotfix: 4 complete",
+        "pretrain: 3 complete",
+        "sweep: 2 complete",
+        "left: []",
+    ]
     assert len((EXAMPLES / "gpu_queue.py").read_text().splitlines()) <= 100
 
 

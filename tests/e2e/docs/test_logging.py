@@ -1,4 +1,4 @@
-"""The list of events in docs/monitoring.md is complete."""
+"""The list of events in docs/reference/metrics.md is complete."""
 
 from __future__ import annotations
 
@@ -18,6 +18,6 @@ def test_every_log_event_is_documented() -> None:
         named |= set(re.findall(r"Observed\(\s*\"([a-z.]+)\"", text))
         said = r"(?:log_event\(\s*[a-z._\"]+,|\b_log\(|\breport\()\s*\"([a-z]+\.[a-z._]+)\""
         named |= set(re.findall(said, text))
-    page = (DOCS / "monitoring.md").read_text().partition("## Events, logs and traces")[2]
+    page = (DOCS / "reference" / "metrics.md").read_text().partition("## Log events")[2]
     listed = set(re.findall(r"`((?:[a-z]+)\.(?:[a-z]+))`", page.split("The executors log")[0]))
     assert named == listed - {"pyswarm.node", "cluster.events", "cluster.autoscale"}

@@ -28,7 +28,11 @@ NEEDED = "pip install -r .ci/requirements.txt"
 pytestmark = [
     pytest.mark.long,
     pytest.mark.skipif(sys.platform != "linux", reason="the tasks are processes"),
-    pytest.mark.parametrize("page", versions("docs/recipes.md"), ids=lambda page: page.parts[-3]),
+    pytest.mark.parametrize(
+        "page",
+        versions("docs/how-to/frameworks.md", "docs/recipes.md"),
+        ids=lambda page: page.parts[-3],
+    ),
 ]
 
 

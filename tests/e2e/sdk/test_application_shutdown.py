@@ -18,7 +18,7 @@ import pytest
 pytestmark = [pytest.mark.long, pytest.mark.skipif(sys.platform != "linux", reason="processes")]
 
 WAIT_S = 60
-PAGE = Path(__file__).parents[3] / "docs" / "embedding.md"
+PAGE = Path(__file__).parents[3] / "docs" / "how-to" / "embed.md"
 
 APPLICATION = """
 from contextlib import asynccontextmanager

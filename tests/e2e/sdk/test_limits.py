@@ -151,7 +151,7 @@ async def test_daemon_sockets_enforce_limits(tmp_path):
 
 
 def test_the_manual_lists_every_limit():
-    page = (Path(__file__).parents[3] / "docs" / "limits.md").read_text()
+    page = (Path(__file__).parents[3] / "docs" / "reference" / "limits.md").read_text()
     rows = re.findall(r"^\| (.+?) \| ([\d,]+) \|", page, re.MULTILINE)
     defined = [*vars(limits).values(), batch.PAYLOADS, frames.CALL_BYTES, jobs.ARGUMENT_BYTES]
     assert {name.lower(): int(number.replace(",", "")) for name, number in rows} == {
