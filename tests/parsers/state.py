@@ -6,7 +6,7 @@ from contextlib import suppress
 
 import msgpack
 
-from pyswarm.errors import SwarmError
+from pyswarm.errors import DamagedRecords, SwarmError
 from pyswarm.machine import Reason
 from pyswarm.model import (
     ConfigSpec,
@@ -25,7 +25,6 @@ from pyswarm.raft.entry import Entry, EntryKind, HardState
 from pyswarm.raft.records import (
     HEADER_BYTES,
     SEGMENT,
-    DamagedRecords,
     FileHeader,
     Record,
     RecordCodec,

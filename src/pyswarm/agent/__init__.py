@@ -44,11 +44,13 @@ from pyswarm.agent.executor import (
     LogLine as LogLine,
     Started as Started,
     TaskContext as TaskContext,
-    TaskFailed as TaskFailed,
     TaskFile as TaskFile,
-    TaskGone as TaskGone,
-    TaskRejected as TaskRejected,
-    TemporaryFailure as TemporaryFailure,
     Usage as Usage,
 )
 from pyswarm.agent.health import Health as Health, HealthState as HealthState, Prober as Prober
+from pyswarm.errors import (
+    TaskFailed as TaskFailed,
+    TaskGone as TaskGone,
+    TaskRejected as TaskRejected,
+    TemporaryFailure as TemporaryFailure,
+)

@@ -29,7 +29,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from pyswarm.agent.executor import TaskContext, TaskFile, TaskRejected
+from pyswarm.agent.executor import TaskContext, TaskFile
+from pyswarm.errors import TaskRejected
 from pyswarm.model.objects import Task
 from pyswarm.model.resources import Platform
 from pyswarm.model.shares import show_amount

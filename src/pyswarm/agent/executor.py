@@ -25,7 +25,12 @@ from typing import Literal, Protocol, runtime_checkable
 import attrs
 
 from pyswarm._util.exports import exported_by
-from pyswarm.errors import FailedPrecondition, NotFound, Unavailable
+from pyswarm.errors import (
+    TaskFailed as TaskFailed,
+    TaskGone as TaskGone,
+    TaskRejected as TaskRejected,
+    TemporaryFailure as TemporaryFailure,
+)
 from pyswarm.model.engine import TaskFile as TaskFile
 from pyswarm.model.objects import Network, NodeDescription, Task
 from pyswarm.model.resources import Platform
@@ -33,38 +38,6 @@ from pyswarm.model.specs import ContainerSpec, PortConfig
 
 STOP_GRACE_SECONDS = 10.0  # the default time that a task may take to stop, as in Docker
 Stream = Literal["stdout", "stderr"]
-
-
-@exported_by("pyswarm.executors")
-class TaskRejected(FailedPrecondition):
-    """This node cannot run the task as specified: unknown image, missing command, invalid value."""
-
-
-@exported_by("pyswarm.executors")
-class TaskFailed(FailedPrecondition):
-    """The task could not be started, or ended with an error.
-
-    ``exit_code`` is what a shell reports for a program that cannot run (127 or 126), or 0 if
-    unknown. ``note`` is as in :class:`Exited`.
-    """
-
-    def __init__(
-        self,
-        message: str,
-        *,
-        exit_code: int = 0,
-        hint: str = "",
-        details: Mapping[str, object] | None = None,
-        note: str = "",
-    ) -> None:
-        super().__init__(message, hint=hint, details=details)
-        self.exit_code = exit_code
-        self.note = note
-
-
-@exported_by("pyswarm.executors")
-class TaskGone(NotFound):
-    """The executor does not have this task, or has lost it."""
 
 
 @exported_by("pyswarm.executors")
@@ -80,11 +53,6 @@ class Attachment:
     owner: int = -1
     """The file descriptor of the user namespace that it belongs to, which must be entered first; -1
     for the node's own."""
-
-
-@exported_by("pyswarm.executors")
-class TemporaryFailure(Unavailable):
-    """The operation failed but may work in a second, when the agent tries again."""
 
 
 Attach = Callable[..., Awaitable[Attachment]]

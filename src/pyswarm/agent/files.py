@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from pyswarm.agent.events import FileSource
-from pyswarm.agent.executor import TaskRejected
+from pyswarm.errors import TaskRejected
 from pyswarm.model.objects import Task
 from pyswarm.model.references import (
     CONFIGS_ROOT,

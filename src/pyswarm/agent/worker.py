@@ -20,7 +20,7 @@ from typing import Protocol
 import attrs
 
 from pyswarm.agent.events import FileSource, Operation, OperationDone, Perform, SavedTask, SaveTask
-from pyswarm.agent.executor import Exited, TaskFailed, TaskGone, TaskRejected, TemporaryFailure
+from pyswarm.agent.executor import Exited
 from pyswarm.agent.files import Dependencies
 from pyswarm.agent.progress import (
     STEPS,
@@ -37,7 +37,7 @@ from pyswarm.agent.progress import (
     with_progress,
     with_temporary_error,
 )
-from pyswarm.errors import SwarmError
+from pyswarm.errors import SwarmError, TaskFailed, TaskGone, TaskRejected, TemporaryFailure
 from pyswarm.machine import Effect
 from pyswarm.model.backoff import NODE_RESTARTED
 from pyswarm.model.limits import KEEP_OUTPUT

@@ -32,7 +32,7 @@ import attrs
 import msgpack
 
 from pyswarm.env import Entropy
-from pyswarm.errors import FailedPrecondition, WrongSecret
+from pyswarm.errors import DamagedBackup, WrongSecret
 from pyswarm.model import Swarm
 from pyswarm.raft import Entry, Snapshot, records
 
@@ -51,10 +51,6 @@ _RECORD_NAME = re.compile(rf"{LOG}/([0-9a-f]{{12}})")
 _PART_NAME = re.compile(rf"{SNAPSHOTS}/([0-9a-f]{{12}})-[0-9a-f]+-[0-9]+")
 _SALT_BYTES = 16
 _NONCE = bytes(12)  # each key encrypts only once
-
-
-class DamagedBackup(FailedPrecondition):
-    """A part of the backup is missing, or is not as it was written."""
 
 
 def damaged(name: str, what: str = "is damaged") -> DamagedBackup:

@@ -8,9 +8,9 @@ from contextlib import suppress
 import attrs
 
 from pyswarm.backups import layout
-from pyswarm.backups.layout import Codec, DamagedBackup, OpenedRecord, Record, StateKey, damaged
+from pyswarm.backups.layout import Codec, OpenedRecord, Record, StateKey, damaged
 from pyswarm.backups.requests import Get, List, Procedure
-from pyswarm.errors import Locked
+from pyswarm.errors import DamagedBackup, Locked
 from pyswarm.node.snapshots import restore
 from pyswarm.raft import Entry, EntryKind, Snapshot, records
 from pyswarm.store import Store

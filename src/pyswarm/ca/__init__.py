@@ -11,15 +11,15 @@ from typing import TYPE_CHECKING
 
 from pyswarm._util.exports import export_classes, on_first_use
 from pyswarm.ca.token import HasDigest
-from pyswarm.model.identity import Identity
-
-from .errors import (
+from pyswarm.errors import (
     CertificateRejected,
     FingerprintMismatch,
     InvalidCertificate,
     InvalidJoinToken,
     WrongJoinToken,
 )
+from pyswarm.model.identity import Identity
+
 from .renewal import Renewal, check_expiry, renewal_time, retry_delay
 from .token import JoinToken, role_of_token
 

@@ -17,10 +17,10 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import NameOID
 
 from pyswarm._util.exports import exported_by
+from pyswarm.errors import InvalidCertificate
 from pyswarm.model.identity import Identity
 from pyswarm.model.states import Role
 
-from .errors import InvalidCertificate
 from .keys import parse_errors, public_der, public_key_of
 
 CA_NAME = "swarm-ca"  # the root's CN, and the server name for a node's first contact

@@ -16,9 +16,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
 
 from pyswarm.env import Entropy, system_entropy
-from pyswarm.errors import SwarmError, Unauthenticated
-
-from .errors import InvalidCertificate
+from pyswarm.errors import InvalidCertificate, SwarmError, Unauthenticated
 
 PrivateKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 PublicKey = ec.EllipticCurvePublicKey | rsa.RSAPublicKey

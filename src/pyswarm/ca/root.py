@@ -20,7 +20,12 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID, SignatureAlgorit
 
 from pyswarm._util.exports import exported_by
 from pyswarm.env import Entropy, system_entropy
-from pyswarm.errors import FailedPrecondition, InvalidArgument
+from pyswarm.errors import (
+    CertificateRejected,
+    FailedPrecondition,
+    InvalidArgument,
+    InvalidCertificate,
+)
 from pyswarm.model.identity import Identity
 
 from .certificate import (
@@ -35,7 +40,6 @@ from .certificate import (
     to_datetime,
     to_seconds,
 )
-from .errors import CertificateRejected, InvalidCertificate
 from .keys import (
     PrivateKey,
     PublicKey,

@@ -14,10 +14,9 @@ from __future__ import annotations
 import attrs
 
 from pyswarm.env import Entropy, system_entropy
-from pyswarm.errors import InvalidArgument
+from pyswarm.errors import InvalidArgument, InvalidCertificate
 
 from .certificate import Issuer, dump_bundle, load_bundle, signed_by
-from .errors import InvalidCertificate
 from .root import RootCA, Rotation, is_ca
 
 ROOT_LEFT_MIN_S = 365 * 24 * 3600.0  # a root from an operator must be valid for at least this long

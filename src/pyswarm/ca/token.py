@@ -16,11 +16,10 @@ from typing import Protocol
 import attrs
 
 from pyswarm.env import Entropy, system_entropy
+from pyswarm.errors import FingerprintMismatch, InvalidJoinToken, WrongJoinToken
 from pyswarm.ids import base36
 from pyswarm.model.states import Role
 from pyswarm.model.strings import trimmed
-
-from .errors import FingerprintMismatch, InvalidJoinToken, WrongJoinToken
 
 PREFIX = "SWMTKN"
 DIGEST_LENGTH = 50  # base-36 digits of 32 bytes

@@ -61,7 +61,7 @@ def _without_unset(options: dict[str, Any]) -> dict[str, Any]:
 @contextmanager
 def _address_hints() -> Iterator[None]:
     """Name the option that solves a problem with the node's addresses."""
-    from pyswarm.docker.api.host_operations import AlreadyInSwarm
+    from pyswarm.errors import AlreadyInSwarm
 
     try:
         yield

@@ -25,7 +25,7 @@ from pyswarm.control.frames import (
     Frames,
     Op,
 )
-from pyswarm.errors import InvalidArgument, Outcome, Unavailable, decode_error
+from pyswarm.errors import InvalidArgument, Unavailable, WriteOutcome, decode_error
 from pyswarm.ioutil import fork
 from pyswarm.ioutil.clock import boot_time
 from pyswarm.ioutil.outcomes import uncertain_refusal
@@ -134,7 +134,7 @@ class Connection:
             raise
         self._pending.pop(number, None)
         if pending.answer is None:
-            outcome: Outcome = "not_applied" if pending.sent_at is None else "unknown"
+            outcome: WriteOutcome = "not_applied" if pending.sent_at is None else "unknown"
             if (reason := pending.failure) is not None:
                 raise Unavailable(reason.message, outcome=outcome, hint=reason.hint)
             hint = "connect again" if self._is_closed else "retry when the node runs again"

@@ -37,24 +37,31 @@ from pyswarm.docker.api.host_operations import (
     NEVER_JOINED,
     STARTING,
     WORKER,
-    AlreadyInSwarm,
     CertificatesExpired,
     HostState,
     HostStatus,
     InitSwarm,
     InvalidDataPathPort,
-    JoinContinues,
     JoinSwarm,
-    LeaveRefused,
     NoManager,
-    NotInSwarm,
-    NotLocked,
     RemoteManager,
     SwarmLocked,
-    WrongKey,
     pyswarm_wording,
 )
-from pyswarm.errors import AlreadyExists, InvalidArgument, OutOfSequence, SwarmError, Unavailable
+from pyswarm.errors import (
+    AlreadyExists,
+    AlreadyInSwarm,
+    CertificateExpired,
+    InvalidArgument,
+    JoinContinues,
+    LeaveRefused,
+    NotInSwarm,
+    NotLocked,
+    OutOfSequence,
+    SwarmError,
+    Unavailable,
+    WrongKey,
+)
 from pyswarm.ioutil import addresses
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.errorgroups import plain_errors
@@ -66,7 +73,7 @@ from pyswarm.model.strings import trimmed
 from pyswarm.model.validate import validate_swarm_spec
 from pyswarm.raft import RaftConfig
 from pyswarm.runtime.bootstrap import NoNodeHere, default_executor, describe_node
-from pyswarm.runtime.location import CertificateExpired, check_addresses
+from pyswarm.runtime.location import check_addresses
 from pyswarm.runtime.network import Network
 from pyswarm.runtime.recovery import ReopenOptions
 from pyswarm.runtime.tls import TlsNetwork

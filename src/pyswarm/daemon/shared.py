@@ -27,7 +27,7 @@ from pyswarm._util.backoff import backoffs
 from pyswarm.control import meeting
 from pyswarm.control.client import Connection
 from pyswarm.control.server import ControlServer, MakeCluster
-from pyswarm.errors import AlreadyExists, Unavailable
+from pyswarm.errors import AlreadyExists, DirectoryInUse, Unavailable
 from pyswarm.ioutil.errorgroups import plain_errors, run_alongside
 from pyswarm.ioutil.listener import ListenAddress, accept_all, listening
 from pyswarm.ioutil.loops import is_unattended
@@ -37,7 +37,7 @@ from pyswarm.runtime.bootstrap import PreparedNode
 from pyswarm.runtime.commit_hint import wait_replayed
 from pyswarm.sdk.backends.remote import RemoteBackend
 from pyswarm.storage.directory import lock_file, unlock_file
-from pyswarm.storage.errors import DirectoryInUse, disk_errors
+from pyswarm.storage.errors import disk_errors
 from pyswarm.storage.files import SystemFiles
 
 PROCESSES_MAX = 1024  # connections that are served at once; a server runs a few workers per core

@@ -42,13 +42,10 @@ if TYPE_CHECKING:
         LogLine,
         Started,
         TaskContext,
-        TaskFailed,
-        TaskGone,
-        TaskRejected,
-        TemporaryFailure,
         Usage,
     )
     from pyswarm.docker.client.addresses import EngineAddress
+    from pyswarm.errors import TaskFailed, TaskGone, TaskRejected, TemporaryFailure
     from pyswarm.executors.bridge import ExecutorBridge, open_bridge
     from pyswarm.executors.container.executor import ContainerExecutor
     from pyswarm.executors.field_support import Support

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 
 import attrs
 
-from pyswarm.agent.executor import TaskRejected
+from pyswarm.errors import TaskRejected
 from pyswarm.model.specs import Ulimit
 
 

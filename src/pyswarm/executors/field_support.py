@@ -12,7 +12,7 @@ from typing import Any
 import attrs
 
 from pyswarm._util.exports import exported_by
-from pyswarm.agent.executor import TaskRejected
+from pyswarm.errors import TaskRejected
 from pyswarm.model.resources import Limits, ResourceRequirements, Resources
 from pyswarm.model.specs import (
     BindOptions,

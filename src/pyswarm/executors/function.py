@@ -37,20 +37,10 @@ import attrs
 import trio
 
 from pyswarm._util.exports import exported_by
-from pyswarm.agent.executor import (
-    Exited,
-    LogLine,
-    Started,
-    Stream,
-    TaskContext,
-    TaskFailed,
-    TaskGone,
-    TaskRejected,
-    Usage,
-)
+from pyswarm.agent.executor import Exited, LogLine, Started, Stream, TaskContext, Usage
 from pyswarm.agent.health import healthcheck_of
 from pyswarm.dataplane.host_ports import chosen_ports, find_address, on_host
-from pyswarm.errors import Unimplemented
+from pyswarm.errors import TaskFailed, TaskGone, TaskRejected, Unimplemented
 from pyswarm.executors.field_support import FUNCTIONS, Support, reject_unsupported
 from pyswarm.executors.images import find_image
 from pyswarm.executors.process.logwriter import split_line

@@ -18,7 +18,7 @@ import attrs
 import trio
 
 from pyswarm.agent.abilities import HasImageChecks
-from pyswarm.agent.executor import Executor, Exited, Started, TaskGone
+from pyswarm.agent.executor import Executor, Exited, Started
 from pyswarm.agent.health import (
     UNHEALTHY_CODE,
     UNHEALTHY_REASON,
@@ -29,7 +29,7 @@ from pyswarm.agent.health import (
     healthcheck_of,
     probe_failure,
 )
-from pyswarm.errors import SwarmError
+from pyswarm.errors import SwarmError, TaskGone
 from pyswarm.executors.probes import NetworkProbes, OpenSocket
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.model.objects import Task

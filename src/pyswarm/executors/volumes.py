@@ -16,8 +16,7 @@ from collections.abc import Callable, Container, Iterable
 from pathlib import Path
 from typing import Any
 
-from pyswarm.agent.executor import TaskRejected
-from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound
+from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound, TaskRejected
 from pyswarm.executors.volume_options import options_error
 from pyswarm.ioutil.paths import make_directory
 from pyswarm.ioutil.temporary import remove_tree

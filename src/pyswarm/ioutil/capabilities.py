@@ -10,7 +10,7 @@ import os
 import sys
 from collections.abc import Sequence
 
-from pyswarm.agent.executor import TaskRejected
+from pyswarm.errors import TaskRejected
 
 NAMES = (
     *("CHOWN", "DAC_OVERRIDE", "DAC_READ_SEARCH", "FOWNER", "FSETID", "KILL", "SETGID", "SETUID"),

@@ -6,7 +6,7 @@ import re
 import signal
 import sys
 
-from pyswarm.agent.executor import TaskRejected
+from pyswarm.errors import TaskRejected
 
 _REAL_TIME = re.compile(r"RTMIN\+(\d+)|RTMAX-(\d+)")
 

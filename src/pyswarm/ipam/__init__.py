@@ -7,10 +7,7 @@ clock, randomness or I/O.
 """
 
 from pyswarm._util.exports import export_classes
-
-from .cidr import check_ipam_config
-from .driver import IpamDriver, SubnetRequest
-from .errors import (
+from pyswarm.errors import (
     AddressesExhausted,
     AddressInUse,
     AddressOutOfRange,
@@ -22,6 +19,9 @@ from .errors import (
     PortsExhausted,
     VxlanIdsExhausted,
 )
+
+from .cidr import check_ipam_config
+from .driver import IpamDriver, SubnetRequest
 from .journal import Journal
 from .pool import DEFAULT_POOLS, DEFAULT_SUBNET_SIZE, AddressPool, check_pools
 from .ports import Holder, PortAllocator, PortLease

@@ -19,11 +19,10 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 
-from pyswarm.errors import InvalidArgument
+from pyswarm.errors import InvalidArgument, InvalidPool, NotLeased, PoolExhausted, PoolOverlap
 from pyswarm.model import saved
 
 from .cidr import IPV4_BITS, IPV6_BITS, format_cidr, parse_cidr
-from .errors import InvalidPool, NotLeased, PoolExhausted, PoolOverlap
 from .journal import Journal
 from .ranges import Ranges
 

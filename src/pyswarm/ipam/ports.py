@@ -11,10 +11,9 @@ from collections.abc import Iterable, Iterator
 
 import attrs
 
-from pyswarm.errors import InvalidArgument
+from pyswarm.errors import InvalidArgument, NotLeased, PortInUse, PortsExhausted
 from pyswarm.model import saved
 
-from .errors import NotLeased, PortInUse, PortsExhausted
 from .journal import Journal
 from .serial import Serial
 

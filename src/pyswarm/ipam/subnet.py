@@ -14,10 +14,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
+from pyswarm.errors import AddressesExhausted, AddressInUse, AddressOutOfRange, NotLeased
 from pyswarm.model import saved
 
 from .cidr import IPV4_BITS, check_ipam_config, format_address, parse_address, parse_cidr
-from .errors import AddressesExhausted, AddressInUse, AddressOutOfRange, NotLeased
 from .journal import Journal
 from .serial import Serial
 

@@ -8,10 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from pyswarm.errors import InvalidArgument
+from pyswarm.errors import InvalidArgument, NotLeased, VxlanIdsExhausted
 from pyswarm.model import saved
 
-from .errors import NotLeased, VxlanIdsExhausted
 from .journal import Journal
 from .serial import Serial
 

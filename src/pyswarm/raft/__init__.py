@@ -14,6 +14,7 @@ hands to its driver; see ``ready``.
 
 from pyswarm._util.exports import export_classes
 from pyswarm.env import Rng
+from pyswarm.errors import DiskLost
 from pyswarm.raft.entry import Start, Starts
 
 from .config import TICK_SECONDS, RaftConfig
@@ -37,7 +38,6 @@ from .ready import Ready
 from .replica import Replica
 from .role import Role
 from .snapshot import SNAPSHOT_CHUNK_BYTES_MAX, SlicePacker, Snapshot, split_chunks, unpack_slices
-from .starts import DiskLost
 from .status import FollowerStatus, Status
 from .wire import decode, encode
 

@@ -41,8 +41,7 @@ from zlib import crc32
 import attrs
 import msgpack
 
-from pyswarm._util.exports import exported_by
-from pyswarm.errors import FailedPrecondition
+from pyswarm.errors import DamagedRecords, NewerFormat
 from pyswarm.raft.configuration import decode_configuration, encode_configuration
 from pyswarm.raft.entry import Entry, EntryKind, HardState, Start, Starts
 from pyswarm.raft.snapshot import Snapshot
@@ -98,16 +97,6 @@ class FileKind(bytes):
 SEGMENT = FileKind(b"PYSWMLOG")
 SNAPSHOT = FileKind(b"PYSWMSNP")
 JOURNAL = FileKind(b"PYSWMSTA")
-
-
-@exported_by("pyswarm.storage")
-class DamagedRecords(FailedPrecondition):
-    """Data that was written and synced cannot be read: the disk, or a person, changed it."""
-
-
-@exported_by("pyswarm.storage")
-class NewerFormat(FailedPrecondition):
-    """The file was written by a later version of pyswarm."""
 
 
 class Seal(Protocol):

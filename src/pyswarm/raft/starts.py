@@ -32,7 +32,7 @@ from __future__ import annotations
 import attrs
 
 from pyswarm.env import Rng
-from pyswarm.errors import FailedPrecondition
+from pyswarm.errors import DiskLost as DiskLost
 from pyswarm.raft.entry import MemberID, Start
 from pyswarm.raft.message import AppendEntries, Heartbeat, Message, Started, StartReply
 from pyswarm.raft.ready import Ready
@@ -47,20 +47,6 @@ ASK_TICKS_MAX = 1200
 down, or run a version without this check."""
 OUTDATED = "outdated"
 """The value of ``Starts.refusal`` for an older copy of a disk."""
-NEW_MEMBER = "start it from the disk that it had, or remove it and add a new member"
-
-
-class DiskLost(FailedPrecondition):
-    """A member was started under its id without the disk that it had, or with an older copy."""
-
-    def __init__(self, id: MemberID, *, is_copy: bool = False, hint: str = NEW_MEMBER) -> None:
-        what = "has a different disk than its peers know, so it has lost its votes"
-        if is_copy:
-            what = (
-                "was started from an older copy of its disk, so it has lost votes or "
-                "acknowledgements"
-            )
-        super().__init__(f"raft: member {id} {what}", hint=hint, details={"member": str(id)})
 
 
 def begin(s: State, rng: Rng, *, is_new: bool) -> None:

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 import attrs
 
 from pyswarm.env import Rng, system_entropy
-from pyswarm.errors import InvalidArgument
+from pyswarm.errors import InvalidArgument, MachineFailed
 from pyswarm.ioutil.waiter import Waiter
 from pyswarm.raft import (
     Configuration,
@@ -25,7 +25,7 @@ from pyswarm.raft import (
     new_epoch,
 )
 from pyswarm.raftnode.addresses import check_wildcards, is_wildcard
-from pyswarm.raftnode.statemachine import AnyStateMachine, MachineFailed, restore_snapshot
+from pyswarm.raftnode.statemachine import AnyStateMachine, restore_snapshot
 from pyswarm.storage.protocol import Batch, LogStorage, Recovered
 
 

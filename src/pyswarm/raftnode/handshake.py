@@ -18,7 +18,7 @@ from collections import deque
 from collections.abc import Iterator
 from typing import Any
 
-from pyswarm.errors import FailedPrecondition, InvalidArgument, SwarmError
+from pyswarm.errors import IncompatiblePeer, InvalidArgument, SwarmError
 from pyswarm.ioutil.observe import log_event
 from pyswarm.raft import DiskLost, MemberID
 
@@ -34,18 +34,6 @@ PEERS_MAX = 256
 unknown peers could otherwise exhaust memory."""
 
 Handshake = tuple[Any, ...]
-
-
-class IncompatiblePeer(FailedPrecondition):
-    """A peer speaks another version of frames than this member."""
-
-    def __init__(self, address: str, theirs: object) -> None:
-        super().__init__(
-            f"raft: the peer at {address} speaks version {theirs!r} of frames, "
-            f"this member version {FRAME_VERSION}",
-            hint="run the same version of pyswarm on all members of a group",
-            details={"address": address, "theirs": str(theirs), "ours": str(FRAME_VERSION)},
-        )
 
 
 class Handshakes:
@@ -93,7 +81,7 @@ class Handshakes:
         if type(address) is not str or type(is_asked) is not bool:
             raise InvalidArgument("raft: a handshake is malformed")
         if version != FRAME_VERSION:
-            self.refuse(address, IncompatiblePeer(address, version))
+            self.refuse(address, IncompatiblePeer(address, version, FRAME_VERSION))
             return False
         _, _, id, disk = handshake
         if type(id) is not int or type(disk) is not bytes:

@@ -36,7 +36,15 @@ import trio
 
 from pyswarm._util.durations import Histogram as Histogram
 from pyswarm.env import Rng, system_entropy
-from pyswarm.errors import Cancelled, InvalidArgument, SwarmError, Unavailable
+from pyswarm.errors import (
+    Cancelled,
+    DiskFull,
+    InvalidArgument,
+    MachineFailed,
+    SwarmError,
+    Unavailable,
+    WriteFailed,
+)
 from pyswarm.ioutil import fork
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.ioutil.fork import check_not_forked
@@ -75,15 +83,8 @@ from pyswarm.raftnode.peers import (
     Peers,
 )
 from pyswarm.raftnode.snapshots import MemberSnapshots
-from pyswarm.raftnode.statemachine import (
-    MachineFailed,
-    R_co,
-    SlicedStateMachine,
-    StateMachine,
-    check_machine,
-)
+from pyswarm.raftnode.statemachine import R_co, SlicedStateMachine, StateMachine, check_machine
 from pyswarm.raftnode.transport import PolledTransport, RaftTransport
-from pyswarm.storage.errors import DiskFull, WriteFailed
 from pyswarm.storage.protocol import Batch, HasSyncTimes, LogStorage, PolledStorage
 
 PROBE_POLL_SECONDS = 0.005  # how often a membership change looks for the voters' answers

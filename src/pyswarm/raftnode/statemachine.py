@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from inspect import iscoroutinefunction
 from typing import TYPE_CHECKING, Protocol, TypeAlias, TypeVar, runtime_checkable
 
-from pyswarm.errors import FailedPrecondition, InvalidArgument, exception_text
+from pyswarm.errors import InvalidArgument, MachineFailed, exception_text
 from pyswarm.raft import SlicePacker, split_chunks, unpack_slices
 
 if TYPE_CHECKING:  # type variables have defaults only since Python 3.13
@@ -69,25 +69,6 @@ class SlicedStateMachine(Protocol[R_co]):
 
 
 AnyStateMachine: TypeAlias = StateMachine | SlicedStateMachine
-
-
-class MachineFailed(FailedPrecondition):
-    """A state machine's method raised (see ``__cause__``), or returned an unsuitable value."""
-
-    def __init__(self, machine: object, method: str, what: str) -> None:
-        name = f"{type(machine).__name__}.{method}()"
-        super().__init__(
-            f"raft: {name} {what}",
-            hint="no data is lost: fix the method, and restart this member from its disk",
-            details={"method": method},
-        )
-
-    def group(self) -> ExceptionGroup[Exception]:
-        """Return the cause in a group that names the method, for ``except*`` and for readers."""
-        assert isinstance(self.__cause__, Exception)
-        group = ExceptionGroup(self.message, [self.__cause__])
-        group.add_note(self.hint)
-        return group
 
 
 @contextmanager

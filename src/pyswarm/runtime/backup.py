@@ -22,8 +22,12 @@ from typing import Any
 
 import attrs
 
-from pyswarm.backups.layout import DamagedBackup as DamagedBackup
-from pyswarm.errors import FailedPrecondition, InvalidArgument
+from pyswarm.errors import (
+    DamagedBackup as DamagedBackup,
+    FailedPrecondition,
+    InvalidArgument,
+    NotABackup,
+)
 from pyswarm.ioutil.paths import checked_path
 from pyswarm.node import NodeRecord
 from pyswarm.node.record import RECORD
@@ -45,10 +49,6 @@ NODE_FILES = re.compile(
 )
 """The names that a node or its daemon uses in a state directory, or may use later."""
 CHUNK_BYTES = 1024 * 1024  # files are read for their checksum in pieces of this size
-
-
-class NotABackup(FailedPrecondition):
-    """The directory is not a backup, or the backup was never finished."""
 
 
 @attrs.frozen

@@ -9,12 +9,8 @@ from __future__ import annotations
 import attrs
 
 from pyswarm.ca import JoinToken
-from pyswarm.errors import FailedPrecondition
+from pyswarm.errors import FipsRequired
 from pyswarm.model import NodeDescription, Swarm
-
-
-class FipsRequired(FailedPrecondition):
-    """The swarm accepts only nodes in FIPS mode, and this node is not in FIPS mode."""
 
 
 def check_fips(token: str, description: NodeDescription) -> None:

@@ -13,7 +13,13 @@ import attrs
 import trio
 
 from pyswarm.ca import JoinToken
-from pyswarm.errors import FailedPrecondition, InvalidArgument, SwarmError
+from pyswarm.errors import (
+    CertificateExpired,
+    FailedPrecondition,
+    InvalidArgument,
+    ManagerMoved,
+    SwarmError,
+)
 from pyswarm.ioutil import addresses
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.observe import log_event
@@ -131,11 +137,6 @@ def former_addresses(disk: Disk, record: NodeRecord) -> FormerAddresses:
     )
 
 
-class CertificateExpired(FailedPrecondition):
-    """The certificate of a swarm's only manager has expired, and no CA can sign a new
-    certificate."""
-
-
 def check_addresses(network: Network, listen: str | None, advertise: str | None) -> None:
     """Raise ``InvalidArgument`` for addresses that are invalid on any host."""
     if not isinstance(network, TlsNetwork):
@@ -161,10 +162,6 @@ MOVED_HINT = (
     "let it advertise {} again; or demote it, let it leave and join it again; if it is the "
     "only manager, restart it with force_new_cluster, which keeps its state"
 )
-
-
-class ManagerMoved(FailedPrecondition):
-    """A manager was started at an address that differs from the address in its log."""
 
 
 def check_not_moved(location: Location, known_addr: str) -> None:

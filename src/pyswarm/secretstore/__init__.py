@@ -7,8 +7,8 @@ Importing this package does not load ``cryptography``.
 """
 
 from pyswarm._util.exports import export_classes
+from pyswarm.errors import InvalidUnlockKey, PayloadDamaged, UnknownSealingKey
 
-from .errors import InvalidUnlockKey, PayloadDamaged, UnknownSealingKey
 from .files import TaskFile, config_path, files_for_task, secret_path
 from .references import check_references
 from .rules import (

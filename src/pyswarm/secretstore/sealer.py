@@ -22,9 +22,9 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from pyswarm.env import Entropy, system_entropy
+from pyswarm.errors import PayloadDamaged, UnknownSealingKey
 from pyswarm.model import saved
 from pyswarm.model.objects import Sealed, SealingKey
-from pyswarm.secretstore.errors import PayloadDamaged, UnknownSealingKey
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM

@@ -13,8 +13,8 @@ import re
 import attrs
 
 from pyswarm.env import Entropy, system_entropy
+from pyswarm.errors import InvalidUnlockKey
 from pyswarm.model.strings import trimmed
-from pyswarm.secretstore.errors import InvalidUnlockKey
 
 PREFIX = "SWMKEY-1-"
 KEY_BYTES = 32  # AES-256

@@ -7,13 +7,10 @@ The format of the files is in :mod:`pyswarm.raft.records`.
 """
 
 from pyswarm._util.exports import export_classes
-from pyswarm.storage.directory import FileDirectory, StateDirectory
-from pyswarm.storage.errors import (
-    DamagedRecords,
+from pyswarm.errors import (
     DirectoryInUse,
     DiskFull,
     MissingFile,
-    NewerFormat,
     OtherNode,
     ReadFailed,
     StorageLocked,
@@ -21,6 +18,8 @@ from pyswarm.storage.errors import (
     WrongDataKey,
     WrongUnlockKey,
 )
+from pyswarm.storage.directory import FileDirectory, StateDirectory
+from pyswarm.storage.errors import DamagedRecords, NewerFormat
 from pyswarm.storage.files import Files
 from pyswarm.storage.filestorage import FileStorage
 from pyswarm.storage.keys import KeyRing

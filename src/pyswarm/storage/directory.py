@@ -26,11 +26,12 @@ from typing import Protocol
 import trio
 
 from pyswarm.env import Entropy, system_entropy
+from pyswarm.errors import DirectoryInUse
 from pyswarm.ioutil import fork
 from pyswarm.ioutil.paths import checked_path
 from pyswarm.ioutil.private_paths import hide_from_tasks
 from pyswarm.secretstore import UnlockKey
-from pyswarm.storage.errors import DirectoryInUse, disk_errors, read_errors
+from pyswarm.storage.errors import disk_errors, read_errors
 from pyswarm.storage.files import Files, SystemFiles, remove_file
 from pyswarm.storage.filestorage import FileStorage
 from pyswarm.storage.keys import KeyRing

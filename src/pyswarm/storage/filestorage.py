@@ -11,11 +11,11 @@ from collections.abc import Callable, Generator
 from pathlib import Path
 
 from pyswarm.env import system_entropy
-from pyswarm.errors import SwarmError
+from pyswarm.errors import SwarmError, WriteFailed
 from pyswarm.ioutil.paths import checked_path
 from pyswarm.raft.records import HEADER_BYTES, damaged
 from pyswarm.raft.snapshot import Snapshot
-from pyswarm.storage.errors import WriteFailed, disk_errors, read_errors
+from pyswarm.storage.errors import disk_errors, read_errors
 from pyswarm.storage.files import Files, SystemFiles, replace_file, sync_file
 from pyswarm.storage.keys import KeyRing
 from pyswarm.storage.protocol import INSTANCE_BYTES, Batch, Done, Identity, Recovered, SyncTimes

@@ -29,18 +29,17 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from pyswarm.env import Entropy, system_entropy
-from pyswarm.errors import FailedPrecondition
-from pyswarm.ioutil.paths import checked_path
-from pyswarm.raft.records import KEY_CHECK_BYTES, SALT_BYTES, FileHeader, RecordCodec, damaged
-from pyswarm.secretstore import UnlockKey
-from pyswarm.storage.errors import (
+from pyswarm.errors import (
+    FailedPrecondition,
     MissingFile,
-    NewerFormat,
     StorageLocked,
     WrongDataKey,
     WrongUnlockKey,
-    disk_errors,
 )
+from pyswarm.ioutil.paths import checked_path
+from pyswarm.raft.records import KEY_CHECK_BYTES, SALT_BYTES, FileHeader, RecordCodec, damaged
+from pyswarm.secretstore import UnlockKey
+from pyswarm.storage.errors import NewerFormat, disk_errors
 from pyswarm.storage.files import Files, replace_file
 
 MAGIC = b"PYSWMKEY"

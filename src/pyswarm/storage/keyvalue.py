@@ -23,21 +23,14 @@ import msgpack
 import trio
 
 from pyswarm.env import system_entropy
+from pyswarm.errors import MissingFile, ReadFailed, StorageLocked, WriteFailed, WrongUnlockKey
 from pyswarm.raft.configuration import decode_configuration, encode_configuration
 from pyswarm.raft.entry import Entry, EntryKind, HardState
 from pyswarm.raft.records import SALT_BYTES, decode_hard_state, encode_hard_state
 from pyswarm.raft.snapshot import Snapshot
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage.directory import SET_ASIDE, error_collector, unused_aside_name
-from pyswarm.storage.errors import (
-    DamagedRecords,
-    MissingFile,
-    NewerFormat,
-    ReadFailed,
-    StorageLocked,
-    WriteFailed,
-    WrongUnlockKey,
-)
+from pyswarm.storage.errors import DamagedRecords, NewerFormat
 from pyswarm.storage.keys import KEY_BYTES, NONCE_BYTES, FileSeal
 from pyswarm.storage.memory import apply_changes
 from pyswarm.storage.protocol import Batch, Done, Identity, Recovered

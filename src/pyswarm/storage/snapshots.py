@@ -11,6 +11,7 @@ import re
 from collections.abc import Generator
 from pathlib import Path
 
+from pyswarm.errors import MissingFile, OtherNode
 from pyswarm.raft.records import (
     HEADER_BYTES,
     SNAPSHOT,
@@ -21,7 +22,7 @@ from pyswarm.raft.records import (
     snapshot_records,
 )
 from pyswarm.raft.snapshot import Snapshot
-from pyswarm.storage.errors import MissingFile, OtherNode, disk_errors
+from pyswarm.storage.errors import disk_errors
 from pyswarm.storage.files import Files, remove_file
 from pyswarm.storage.keys import KeyRing, codec_of, new_codec
 from pyswarm.storage.protocol import Identity

@@ -20,7 +20,7 @@ from typing import Any
 import msgpack
 import trio
 
-from pyswarm.errors import SwarmError
+from pyswarm.errors import SwarmError, WriteFailed
 from pyswarm.ioutil.paths import checked_path
 from pyswarm.raft.records import (
     FRAME_BYTES,
@@ -33,7 +33,7 @@ from pyswarm.raft.records import (
     damaged,
     decode_header,
 )
-from pyswarm.storage.errors import WriteFailed, disk_errors
+from pyswarm.storage.errors import disk_errors
 from pyswarm.storage.files import Files, SystemFiles, close_trimmed, sync_file
 from pyswarm.storage.keys import KeyRing, codec_of, new_codec
 from pyswarm.storage.protocol import Done

@@ -23,6 +23,7 @@ from zlib import crc32
 
 import msgpack
 
+from pyswarm.errors import MissingFile, NewerFormat, OtherNode, WriteFailed
 from pyswarm.raft.entry import Entry, HardState
 from pyswarm.raft.records import (
     ENTRIES,
@@ -34,7 +35,6 @@ from pyswarm.raft.records import (
     TRAILER_BYTES,
     FileHeader,
     LogState,
-    NewerFormat,
     RecordCodec,
     SnapshotMark,
     cut_short,
@@ -46,7 +46,7 @@ from pyswarm.raft.records import (
     encode_mark,
     encode_state,
 )
-from pyswarm.storage.errors import MissingFile, OtherNode, WriteFailed, disk_errors
+from pyswarm.storage.errors import disk_errors
 from pyswarm.storage.files import Files, close_trimmed, remove_file, replace_file
 from pyswarm.storage.keys import KeyRing, codec_of, new_codec
 from pyswarm.storage.protocol import Batch, Identity

@@ -7,9 +7,9 @@ service). :func:`expand` can be used alone. Importing this package does not load
 """
 
 from pyswarm._util.exports import export_classes
+from pyswarm.errors import TemplateError
 
 from .engine import STEPS_MAX, Lookup, check, expand
-from .errors import TemplateError
 from .formats import OUTPUT_MAX
 from .task import (
     DRIVER,

@@ -15,7 +15,8 @@ from typing import TYPE_CHECKING, NoReturn
 
 import attrs
 
-from pyswarm.templating.errors import TemplateError, line_and_column
+from pyswarm.errors import TemplateError
+from pyswarm.templating.errors import line_and_column
 from pyswarm.templating.formats import OUTPUT_MAX
 from pyswarm.templating.functions import BUILTINS, LAZY, MANY, text_of
 from pyswarm.templating.lexer import Lexer

@@ -14,7 +14,8 @@ from collections.abc import Generator, Iterator
 
 import attrs
 
-from pyswarm.templating.errors import TemplateError, line_and_column
+from pyswarm.errors import TemplateError
+from pyswarm.templating.errors import line_and_column
 
 SPACES = " \t\r\n"
 KEYWORDS = ("if", "else", "end", "with", "range", "break", "continue")

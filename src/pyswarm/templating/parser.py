@@ -10,8 +10,8 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Collection
 
+from pyswarm.errors import TemplateError
 from pyswarm.templating import syntax
-from pyswarm.templating.errors import TemplateError
 from pyswarm.templating.lexer import UNSUPPORTED, Lexer, Token, go_quote
 
 BLOCKS_MAX = 16  # the maximum nesting of blocks; Python allows 20 nested loops

@@ -17,11 +17,11 @@ from typing import Any
 
 import attrs
 
+from pyswarm.errors import TemplateError
 from pyswarm.model import ContainerSpec, Mount, Task, replace
 from pyswarm.model.labels import Labels
 from pyswarm.model.objects import NodeDescription
 from pyswarm.templating.engine import Lookup, check, expand
-from pyswarm.templating.errors import TemplateError
 from pyswarm.templating.lexer import go_quote
 from pyswarm.templating.values import Failure, Struct
 

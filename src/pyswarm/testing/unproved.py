@@ -13,21 +13,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, NamedTuple
 
-from pyswarm._util.exports import exported_by
+from pyswarm.errors import UnprovedWarning
 
 _Filter = tuple[Any, ...]  # an entry of `warnings.filters`, which begins with its action
 
 _recorders: list[tuple[list[Unproved], list[_Filter]]] = []
-
-
-@exported_by("pyswarm.testing.placement")
-class UnprovedWarning(UserWarning):
-    """A fleet's result holds in each order of events that was tried, but there are too many orders
-    to try them all, and no proof for the others.
-
-    pytest reports the test as skipped instead of passed, unless an ``ignore`` filter names this
-    class.
-    """
 
 
 def warn_unproved(text: str) -> None:

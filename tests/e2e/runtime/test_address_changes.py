@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from pyswarm import Cluster
+from pyswarm.errors import ManagerMoved
 from pyswarm.ioutil import addresses
 from pyswarm.runtime import TlsNetwork
-from pyswarm.runtime.location import ManagerMoved
 from swarms import WAIT_S, executor, until
 
 

@@ -13,16 +13,20 @@ import trio
 
 from pyswarm import Cluster, blocking
 from pyswarm.ca import FingerprintMismatch, RootCA
-from pyswarm.errors import FailedPrecondition, InvalidArgument, Locked
+from pyswarm.errors import (
+    FailedPrecondition,
+    FipsRequired,
+    ForeignCertificate,
+    InvalidArgument,
+    Locked,
+)
 from pyswarm.executors import CallableExecutor
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.model import NodeDescription
 from pyswarm.node.messages import JoinRequest
 from pyswarm.runtime import MemoryNetwork, TlsNetwork
-from pyswarm.runtime.fips import FipsRequired
 from pyswarm.runtime.node_disk import open_disk
 from pyswarm.runtime.tls import Credentials, SigningRequest, joining
-from pyswarm.runtime.tls.credentials import ForeignCertificate
 from pyswarm.sdk import Converged
 from swarms import WAIT_S, executor, sleeper, until
 

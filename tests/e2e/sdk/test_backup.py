@@ -16,11 +16,17 @@ from click.testing import CliRunner
 from pyswarm import Cluster
 from pyswarm.cli.commands import pyswarm as command
 from pyswarm.daemon.host import HostConfig, open_host
-from pyswarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, Unavailable
+from pyswarm.errors import (
+    AlreadyExists,
+    FailedPrecondition,
+    InvalidArgument,
+    NotABackup,
+    Unavailable,
+)
 from pyswarm.executors import ProcessExecutor
 from pyswarm.model import TaskState
 from pyswarm.runtime import MemoryNetwork, commit_hint
-from pyswarm.runtime.backup import DamagedBackup, NotABackup, verify
+from pyswarm.runtime.backup import DamagedBackup, verify
 from pyswarm.runtime.node_disk import open_disk
 from pyswarm.sdk.backends.local.backup import restore
 from pyswarm.sdk.sources import read_payload

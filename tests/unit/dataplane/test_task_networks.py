@@ -12,8 +12,8 @@ import trio
 import trio.testing
 
 from pyswarm.agent import NetworksChanged
-from pyswarm.agent.executor import TaskRejected
 from pyswarm.dataplane.overlay import TaskNetworks
+from pyswarm.errors import TaskRejected
 from pyswarm.model import ContainerSpec, Network, NetworkAttachment, NetworkSpec, Task, TaskSpec
 from pyswarm.model.objects import VXLAN_OPTION
 from pyswarm.model.session import NetworkMember, NetworkNews

@@ -5,16 +5,15 @@ from __future__ import annotations
 import pytest
 from hypothesis import given, settings, strategies as st
 
+from pyswarm.errors import DamagedRecords, NewerFormat
 from pyswarm.raft import Configuration, Entry, EntryKind, HardState, Member, Snapshot
 from pyswarm.raft.records import (
     HEADER_BYTES,
     RECORD_BODY_BYTES_MAX,
     SEGMENT,
     SNAPSHOT,
-    DamagedRecords,
     FileHeader,
     LogState,
-    NewerFormat,
     Record,
     RecordCodec,
     RecordType,

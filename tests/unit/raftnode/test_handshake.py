@@ -12,7 +12,7 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from pyswarm.errors import InvalidArgument
+from pyswarm.errors import IncompatiblePeer, InvalidArgument
 from pyswarm.raft.message import VoteReply, VoteRequest
 from pyswarm.raft.wire import from_form, to_form
 from pyswarm.raftnode import RaftNode, run_raft
@@ -23,7 +23,6 @@ from pyswarm.raftnode.handshake import (
     WAITING_FRAMES_MAX,
     DiskLost,
     Handshakes,
-    IncompatiblePeer,
 )
 from pyswarm.raftnode.peers import Frame
 from pyswarm.raftnode.transport import MemoryTransport, Receive

@@ -11,9 +11,9 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from pyswarm.errors import InvalidArgument, Unavailable
+from pyswarm.errors import InvalidArgument, MachineFailed, Unavailable
 from pyswarm.raftnode import RaftNode, run_raft
-from pyswarm.raftnode.statemachine import AnyStateMachine, MachineFailed
+from pyswarm.raftnode.statemachine import AnyStateMachine
 from pyswarm.raftnode.transport import MemoryTransport
 from pyswarm.storage import MemoryStorage
 

@@ -22,9 +22,10 @@ import trio
 
 from pyswarm.agent import Agent, NetworksChanged
 from pyswarm.agent.abilities import JoinsNetworks
-from pyswarm.agent.executor import Attachment, TaskFailed, TaskRejected, TemporaryFailure
+from pyswarm.agent.executor import Attachment
 from pyswarm.dataplane.overlay import filters, keys, namespaces
 from pyswarm.dataplane.overlay.gateway_subnet import configured_pools
+from pyswarm.errors import TaskFailed, TaskRejected, TemporaryFailure
 from pyswarm.ioutil import fork
 from pyswarm.ioutil.capabilities import NAMES, can_make_namespaces, effective
 from pyswarm.ioutil.thread import DedicatedThread

@@ -15,7 +15,7 @@ import trio
 
 from pyswarm.agent import Agent, NetworksChanged
 from pyswarm.agent.abilities import EntersUserNamespaces
-from pyswarm.agent.executor import Attachment, TaskFailed, TemporaryFailure
+from pyswarm.agent.executor import Attachment
 from pyswarm.dataplane import overlay
 from pyswarm.dataplane.hosts_files import NAMESPACE_DNS_ADDRESS, open_dns_sockets
 from pyswarm.dataplane.overlay import filters
@@ -26,6 +26,7 @@ from pyswarm.dataplane.overlay.task_networks import (
     _TaskAttachment,
 )
 from pyswarm.dataplane.rootless.userns import HIDDEN_PORT, UserNamespace, hiding_script, missing
+from pyswarm.errors import TaskFailed, TemporaryFailure
 from pyswarm.ioutil.capabilities import can_make_namespaces
 from pyswarm.model import PublishMode, Task
 from pyswarm.model.objects import NetworkAttachment

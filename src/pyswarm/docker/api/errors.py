@@ -9,15 +9,20 @@ Engine API look for it.
 
 from __future__ import annotations
 
-from pyswarm.docker.api.host_operations import (
-    HostRefusal,
-    InvalidDataPathPort,
-    NotLocked,
-    docker_wording,
-)
+from pyswarm.docker.api.host_operations import InvalidDataPathPort, docker_wording
 from pyswarm.docker.api.messages import Response
 from pyswarm.docker.api.rendering import document
-from pyswarm.errors import InvalidArgument, OutOfSequence, SwarmError, Unavailable
+from pyswarm.errors import (
+    FingerprintMismatch,
+    HostRefusal,
+    InvalidArgument,
+    InvalidJoinToken,
+    InvalidPool,
+    NotLocked,
+    OutOfSequence,
+    SwarmError,
+    Unavailable,
+)
 
 
 class Refused(SwarmError):
@@ -52,12 +57,11 @@ _STATUS_BY_CLASS: dict[type[SwarmError], int] = {
     HostRefusal: 503,
     NotLocked: 409,
     InvalidDataPathPort: 500,
+    FingerprintMismatch: 500,
+    InvalidJoinToken: 500,
+    InvalidPool: 500,
 }
-"""The error classes whose status differs from the status for their code in ``_CODES``. They never
-come from a manager."""
-
-_STATUS_BY_CLASS_NAME = {"FingerprintMismatch": 500, "InvalidJoinToken": 500, "InvalidPool": 500}
-"""The same for classes in packages that the API does not import."""
+"""The error classes whose status differs from the status for their code in ``_CODES``."""
 
 OUT_OF_SEQUENCE = "update out of sequence"
 MAY_BE_APPLIED = " (the change may have been applied)"
@@ -78,8 +82,6 @@ def status_and_text(error: SwarmError, *, relayed: bool = False) -> tuple[int, s
     for kind, status in _STATUS_BY_CLASS.items():
         if isinstance(error, kind):
             return status, docker_wording(error.message)
-    if (class_status := _STATUS_BY_CLASS_NAME.get(type(error).__name__)) is not None:
-        return class_status, error.message
     status, name = _CODES[error.code]
     text = OUT_OF_SEQUENCE if isinstance(error, OutOfSequence) else error.message
     if isinstance(error, Unavailable) and "managers" in error.details:

@@ -15,12 +15,16 @@ import attrs
 
 from pyswarm._util.exports import exported_by
 from pyswarm.errors import (
+    AlreadyInSwarm as AlreadyInSwarm,
     FailedPrecondition,
+    HostRefusal,
     InvalidArgument,
+    JoinContinues as JoinContinues,
+    LeaveRefused as LeaveRefused,
     Locked,
-    SwarmError,
-    Unauthenticated,
-    Unavailable,
+    NotInSwarm as NotInSwarm,
+    NotLocked as NotLocked,
+    WrongKey as WrongKey,
 )
 from pyswarm.model import SwarmSpec
 from pyswarm.model.serializable import Serializable
@@ -40,15 +44,9 @@ LOCKED = (
     'Please use "docker swarm unlock" to unlock it.'
 )
 EXPIRED = "Swarm certificates have expired. This node is waiting to renew them."
-ALREADY_IN_SWARM = (
-    'This node is already part of a swarm. Use "docker swarm leave" to leave this swarm and join '
-    "another one."
-)
-NOT_IN_SWARM = "This node is not part of a swarm"
-JOIN_TIMEOUT = (
-    "Timeout was reached before node joined. The attempt to join the swarm will continue in the "
-    'background. Use the "docker info" command to see the current swarm status of your node.'
-)
+ALREADY_IN_SWARM: str = AlreadyInSwarm().message.replace('"pyswarm swarm', '"docker swarm')
+NOT_IN_SWARM: str = NotInSwarm().message
+JOIN_TIMEOUT: str = JoinContinues().message.replace('"pyswarm status"', '"docker info"')
 LEAVING_LOCKED = (
     "Swarm is encrypted and locked. Please unlock it first or use `--force` to ignore this message."
 )
@@ -92,10 +90,6 @@ class HostState(StrEnum):
 # -- errors
 
 
-class HostRefusal(SwarmError):
-    """The host's state does not allow the operation. A mixin: each class below also has a code."""
-
-
 class NoManager(HostRefusal, FailedPrecondition):
     """This node cannot manage the swarm: it is in none, a worker, or not ready yet."""
 
@@ -120,54 +114,12 @@ class CertificatesExpired(HostRefusal, FailedPrecondition):
         super().__init__(EXPIRED, hint=hint)
 
 
-class AlreadyInSwarm(HostRefusal, FailedPrecondition):
-    """``init`` or ``join`` was called on a node that is already in a swarm."""
-
-    def __init__(self) -> None:
-        super().__init__(pyswarm_wording(ALREADY_IN_SWARM))
-
-
-class NotInSwarm(HostRefusal, FailedPrecondition):
-    """``leave`` or ``unlock`` was called on a node that is not in a swarm."""
-
-    def __init__(self) -> None:
-        super().__init__(NOT_IN_SWARM)
-
-
-class JoinContinues(HostRefusal, Unavailable):
-    """Joining takes longer than the caller waits, and continues in the background."""
-
-    def __init__(self) -> None:
-        super().__init__(pyswarm_wording(JOIN_TIMEOUT), outcome="unknown")
-
-
-class LeaveRefused(HostRefusal, FailedPrecondition):
-    """Leaving needs force; the message says what would be lost."""
-
-
 class InvalidDataPathPort(InvalidArgument):
     """The data path's port is outside :data:`DATA_PATH_PORTS`."""
 
     def __init__(self, port: int) -> None:
         low, high = DATA_PATH_PORTS
         super().__init__(f"Datapath port number is not in valid range ({low}-{high}) : {port}")
-
-
-class WrongKey(Unauthenticated):
-    """The unlock key is not this manager's (401)."""
-
-    def __init__(self) -> None:
-        super().__init__(
-            "swarm could not be unlocked: invalid key provided",
-            hint="a manager that was down while the key was rotated still needs the previous key",
-        )
-
-
-class NotLocked(FailedPrecondition):
-    """``unlock`` was called on a manager that is not locked (409)."""
-
-    def __init__(self) -> None:
-        super().__init__("swarm is not locked")
 
 
 # -- arguments

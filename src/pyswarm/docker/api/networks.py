@@ -25,7 +25,7 @@ from pyswarm.docker.api.convert.shapes import NETWORK_CONNECT, NETWORK_CREATE
 from pyswarm.docker.api.errors import Refused
 from pyswarm.docker.api.filters import Filters, filters_of, strict_bool
 from pyswarm.docker.api.host_info import HostInfo
-from pyswarm.docker.api.host_operations import NEVER_JOINED, HostRefusal, HostState, HostStatus
+from pyswarm.docker.api.host_operations import NEVER_JOINED, HostState, HostStatus
 from pyswarm.docker.api.local import AttachedNetworks, Containers
 from pyswarm.docker.api.lookup import labels_match, parse_flag, sorted_by_id
 from pyswarm.docker.api.messages import (
@@ -52,7 +52,7 @@ from pyswarm.docker.api.operations import (
 )
 from pyswarm.docker.api.rendering import ZERO_TIME, array, fragment, json_response
 from pyswarm.docker.api.versions import is_legacy_version
-from pyswarm.errors import FailedPrecondition, InvalidArgument, SwarmError, Unavailable
+from pyswarm.errors import FailedPrecondition, HostRefusal, InvalidArgument, SwarmError, Unavailable
 from pyswarm.model import Network, NetworkSpec
 from pyswarm.model.parse import parse_duration
 from pyswarm.model.requests import CreateNetwork, RemoveNetwork

@@ -9,7 +9,6 @@ from pyswarm.docker.api.bodies import BOOL, STRING, UINT32, List, Struct, decode
 from pyswarm.docker.api.errors import Refused
 from pyswarm.docker.api.filters import is_true, strict_bool, version_of
 from pyswarm.docker.api.host_operations import (
-    AlreadyInSwarm,
     HostState,
     HostStatus,
     InitSwarm,
@@ -21,7 +20,7 @@ from pyswarm.docker.api.messages import EMPTY_OK, Conversation, HttpRequest, Res
 from pyswarm.docker.api.operations import ChangeSwarm, HostOperation, LiveState, Read, ShowUnlockKey
 from pyswarm.docker.api.rendering import format_time, json_response
 from pyswarm.docker.api.swarm_spec import SPEC, given_settings, spec_from, spec_json
-from pyswarm.errors import InvalidArgument
+from pyswarm.errors import AlreadyInSwarm, InvalidArgument
 from pyswarm.model import Swarm, SwarmSpec, TLSInfo
 from pyswarm.model.validate import validate_swarm_spec
 from pyswarm.store import Reader

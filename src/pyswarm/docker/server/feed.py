@@ -13,10 +13,9 @@ from typing import Self
 
 import trio
 
-from pyswarm.docker.api.host_operations import HostRefusal
 from pyswarm.docker.api.operations import FollowCommits
 from pyswarm.env import Clock
-from pyswarm.errors import Compacted
+from pyswarm.errors import Compacted, HostRefusal
 from pyswarm.sdk import Member
 from pyswarm.store import Commit, Store, Watch
 

@@ -23,7 +23,7 @@ from pyswarm.agent import Executor
 from pyswarm.docker.api import operations
 from pyswarm.docker.api.errors import answer_to, failure
 from pyswarm.docker.api.host_info import ImageDescriptor
-from pyswarm.docker.api.host_operations import HostRefusal, HostStatus, InitSwarm, JoinSwarm
+from pyswarm.docker.api.host_operations import HostStatus, InitSwarm, JoinSwarm
 from pyswarm.docker.api.messages import Conversation, Response, Streamed
 from pyswarm.docker.api.rendering import RenderCache
 from pyswarm.docker.api.routes import request_of, route
@@ -34,7 +34,7 @@ from pyswarm.docker.server.hostinfo import read_host_info
 from pyswarm.docker.server.local import LocalNode
 from pyswarm.docker.server.read_only import read_only
 from pyswarm.env import Clock
-from pyswarm.errors import NotFound, SwarmError, Unavailable
+from pyswarm.errors import HostRefusal, NotFound, SwarmError, Unavailable
 from pyswarm.executors.api_socket import ApiSockets, offer_sockets
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.httpserver import CONNECTIONS_MAX, Headers, HttpServer, Respond, Streaming

@@ -21,7 +21,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from pyswarm.agent.executor import TaskRejected
+from pyswarm.errors import TaskRejected
 from pyswarm.ioutil.paths import make_directory
 from pyswarm.ioutil.temporary import FileLock
 from pyswarm.model.resources import NANO, ResourceRequirements

@@ -22,7 +22,7 @@ from typing import Any
 import attrs
 import trio
 
-from pyswarm.agent.executor import TaskFailed, TaskRejected
+from pyswarm.errors import TaskFailed, TaskRejected
 from pyswarm.ioutil import fork
 from pyswarm.model.engine import Command
 

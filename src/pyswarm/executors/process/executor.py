@@ -26,24 +26,21 @@ import trio
 
 from pyswarm._util.exports import exported_by
 from pyswarm.agent.abilities import AdoptedTask
-from pyswarm.agent.executor import (
-    Exited,
-    LogLine,
-    Started,
-    TaskContext,
-    TaskFailed,
-    TaskGone,
-    TaskRejected,
-    TemporaryFailure,
-    Usage,
-)
+from pyswarm.agent.executor import Exited, LogLine, Started, TaskContext, Usage
 from pyswarm.dataplane.host_ports import (
     find_address,
     find_address_in_namespace,
     in_namespace,
     on_host,
 )
-from pyswarm.errors import FailedPrecondition, InvalidArgument
+from pyswarm.errors import (
+    FailedPrecondition,
+    InvalidArgument,
+    TaskFailed,
+    TaskGone,
+    TaskRejected,
+    TemporaryFailure,
+)
 from pyswarm.executors.directories import Directories, sweep_host
 from pyswarm.executors.field_support import (
     NEEDS_ROOT,

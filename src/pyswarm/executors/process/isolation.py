@@ -19,7 +19,7 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
-from pyswarm.agent.executor import TaskFailed
+from pyswarm.errors import TaskFailed
 from pyswarm.ioutil import private_paths
 from pyswarm.ioutil.capabilities import effective as effective_capabilities
 from pyswarm.ioutil.interpreter import KEYWORD_HINT, Interpreter

@@ -18,7 +18,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 
-from pyswarm.agent.executor import TaskFailed
+from pyswarm.errors import TaskFailed
 from pyswarm.executors.process.execution import encode_frame
 from pyswarm.executors.process.isolation import run_helper
 from pyswarm.ioutil import fork

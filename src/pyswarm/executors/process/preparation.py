@@ -11,9 +11,10 @@ from pathlib import Path
 
 import attrs
 
-from pyswarm.agent.executor import TaskContext, TaskFailed, TaskRejected
+from pyswarm.agent.executor import TaskContext
 from pyswarm.agent.health import healthcheck_of, probe_command
 from pyswarm.dataplane.host_ports import chosen_ports
+from pyswarm.errors import TaskFailed, TaskRejected
 from pyswarm.executors.credentials import User, find_user, rlimits
 from pyswarm.executors.directories import Directories, may_enter
 from pyswarm.executors.images import find_image

@@ -16,8 +16,9 @@ from typing import TypeAlias
 
 import attrs
 
-from pyswarm.agent.executor import TaskContext, TaskRejected
+from pyswarm.agent.executor import TaskContext
 from pyswarm.dataplane.hosts_files import hosts_file
+from pyswarm.errors import TaskRejected
 from pyswarm.executors.directories import native_path
 from pyswarm.executors.field_support import NEEDS_ROOT, UNKNOWN_MOUNTS
 from pyswarm.executors.process.volume_mounts import VolumeMount

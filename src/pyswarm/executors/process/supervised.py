@@ -17,7 +17,8 @@ from contextlib import contextmanager, suppress
 import attrs
 import trio
 
-from pyswarm.agent.executor import Exited, TaskFailed, TaskGone, TemporaryFailure
+from pyswarm.agent.executor import Exited
+from pyswarm.errors import TaskFailed, TaskGone, TemporaryFailure
 from pyswarm.executors.process.execution import (
     CANNOT_RUN,
     KILLED as KILLED_CODE,

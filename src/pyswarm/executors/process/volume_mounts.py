@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 
 import attrs
 
-from pyswarm.agent.executor import TaskFailed
+from pyswarm.errors import TaskFailed
 from pyswarm.executors.process import sandbox
 from pyswarm.executors.volume_options import (
     MS_BIND,

@@ -9,11 +9,9 @@ outside of the swarm).
 
 from __future__ import annotations
 
+from pyswarm.errors import ExternalCAFailed as ExternalCAFailed
+
 from .credentials import Credentials as Credentials
 from .endpoint import TlsEndpoint as TlsEndpoint
-from .external import (
-    ExternalCA as ExternalCA,
-    ExternalCAFailed as ExternalCAFailed,
-    SigningRequest as SigningRequest,
-)
+from .external import ExternalCA as ExternalCA, SigningRequest as SigningRequest
 from .network import NodeNetwork as NodeNetwork, TlsNetwork as TlsNetwork

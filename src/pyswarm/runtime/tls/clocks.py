@@ -12,14 +12,10 @@ from cryptography import x509
 from pyswarm.ca.certificate import load_bundle, to_seconds
 from pyswarm.ca.keys import parse_errors
 from pyswarm.ca.renewal import BACKDATE_S
-from pyswarm.errors import FailedPrecondition
+from pyswarm.errors import ClockRefused
 
 TOLERANCE_S = 60.0  # a smaller difference of the clocks is not reported as the cause
 DAYS_FROM_HOURS = 48  # a difference of at least this many hours is shown in days
-
-
-class ClockRefused(FailedPrecondition):
-    """The swarm's certificates are not valid by this node's clock; ``details`` has both times."""
 
 
 def check_clock(remote: str, leaf: bytes, root: bytes, *, theirs: float, ours: float) -> None:

@@ -17,10 +17,14 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from pyswarm.ca import Issuer, NodeCertificate, RootCA, create_csr, create_key
 from pyswarm.ca.certificate import identity_of, load_bundle, signed_by
-from pyswarm.ca.errors import CertificateRejected
 from pyswarm.ca.keys import load_key, public_der, public_key_of
 from pyswarm.env import Entropy, system_entropy
-from pyswarm.errors import FailedPrecondition, InvalidArgument
+from pyswarm.errors import (
+    CertificateRejected,
+    FailedPrecondition,
+    ForeignCertificate,
+    InvalidArgument,
+)
 from pyswarm.ioutil.paths import as_private_file
 from pyswarm.ioutil.shared_secret import CONTROL_PROTOCOL
 from pyswarm.model import Identity, TLSInfo
@@ -31,18 +35,6 @@ TRAFFIC_ALPN = "pyswarm-traffic"
 
 BLOB = "certificate"  # name of the record in the node's state
 BLOB_FORMAT = 2  # format 1 had no `as_of`
-
-
-class ForeignCertificate(FailedPrecondition):
-    """The certificate on the node's disk does not identify this node."""
-
-    def __init__(self, message: str) -> None:
-        super().__init__(
-            message,
-            hint="nothing was changed; put back the files of certificates/ that belong to this "
-            "directory, or restore a backup; if other managers run, you can instead join with a "
-            "token and a new state directory",
-        )
 
 
 @attrs.frozen

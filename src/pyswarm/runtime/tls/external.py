@@ -17,17 +17,18 @@ from pyswarm._util.exports import exported_by
 from pyswarm.ca import RootCA, create_csr, create_key
 from pyswarm.ca.authority import signer
 from pyswarm.ca.certificate import names_of
-from pyswarm.ca.errors import CertificateRejected, InvalidCertificate
-from pyswarm.errors import SwarmError, Unavailable
+from pyswarm.errors import (
+    CertificateRejected,
+    ExternalCAFailed,
+    InvalidCertificate,
+    SwarmError,
+    Unavailable,
+)
 from pyswarm.ioutil.loops import call_user
 from pyswarm.model import Identity, Role, RootCAState
 
 SIGN_TIMEOUT_S = 5.0  # the timeout of an external CA, the same as Docker Swarm's
 NO_SIGNER = "the swarm does not hold its root key, and this manager has no external CA to sign with"
-
-
-class ExternalCAFailed(Unavailable):
-    """The external CA did not answer, or returned an unsuitable certificate."""
 
 
 @exported_by("pyswarm")

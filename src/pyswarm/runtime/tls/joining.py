@@ -18,7 +18,14 @@ import trio
 
 from pyswarm.ca import FingerprintMismatch, JoinToken, create_csr, create_key
 from pyswarm.env import system_entropy
-from pyswarm.errors import InvalidArgument, Outcome, SwarmError, Unauthenticated, Unavailable
+from pyswarm.errors import (
+    ClockRefused,
+    InvalidArgument,
+    SwarmError,
+    Unauthenticated,
+    Unavailable,
+    WriteOutcome,
+)
 from pyswarm.ioutil.addresses import split
 from pyswarm.ioutil.channel import Channel
 from pyswarm.ioutil.clock import wall_time
@@ -28,7 +35,7 @@ from pyswarm.ioutil.shared_secret import unverified_context
 from pyswarm.node.manager import MANAGER_COUNT_KEY
 from pyswarm.node.messages import JoinReply, JoinRequest
 from pyswarm.runtime.tls import wire
-from pyswarm.runtime.tls.clocks import ClockRefused, check_clock
+from pyswarm.runtime.tls.clocks import check_clock
 from pyswarm.runtime.tls.connection import CONNECTION_ERRORS, PeerConnection, PeerRefused
 from pyswarm.runtime.tls.credentials import Credentials, joining_context
 from pyswarm.runtime.tls.endpoint import describe_failure
@@ -61,7 +68,7 @@ class ManagerConnection:
             async for answer in self._answers:
                 if isinstance(answer, cls):
                     return answer
-        outcome: Outcome = "unknown" if isinstance(question, JoinRequest) else "not_applied"
+        outcome: WriteOutcome = "unknown" if isinstance(question, JoinRequest) else "not_applied"
         raise Unavailable("the manager does not answer", outcome=outcome)
 
     @property

@@ -31,17 +31,12 @@ import trio
 
 from pyswarm.ca.certificate import load_bundle
 from pyswarm.ca.keys import lock_key, unlock_key
-from pyswarm.errors import Unauthenticated
+from pyswarm.errors import ForeignCertificate, MissingFile, Unauthenticated
 from pyswarm.raft.records import damaged
-from pyswarm.runtime.tls.credentials import (
-    BLOB,
-    Credentials,
-    ForeignCertificate,
-    key_matches_certificate,
-)
+from pyswarm.runtime.tls.credentials import BLOB, Credentials, key_matches_certificate
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import FileDirectory, StateDirectory
-from pyswarm.storage.errors import MissingFile, disk_errors, read_errors
+from pyswarm.storage.errors import disk_errors, read_errors
 from pyswarm.storage.files import SystemFiles, remove_file, replace_file
 
 DIRECTORY = "certificates"

@@ -14,6 +14,7 @@ A label, node or service that matches nothing raises :class:`~pyswarm.errors.Not
 """
 
 from pyswarm._util.exports import export_classes
+from pyswarm.errors import UnprovedWarning
 from pyswarm.testing.placement.assertions import (
     HasPlacement,
     assert_pending,
@@ -25,7 +26,6 @@ from pyswarm.testing.placement.builders import NodeKeys, ServiceKeys, Where, nod
 from pyswarm.testing.placement.conformance import check_plugin
 from pyswarm.testing.placement.files import document, load
 from pyswarm.testing.placement.fleets import Fleet, FleetOptions, fleet
-from pyswarm.testing.unproved import UnprovedWarning
 
 __all__ = [
     "Fleet", "FleetOptions", "HasPlacement", "NodeKeys", "ServiceKeys", "UnprovedWarning", "Where",

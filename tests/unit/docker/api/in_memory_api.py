@@ -12,12 +12,12 @@ import attrs
 from pyswarm.docker.api import operations
 from pyswarm.docker.api.errors import answer_to
 from pyswarm.docker.api.host_info import HostInfo
-from pyswarm.docker.api.host_operations import HostRefusal, HostState, HostStatus
+from pyswarm.docker.api.host_operations import HostState, HostStatus
 from pyswarm.docker.api.local import AttachedNetworks, Container, Containers
 from pyswarm.docker.api.messages import Response
 from pyswarm.docker.api.rendering import RenderCache
 from pyswarm.docker.api.routes import request_of, route
-from pyswarm.errors import NotFound, SwarmError, Unavailable
+from pyswarm.errors import HostRefusal, NotFound, SwarmError, Unavailable
 from pyswarm.model import Sealed
 from unit.node.control_harness import ControlHarness
 

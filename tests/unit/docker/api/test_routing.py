@@ -9,10 +9,17 @@ import pytest
 from engine_api_harness import talk, told
 from pyswarm.docker.api import filters
 from pyswarm.docker.api.errors import Refused, status_and_text as diagnosis_of
-from pyswarm.docker.api.host_operations import NoManager, NotLocked
+from pyswarm.docker.api.host_operations import NoManager
 from pyswarm.docker.api.messages import HttpRequest, Response, Route
 from pyswarm.docker.api.routes import Router, request_of
-from pyswarm.errors import AlreadyExists, NotFound, OutOfSequence, SwarmError, Unavailable
+from pyswarm.errors import (
+    AlreadyExists,
+    NotFound,
+    NotLocked,
+    OutOfSequence,
+    SwarmError,
+    Unavailable,
+)
 
 
 @pytest.mark.parametrize(

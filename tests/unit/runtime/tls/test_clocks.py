@@ -7,9 +7,9 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from pyswarm.ca import RootCA
 from pyswarm.ca.certificate import load_bundle
-from pyswarm.errors import FailedPrecondition
+from pyswarm.errors import ClockRefused, FailedPrecondition
 from pyswarm.model import Identity, Role
-from pyswarm.runtime.tls.clocks import ClockRefused, check_clock
+from pyswarm.runtime.tls.clocks import check_clock
 from pyswarm.runtime.tls.credentials import Credentials
 
 NOW = 1_700_000_000.0

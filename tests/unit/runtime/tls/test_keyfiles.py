@@ -11,11 +11,17 @@ import pytest
 import trio
 
 from pyswarm.ca import Identity, RootCA, create_csr, create_key
-from pyswarm.ca.errors import InvalidCertificate
 from pyswarm.env import Rng
+from pyswarm.errors import (
+    ForeignCertificate,
+    InvalidCertificate,
+    MissingFile,
+    ReadFailed,
+    StorageLocked,
+)
 from pyswarm.model import Role
 from pyswarm.runtime.node_disk import Disk
-from pyswarm.runtime.tls.credentials import BLOB, Credentials, ForeignCertificate
+from pyswarm.runtime.tls.credentials import BLOB, Credentials
 from pyswarm.runtime.tls.keyfiles import (
     AS_OF,
     CERTIFICATE,
@@ -28,7 +34,7 @@ from pyswarm.runtime.tls.keyfiles import (
 )
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import FileDirectory, MemoryDirectory
-from pyswarm.storage.errors import DamagedRecords, MissingFile, ReadFailed, StorageLocked
+from pyswarm.storage.errors import DamagedRecords
 
 NOW = 1_795_370_897.0
 ROOT_CA = RootCA.create(NOW, entropy=Rng("root").bytes)
