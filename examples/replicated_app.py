@@ -31,7 +31,8 @@ async def lifespan(app):
     )
     async with form as cluster, cluster.singleton("report", report):
         app.state.cluster, app.state.settings = cluster, cluster.objects(Setting)
-        yield
+        async with app.state.settings.cache() as app.state.cache:
+            yield
 
 
 app = FastAPI(lifespan=lifespan)
@@ -51,4 +52,4 @@ async def change(name: str, setting: Setting) -> None:
 
 @app.get("/settings")
 async def settings() -> dict[str, Setting]:
-    return {one.name: one.spec for one in await app.state.settings.list()}
+    return dict(app.state.cache.items())  # from memory, even without a quorum

@@ -217,7 +217,10 @@ class Stub:
             self.type(module, base) for base in cls.bases if symbol_of(module, base) != CLOSEABLE
         ]
         if is_block:
-            bases = [*(base for base in bases if base != "SyncProxy"), f"Block[{cls.name}]"]
+            generic = [base for base in bases if base.startswith("Generic[")]
+            own = cls.name + "".join(generic).removeprefix("Generic")
+            bases = [base for base in bases if base not in ("SyncProxy", *generic)]
+            bases += [f"Block[{own}]", *generic]
         yield f"class {cls.name}({', '.join(bases)}):"
         yield from docstring_of(cls, "    ") or ["    ..."]
         body = list(checked_statements(cls.body))

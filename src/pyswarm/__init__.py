@@ -194,6 +194,7 @@ if TYPE_CHECKING:
     from pyswarm.sdk.networks import NetworkHandle as NetworkHandle, Networks as Networks
     from pyswarm.sdk.node_options import JoinOptions as JoinOptions, NodeOptions as NodeOptions
     from pyswarm.sdk.nodes import NodeHandle as NodeHandle, Nodes as Nodes
+    from pyswarm.sdk.object_cache import ObjectCache as ObjectCache
     from pyswarm.sdk.objects import (
         HeldObject as HeldObject,
         ObjectChange as ObjectChange,
@@ -305,6 +306,7 @@ _NAMES_BY_MODULE = {
     "pyswarm.sdk.logs": "LogOptions TaskLine",
     "pyswarm.sdk.networks": "NetworkHandle Networks",
     "pyswarm.sdk.nodes": "NodeHandle Nodes",
+    "pyswarm.sdk.object_cache": "ObjectCache",
     "pyswarm.sdk.objects": "HeldObject ObjectChange ObjectHandle Objects",
     "pyswarm.sdk.options": """
         ListFilters NetworkFilters NetworkOptions NodeChanges NodeFilters ServiceFilters

@@ -25,6 +25,7 @@ from pyswarm.compose.stack import ExportedStack
 from pyswarm.compose.variables import Dialect
 from pyswarm.docker.api.host_operations import HostStatus
 from pyswarm.docker.registry.resolver import ImageResolver
+from pyswarm.errors import UndecodableObject
 from pyswarm.invariants.state import Violation
 from pyswarm.ioutil.observe import Observer
 from pyswarm.ipam.driver import IpamDriver
@@ -87,6 +88,7 @@ from pyswarm.scheduler.filters import FilterFunction
 from pyswarm.scheduler.strategy import Strategy
 from pyswarm.sdk.authority import Pem
 from pyswarm.sdk.authority import RotationProgress
+from pyswarm.sdk.cached_specs import CachedSpecs
 from pyswarm.sdk.controller_watches import Watches
 from pyswarm.sdk.controllers import ControllerMetrics
 from pyswarm.sdk.dashboard import Dashboard
@@ -104,6 +106,7 @@ from pyswarm.sdk.logs import LogOptions
 from pyswarm.sdk.logs import TaskLine
 from pyswarm.sdk.node_options import JoinOptions
 from pyswarm.sdk.node_options import NodeOptions
+from pyswarm.sdk.object_cache import S as S_
 from pyswarm.sdk.objects import S
 from pyswarm.sdk.options import ListFilters
 from pyswarm.sdk.options import NetworkFilters
@@ -1084,6 +1087,18 @@ class Objects(SyncProxy, Generic[S]):
         begins to match is reported as a ``create``, and an object that no longer matches as a
         ``remove``.
         """
+    def cache(
+        self,
+        *,
+        label: LabelFilter = (),
+        timeout: float | None = None,
+    ) -> Startable[ObjectCache[S]]:
+        """Keep the specs in this process during the block, as a mapping that a watch keeps current.
+
+        Reading it needs no ``await`` and no quorum. ``label`` (as in :meth:`list`) limits it to the
+        matching objects. Entering waits for a leader and fills the cache, or raises
+        ``DeadlineExceeded`` after ``timeout`` seconds.
+        """
 
 class ObjectWrites(SyncProxy, Generic[S]):
     """``tx.objects(cls)``."""
@@ -1648,3 +1663,32 @@ class Secrets(_Payloads[SecretHandle]):
 
 class Configs(_Payloads[ConfigHandle]):
     """``cluster.configs``."""
+
+class ObjectCache(CachedSpecs[S_], Block[ObjectCache[S_]], Generic[S_]):
+    """The result of :meth:`Objects.cache`: a read-only mapping from names to specs.
+
+    Any thread may read it. Each lookup, iteration and copy sees a transaction whole or not at all,
+    and never sees an earlier state than the one before it. The exception is a restore or a recovery
+    that loses writes: the cache then follows the swarm to its new state, in one step.
+
+    Lookups ignore case. All readers share the specs. A change to one is not stored, and remains
+    visible in this cache until the object is next written, so prefer frozen classes.
+
+    An object that does not fit the class is left out, and looking it up raises
+    ``UndecodableObject``. After its block, the cache keeps its last contents.
+    """
+    @property
+    def stale_since(self) -> float | None:
+        """None while the cache follows a leader. After three seconds without that, or once its
+        block has ended, the time up to which it is known to have been current, in seconds since the
+        epoch.
+        """
+    @property
+    def undecodable(self) -> Mapping[str, UndecodableObject]:
+        """The objects that are left out because they do not fit the class: their errors by name."""
+    def sync(self, *, timeout: float | None = None) -> None:
+        """Wait until the cache has every change that was acknowledged before this call.
+
+        Like any linearizable read, it raises ``Unavailable`` without a quorum. It raises
+        ``DeadlineExceeded`` after ``timeout`` seconds.
+        """

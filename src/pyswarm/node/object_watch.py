@@ -13,7 +13,7 @@ application sees no change twice and misses no removal.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import Any, Literal
 
 from pyswarm.errors import Compacted
@@ -82,13 +82,30 @@ class ObjectCursor:
             return self._start(store, epoch)  # the replica has moved to another swarm
         return self._resume(store, self._watch.version)
 
+    def last_change(self, store: Store, epoch: int = 0) -> Bookmark:
+        """Return the position that a cursor from here has to report before it has passed on every
+        change in ``store``. A cursor does report it, even if nothing else happens."""
+        log = _log_of(store, epoch)
+        is_known = log == self._log and self._reported <= store.version
+        version = max(self._reported if is_known else 0, store.compacted)
+        with closing(store.watch(version, (self._table,))) as watch:
+            for commit in _drain(watch):
+                if any(map(self._is_about_kind, commit.changes)):
+                    version = commit.version
+        return log, version
+
+    def forget(self) -> None:
+        """Give up the position, so that the next updates are a listing."""
+        self.close()
+        self._log, self._watch = "", None
+
     def close(self) -> None:
         """Release the position in the store."""
         if self._watch is not None:
             self._watch.close()
 
     def _start(self, store: Store, epoch: int) -> list[Update]:
-        log = f"{store.swarm.id}/{epoch:x}"
+        log = _log_of(store, epoch)
         if log == self._log and self._reported <= store.version:
             return self._resume(store, self._reported)
         self._log = log
@@ -113,7 +130,8 @@ class ObjectCursor:
         assert watch is not None
         changes = (change for commit in _drain(watch) for change in commit.changes)
         updates = [update for change in changes for update in self._updates(store, change)]
-        if updates or watch.version >= self._reported + BOOKMARK_EVERY:
+        is_due = watch.version >= self._reported + BOOKMARK_EVERY
+        if updates or is_due or self._reported < store.compacted:
             updates.append(self._bookmark(watch.version))
         return updates
 
@@ -156,6 +174,10 @@ class ObjectCursor:
             if subject is not None and subject.owner:
                 yield "source", source
                 yield "owned", subject.owner
+
+
+def _log_of(store: Store, epoch: int) -> str:
+    return f"{store.swarm.id}/{epoch:x}"
 
 
 def _drain(watch: Watch) -> Iterator[Commit]:

@@ -161,6 +161,12 @@ class ObjectRequests(ApiObject, target="objects"):
     async def _record_running(self, calls: Sequence[tuple[str, float]]) -> None:
         await self._member.request(RecordOutcomes(running=tuple(calls)))
 
+    @reads
+    async def _last_change(self, kind: str, after: core.Bookmark) -> core.Bookmark:
+        check_not_worker(self._member, "objects")
+        store = await self._member.barrier()
+        return core.ObjectCursor(kind, after=after).last_change(store, self._member.epoch)
+
     @streams
     def _updates(self, kind: str, owned: bool, after: core.Bookmark | None = None) -> Stream[Any]:
         cursor = core.ObjectCursor(kind, owned=owned, after=after)
@@ -202,15 +208,29 @@ class _StoreUpdates:
     def __init__(self, member: StoreBackend, cursor: core.ObjectCursor) -> None:
         self._member = member
         self._cursor = cursor
+        self._origin: object = None
 
     async def open(self) -> None:
         check_not_worker(self._member, "objects")
         await self._member.barrier()
+        self._origin = self._current_origin()
+
+    def _current_origin(self) -> object:
+        """Return a value that changes when the replica joins again or the swarm is recovered. The
+        new store may then lack changes that the cursor has reported, and reuse their versions."""
+        return self._member.replaced, self._member.epoch
 
     async def take(self) -> list[core.Update] | None:
         member = self._member
         while not member.has_stopped:
             member.check_manager()
+            if self._origin != self._current_origin():
+                try:
+                    await self.open()
+                except (Unavailable, DeadlineExceeded):
+                    await trio.sleep(REOPEN_FIRST_S)
+                    continue
+                self._cursor.forget()
             if updates := self._cursor.take(member.store, member.epoch):
                 return updates
             await member.wait_changed()

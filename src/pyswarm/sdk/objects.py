@@ -38,6 +38,7 @@ from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import Backend
 from pyswarm.sdk.handles import retry_on_conflict
 from pyswarm.sdk.holds import Claim, Holds
+from pyswarm.sdk.object_cache import ObjectCache
 from pyswarm.sdk.object_requests import ObjectRequests, ObjectUpdates, register_finalizers
 from pyswarm.sdk.operations import ApiObject, in_caller, local, local_stream
 from pyswarm.sdk.streams import Stream
@@ -404,6 +405,28 @@ class Objects(ApiObject, Generic[S]):
         name = None if name is None else checked_name(name).lower()
         changes = _ChangeSource(self, name, _label_filters(label)[1])
         return Stream(self._backend.loop, changes, opens_on_entry=True)
+
+    def cache(
+        self, *, label: LabelFilter = (), timeout: float | None = None
+    ) -> Startable[ObjectCache[S]]:
+        """Keep the specs in this process during the block, as a mapping that a watch keeps current.
+
+        Reading it needs no ``await`` and no quorum. ``label`` (as in :meth:`list`) limits it to the
+        matching objects. Entering waits for a leader and fills the cache, or raises
+        ``DeadlineExceeded`` after ``timeout`` seconds.
+        """
+        if self._backend.peer_format < core.RELEASES_FORMAT:
+            raise FailedPrecondition("this daemon cannot serve a cache", hint="upgrade the daemon")
+        block = self._cache(_label_filters(label)[1], timeout)
+        return Startable("ObjectCache", block, self._backend.loop)
+
+    @asynccontextmanager
+    async def _cache(
+        self, selects: Callable[[Labels], bool], timeout: float | None
+    ) -> AsyncIterator[ObjectCache[S]]:
+        cache = ObjectCache(self._backend, self.kind, self._codec, selects)
+        async with cache._running(timeout):
+            yield cache
 
     def __repr__(self) -> str:
         return f"<Objects {self.kind}>"

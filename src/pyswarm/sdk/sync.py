@@ -19,6 +19,7 @@ from pyswarm.ioutil import startable
 from pyswarm.ioutil.loops import STOPPED, TrioLoop, resolve
 from pyswarm.ioutil.startable import Closeable, HostedBlock
 from pyswarm.sdk import streams
+from pyswarm.sdk.cached_specs import CachedSpecs
 from pyswarm.sdk.operations import ApiObject
 
 T = TypeVar("T")
@@ -105,6 +106,8 @@ def to_blocking(portal: TrioLoop, value: Any) -> Any:
         cls = blocking_class(original)
         proxy = cls.__new__(cls)
         SyncProxy.__init__(proxy, portal, value)
+        if isinstance(value, CachedSpecs) and isinstance(proxy, CachedSpecs):
+            proxy._contents = value._contents
         return proxy
     if isinstance(value, list) or type(value) is tuple:
         return type(value)(to_blocking(portal, item) for item in value)
@@ -262,6 +265,8 @@ def blocking_class(cls: type) -> type[SyncProxy]:
     bases: list[type] = [
         blocking_class(base) for base in cls.__bases__ if ApiObject in base.__mro__[1:]
     ]
+    if CachedSpecs in cls.__bases__:
+        bases.append(CachedSpecs)
     if Closeable in cls.__bases__:
         bases.append(Block)
     namespace: dict[str, Any] = {"__doc__": cls.__doc__, "__module__": MODULE}

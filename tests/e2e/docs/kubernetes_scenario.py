@@ -152,6 +152,7 @@ class Client:
         count = len(self.acknowledged)
         until(lambda: len(self.acknowledged) > count + 5)
         expected = dict(self.acknowledged)
+        until(lambda: len(self.acknowledged) > len(expected) + 5)  # the answer comes from a cache
         stored = json.loads(until(lambda: http("GET", f"{self.url}/settings")))
         lost = [name for name, at in expected.items() if name not in stored and not may_lose(at)]
         assert not lost, f"{step} lost {len(lost)} of {len(expected)} writes"

@@ -76,7 +76,10 @@ class Deployment:
 
     def share(self, value: str, writer: int, reader: int) -> None:
         until(lambda: self.http(writer, "/settings/mode", {"value": value}) is None)
-        assert until(lambda: self.http(reader, "/settings"))["mode"] == {"value": value}
+        self.expect(value, reader)
+
+    def expect(self, value: str, reader: int) -> None:
+        until(lambda: self.http(reader, "/settings").get("mode") == {"value": value})
 
     def job(self, after: int = 0) -> tuple[int, int]:
         """Wait until the job has started with a higher token; return that and its replica."""
@@ -135,13 +138,13 @@ def test_three_replicas_survive_a_kill_a_pause_and_a_deleted_disk(deployment: De
     assert holder != paused
     deployment.share("paused", holder, 3 - holder - paused)
     deployment.send(paused, signal.SIGCONT)
-    assert until(lambda: deployment.http(paused, "/settings"))["mode"] == {"value": "paused"}
+    deployment.expect("paused", paused)
 
     wiped = 3 - holder - paused
     deployment.send(wiped, signal.SIGKILL)
     shutil.rmtree(deployment.root / str(wiped) / "state")
     deployment.start(wiped)
-    assert until(lambda: deployment.http(wiped, "/settings"))["mode"] == {"value": "paused"}
+    deployment.expect("paused", wiped)
     replaced = deployment.managers(wiped)
     assert (len(replaced), len(replaced & managers)) == (3, 2)
 

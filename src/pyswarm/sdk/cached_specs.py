@@ -1,0 +1,184 @@
+"""The mapping behind an :class:`~pyswarm.ObjectCache`, which one writer changes while any thread
+reads it.
+
+A lookup that finds its name takes no lock. The writer applies a batch in place, so that its cost
+does not depend on the number of objects. Meanwhile it holds the lock and shows readers an empty
+dict, which makes their lookups miss and wait for the lock. So no reader sees a part of a batch.
+Iteration uses a copy, which is made once after each change.
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+from collections.abc import ItemsView, Iterator, KeysView, Mapping, ValuesView
+from types import MappingProxyType
+from typing import Generic, TypeVar, overload
+
+from pyswarm.errors import UndecodableObject
+from pyswarm.model.strings import trimmed
+
+S = TypeVar("S")
+D = TypeVar("D")
+
+
+class Contents(Generic[S]):
+    """The specs by name, and the errors of the objects that could not be decoded."""
+
+    __slots__ = ("_errors", "_lock", "_names", "_snapshot", "_specs", "copies", "unlocked")
+
+    def __init__(self) -> None:
+        self._specs: dict[str, S] = {}
+        self._errors: dict[str, UndecodableObject] = {}
+        self._names: dict[str, str] = {}  # from each name in lower case to its spelling
+        self._snapshot: Mapping[str, S] | None = None
+        self._lock = threading.RLock()  # a signal handler may read during another read
+        self.unlocked: dict[str, S] = self._specs
+        """The specs that may be looked up without the lock."""
+        self.copies: dict[int, tuple[object, dict[str, S]]] = {}
+        """For each thread that is inside ``dict(cache)``, the instruction that makes the copy, and
+        the specs that it has yet to look up; see :class:`_Keys`."""
+
+    def apply(self, changes: Mapping[str, tuple[str, S | UndecodableObject] | None]) -> None:
+        """Apply changes in one step. Each has a name in lower case as its key, and is the object's
+        name and contents, or None for a removal."""
+        specs, errors, names = self._specs, self._errors, self._names
+        with self._lock:
+            self.unlocked, self._snapshot = {}, None
+            for key, change in changes.items():
+                if (old := names.pop(key, None)) is not None:
+                    errors.pop(old, None)
+                    if change is None or change[0] != old:
+                        specs.pop(old, None)
+                if change is not None:
+                    name, content = change
+                    names[key] = name
+                    if isinstance(content, UndecodableObject):
+                        specs.pop(name, None)
+                        errors[name] = content
+                    else:
+                        specs[name] = content
+            self.unlocked = specs
+
+    def find(self, name: object) -> S | None:
+        """Return a spec by any spelling of its name, or None. Raises ``UndecodableObject``."""
+        if not isinstance(name, str):
+            return None
+        key = trimmed(name).lower()
+        with self._lock:
+            if (spelling := self._names.get(key)) is None:
+                return None
+            if (error := self._errors.get(spelling)) is None:
+                return self._specs[spelling]
+        # Raising the stored error would lengthen its traceback with each read.
+        raise UndecodableObject(
+            error.message, hint=error.hint, details=error.details
+        ) from error.__cause__
+
+    def count(self) -> int:
+        """Return the number of specs."""
+        with self._lock:
+            return len(self._specs)
+
+    def snapshot(self) -> Mapping[str, S]:
+        """Return a read-only copy of the specs."""
+        with self._lock:
+            if self._snapshot is None:
+                self._snapshot = MappingProxyType(self._specs.copy())
+            return self._snapshot
+
+    def errors(self) -> dict[str, UndecodableObject]:
+        """Return a copy of the errors, by name."""
+        with self._lock:
+            return self._errors.copy()
+
+
+class CachedSpecs(Mapping[str, S]):
+    """The reading methods of a cache. The blocking API inherits them too, because a proxy would
+    cost more than the read."""
+
+    _contents: Contents[S]
+
+    def __getitem__(self, name: str) -> S:
+        contents = self._contents
+        if contents.copies and (copy := contents.copies.pop(threading.get_ident(), None)):
+            instruction, rest = copy
+            if name in rest and instruction == _calling_instruction():
+                if len(rest) > 1:
+                    contents.copies[threading.get_ident()] = copy
+                return rest.pop(name)
+        try:
+            return contents.unlocked[name]
+        except KeyError:
+            if (spec := contents.find(name)) is None:
+                raise
+            return spec
+
+    @overload
+    def get(self, name: str, /) -> S | None: ...
+    @overload
+    def get(self, name: str, /, default: S | D) -> S | D: ...
+    def get(self, name: str, /, default: object = None) -> object:
+        """Return the spec of this name, or ``default`` if there is no such object."""
+        spec = self._contents.unlocked.get(name)
+        if spec is None:
+            spec = self._contents.find(name)
+        return default if spec is None else spec
+
+    def __contains__(self, name: object) -> bool:
+        try:
+            return name in self._contents.unlocked or self._contents.find(name) is not None
+        except UndecodableObject:
+            return False
+
+    def __len__(self) -> int:
+        return self._contents.count()
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._contents.snapshot())
+
+    def snapshot(self) -> Mapping[str, S]:
+        """Return a read-only copy that never changes, in order to read several objects as of one
+        moment. Its keys are the names as they were written."""
+        return self._contents.snapshot()
+
+    def keys(self) -> KeysView[str]:
+        """Return the names as of this call."""
+        return _Keys(self._contents, _calling_instruction())
+
+    def values(self) -> ValuesView[S]:
+        """Return the specs as of this call."""
+        return self._contents.snapshot().values()
+
+    def items(self) -> ItemsView[str, S]:
+        """Return the names and specs as of this call."""
+        return self._contents.snapshot().items()
+
+
+class _Keys(KeysView[str], Generic[S]):
+    """The names of a snapshot, which also keep ``dict(cache)`` and ``{**cache}`` consistent.
+
+    Python copies a mapping by listing its ``keys()`` and then looking each one up. A change in
+    between would give half a transaction or a ``KeyError``, so these lookups use the snapshot. Such
+    a copy is recognized because one instruction both calls ``keys()`` and iterates over the result.
+    """
+
+    def __init__(self, contents: Contents[S], instruction: object) -> None:
+        self._contents, self._instruction = contents, instruction
+        self._snapshot = contents.snapshot()
+        super().__init__(self._snapshot)
+
+    def __iter__(self) -> Iterator[str]:
+        if self._snapshot and _calling_instruction() == self._instruction:
+            rest = dict(self._snapshot.items())
+            self._contents.copies[threading.get_ident()] = self._instruction, rest
+        return iter(self._snapshot)
+
+    def __repr__(self) -> str:
+        return repr(self._snapshot.keys())
+
+
+def _calling_instruction() -> object:
+    """Identify the bytecode instruction that has called the caller of this function."""
+    frame = sys._getframe(1).f_back
+    return frame and (frame.f_code, frame.f_lasti)
