@@ -1,4 +1,4 @@
-"""Runs the commands of docs/commands.md on real daemons, and compares what they print."""
+"""Runs the commands of docs/how-to/services.md on real daemons, and compares what they print."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from click.testing import CliRunner
 
 from pyswarm.cli.commands import pyswarm
 
-PAGE = Path(__file__).parents[3] / "docs" / "commands.md"
+PAGE = Path(__file__).parents[3] / "docs" / "how-to" / "services.md"
 START_S = 120.0
 
 
 def steps(port: int) -> list[list[str]]:
     """Return each command of the page, followed by its expected lines."""
-    text = PAGE.read_text().partition("## All commands")[0].replace(":2377", f":{port}")
+    text = PAGE.read_text().replace(":2377", f":{port}")
     session = "".join(re.findall(r"```console\n(.*?)```", text, re.S))
     return [step.splitlines() for step in re.split(r"^\$ ", session, flags=re.M)[1:]]
 

@@ -21,7 +21,7 @@ from pyswarm.compose import export_stack, load_stack
 from pyswarm.dataplane.overlay import missing
 from pyswarm.model import Config, Network, Service
 
-PAGE = Path(__file__).parents[3] / "docs" / "docker.md"
+PAGE = Path(__file__).parents[3] / "docs" / "how-to" / "containers.md"
 CLIS = sorted({one for one in (shutil.which("docker"), shutil.which("/usr/bin/docker")) if one})
 
 STACK = f"""

@@ -1,4 +1,4 @@
-"""The tables and numbers in docs/executors.md match the code."""
+"""The tables and numbers in docs/reference/executors.md match the code."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pyswarm.executors.function import LOG_LINES_MAX
 from pyswarm.executors.process.executor import INHERITED
 from pyswarm.executors.process.logfiles import LOG_FILES_MAX, LOG_SIZE_BYTES_MAX
 
-PAGE = Path(__file__).parents[3] / "docs" / "executors.md"
+PAGE = Path(__file__).parents[3] / "docs" / "reference" / "executors.md"
 TEXT = PAGE.read_text(encoding="utf-8")
 TERMS = {
     Support.SUPPORTED: "supported",
@@ -22,23 +22,24 @@ TERMS = {
 
 
 def table() -> str:
-    """What the executors declare, as the page shows it."""
-    heads = ["Field", *(f"`{name}`" for name in EXECUTORS)]
-    rows = []
+    """Return the fields that an executor does not fully support, grouped by their treatment."""
+    groups: dict[tuple[Support, ...], list[str]] = {}
     for name in names():
-        rows.append([f"`{name}`", *(TERMS[one[name]] for one in EXECUTORS.values())])
-        if name == "mounts.type":
-            rows += [
-                [f"`{name}` `{kind}`", *(TERMS[Support.REJECTED] for _ in EXECUTORS)]
-                for kind in UNKNOWN_MOUNTS
-            ]
+        groups.setdefault(tuple(one[name] for one in EXECUTORS.values()), []).append(f"`{name}`")
+    del groups[(Support.SUPPORTED,) * len(EXECUTORS)]
+    groups[(Support.REJECTED,) * len(EXECUTORS)] += [f"`{kind}` mounts" for kind in UNKNOWN_MOUNTS]
+    heads = ["Fields", *(f"`{name}`" for name in EXECUTORS)]
+    rows = [[", ".join(fields), *map(TERMS.get, key)] for key, fields in groups.items()]
     lines = [heads, ["---"] * len(heads), *rows]
     return "\n".join("| " + " | ".join(line) + " |" for line in lines)
 
 
-def test_the_table_of_fields_is_what_the_executors_declare() -> None:
-    (shown,) = re.findall(r"<!-- fields -->\n(.*?)\n<!-- end -->", TEXT, re.S)
-    assert shown == table()
+def test_the_table_of_fields_is_what_the_executors_declare(rewrite: bool) -> None:
+    pattern = re.compile(r"(?<=<!-- fields -->\n).*?(?=\n<!-- end -->)", re.S)
+    if rewrite:
+        PAGE.write_text(pattern.sub(lambda _: table(), TEXT), encoding="utf-8")
+    else:
+        assert pattern.findall(TEXT) == [table()], "update the page with pytest --rewrite"
 
 
 def test_documented_executor_limits_match_the_code() -> None:

@@ -1,4 +1,4 @@
-"""The tables in docs/services.md match the code."""
+"""The tables in docs/reference/services.md match the code."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pyswarm.model.change import LIST_OPTIONS
 from pyswarm.model.defaults import RESTART_DELAY, ROLLBACK_MONITOR, TASK_HISTORY, UPDATE_MONITOR
 from pyswarm.runtime.secret_drivers import DRIVER_SECONDS_MAX
 
-PAGE = Path(__file__).parents[3] / "docs" / "services.md"
+PAGE = Path(__file__).parents[3] / "docs" / "reference" / "services.md"
 TEXT = " ".join(PAGE.read_text(encoding="utf-8").split())
 
 

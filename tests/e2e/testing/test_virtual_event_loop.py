@@ -440,7 +440,8 @@ def test_the_failover_operator_never_has_two_primaries(example):
 
 @pytest.mark.long
 def test_the_race_in_the_guide_is_caught_and_replayed(example):
-    diff = re.search(r"```diff\n(.*?)```", (ROOT / "docs" / "testing.md").read_text(), re.S)[1]
+    guide = (ROOT / "docs" / "how-to" / "test.md").read_text()
+    diff = re.search(r"```diff\n(.*?)```", guide, re.S)[1]
     old, new = ("".join(re.findall(rf"(?m)^[{sign}](.*\n)", diff)) for sign in "-+")
     operator = example / "failover_operator.py"
     assert old in operator.read_text()

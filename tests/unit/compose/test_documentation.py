@@ -1,4 +1,4 @@
-"""``docs/stacks.md`` lists the keys that the code defines; ``--rewrite`` updates it."""
+"""``docs/reference/compose.md`` lists the keys that the code defines; ``--rewrite`` updates it."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 from pyswarm.compose.files import FILE
 from pyswarm.compose.keys import Ignored, Key, Keys, RejectedKey
 
-PAGE = Path(__file__).parents[3] / "docs" / "stacks.md"
+PAGE = Path(__file__).parents[3] / "docs" / "reference" / "compose.md"
 TABLES = re.compile(r"(?<=<!-- keys -->\n).*?(?=<!-- end of keys -->)", re.DOTALL)
 HEADINGS = {
     "Top-level keys": {key: one for key, one in FILE.items() if key != "services"},
@@ -24,10 +24,10 @@ def rows(keys: Keys, path: str = "") -> Iterator[str]:
             yield from rows(key.keys, f"{path}{name}.")
 
 
-def others(keys: Keys, kind: type, path: str = "") -> Iterator[str]:
+def others(keys: Keys, kind: type, path: str = "") -> Iterator[tuple[str, str]]:
     for name, key in keys.items():
         if isinstance(key, kind):
-            yield f"| `{path}{name}` | {key.instead} |"
+            yield path + name, key.instead
         elif isinstance(key, Key):
             yield from others(key.keys, kind, f"{path}{name}.")
 
@@ -35,14 +35,18 @@ def others(keys: Keys, kind: type, path: str = "") -> Iterator[str]:
 def tables() -> str:
     lines = [""]
     for heading, keys in HEADINGS.items():
-        lines += [f"#### {heading}", "", "| Key | Meaning |", "| --- | --- |", *rows(keys), ""]
+        lines += [f"### {heading}", "", "| Key | Meaning |", "| --- | --- |", *rows(keys), ""]
     for heading, kind in (
         ("Ignored keys (with a warning)", Ignored),
         ("Rejected keys", RejectedKey),
     ):
-        found = [line for keys in HEADINGS.values() for line in others(keys, kind)]
+        by_advice: dict[str, dict[str, None]] = {}
+        for keys in HEADINGS.values():
+            for name, advice in others(keys, kind):
+                by_advice.setdefault(advice, {})[f"`{name}`"] = None
+        found = [f"| {', '.join(names)} | {advice} |" for advice, names in by_advice.items()]
         lines += [
-            f"#### {heading}",
+            f"### {heading}",
             "",
             "| Key | What to do instead |",
             "| --- | --- |",

@@ -16,17 +16,28 @@ from pyswarm.raftnode import SNAPSHOT_ENTRIES, RaftNode, run_raft
 from pyswarm.storage import MemoryStorage
 from pyswarm.storage.wal import SEGMENT_BYTES
 
-DOCS = Path(__file__).parents[3] / "docs"
-PAGE = " ".join((DOCS / "raft.md").read_text().split())
+ROOT = Path(__file__).parents[3]
+TEXT = "".join(
+    (ROOT / name).read_text(encoding="utf-8")
+    for name in (
+        "docs/reference/raft.md",
+        "src/pyswarm/raft/README.md",
+        "src/pyswarm/raftnode/README.md",
+    )
+)
+PAGE = " ".join(TEXT.split())
+
+
+def example(class_name: str) -> str:
+    """Return the example that defines this class, without its main program."""
+    blocks = re.findall(r"```python\n(.*?)```", TEXT, re.S)
+    (found,) = (block for block in blocks if f"class {class_name}:" in block)
+    return found.partition("async def main")[0]
 
 
 def test_sliced_state_machine_example_restores_its_state() -> None:
-    page = (DOCS / "raft.md").read_text()
     scope: dict[str, Any] = {}
-    exec(
-        compile(re.findall(r"```python\n(.*?)```", page, re.S)[1], "docs/raft.md", "exec"),
-        scope,
-    )
+    exec(example("Words"), scope)
     machine, again = scope["Words"](), scope["Words"]()
     for number in range(2500):
         machine.apply(b"%d" % (number % 2200))
@@ -36,10 +47,8 @@ def test_sliced_state_machine_example_restores_its_state() -> None:
 
 
 async def test_unix_socket_transport_example_runs_a_group() -> None:
-    page = (DOCS / "raft.md").read_text()
-    counter, _, transport = re.findall(r"```python\n(.*?)```", page, re.S)[:3]
     scope: dict[str, Any] = {}
-    exec(compile(counter.split("async def main")[0] + transport, "docs/raft.md", "exec"), scope)
+    exec(example("Counter") + example("UnixTransport"), scope)
     async with AsyncExitStack() as stack:
         short = stack.enter_context(TemporaryDirectory())  # such an address has 107 bytes at most
         founders = {id: f"{short}/{id}.sock" for id in (1, 2, 3)}

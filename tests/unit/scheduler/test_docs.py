@@ -1,4 +1,4 @@
-"""The failure that docs/testing.md shows is the one that is raised."""
+"""The failure that docs/reference/testing.md shows is the one that is raised."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 
 from pyswarm.testing import placement
 
-PAGE = Path(__file__).parents[3] / "docs" / "testing.md"
+PAGE = Path(__file__).parents[3] / "docs" / "reference" / "testing.md"
 
 
 def test_documented_failure_message_matches_the_real_one() -> None:

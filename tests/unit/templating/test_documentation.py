@@ -1,4 +1,4 @@
-"""The limits and function names in docs/templating.md match the code."""
+"""The limits and function names in docs/reference/templating.md match the code."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ from pyswarm.templating import OUTPUT_MAX, STEPS_MAX
 from pyswarm.templating.functions import BUILTINS, LAZY
 from pyswarm.templating.parser import ACTIONS_MAX, BLOCKS_MAX, PARENS_MAX
 
-TEXT = (Path(__file__).parents[3] / "docs" / "templating.md").read_text(encoding="utf-8")
+PAGE = Path(__file__).parents[3] / "docs" / "reference" / "templating.md"
+TEXT = " ".join(PAGE.read_text(encoding="utf-8").split())
 
 
 def test_documented_limits_and_functions_match_the_code() -> None:

@@ -1,4 +1,4 @@
-"""The tables in docs/docker.md match the code."""
+"""The tables in docs/reference/docker.md match the code."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 from pyswarm.docker.api import gojson, routes, versions
 from pyswarm.ioutil import httpserver
 
-PAGE = Path(__file__).parents[4] / "docs" / "docker.md"
+PAGE = Path(__file__).parents[4] / "docs" / "reference" / "docker.md"
 TEXT = PAGE.read_text(encoding="utf-8")
 
 

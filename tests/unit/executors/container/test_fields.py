@@ -29,20 +29,22 @@ from pyswarm.model.specs import (
 )
 from pyswarm.model.states import MountType
 
-PAGE = Path(__file__).parents[4] / "docs" / "docker.md"
+PAGE = Path(__file__).parents[4] / "docs" / "reference" / "docker.md"
 TERMS = {Support.SUPPORTED: "supported", Support.IGNORED: "ignored", Support.REJECTED: "rejected"}
 
 
 def table() -> str:
-    lines = ["| Field | Docker | Podman |", "| --- | --- | --- |"]
+    """Return the fields that an engine does not fully support, grouped by their treatment."""
+    groups: dict[str, list[str]] = {}
     for name in [*names(), *(name for name in SINCE if name not in FIELD_SUPPORT)]:
         if since := SINCE.get(name):
-            lines.append(f"| `{name}` | supported since {RELEASES[since]} | rejected |")
+            cells = f"supported since {RELEASES[since]} | rejected"
         else:
-            lines.append(
-                f"| `{name}` | {TERMS[FIELD_SUPPORT[name]]} | {TERMS[FIELD_SUPPORT[name]]} |"
-            )
-    return "\n".join(lines)
+            cells = f"{TERMS[FIELD_SUPPORT[name]]} | {TERMS[FIELD_SUPPORT[name]]}"
+        groups.setdefault(cells, []).append(f"`{name}`")
+    del groups["supported | supported"]
+    rows = [f"| {', '.join(fields)} | {cells} |" for cells, fields in groups.items()]
+    return "\n".join(["| Fields | Docker | Podman |", "| --- | --- | --- |", *rows])
 
 
 def test_documented_field_support_matches_the_code(rewrite: bool) -> None:
