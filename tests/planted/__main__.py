@@ -37,7 +37,7 @@ def main() -> int:
         if (
             found is not None
             and options.shrink
-            and BUGS[name].histories not in ("raft", "formation", "backup")
+            and BUGS[name].histories not in ("raft", "elections", "formation", "backup")
         ):
             shrinking = small(BUGS[name], found[0])
             plan, left = shrinking.plan, ", ".join(shrinking.plan.only or ("nothing",))

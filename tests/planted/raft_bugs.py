@@ -14,7 +14,7 @@ from pyswarm.raft.state import State
 from pyswarm.raft.storedlog import StoredLog
 
 
-@planted("raft", seed=1729)
+@planted("elections", seed=19)
 def commits_entries_of_older_terms(patch: Patch) -> None:
     """A leader counts copies of an earlier term's entry, and calls it committed (figure 3.7)."""
     advance = leadership.advance_commit

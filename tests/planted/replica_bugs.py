@@ -86,7 +86,7 @@ def replaces_a_voter_at_once(patch: Patch) -> None:
     patch.setattr(voters, "REPLACE_AFTER_S", 0.0)
 
 
-@planted("replicas", seed=2, finds="no host is node")
+@planted("replicas", seed=1, finds="no host is node")
 def never_removes_dead_replicas(patch: Patch) -> None:
     """Every deployment leaves its old nodes behind."""
     patch.setattr(voters, "dead_replicas", lambda *_: [])

@@ -15,13 +15,24 @@ from formation_simulation import FormationSimulation
 from pyswarm.sim import Simulation
 from pyswarm.sim.backups import BackupSimulation
 from pyswarm.sim.campaign import Plan
+from pyswarm.sim.network import NetworkFaults
 from pyswarm.sim.shrinking import Shrinker
-from pyswarm.testing.raft.sim import run_seed
+from pyswarm.testing.raft.host import Faults
+from pyswarm.testing.raft.sim import Simulation as RaftSimulation, run_seed
 
 Patch = pytest.MonkeyPatch
 
 SECONDS = 30.0
 """How much virtual time the faults of a swarm's history take."""
+
+SHORT_REIGNS = Faults(
+    network=NetworkFaults(delay_max_s=0.03, loss=0.25),
+    short_reigns=1.0,
+    partition_ms=3000,
+    compact_entries=500,
+)
+"""The faults of the ``elections`` histories. They find within 100 seeds a bug that needs several
+short leaderships in a row, for which the usual Raft histories take thousands."""
 
 
 @attrs.frozen
@@ -31,7 +42,7 @@ class Bug:
     name: str
     plant: Callable[[Patch], None]
     histories: str
-    """``raft``, ``formation``, ``backup``, or the workload whose histories show it."""
+    """``raft``, ``elections``, ``formation``, ``backup``, or the workload that shows it."""
     seed: int
     """A seed that finds it; others do after a change of the histories."""
     finds: str
@@ -71,6 +82,8 @@ def violation(bug: Bug, seed: int) -> str:
         try:
             if bug.histories == "raft":
                 run_seed(seed)
+            elif bug.histories == "elections":
+                RaftSimulation(seed, faults=SHORT_REIGNS, duration_ms=60_000).run()
             elif bug.histories == "formation":
                 FormationSimulation(seed).run()
             elif bug.histories == "backup":

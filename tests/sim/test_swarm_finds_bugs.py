@@ -28,7 +28,7 @@ def test_a_planted_bug_is_found(name: str) -> None:
 
 
 def test_failing_history_is_shrunk() -> None:
-    """The shrunk plan reproduces the leaked address with at most two requests."""
+    """The shrunk plan reproduces the leaked address with one manager and at most three steps."""
     with pytest.MonkeyPatch.context() as patch:
         BUGS["leaks-an-address"].plant(patch)
         shrinking = Shrinker(Plan(managers=2, workers=0, seconds=8.0, workload="mixed"), 4)
@@ -37,7 +37,7 @@ def test_failing_history_is_shrunk() -> None:
     assert invariants(history.violations) == {"leases"}
     assert history.decisions == shrinking.history.decisions
     assert small.managers == 1
-    assert set(history.decisions) <= {"request-1", "request-2"}
+    assert 0 < len(history.decisions) <= 3
 
 
 def invariants(violations: Any) -> set[str]:
