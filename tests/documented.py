@@ -139,9 +139,9 @@ def at_home(text: str, directory: Path) -> str:
     text = text.replace('init(advertise_addr="192.0.2.1"', 'init(listen_addr="127.0.0.1:0"')
     engine = f'ContainerExecutor("unix://{directory}/engine.sock")'  # never the host's own
     text = text.replace("ContainerExecutor()", engine)
-    ports = sorted(set(re.findall(r":(700\d)\b", text)))
+    ports = sorted(set(re.findall(r"\b700\d\b", text)))
     for port, free in zip(ports, free_ports(len(ports)), strict=True):
-        text = text.replace(f":{port}", f":{free}")
+        text = re.sub(rf"\b{port}\b", str(free), text)
     return text.replace("/var/lib", str(directory))
 
 
