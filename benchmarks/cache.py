@@ -6,7 +6,7 @@ is compared both with ``list()`` alone and with a list whose specs are read.
 For the delay, three replicas run as processes on loopback, with state directories. Each in turn
 writes the time into an object, and the other two note when it enters their caches.
 
-With ``wrk`` installed, one replica also runs ``examples/replicated_app.py`` under uvicorn. Its
+With ``wrk`` installed, three replicas also run ``examples/replicated_app.py`` under uvicorn. Its
 route for three settings is compared with a route that returns the same answer from a constant.
 """
 
@@ -137,12 +137,12 @@ def visibility(writes: int) -> Iterator[Row]:
             yield row(f"visible / write, from replica {number}", delay / write, "x", work)
 
 
-def serve(folder: str, port: int, addr: str) -> None:
+def serve(port: int, addr: str, peers: list[str], secret: str, folder: str) -> None:
     """Run the example with three settings and a constant route."""
     import uvicorn
 
-    os.chdir(folder)
-    os.environ.update(PEERS=addr, ADDR=addr, SECRET=new_secret())
+    os.chdir(tempfile.mkdtemp(dir=folder))
+    os.environ.update(PEERS=",".join(peers), ADDR=addr, SECRET=secret)
     sys.path.append(str(Path(__file__).parents[1] / "examples"))
     import replicated_app as example
 
@@ -153,7 +153,8 @@ def serve(folder: str, port: int, addr: str) -> None:
 
     route.__annotations__["return"] = dict[str, example.Setting]
     example.app.get("/constant")(route)
-    example.app.router.routes.insert(-1, example.app.router.routes.pop())  # each costs a match
+    routes = example.app.router.routes
+    routes.insert(-1, routes.pop())  # a later route would pay for one more comparison
 
     async def run() -> None:
         server = uvicorn.Server(uvicorn.Config(example.app, port=port, log_level="warning"))
@@ -170,13 +171,16 @@ def serve(folder: str, port: int, addr: str) -> None:
 
 
 def requests(seconds: float) -> Row:
-    port, node_port = free_ports(2)
-    with (
-        tempfile.TemporaryDirectory() as folder,
-        Child(serve, folder, port, f"127.0.0.1:{node_port}") as child,
-    ):
-        child.read()
-        urls = [f"http://127.0.0.1:{port}/{path}" for path in ("settings", "constant")]
+    ports, secret = free_ports(6), new_secret()
+    peers = [f"127.0.0.1:{port}" for port in ports[3:]]
+    with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
+        servers = [
+            stack.enter_context(Child(serve, port, addr, peers, secret, folder))
+            for port, addr in zip(ports, peers, strict=False)
+        ]
+        for child in servers:
+            child.read()
+        urls = [f"http://127.0.0.1:{ports[0]}/{path}" for path in ("settings", "constant")]
         rounds = [[ask(url, 1, 16)[0] for url in urls] for _ in range(int(seconds))]
     cached, constant = map(statistics.median, zip(*rounds, strict=True))
     work = f"{cached:.0f} and {constant:.0f} requests per second, 16 connections"

@@ -1,10 +1,10 @@
 """The mapping behind an :class:`~pyswarm.ObjectCache`, which one writer changes while any thread
 reads it.
 
-A lookup that finds its name takes no lock. The writer applies a batch in place, so that its cost
-does not depend on the number of objects. Meanwhile it holds the lock and shows readers an empty
-dict, which makes their lookups miss and wait for the lock. So no reader sees a part of a batch.
-Iteration uses a copy, which is made once after each change.
+An ordinary lookup takes no lock. The writer applies a batch in place, so that its cost does not
+depend on the number of objects. Meanwhile it holds the lock and hides the dicts from readers, which
+makes them wait for the lock. So no reader sees a part of a batch. Iteration uses a copy, which is
+made once after each change.
 """
 
 from __future__ import annotations
@@ -13,10 +13,9 @@ import sys
 import threading
 from collections.abc import ItemsView, Iterator, KeysView, Mapping, ValuesView
 from types import MappingProxyType
-from typing import Generic, TypeVar, overload
+from typing import Generic, TypeVar, cast, overload
 
 from pyswarm.errors import UndecodableObject
-from pyswarm.model.strings import trimmed
 
 S = TypeVar("S")
 D = TypeVar("D")
@@ -24,8 +23,6 @@ D = TypeVar("D")
 
 class Contents(Generic[S]):
     """The specs by name, and the errors of the objects that could not be decoded."""
-
-    __slots__ = ("_errors", "_lock", "_names", "_snapshot", "_specs", "copies", "unlocked")
 
     def __init__(self) -> None:
         self._specs: dict[str, S] = {}
@@ -35,6 +32,8 @@ class Contents(Generic[S]):
         self._lock = threading.RLock()  # a signal handler may read during another read
         self.unlocked: dict[str, S] = self._specs
         """The specs that may be looked up without the lock."""
+        self.unlocked_names: dict[str, str] | None = self._names
+        """The names by which an object can be found to be absent without the lock."""
         self.copies: dict[int, tuple[object, dict[str, S]]] = {}
         """For each thread that is inside ``dict(cache)``, the instruction that makes the copy, and
         the specs that it has yet to look up; see :class:`_Keys`."""
@@ -44,9 +43,10 @@ class Contents(Generic[S]):
         name and contents, or None for a removal."""
         specs, errors, names = self._specs, self._errors, self._names
         with self._lock:
-            self.unlocked, self._snapshot = {}, None
+            self.unlocked, self.unlocked_names, self._snapshot = {}, None, None
             for key, change in changes.items():
-                if (old := names.pop(key, None)) is not None:
+                old = names.pop(key, None) if change is None else names.get(key)
+                if old is not None:
                     errors.pop(old, None)
                     if change is None or change[0] != old:
                         specs.pop(old, None)
@@ -58,15 +58,14 @@ class Contents(Generic[S]):
                         errors[name] = content
                     else:
                         specs[name] = content
-            self.unlocked = specs
+            self.unlocked, self.unlocked_names = specs, names
 
     def find(self, name: object) -> S | None:
         """Return a spec by any spelling of its name, or None. Raises ``UndecodableObject``."""
         if not isinstance(name, str):
             return None
-        key = trimmed(name).lower()
         with self._lock:
-            if (spelling := self._names.get(key)) is None:
+            if (spelling := self._names.get(name.lower())) is None:
                 return None
             if (error := self._errors.get(spelling)) is None:
                 return self._specs[spelling]
@@ -120,14 +119,17 @@ class CachedSpecs(Mapping[str, S]):
     def get(self, name: str, /, default: S | D) -> S | D: ...
     def get(self, name: str, /, default: object = None) -> object:
         """Return the spec of this name, or ``default`` if there is no such object."""
-        spec = self._contents.unlocked.get(name)
-        if spec is None:
-            spec = self._contents.find(name)
-        return default if spec is None else spec
+        contents = self._contents
+        if (spec := contents.unlocked.get(name)) is not None:
+            return spec
+        names = contents.unlocked_names
+        if names is not None and type(name) is str and name.lower() not in names:
+            return default
+        return default if (spec := contents.find(name)) is None else spec
 
     def __contains__(self, name: object) -> bool:
         try:
-            return name in self._contents.unlocked or self._contents.find(name) is not None
+            return name in self._contents.unlocked or self.get(cast("str", name)) is not None
         except UndecodableObject:
             return False
 
