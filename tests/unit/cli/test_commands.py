@@ -106,7 +106,7 @@ def test_plan_refuses_a_malformed_file() -> None:
 
 @pytest.fixture
 def history(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, Any]]:
-    """What the campaign finds, to be filled by the test; the campaign itself does not run."""
+    """Replace the campaign with a stub that reports the violations in the returned list."""
     violations: list[dict[str, Any]] = []
 
     def campaign(*, seeds: int, seconds: float, **_: int) -> dict[str, Any]:

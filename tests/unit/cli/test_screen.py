@@ -14,7 +14,7 @@ from pyswarm.sdk.update_status import UpdateStep
 
 
 class Service:
-    """Has the steps of one update."""
+    """A fake service that yields the given update steps."""
 
     def __init__(self, *steps: UpdateStep) -> None:
         self._steps = steps

@@ -1,8 +1,9 @@
-"""Stack files, and what the docker CLI 28.2 asked of the Engine for each (``cases.jsonl``).
+"""Stack files, compared with the requests that the docker CLI 28.2 sent (``cases.jsonl``).
 
-``requests`` are in their normal form, ``services`` as they were sent. A case is ``right``,
-``newer`` (the CLI refuses the file or loses a part of it; recorded from a file that says the same
-so that it understands it) or ``wrong``: refused, with one of ``lines`` and all of ``says``.
+``requests`` are in normal form, and ``services`` are as they were sent. A case is ``right``,
+``newer`` or ``wrong``. The CLI rejects a ``newer`` file or drops part of it, so it was recorded
+from an equivalent file. A ``wrong`` file must be rejected with one of ``lines`` and all of
+``says``.
 """
 
 from __future__ import annotations
@@ -63,7 +64,7 @@ def test_stack_produces_the_same_requests_as_the_docker_cli(name: str) -> None:
 
 @pytest.mark.parametrize("name", [name for name in CASES if "services" in CASES[name]])
 def test_service_spec_equals_the_one_from_the_docker_cli(name: str) -> None:
-    """So that what one deployed is no change to the other."""
+    """Redeploying a stack with the other tool must therefore change nothing."""
     recorded = json.dumps(CASES[name]["services"])
     recorded = recorded.replace("$DIR", str(FOLDER / name)).replace("$FOLDER", str(FOLDER))
     sent = json.loads(recorded)
@@ -75,7 +76,7 @@ def test_service_spec_equals_the_one_from_the_docker_cli(name: str) -> None:
 
 
 def comparable(spec: ServiceSpec) -> ServiceSpec:
-    """Without ids, and without the order of what the CLI sorts by something else alone."""
+    """Return a spec without ids, and with the lists sorted that the CLI orders only partly."""
     container = spec.task.container
     ports = sorted(spec.endpoint.ports, key=repr)
     secrets = [attrs.evolve(one, secret_id="") for one in container.secrets]

@@ -16,7 +16,7 @@ from unit.compose.test_cases import CASES, WRONG, load
 
 
 def deployed(stack: Stack) -> dict[str, Any]:
-    """The stack's parts as a swarm has them."""
+    """Return the objects that deploying the stack would create."""
     networks = [Network(f"id-{name}", spec) for name, spec in stack.networks.items()]
     ids = {one.spec.name: one.id for one in networks}
     services = []

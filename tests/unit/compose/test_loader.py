@@ -12,7 +12,7 @@ from pyswarm.errors import InvalidArgument
 
 
 def read(*texts: str | bytes, env: Mapping[str, str] | None = None, **files: str | bytes) -> Stack:
-    """The stack ``shop`` of texts; ``files`` stand beside them, with ``_`` for the dot."""
+    """Load the stack ``shop`` from ``texts``. ``files`` are beside them, with ``_`` for a dot."""
     named = {f"/s/{number}.yml": text for number, text in enumerate(texts, 1)}
     beside = {f"/s/{name.replace('_', '.')}": text for name, text in files.items()}
 
@@ -26,7 +26,7 @@ def read(*texts: str | bytes, env: Mapping[str, str] | None = None, **files: str
 
 
 def mistakes(*texts: str | bytes, env: Mapping[str, str] | None = None, **files: str) -> list[str]:
-    """The lines of the refusal."""
+    """Return the lines of the error for an invalid stack."""
     with pytest.raises(InvalidArgument) as refused:
         read(*texts, env=env, **files)
     return str(refused.value).replace("/s/", "").split("\n")

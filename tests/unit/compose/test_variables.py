@@ -23,11 +23,11 @@ def replaced(text: str) -> str:
         "${TAG:?}${TAG?why}${EMPTY?why}": "55",
         "${TAG:+a}${TAG+b}${EMPTY:+c}${EMPTY+d}${NONE:+e}${NONE+f}": "abd",
         "${NONE:-}${NONE-}": "",
-        "${NONE:-$2y$05$abc $TAG $$}": "$2y$05$abc $TAG $$",  # stands as it is
+        "${NONE:-$2y$05$abc $TAG $$}": "$2y$05$abc $TAG $$",  # taken literally
         "${NONE:-${OTHER}}": "o",
         "${NONE:-<${EMPTY:-${TAG}}>}": "<5>",
         "${NONE:-a}b}": "ab}",
-        "${NONE:-{{.Node}}}": "{{.Node}}",  # braces of a template are not ours
+        "${NONE:-{{.Node}}}": "{{.Node}}",  # Go template braces are left alone
         "$TAG-alpine": "5-alpine",
     }.items(),
 )

@@ -62,7 +62,7 @@ async def served(path: Path, network: Any = None) -> AsyncIterator[tuple[Host, s
 
 @asynccontextmanager
 async def a_swarm(path: Path) -> AsyncIterator[Cluster]:
-    """A swarm of one daemon, seen from outside."""
+    """Yield a client of a single-daemon swarm, connected through the control socket."""
     async with served(path) as (_, url), Daemon.connect(url) as daemon:
         await daemon.init()
         yield daemon.cluster
@@ -178,7 +178,7 @@ async def test_status_update_and_backup_work_over_the_control_socket(tmp_path: P
 
 
 async def test_ca_rotation_works_over_the_control_socket(tmp_path: Path) -> None:
-    """Its rotation is watched from outside; over TLS, since in memory nobody has a certificate."""
+    """The test uses TLS, because nodes on an in-memory network have no certificates."""
     async with served(tmp_path, TlsNetwork()) as (_, url), Daemon.connect(url) as daemon:
         await daemon.init(listen_addr="127.0.0.2:0")
         token = await daemon.cluster.join_token()
@@ -205,7 +205,7 @@ async def test_planning_works_over_the_control_socket(tmp_path: Path) -> None:
 
 
 async def test_event_stream_is_resumable_and_lossless(tmp_path: Path) -> None:
-    """From the call on, resumable, and none is lost by a reader that looked away."""
+    """The stream starts at the call, and loses no event when a read is cancelled."""
     async with a_swarm(tmp_path) as cluster:
         events = cluster.events(kinds=["service"])
         await cluster.services.create("one", image="sleeper", replicas=0)
@@ -248,7 +248,6 @@ async def test_daemon_outside_a_swarm_rejects_manager_calls(tmp_path: Path) -> N
 
 
 async def test_worker_daemon_reports_status_and_rejects_manager_calls(tmp_path: Path) -> None:
-    """It says how it is; of the swarm it knows nothing."""
     network = MemoryNetwork()
     async with (
         served(tmp_path / "a", network) as (_, first),
@@ -266,7 +265,7 @@ async def test_worker_daemon_reports_status_and_rejects_manager_calls(tmp_path: 
 
 
 def test_blocking_client_works_over_the_control_socket(tmp_path: Path) -> None:
-    """The same for people who do not await, in another thread than the daemon."""
+    """The client runs in a different thread from the daemon."""
 
     async def main() -> None:
         async with served(tmp_path) as (_, url):
@@ -340,7 +339,7 @@ def frame(*content: Any) -> bytes:
 
 
 async def spoken(url: str, data: bytes) -> list[Any]:
-    """Say ``data`` and hang up; all that the daemon answered."""
+    """Send ``data``, close the sending side, and return all of the daemon's responses."""
     stream = await trio.open_unix_socket(url.removeprefix("unix://"))
     answers = b""
     with trio.fail_after(WAIT_S):
@@ -385,7 +384,7 @@ async def test_misbehaving_peer_loses_only_its_own_connection(tmp_path: Path) ->
 async def test_stream_starts_before_later_requests_are_handled(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Questions that arrive together overtake each other, but none the beginning of a stream."""
+    """Concurrent requests may be reordered, but none overtakes the opening of a stream."""
     begun = []
 
     async def call(client: Any, *_: Any) -> list[Any]:
@@ -422,7 +421,7 @@ async def test_invalid_calls_are_rejected(tmp_path: Path) -> None:
         ):
             with pytest.raises(InvalidArgument):
                 await line.answer(line.send_call(Op.CALL, target, verb, None, ["l", []], ["d", []]))
-        with pytest.raises(Internal):  # a question without its parts
+        with pytest.raises(Internal):  # a call with missing fields
             await line.answer(line.send_call(Op.CALL, "cluster"))
 
 
@@ -456,7 +455,7 @@ async def test_a_client_that_gives_up_stops_its_call(tmp_path: Path) -> None:
 
 
 async def test_socket_is_group_accessible_replaced_if_stale_and_removed(tmp_path: Path) -> None:
-    """For user and group; a stale one is replaced, a living one is not; gone at the end."""
+    """A socket that a running daemon still uses is not replaced."""
     path = tmp_path / "control.sock"
     with socket.socket(socket.AF_UNIX) as stale:
         stale.bind(str(path))
@@ -484,7 +483,7 @@ async def test_socket_is_group_accessible_replaced_if_stale_and_removed(tmp_path
 
 
 def test_a_running_daemon_is_backed_up_by_command(tmp_path: Path) -> None:
-    """By its state directory or its socket; the daemon writes it."""
+    """The command accepts the daemon's state directory or its socket."""
 
     async def main() -> None:
         async with served(tmp_path / "a") as (_, url), Daemon.connect(url) as daemon:
@@ -509,7 +508,7 @@ def test_systemd_is_notified_of_readiness(tmp_path: Path, monkeypatch: pytest.Mo
         monkeypatch.setenv("NOTIFY_SOCKET", str(path))
         notify("READY=1")
         assert told.recv(100) == b"READY=1"
-    notify("STOPPING=1")  # nobody is there any more: no harm
+    notify("STOPPING=1")  # harmless when nothing is listening
 
 
 def test_parts_of_specs_and_objects_round_trip_on_their_own() -> None:

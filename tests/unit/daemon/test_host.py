@@ -1,4 +1,4 @@
-"""A host's states and methods, with the Engine's messages (spec: api-cli A1, A4, A5)."""
+"""A host's states and methods, with the Docker Engine's messages."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from pyswarm.storage import DirectoryInUse
 from swarms import WAIT_S, executor, until
 
 INIT = InitSwarm(listen_addr="127.0.0.2:0")
-"""Over TLS; a network in memory has no listening addresses."""
+"""The listen address matters only with TLS. An in-memory network has none."""
 
 
 @asynccontextmanager
@@ -45,7 +45,7 @@ async def hosted(state_dir: Path, network: Any = None, **options: Any) -> AsyncI
 
 
 def join(manager: Host, token: str, **options: Any) -> JoinSwarm:
-    """How a host joins the swarm of ``manager``."""
+    """Return the request to join the swarm of ``manager``."""
     node = manager.node()
     assert node is not None
     options.setdefault("listen_addr", "127.0.0.3:0")
@@ -57,7 +57,7 @@ async def token_of(one: Host, role: str = "worker") -> str:
 
 
 def manages(one: Host) -> bool:
-    """Whether the swarm can be asked there."""
+    """Return whether the host is a working manager."""
     try:
         return one.member() is not None
     except host_operations.NoManager:
@@ -174,7 +174,6 @@ async def test_restarted_host_keeps_its_id_and_address(tmp_path: Path) -> None:
 
 
 async def test_init_on_an_address_in_use_leaves_the_host_inactive(tmp_path: Path) -> None:
-    """Nothing is left of the try."""
     async with (
         hosted(tmp_path / "a", TlsNetwork()) as one,
         hosted(tmp_path / "b", TlsNetwork()) as other,
@@ -271,7 +270,7 @@ async def test_a_worker_joins_is_promoted_and_leaves(tmp_path: Path) -> None:
 
 
 async def test_leaving_manager_gets_dockers_quorum_warnings(tmp_path: Path) -> None:
-    """The sentences recorded of a real swarm, with three managers and with two of them left."""
+    """The messages were recorded from a Docker swarm with three managers, and with two left."""
     network = MemoryNetwork()
     begins = "You are attempting to leave the swarm on a node that is participating as a manager. "
     ends = (
@@ -325,7 +324,7 @@ async def test_a_refused_join_leaves_nothing(tmp_path: Path) -> None:
 async def test_join_fails_when_the_swarm_has_no_leader(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """And says so; the joiner is as it was."""
+    """The error gives the reason, and the joiner's state is unchanged."""
     monkeypatch.setattr(joining, "NO_LEADER_S", 0.1)
     async with (
         hosted(tmp_path / "a", TlsNetwork()) as one,
@@ -343,7 +342,7 @@ async def test_join_fails_when_the_swarm_has_no_leader(
 async def test_unanswered_join_continues_in_the_background(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Until somebody does; or until it is given up."""
+    """The join continues until a manager answers, or until ``leave`` cancels it."""
     monkeypatch.setattr(host, "JOIN_WAIT_S", 0.05)
     monkeypatch.setattr(founding, "JOIN_RESPONSE_TIMEOUT_S", 0.2)
     network = MemoryNetwork()
@@ -384,7 +383,7 @@ async def test_missing_session_is_reported_in_the_host_status(
 
 
 async def test_force_new_cluster_keeps_tokens_and_the_lock(tmp_path: Path) -> None:
-    """One of two managers is lost: the other goes on alone, locked as it was."""
+    """One of two managers is lost. The other continues alone, with autolock still enabled."""
     network = MemoryNetwork()
     async with hosted(tmp_path / "a", network) as one:
         id = await one.init(attrs.evolve(INIT, spec=SwarmSpec(autolock=True)))
@@ -423,7 +422,7 @@ async def test_a_forced_cluster_takes_the_given_settings(tmp_path: Path) -> None
 
 
 async def test_force_new_cluster_keeps_the_unlock_key_of_the_disk(tmp_path: Path) -> None:
-    """A manager without a quorum knows an older state of the swarm than its disk follows."""
+    """Without a quorum, a manager's store may hold an older unlock key than its disk uses."""
     network = MemoryNetwork()
     async with hosted(tmp_path / "a", network) as one, hosted(tmp_path / "b", network) as other:
         await one.init(attrs.evolve(INIT, spec=SwarmSpec(autolock=True)))

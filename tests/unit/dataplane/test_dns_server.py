@@ -38,7 +38,7 @@ def names(tasks: int = 3) -> Names:
 
 
 def sockets() -> list[socket.socket]:
-    """One for UDP and one for TCP, at the same port."""
+    """Return a UDP and a TCP socket that are bound to the same port."""
     while True:
         listener = socket.create_server((HOST, 0))
         datagrams = socket.socket(type=socket.SOCK_DGRAM)
@@ -92,7 +92,7 @@ class FakeForwarder:
 
 
 def elsewhere(question: DNSRecord, count: int = 1) -> DNSRecord:
-    """An answer with addresses of documentation."""
+    """Return an answer with addresses from the documentation range."""
     answer = question.reply()
     answer.add_answer(
         *[RR(question.q.qname, QTYPE.A, rdata=A(f"192.0.2.{n}"), ttl=60) for n in range(count)]
@@ -110,7 +110,7 @@ def failing(question: DNSRecord) -> DNSRecord:
 async def served(
     *others: FakeForwarder, known: Names | None = None, asker: Asker = BACK
 ) -> AsyncIterator[tuple[str, int]]:
-    """A server's address."""
+    """Run a DNS server, and yield its address."""
     async with trio.open_nursery() as nursery:
         for one in others:
             nursery.start_soon(one.run)

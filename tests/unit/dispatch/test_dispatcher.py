@@ -92,7 +92,7 @@ class DispatcherHarness:
         return opened.session_id
 
     def silent(self) -> tuple[tuple[str, NodeState, str], ...]:
-        """Who fell silent until now, for a leader that looks whenever it is due."""
+        """Run the dispatcher at each deadline up to now, and return the nodes that timed out."""
         found: tuple[tuple[str, NodeState, str], ...] = ()
         while (at := self.dispatcher.wake_at()) is not None and at <= self.now:
             found += self.dispatcher.expired(self.store, at)
@@ -161,7 +161,7 @@ def test_a_new_session_ends_the_old_one() -> None:
     assert isinstance(harness.said()[0], HeartbeatAnswer)
 
 
-# -- silence
+# -- heartbeat timeouts
 
 
 def test_node_is_down_after_three_missed_heartbeats() -> None:
@@ -192,7 +192,7 @@ def test_nothing_is_kept_of_nodes_that_come_and_go() -> None:
 
 
 def test_busy_leader_extends_heartbeat_deadlines() -> None:
-    """What was said meanwhile is still to be read."""
+    """Heartbeats that arrived during the delay may still be unread."""
     harness = DispatcherHarness("n")
     session = harness.open("n")
     deadline = harness.dispatcher.wake_at()
@@ -211,10 +211,10 @@ def test_busy_leader_extends_heartbeat_deadlines() -> None:
 
 
 def test_leader_stalled_before_a_deadline_extends_it() -> None:
-    """In good time for the deadline itself, it heard nobody for most of the time before."""
+    """The leader wakes in time for the deadline, but was stalled for most of the period."""
     harness = DispatcherHarness("n")
     harness.open("n")
-    harness.dispatcher.slept(0.05)  # no more than a busy processor
+    harness.dispatcher.slept(0.05)  # ordinary scheduling delay, which is ignored
     deadline = harness.dispatcher.wake_at()
     assert deadline is not None
     for seconds in (1.0, 2.0):

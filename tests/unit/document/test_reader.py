@@ -21,7 +21,7 @@ def parser(request: Any, monkeypatch: Any) -> Iterator[None]:
 
 
 def typed(node: Any) -> Any:
-    """Plain data of nodes, each scalar as YAML takes it."""
+    """Convert document nodes to plain data, with YAML's scalar types."""
     if isinstance(node, ScalarNode):
         return node.value
     if isinstance(node, MappingNode):

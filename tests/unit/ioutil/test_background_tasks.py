@@ -15,7 +15,7 @@ async def test_background_error_is_raised_without_a_group() -> None:
 
 
 async def test_cancellation_suppresses_a_concurrent_error() -> None:
-    """Who runs this in a task of the system catches errors by class, and no group."""
+    """A caller in a system task catches errors by class, so it must not get an exception group."""
 
     async def fail() -> None:
         try:

@@ -9,7 +9,7 @@ LATER = RECENT_S * 2
 
 
 def told(*visits: tuple[str, float]) -> list[bool]:
-    """What each of the visits (who, and how long after the last one) was told."""
+    """Return the hint for each visit, given as (caller, seconds since the previous visit)."""
     concurrency, now, found = ConcurrencyHint(), 100.0, []
     for who, after in visits:
         now += after

@@ -30,7 +30,7 @@ def post(body: bytes, *headers: str) -> bytes:
 
 
 async def echo(method: str, target: str, headers: Mapping[str, str], body: bytes) -> Response:
-    """Says what it was asked."""
+    """Describe the request in the response, except for a few special targets."""
     if target == "/bug":
         raise LookupError("a bug")
     if target == "/missing":
@@ -62,7 +62,7 @@ def serve(talk: Talk, respond: Any = echo) -> HttpServer:
 
 
 async def rest(stream: Any) -> bytes:
-    """All until the server closes the connection."""
+    """Read until the server closes the connection."""
     found = b""
     while data := await stream.receive_some(65536):
         found += data
@@ -77,7 +77,7 @@ class Answer:
 
 
 def read_all(data: bytes, *methods: str) -> list[Answer]:
-    """The answers in ``data``, to requests of these methods."""
+    """Parse ``data`` as the responses to requests with these methods."""
     found = []
     for method in methods:
         conn = h11.Connection(h11.CLIENT)
@@ -103,7 +103,7 @@ def read_all(data: bytes, *methods: str) -> list[Answer]:
 
 
 def exchanged(sent: bytes, *methods: str, respond: Any = echo) -> list[Answer]:
-    """The answers to ``sent``, which ends the client's side."""
+    """Send ``sent``, close the sending side, and return the responses."""
     got = b""
 
     async def talk(stream: Any) -> None:
@@ -388,7 +388,7 @@ def test_a_stream_that_fails_is_left_without_its_end(caplog: pytest.LogCaptureFi
     assert "gone" in caplog.text
 
 
-# -- whatever comes
+# -- arbitrary input
 
 
 PIECES = [

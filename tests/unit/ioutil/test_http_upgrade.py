@@ -47,7 +47,7 @@ class Source:
 
 
 def serve(talk: Callable[[SocketStream], Awaitable[None]], source: Source | None = None) -> Source:
-    """``talk(client's end)``; the server's task must end by itself once the client is gone."""
+    """Run ``talk(client)``, and check that the server's task ends when the client disconnects."""
     source = source or Source()
 
     async def main() -> None:
@@ -105,7 +105,7 @@ def test_half_closed_client_still_receives_output() -> None:
         sock.shutdown(socket.SHUT_WR)
         await until(stream, b"5,")
 
-    assert serve(talk).closed  # and it is noticed when it goes
+    assert serve(talk).closed  # the server notices the disconnect
 
 
 def test_non_streaming_response_ignores_the_upgrade_header() -> None:
@@ -118,7 +118,10 @@ def test_non_streaming_response_ignores_the_upgrade_header() -> None:
 
 
 def test_client_input_is_fed_to_the_stream() -> None:
-    """Also what came with the head, and that it was all; as fast as the stream takes it."""
+    """This includes data sent with the headers, and end-of-file.
+
+    The stream applies backpressure.
+    """
     source = Source()
 
     async def talk(stream: SocketStream) -> None:

@@ -72,7 +72,7 @@ async def test_caller_cancellation_takes_precedence_over_the_resulting_error() -
 
 
 async def test_cancelling_the_caller_cancels_the_remote_call() -> None:
-    """And waits until it is over there too."""
+    """The caller waits until the remote call has finished too."""
     ended = []
 
     async def wait() -> None:
@@ -89,7 +89,6 @@ async def test_cancelling_the_caller_cancels_the_remote_call() -> None:
 
 
 async def test_stopping_the_loop_fails_pending_and_later_calls() -> None:
-    """A caller is told, one that comes later too."""
     told = []
 
     async def caller() -> None:
@@ -110,7 +109,7 @@ async def test_stopping_the_loop_fails_pending_and_later_calls() -> None:
 
 
 class Numbers:
-    """Gives 1, 2; 3; then ends."""
+    """Yields the batches (1, 2) and (3,), and then ends."""
 
     def __init__(self) -> None:
         self.batches: list[Sequence[int] | None] = [(1, 2), (3,), None]
@@ -128,7 +127,7 @@ class Numbers:
 
 
 async def test_stream_source_is_closed_exactly_once() -> None:
-    """Read to the end, left early, closed by hand, or never begun: closed once each time."""
+    """The stream is exhausted, abandoned, closed explicitly, or never started."""
     loop = trio_loop()
     source = Numbers()
     assert [number async for number in Stream(loop, source)] == [1, 2, 3]

@@ -11,7 +11,7 @@ pytestmark = pytest.mark.long
 
 LIVES = 1_000_000
 PORTS_EVERY = 10
-"""Every so many lives publish a port."""
+"""One task in this many publishes a port."""
 HOLDER = Holder("web", "w" * 25)
 
 

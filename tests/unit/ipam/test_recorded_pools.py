@@ -1,8 +1,8 @@
-"""Subnets recorded from a real swarm (tests/golden/pools.jsonl), with our meant differences.
+"""Subnet allocation, compared with a Docker swarm (tests/golden/pools.jsonl).
 
-There ``ingress`` takes the first block, with us the last one of the last pool: so our n-th network
-has the block of their (n-1)-th. There a released block is given late, with us it is the lowest
-again; so the recordings are followed up to the first removal.
+There are two intended differences. Docker gives ``ingress`` the first block and we give it the
+last, so our network n has the block of Docker's network n-1. Docker reuses a released block late
+and we reuse it first, so the recordings are compared only up to the first removal.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ def options(words: list[str], name: str) -> list[str]:
 
 
 def recorded_order(steps: list[dict[str, Any]]) -> list[str]:
-    """The blocks in the order they were given by the pools: ingress, net1, net2, …"""
+    """Return the blocks in the order of their allocation: ingress, net1, net2, …"""
     order: list[str] = []
     for step in steps:
         if " rm " in step["cmd"] or "--subnet" in step["cmd"]:

@@ -1,4 +1,4 @@
-"""Which address a task gets: the gateway first, then serially, freed ones late."""
+"""Address allocation in a subnet: the gateway first, then serially, and freed addresses last."""
 
 from __future__ import annotations
 

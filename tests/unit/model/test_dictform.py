@@ -108,7 +108,7 @@ def test_errors_include_the_path_of_the_invalid_value(cls: type, data: Any, text
 
 
 def test_node_description_round_trips_completely() -> None:
-    """All of it (spec: objects, 4): its trust, its mode, its storage plugins too."""
+    """This includes the TLS information, FIPS mode and storage plug-ins."""
     said = NodeDescription(
         hostname="box",
         tls=TLSInfo(b"root", b"subject", b"key"),

@@ -94,7 +94,7 @@ REFERENCES = st.builds(
 def test_printed_reference_parses_to_the_same_image(text: str) -> None:
     if not is_image_reference(text):
         first, slash, _ = text.partition("/")
-        no_host = slash and "." in first and "_" in first  # a registry's name that no host can have
+        no_host = slash and "." in first and "_" in first  # not a valid host name
         assert no_host or len(text.partition("@")[0]) >= 64  # like an image's id, or too long
         return
     image = ImageReference.parse(text)

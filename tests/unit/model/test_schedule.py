@@ -51,7 +51,7 @@ def test_due_run_starts_unless_too_late_and_is_otherwise_counted_as_missed() -> 
     assert hourly.due(3600.0, 4 * 3600.0 + LATE_MAX_S) == (4 * 3600.0, 2)
     assert hourly.due(3600.0, 4 * 3600.0 + LATE_MAX_S + 1) == (None, 3)
     last, missed = parse_schedule("* * * * *").due(0.0, 1e9)
-    # Years later, without counting all.
+    # A gap of years is handled without counting every missed run.
     assert last == 1e9 - 1e9 % 60 and missed >= MISSED_COUNT_MAX
 
 

@@ -64,7 +64,7 @@ CASES: list[tuple[dict[str, Any], str, Any]] = [
 
 @pytest.mark.parametrize(("changes", "path", "value"), CASES, ids=lambda case: str(case)[:40])
 def test_a_keyword_changes_its_field_alone(changes: dict[str, Any], path: str, value: Any) -> None:
-    """Put the old value back, and the spec is what it was."""
+    """Restoring the old value restores the original spec."""
     new = changed(FULL, changes)
     assert get(new, path) == value
     *above, last = path.split(".")
@@ -88,7 +88,6 @@ def put(spec: Any, above: list[str], last: str, value: Any) -> Any:
 
 
 def test_keyword_groups_keep_the_fields_that_are_not_named() -> None:
-    """Of a group of keywords only the named part changes."""
     new = changed(FULL, {"update_parallelism": 4})
     assert (new.update.parallelism, new.update.delay) == (4, 3.0)
     new = changed(FULL, {"restart_delay": 1})

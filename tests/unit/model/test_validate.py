@@ -1,4 +1,4 @@
-"""Docker's order of checks and Docker's sentences (spec: objects, sections 2, 3 and 5)."""
+"""Validation uses Docker's order of checks and Docker's messages."""
 
 from __future__ import annotations
 
@@ -202,7 +202,7 @@ def test_users_cannot_create_attachment_tasks() -> None:
 
 
 def test_checks_run_in_dockers_order() -> None:
-    """Each mistake is reported once those before it are mended."""
+    """Each error is reported once the earlier ones are fixed."""
     seen: list[str] = []
 
     def refuse(constraints: Sequence[str]) -> None:

@@ -1,6 +1,7 @@
 """Stored data identifies fields by number, so a number must never change its meaning.
 
-The golden file has the numbers that ever were, of removed fields too; ``--rewrite`` adds new ones.
+The golden file lists every number ever used, including those of removed fields; ``--rewrite`` adds
+new ones.
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ def test_field_numbers_are_never_reassigned(rewrite: bool) -> None:
     "release", sorted(TESTS.glob("released/*/fields.json")), ids=lambda path: path.parent.name
 )
 def test_fields_added_after_a_release_declare_since(release: Path) -> None:
-    """``since``: or else managers of that release end when it is written."""
+    """Without ``since``, managers of that release would halt when the field is written."""
     known: Numbers = json.loads(release.read_text())
     unsaid = [
         f"{cls.__name__}.{field.name}"

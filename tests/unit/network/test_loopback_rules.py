@@ -30,7 +30,7 @@ def view(*members: NetworkMember) -> NetworksView:
 
 
 def opened(found: NetworksView, node: str) -> dict[tuple[str, str], list[str]]:
-    """(end of the address, port) → the tasks that it leads to."""
+    """Return the target tasks of each listener, keyed by (last octet of the address, port)."""
     return {
         (listener.address.rpartition(".")[2], str(listener.port)): [
             one.task_id for one in rule.targets
@@ -52,7 +52,7 @@ def test_a_service_is_open_at_each_port_that_its_tasks_listen_at() -> None:
         ("2", "5432/tcp"): ["t3", "t4"],
         ("2", "80/tcp"): ["t4"],
         ("3", "5432/tcp"): ["t3"],
-        ("4", "80/tcp"): ["t4"],  # the program itself listens at a free port that it was given
+        ("4", "80/tcp"): ["t4"],  # the program itself listens on an assigned free port
     }
 
 
@@ -63,7 +63,7 @@ def test_tasks_with_namespaces_get_their_own_listeners() -> None:
         for one in listener_rules(found, "n1", zone="%router").values()
         for listener in one
     }
-    own = {"10.0.1.2%router", "10.0.1.4%router"}  # not that of its own task, which is there itself
+    own = {"10.0.1.2%router", "10.0.1.4%router"}  # except the local task, which has its own address
     assert rules == own | {loopback_of(NETWORK, f"10.0.1.{end}") for end in (2, 3, 4)}
 
 

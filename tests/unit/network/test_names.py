@@ -126,7 +126,7 @@ def test_tasks_without_networks_of_their_own_get_loopback_addresses(view: Networ
 
 
 def test_incremental_updates_give_the_same_answers_as_a_rebuild(view: NetworksView) -> None:
-    """Nothing is left of tasks that are gone, and nothing is remembered beside the view."""
+    """Removed tasks leave no names behind, and all state can be derived from the view."""
     names, asker = Names(view), Asker(("back", "front"))
     changes = [
         NetworkNews("back", members=(task("db", 3, "10.0.1.7"),), removed_members=("db1",)),

@@ -1,4 +1,4 @@
-"""What requests about nodes and the swarm as a whole do, and what they are refused for."""
+"""Requests about nodes and the swarm as a whole: their effects and their errors."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ def test_manager_that_left_keeps_its_role_until_demoted() -> None:
     harness = ControlHarness()
     harness.node("m", manager=1), harness.node("n", manager=2)
     harness.ask(LeaveNode("m", True))
-    # Its seat is gone.
+    # The node is no longer a Raft member.
     harness.put(attrs.evolve(harness.store.node("m"), role=Role.WORKER, manager=None))
     text = (
         "node m is a cluster manager and is a member of the raft cluster. "
@@ -158,7 +158,7 @@ def test_removing_a_node_revokes_its_certificate() -> None:
 
 
 def test_a_removed_node_stays_listed_for_as_long_as_its_certificate_may_last() -> None:
-    """It may have got it before somebody made certificates shorter."""
+    """Its certificate may have been issued before the expiry was shortened."""
     harness = ControlHarness()
     harness.node("m", manager=1)
     harness.node("w")
@@ -196,7 +196,7 @@ def test_tasks_of_a_removed_node_are_orphans() -> None:
     assert run.state is TaskState.ORPHANED
     assert run.message == "Task belonged to a node that has been deleted"
     assert end.state is TaskState.FAILED
-    # What it reported before it heard of it comes too late.
+    # A report that the node sent before it learnt of its removal is ignored.
     harness.ask(RecordStatuses("w", (("run", status(TaskState.RUNNING, pid=7)),), "m"))
     assert harness.store.task("run") == run
 
@@ -346,7 +346,7 @@ def test_swarm_update_changes_settings_tokens_and_the_unlock_key() -> None:
     assert unlocked.root_ca.manager_token == "m"
 
 
-# -- who may ask
+# -- authorization
 
 
 def test_a_worker_may_leave_and_nothing_else() -> None:

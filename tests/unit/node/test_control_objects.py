@@ -170,7 +170,7 @@ def test_an_overlap_is_refused() -> None:
 
 
 def test_an_exhausted_pool_is_refused_by_name() -> None:
-    """Docker accepts the network in silence, and its services wait for ever."""
+    """Docker accepts the network without an error, and its services wait forever."""
     harness = ControlHarness(default_addr_pools=("10.20.0.0/24", "10.30.0.0/25"), subnet_size=25)
     for name in ("one", "two"):
         harness.ask(network(name))

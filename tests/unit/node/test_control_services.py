@@ -1,4 +1,4 @@
-"""What requests about services are refused for, in Docker's words (spec objects 5)."""
+"""Invalid requests about services are rejected with Docker's messages."""
 
 from __future__ import annotations
 
@@ -325,12 +325,12 @@ def test_orchestrator_writes_do_not_make_an_update_out_of_sequence() -> None:
     assert (changed.endpoint, changed.previous_spec) == (Endpoint(), seen.spec)
     harness.put(attrs.evolve(changed, update_status=status))
     for version in (seen.version, moved.version, moved.version + 100):
-        with pytest.raises(OutOfSequence):  # somebody's spec would be lost
+        with pytest.raises(OutOfSequence):  # it would overwrite another writer's spec
             harness.ask(UpdateService(seen.id, version, web(mode=Replicated(3))))
     back = harness.ask(UpdateService(seen.id, changed.version, None, rollback=True))
     assert back.spec == seen.spec
     for version in (seen.version, changed.version):
-        with pytest.raises(OutOfSequence):  # it is the spec once seen, yet another one between
+        with pytest.raises(OutOfSequence):  # the spec is equal again, but has changed in between
             harness.ask(UpdateService(seen.id, version, web(mode=Replicated(3))))
     harness.put(attrs.evolve(back, update_status=status))
     harness.ask(UpdateService(seen.id, back.version, web(mode=Replicated(3))))
@@ -351,7 +351,7 @@ def test_rollback_swaps_the_current_and_previous_spec() -> None:
 
 
 def test_rolling_back_a_job_runs_it_anew() -> None:
-    """Any change does; there is no rolling update that could end."""
+    """Any change reruns a job, because jobs have no rolling updates."""
     harness = ControlHarness()
     first = harness.ask(CreateService(web(mode=ReplicatedJob(2))))
     changed = harness.ask(UpdateService(first.id, first.version, web(mode=ReplicatedJob(3))))

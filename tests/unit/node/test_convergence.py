@@ -120,7 +120,7 @@ def test_service_state_determines_the_convergence_outcome(case: str) -> None:
 
 
 def test_monitored_waits_for_the_last_period() -> None:
-    """An update under way is not over; a completed one is."""
+    """With ``monitored``, the service converges only when its update has completed."""
     under_way = service(1, update_status=status(UpdateState.UPDATING))
     assert ConvergenceWatcher(under_way, monitored=True).check(store_of(under_way, task(1))) is None
     over = service(1, update_status=status(UpdateState.COMPLETED))
@@ -129,7 +129,7 @@ def test_monitored_waits_for_the_last_period() -> None:
 
 
 def test_rolled_back_spec_is_reported_as_a_failed_update() -> None:
-    """Whoever waited for version 7 and finds 5 was rolled back; who came later was not."""
+    """Only a caller that waited for the rolled-back version sees a failure."""
     back = service(1, update_status=status(UpdateState.ROLLBACK_COMPLETED, "rollback completed"))
     store = store_of(back, task(1))
     wanted = Service("s", back.spec, spec_version=7)

@@ -86,7 +86,7 @@ def test_result_for_another_snapshot_is_ignored() -> None:
 
 
 def refuse(cluster: SteppedCluster, name: str, *, is_final: bool = False) -> list[int]:
-    """The disk refuses all that it holds; the numbers of what it was."""
+    """Fail all pending writes of a host, and return their numbers."""
     host = cluster[name]
     readies, host.unsynced = list(host.unsynced), type(host.unsynced)()
     host.disk.pending.clear()
@@ -96,7 +96,7 @@ def refuse(cluster: SteppedCluster, name: str, *, is_final: bool = False) -> lis
 
 
 def test_failed_writes_are_retried_in_order() -> None:
-    """The rest waits behind it, however much there is and however often it comes."""
+    """Later writes wait behind the failed ones, even if those fail again."""
     cluster = SteppedCluster.formed(3)
     m3 = cluster["m3"]
     m3.is_disk_held = True
@@ -124,7 +124,8 @@ def test_failed_writes_are_retried_in_order() -> None:
 
 
 def test_late_write_failure_causes_no_duplicate_write() -> None:
-    """Given again behind later writes it would cut their entries off, after they were promised."""
+    """Repeating the write after later ones would truncate entries that were already
+    acknowledged."""
     cluster = SteppedCluster.formed(3)
     m3 = cluster["m3"]
     m3.is_disk_held = True
@@ -135,7 +136,7 @@ def test_late_write_failure_causes_no_duplicate_write() -> None:
     cluster.step("m3", Persisted(first.number, m3.member_id, "no room"))
     cluster.wait(RETRY_SECONDS + 0.2)
     assert [ready.number for ready in m3.unsynced][:2] == [first.number, others[0].number]
-    for ready in others:  # a slow disk's last words
+    for ready in others:  # late failures of the first attempt
         cluster.step("m3", Persisted(ready.number, m3.member_id, "no room"))
     m3.is_disk_held = False
     cluster.pump()
@@ -291,7 +292,7 @@ def test_a_forced_swarm_dismisses_the_lost_managers(leaves: bool) -> None:
     worker = next(one for one in m3.store.nodes() if one.addr == "w1")
     assert worker.state is NodeState.READY, "the worker found its manager again"
     assert len(m3.node.manager.replica.configuration.members) == 1
-    # An old manager that comes back all the same is of another epoch: nobody listens to it.
+    # Old managers that return belong to another epoch, so they are ignored.
     cluster.start("m1")
     cluster.start("m2")
     cluster.wait(5.0)
@@ -302,7 +303,7 @@ def test_a_forced_swarm_dismisses_the_lost_managers(leaves: bool) -> None:
 
 
 def test_restarted_manager_assumes_peers_are_reachable_at_first() -> None:
-    """Or a manager that starts again would call its swarm lost before anyone could answer."""
+    """Otherwise it would report a lost quorum before any peer had time to answer."""
     cluster = SteppedCluster.formed(3)
     cluster.crash("m3")
     cluster.cut_off("m1", "m2")

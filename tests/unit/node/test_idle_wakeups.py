@@ -11,7 +11,7 @@ ELECTION_TICKS = 12
 
 
 def longest_nap(cluster: SteppedCluster, host: SteppedHost) -> float:
-    """The most ticks that the node wants to sleep, within a few heartbeats."""
+    """Return the longest sleep, in ticks, that the node requests during ten ticks."""
     naps = []
     for _ in range(10):
         cluster.tick()

@@ -39,7 +39,7 @@ def test_new_leader_sends_heartbeats_while_rebuilding_reconcilers(
 def test_many_nodes_are_marked_unknown_over_several_entries(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """One entry for each part; what waits behind them comes with the last."""
+    """Each batch of nodes gets its own entry, and queued requests wait for the last one."""
     monkeypatch.setattr(leadership, "UNKNOWN_NODES_PER_TURN", 2)
     cluster = SteppedCluster.formed(3, 2)
     cluster.crash("m1")

@@ -124,7 +124,7 @@ def test_promoted_again_a_node_gets_a_new_raft_id() -> None:
 
 @pytest.mark.parametrize("managers", [2, 3])
 def test_demoted_leader_hands_over_and_becomes_a_worker(managers: int) -> None:
-    """It manages its own removal, then another leads, and its node says worker."""
+    """The leader commits its own removal from Raft, and then another manager takes over."""
     cluster = SteppedCluster.formed(managers)
     set_role(cluster, "m1", Role.WORKER, via="m2")
     new = cluster.new_leader(besides="m1")
@@ -169,7 +169,7 @@ def test_the_last_manager_cannot_be_demoted() -> None:
 
 
 def test_a_promoted_node_that_is_away_does_not_vote() -> None:
-    """A learner that never catches up holds up nobody, and can be demoted again."""
+    """A learner that never catches up blocks nothing, and can be demoted again."""
     cluster = SteppedCluster.formed(1, 1)
     cluster.crash("w1")
     leader = cluster["m1"]
@@ -298,7 +298,7 @@ def test_a_demotion_that_would_lose_the_quorum_is_refused() -> None:
 
 
 def test_manager_that_left_can_be_demoted_while_needed_for_quorum() -> None:
-    """Its seat goes in any case, as soon as that costs no quorum."""
+    """It is removed from Raft as soon as that does not endanger the quorum."""
     cluster = SteppedCluster.formed(3)
     cluster.crash("m2")
     cluster.wait(3.0)
@@ -355,7 +355,7 @@ def test_a_leader_does_not_spin_while_a_transfer_holds_back_a_restart() -> None:
 
 
 def test_demotion_before_the_log_arrives_ends_the_membership() -> None:
-    """Promoted and demoted at once: the replica never hears of anyone, and must not stay."""
+    """The node is demoted before it receives any Raft message, and must still drop its replica."""
     cluster = SteppedCluster.formed(2, 1)
     cluster.is_lost = lambda packet: (
         isinstance(packet.message, RaftPacket) and is_for_worker(packet)
@@ -375,7 +375,7 @@ def is_for_worker(packet: Packet) -> bool:
 
 
 def test_follower_answers_do_not_delay_the_halt_of_a_removed_node() -> None:
-    """Between the leader's refusals others answer as well: the ten seconds go on."""
+    """Answers from followers must not reset the ten-second timer of the leader's rejections."""
     cluster = SteppedCluster.formed(2, 1)
     cluster.is_lost = is_for_worker
     leader, follower = cluster["m1"].identity, cluster["m2"].identity

@@ -62,7 +62,7 @@ def raft_for(name: str, packet: Packet) -> bool:
 
 
 def test_join_without_a_leader_fails_and_succeeds_on_retry() -> None:
-    """Through a follower: refused until there is a leader again, and then the same node."""
+    """The join goes through a follower, and the retry creates only one node."""
     cluster = SteppedCluster.formed(3)
     cluster.crash("m1")
     cluster.add("w1")
@@ -78,7 +78,7 @@ def test_join_without_a_leader_fails_and_succeeds_on_retry() -> None:
 
 @pytest.mark.parametrize("token", [WORKER_TOKEN, MANAGER_TOKEN])
 def test_a_joiner_that_dies_before_the_answer_is_seen_to_be_down(token: str) -> None:
-    """It holds no vote, whatever it was to become, and goes like any node that is down."""
+    """It has no vote, whichever role it requested, and can be removed like any down node."""
     cluster = SteppedCluster.formed(1)
     cluster.add("x")
     cluster.ask_to_join("x", token, via="m1")
@@ -116,12 +116,14 @@ def test_joining_twice_with_one_token_makes_two_nodes() -> None:
     assert cluster["m1"].store.count("node") == 3
 
 
-# -- seats
+# -- Raft membership
 
 
 def test_returning_node_finds_managers_that_all_changed_meanwhile() -> None:
-    """Its seat was taken away and given anew meanwhile, and whom it knows has gone: what a manager
-    sends to the seat that it does not know of tells it whom to ask."""
+    """While it was down, the node was demoted and promoted, and all managers that it knew left.
+
+    It finds the current managers from a message that one sends to its new Raft member id.
+    """
     cluster = SteppedCluster.formed(3)
     cluster.crash("m3")
     for name in ("m4", "m5"):
@@ -156,7 +158,7 @@ def test_several_are_promoted_and_demoted_at_once() -> None:
 
 
 def test_the_only_manager_hands_over_to_one_that_is_promoted_with_it() -> None:
-    """The vote comes before the seat is given up: a swarm is never without one."""
+    """The new manager gets its vote before the old one leaves, so there is always a voter."""
     cluster = SteppedCluster.formed(1, 1)
     tokens = [
         cluster.send("m1", wish(cluster, "w1", Role.MANAGER)),
@@ -169,7 +171,7 @@ def test_the_only_manager_hands_over_to_one_that_is_promoted_with_it() -> None:
 
 
 def test_blocked_demotion_does_not_block_other_membership_changes() -> None:
-    """The one who should go has the last vote, since the other is away: it stays for now."""
+    """The demotion of the only voter must wait, because the first promoted node is unreachable."""
     cluster = SteppedCluster.formed(1, 2)
     cluster.is_lost = lambda packet: "w1" in (packet.to, packet.sender)
     for name, role in (("w1", Role.MANAGER), ("m1", Role.WORKER), ("w2", Role.MANAGER)):
@@ -179,7 +181,7 @@ def test_blocked_demotion_does_not_block_other_membership_changes() -> None:
 
 
 def test_a_member_that_is_being_demoted_cannot_be_removed_yet() -> None:
-    """Removed with its seat, a swarm's last voter would take the swarm along."""
+    """Removing the last voter while it is still a Raft member would destroy the swarm."""
     cluster = SteppedCluster.formed(1, 1)
     cluster.is_lost = lambda packet: raft_for("w1", packet)
     cluster.ask("m1", wish(cluster, "w1", Role.MANAGER))
@@ -194,7 +196,7 @@ def test_a_member_that_is_being_demoted_cannot_be_removed_yet() -> None:
 
 
 def test_partitioned_manager_learns_of_its_demotion_from_its_session() -> None:
-    """Raft cannot tell it: all the members that it knows have gone."""
+    """Raft cannot inform the node, because all members that it knows have left."""
     cluster = SteppedCluster.formed(3, 1)
     cluster.is_lost = lambda packet: raft_for("m3", packet)
     cluster.ask("m1", wish(cluster, "w1", Role.MANAGER))
@@ -207,11 +209,11 @@ def test_partitioned_manager_learns_of_its_demotion_from_its_session() -> None:
     assert cluster["m3"].disk.record.member_id == 0
 
 
-# -- what a node may say
+# -- authorization of nodes' messages
 
 
 def test_worker_cannot_change_its_own_spec() -> None:
-    """What it says of itself is its description; labels, role and availability are managers'."""
+    """A worker reports only its description. Managers set its labels, role and availability."""
     cluster = SteppedCluster.formed(1, 1)
     me = cluster["w1"].identity
     store = cluster["m1"].store
@@ -258,8 +260,10 @@ def test_worker_cannot_report_tasks_of_other_nodes() -> None:
 
 @pytest.mark.parametrize("who", ["worker", "removed"])
 def test_former_manager_certificate_cannot_forward_requests(who: str) -> None:
-    """A node that was demoted, or removed so long ago that it is on no list any more, may still
-    have a certificate that calls it a manager: the leader's store decides."""
+    """The leader checks the role in its store, not in the certificate.
+
+    A node may still hold a manager certificate after its demotion, or long after its removal.
+    """
     cluster = SteppedCluster.formed(1, 1)
     node_id = cluster["w1"].node.node_id if who == "worker" else "x" * 25
     identity = Identity(node_id, Role.MANAGER, "swarm")
@@ -294,7 +298,7 @@ def test_worker_cannot_end_another_nodes_session() -> None:
 
 
 def test_revoked_node_stops_at_once() -> None:
-    """Any manager may say so, and nobody else."""
+    """Any manager may report the revocation, but a worker may not."""
     cluster = SteppedCluster.formed(2, 2)
     refusal = SessionRefused("", "permission_denied", "Permission denied: removed from swarm")
     cluster.step("w1", FromPeer(cluster["w2"].identity, "w2", refusal))

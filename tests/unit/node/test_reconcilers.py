@@ -28,7 +28,7 @@ VOLUME = Volume(id="v", spec=VolumeSpec("v", Driver("local")))
 
 
 class Asked:
-    """Notes the kinds it is shown."""
+    """A reconciler that records the kinds of the changes that it receives."""
 
     def __init__(self, due_at: float | None = None) -> None:
         self.due_at = due_at

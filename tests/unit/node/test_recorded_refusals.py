@@ -1,9 +1,8 @@
-"""What a real swarm's managers refused (golden/errors.jsonl), asked of the control API here.
+"""Requests that Docker's managers rejected (golden/errors.jsonl), sent to our control API.
 
-Compared are the sentence, letter by letter (ids apart), and the class of the error with the code
-that stood before the sentence. Left out is what never came to a manager: whatever has no ``rpc
-error`` in front was said by Docker's daemon itself (malformed JSON, versions that are no numbers);
-that is the Docker API's. What differs on purpose is in ``MEANT``.
+The message must match exactly, apart from ids, and the error class must match the gRPC code. Errors
+without an ``rpc error`` prefix, such as those for malformed JSON, came from Docker's daemon and are
+covered by the Engine API tests. ``MEANT`` lists the intended differences.
 """
 
 from __future__ import annotations
@@ -75,7 +74,7 @@ CODES = {
     "InvalidArgument": {"invalid_argument"},
     "AlreadyExists": {"already_exists"},
     "Unimplemented": {"unimplemented"},
-    # A manager that names no code; here the constraint is a bad argument like any other.
+    # Docker gives these errors no code. We report a bad constraint as an invalid argument.
     "Unknown": {"out_of_sequence", "invalid_argument"},
 }
 
@@ -232,11 +231,11 @@ for case in RECORDED:
         ASKED[case] = constraint(named[1])
 
 ELSEWHERE = {
-    # The sentence after "failed: " is that of Go's templates; tests/unit/templating has ours.
+    # The text after "failed: " comes from Go's templates. tests/unit/templating covers ours.
     "service create: template in hostname bad",
     "service create: template unknown field",
     "service create: template bad env",
-    # A request of the control API has labels only, so these cannot be asked: the Docker API's.
+    # The control API can update only labels, so these cases apply only to the Engine API.
     "secrets update: name",
     "configs update: data",
     "configs update: name",
@@ -249,7 +248,7 @@ ELSEWHERE = {
 
 
 def furnished() -> ControlHarness:
-    """The swarm that was asked: a service, a secret, a config, and one that uses both."""
+    """Return a swarm with the objects that the recorded requests refer to."""
     harness = ControlHarness()
     harness.ask(CreateNetwork(NetworkSpec(name="my-network")))
     key = harness.ask(CreateSecret(SecretSpec(name="es1"), sealed(1)))

@@ -50,7 +50,7 @@ def test_a_follower_that_was_away_installs_a_snapshot() -> None:
 
 
 def test_a_snapshot_is_decoded_slice_by_slice(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Meanwhile the follower hears its leader, and keeps the store it had."""
+    """Meanwhile the follower still receives its leader's messages, and keeps its old store."""
     monkeypatch.setattr(store_snapshot, "CHUNK_OBJECTS_MAX", 1)
     cluster = SteppedCluster.formed(3, spec=small_log())
     cluster.cut_off("m3")
@@ -96,7 +96,7 @@ def test_a_follower_that_installed_a_snapshot_can_lead() -> None:
 
 @pytest.mark.parametrize("interval", [0, 4, 10_000])
 def test_single_manager_recovers_its_state_from_disk(interval: int) -> None:
-    """One manager alone: what was confirmed is there again, from snapshot and log."""
+    """Acknowledged writes are recovered from the snapshot and the log."""
     cluster = SteppedCluster.formed(1, spec=small_log(interval))
     create(cluster, *numbered(0, 10))
     cluster.wait(1.0)
@@ -186,7 +186,6 @@ def test_node_record_of_an_unknown_format_is_rejected() -> None:
 
 @pytest.mark.parametrize("syncs", range(8))
 def test_crash_during_init_leaves_a_swarm_or_halts_the_node(syncs: int) -> None:
-    """Either the swarm is there, or the node says that it never was and stops."""
     cluster = SteppedCluster()
     host = cluster.found("m1", is_disk_held=True)
     for _ in range(syncs):

@@ -31,7 +31,7 @@ def test_new_secret_version_takes_over_the_original_name() -> None:
     assert harness.store.by_name("secret", "key").id == second.id
     assert harness.store.by_name("secret", "key_v2").id == first.id
 
-    # What a client has read keeps its meaning, and so does the spec before.
+    # A reference that a client has already read stays valid, and so does the previous spec.
     service = harness.ask(UpdateService(service.id, service.version, web(second.id, "key_v2")))
     assert service.spec == web(second.id, "key")
     with pytest.raises(InvalidArgument, match="secret not found: other"):

@@ -58,7 +58,7 @@ def test_request_that_raises_does_not_affect_other_requests(
 
 
 def test_one_turn_creates_addresses_and_places_a_service() -> None:
-    """Law 4: one entry, and the answer has what the reconcilers added to it."""
+    """The turn is one log entry, and the response includes the reconcilers' changes."""
     cluster = SteppedCluster.formed(1)
     store = cluster["m1"].store
     spec = service_spec("web", image="web", replicas=3, ports=["8080:80"])
@@ -110,7 +110,7 @@ def test_requests_arriving_during_a_turn_share_the_next_one() -> None:
 
 
 def test_new_session_includes_the_changes_of_its_own_turn() -> None:
-    """A node that registers as it was, while its first task of a network is placed, hears of it."""
+    """A node re-registers in the turn that places its first task on a network, and learns of it."""
     cluster = SteppedCluster.formed(1, workers=1)
     network = cluster.ask("m1", CreateNetwork(NetworkSpec(name="back")))
     cluster["m1"].is_disk_held = True

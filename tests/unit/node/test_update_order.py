@@ -1,4 +1,4 @@
-"""Start-first with a fixed host port: refused where it would wait for ever, and only there."""
+"""Start-first with a fixed host port is rejected only where it would wait forever."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Subnets, addresses, ports (spec: networking.md sections 1-3 and 7; recorded: pools.jsonl)."""
+"""Allocation of subnets, addresses and ports, as recorded in ``pools.jsonl``."""
 
 from __future__ import annotations
 
@@ -121,7 +121,7 @@ def test_exhausted_network_serves_waiting_services_when_addresses_are_freed() ->
 
 
 def test_waiting_services_get_addresses_before_waiting_tasks() -> None:
-    """Whoever leads: the harness lets a new leader decide each turn as well."""
+    """A new leader decides the same, which the harness checks at every turn."""
     world = ReconcilerHarness(3)
     network = world.network("small", ipam=IPAMOptions(configs=(IPAMConfig("192.168.0.0/29"),)))
     attached = (NetworkAttachmentConfig(network.id),)
@@ -136,7 +136,7 @@ def test_waiting_services_get_addresses_before_waiting_tasks() -> None:
 
 
 def test_a_task_that_waits_gets_the_same_address_from_a_new_leader() -> None:
-    """What is to be removed is deleted by one reconciler, after addresses are given."""
+    """Removed tasks are deleted after addresses have been allocated, whichever leader decides."""
     world = ReconcilerHarness(3)
     small = world.network("small", ipam=IPAMOptions(configs=(IPAMConfig("192.168.0.0/29"),)))
     other = world.network("other")
@@ -262,7 +262,7 @@ def test_dynamically_assigned_port_conflicts_too() -> None:
 
 
 def test_unallocatable_port_does_not_reserve_the_other_ports() -> None:
-    """Docker takes a service with a port that there is none of; its tasks stay new."""
+    """Docker accepts a service whose port cannot be allocated. Its tasks stay ``NEW``."""
     world = ReconcilerHarness(1)
     impossible = (PortConfig(80, 8080), PortConfig(81, 70_000))
     first = world.create(make_spec("first", ports=impossible))
@@ -289,7 +289,7 @@ def test_tasks_stop_waiting_when_the_unavailable_port_is_removed() -> None:
     assert [task.state for task in world.tasks(service_id)] == [TaskState.NEW] * 2
     world.change(service_id, endpoint=None)
     world.run(5)
-    assert len(world.live(service_id)) == 2  # the second one's turn is far away
+    assert len(world.live(service_id)) == 2  # the second slot is updated much later
 
 
 def test_missing_ingress_keeps_tasks_new_until_it_is_there() -> None:
@@ -303,7 +303,7 @@ def test_missing_ingress_keeps_tasks_new_until_it_is_there() -> None:
 
 
 def test_a_task_that_is_replaced_while_it_waits_ends() -> None:
-    """Nobody else would end it: it never comes to the scheduler."""
+    """The task never reaches the scheduler, so nothing else would shut it down."""
     world = ReconcilerHarness(ingress=False)
     service_id = world.create(make_spec(replicas=1, ports=[PortConfig(80)]))
     world.change(service_id, force=True)

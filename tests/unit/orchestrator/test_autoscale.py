@@ -27,7 +27,7 @@ def load(share: float | None, running: int = 4) -> Load:
         (1.0, 4, (6, "tasks use 100% of their CPU, 70% is the target")),
         (0.2, 4, (2, "tasks use 20% of their CPU, 70% is the target")),
         (0.0, 4, (0, "tasks use 0% of their CPU, 70% is the target")),
-        (1.0, 3, None),  # the fourth is about to help
+        (1.0, 3, None),  # the fourth task is still starting
     ],
 )
 def test_cpu_rule_computes_the_desired_replicas(

@@ -1,7 +1,8 @@
-"""A rotation of the root as a state of the store: who is asked to renew, what ends it.
+"""Root CA rotation in the store: which nodes are asked to renew, and when it completes.
 
-Rules of Swarm's reconciler (thirty nodes in three seconds; a node that is down holds it up until it
-is removed), in virtual time; each turn is decided by freshly rebuilt twins too.
+The rules are those of Swarm's reconciler: thirty nodes every three seconds, and a node that is down
+blocks the rotation until it is removed. The tests run in virtual time, and rebuilt reconcilers must
+decide each turn in the same way.
 """
 
 from __future__ import annotations

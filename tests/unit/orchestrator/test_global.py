@@ -1,4 +1,4 @@
-"""Global services (spec: tasks.md section 5)."""
+"""Global services: one task on each eligible node."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Replicated and global jobs (spec: tasks.md section 8; recorded: rjob, rjob-force, gjob)."""
+"""Replicated and global jobs, including the recorded cases rjob, rjob-force and gjob."""
 
 from __future__ import annotations
 

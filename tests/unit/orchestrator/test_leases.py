@@ -48,7 +48,7 @@ def publishing(name: str, port: int, mode: PublishMode = PublishMode.INGRESS) ->
 
 
 def state(leases: Leases) -> Any:
-    """All that answers depend on."""
+    """Return all state that affects allocations."""
     pool = leases._pool
     assert pool is not None
     return (
@@ -200,7 +200,7 @@ STEPS = st.one_of(
 
 
 def put(tx: Transaction, leases: Leases, what: str, name: str, more: str) -> None:
-    """One random request, refused or not."""
+    """Apply one random request, which may be rejected."""
     if what in ("add", "add-id", "ingress"):
         fields: dict[str, Any] = {}
         if what == "add" and more:

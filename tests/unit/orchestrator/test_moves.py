@@ -126,7 +126,7 @@ def test_drain_during_an_update_reuses_the_updates_task(comes_up: bool) -> None:
 
 
 def mark(world: ReconcilerHarness, places: dict[str, str]) -> None:
-    """What the request does: tasks by id, with the node that each is to move to."""
+    """Mark tasks to move, as a rebalance does. ``places`` maps task ids to their target nodes."""
 
     def work(tx: Any) -> None:
         for task_id, node_id in places.items():

@@ -53,7 +53,7 @@ class Swarm:
         return made
 
     def check_twin(self) -> None:
-        """One made from the store has nothing to add (law 15)."""
+        """Check that a placer rebuilt from the store makes no further changes."""
         if self.placer.wake_at() is None:
             fork = self.store.fork(1000.0)
             Placer.rebuild(self.store, 1000.0).reconcile(fork, (), 1000.0, Rng(1))
@@ -117,7 +117,7 @@ def test_pending_task_is_retried_when_resources_are_freed() -> None:
     swarm.turn(node("a"), task("t1", 1, 3), task("t2", 2, 3))
     assert swarm.places() == {"t1": "a", "t2": ""}
     swarm.turn(replace(swarm.task("t1"), desired_state=TaskState.SHUTDOWN))
-    assert swarm.places()["t2"] == ""  # to be shut down is not to be gone
+    assert swarm.places()["t2"] == ""  # a task holds its resources until it has stopped
     swarm.turn(replace(swarm.task("t1"), state=TaskState.SHUTDOWN))
     assert swarm.places()["t2"] == "a" and swarm.task("t2").err == ""
 
@@ -131,7 +131,7 @@ def test_pending_task_is_not_retried_without_a_relevant_change(
     place = Scheduler._place
 
     def spy(self: Scheduler, group: Any, *rest: Any) -> None:
-        if self is swarm.placer.scheduler:  # and not its twin
+        if self is swarm.placer.scheduler:  # ignore the rebuilt twin
             asked.append(group.key)
         place(self, group, *rest)
 
@@ -190,7 +190,7 @@ def test_tasks_avoid_a_node_on_which_they_failed_five_times() -> None:
     ]
     swarm.turn(*failed[:4])
     swarm.turn(task("t1", 1))
-    assert swarm.places()["t1"] == "a"  # four failures are not looked at
+    assert swarm.places()["t1"] == "a"  # four failures are below the threshold
     swarm.turn(failed[4])
     swarm.turn(task("t2", 2))
     assert swarm.places()["t2"] == "b"
@@ -231,7 +231,7 @@ def test_branches_level_again_after_one_was_full() -> None:
 
 
 class Asked:
-    """Counts what filters are asked, by filter."""
+    """Counts the evaluations of the scheduler's filters."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, scheduler: Scheduler) -> None:
         self.count = 0
@@ -259,8 +259,10 @@ class Asked:
 def test_filters_are_evaluated_only_when_something_that_could_help_changed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A thousand tasks of ten services wait for memory on a hundred nodes; nobody looks again until
-    something they could use changes, and then at that node alone."""
+    """A thousand tasks of ten services wait for memory on a hundred nodes.
+
+    Filters run again only after a change that could help, and only for the changed node.
+    """
     swarm = Swarm()
     few = ResourceRequirements(reservations=Resources(memory_bytes=2 << 30))
     waiting = [
@@ -287,7 +289,7 @@ def test_filters_are_evaluated_only_when_something_that_could_help_changed(
     assert 0 < looked_at(replace(swarm.task("big"), state=TaskState.SHUTDOWN)) < 10
     assert 0 < looked_at(replace(nodes[3], spec=NodeSpec(labels={"a": "b"}))) < 10
     more = NodeDescription("large", resources=Resources(memory_bytes=6 << 30))
-    assert 0 < looked_at(replace(nodes[7], description=more)) < 50  # by ten services, of this node
+    assert 0 < looked_at(replace(nodes[7], description=more)) < 50  # ten services check one node
     assert sorted(at for at in swarm.places().values() if at)[-3:] == ["n07"] * 3
     assert looked_at(delete=(("node", "n42"),)) < 10
 
@@ -318,7 +320,7 @@ def test_task_blocked_by_the_replica_limit_is_retried_when_a_sibling_ends(
 
 
 class BesideDatabase:
-    """Only where a task of the service ``db`` is."""
+    """A filter that accepts only nodes with a task of the service ``db``."""
 
     name = "beside db"
 

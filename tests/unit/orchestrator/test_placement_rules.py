@@ -1,4 +1,4 @@
-"""What people rely on about where tasks go, through all reconcilers (guide: services, nodes)."""
+"""Placement rules from Docker's guides for services and nodes, tested with all reconcilers."""
 
 from __future__ import annotations
 

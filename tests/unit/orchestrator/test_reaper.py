@@ -1,4 +1,4 @@
-"""Task history (spec: tasks.md section 7; recorded: history-default5, history-limits)."""
+"""Task history limits, including the recorded cases history-default5 and history-limits."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""Time lines of a real swarm (golden/updates.jsonl), told again in virtual time.
+"""Timelines of a Docker swarm (golden/updates.jsonl), replayed in virtual time.
 
-The recorded nodes needed some 0.3 s to prepare a task, 1.05 s to stop one and 0.3 s to start one.
-Compared are the states and sentences of the update in their order and, with TOLERANCE, their times;
-how many tasks there were in the end; and the states and desired states of the restarted slots.
+The recorded nodes took about 0.3 s to prepare a task, 1.05 s to stop one and 0.3 s to start one.
+The tests compare the update's states and messages, their times within ``TOLERANCE``, the final
+number of tasks, and the states and desired states of the restarted slots.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ SLEEP, FAIL = Program(**TIMES), Program(**TIMES, ends_after=0.05, exit_code=7)
 
 
 def told(events: list[dict[str, Any]]) -> list[tuple[float, str, str]]:
-    """(time, state, sentence without ids) of the recorded update."""
+    """Return (time, state, message without ids) for each status of the recorded update."""
     return [
         (event["t"], status["State"], _without_id(status["Message"]))
         for event in events

@@ -1,4 +1,4 @@
-"""Replicated services: slots, scaling, victims (spec: tasks.md sections 4 and 6)."""
+"""Replicated services: slots, scaling, and the choice of tasks to remove."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The restart supervisor (spec: tasks.md section 6), and drain and node failure (section 10)."""
+"""The restart supervisor, and the replacement of tasks after a drain or a node failure."""
 
 from __future__ import annotations
 

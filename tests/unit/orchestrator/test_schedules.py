@@ -30,7 +30,7 @@ JOB = "service-job"
 
 
 def due(world: ReconcilerHarness, wall: float) -> tuple[int, int]:
-    """Have the leader look at this time; the runs that began, and the missed ones."""
+    """Run the schedule at this wall time, and return the numbers of started and missed runs."""
     world.now = max(world.now, wall)
     world.turn(lambda tx: run_due(tx, JOB, wall))
     status = world.service(JOB).job_status

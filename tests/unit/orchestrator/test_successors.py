@@ -1,4 +1,4 @@
-"""A task that fails while its successor of a start-first update comes up needs no other one."""
+"""A task that fails while its start-first successor is starting gets no second replacement."""
 
 from __future__ import annotations
 

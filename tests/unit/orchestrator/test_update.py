@@ -1,4 +1,4 @@
-"""Rolling updates and rollbacks, second by second (spec: update.md; recorded: updates.jsonl)."""
+"""Rolling updates and rollbacks, second by second, compared with ``updates.jsonl``."""
 
 from __future__ import annotations
 
@@ -203,7 +203,7 @@ def test_failed_update_is_rolled_back_automatically() -> None:
     after = world.service(WEB)
     assert after.spec == before.spec and after.spec_version == before.spec_version
     assert after.previous_spec is None
-    assert after.spec_written > refused  # who saw the spec between is out of sequence
+    assert after.spec_written > refused  # an update based on the rolled-back spec conflicts
     world.run(30)
     assert state(world) is UpdateState.ROLLBACK_COMPLETED
     assert world.status(WEB).message == "rollback completed"  # type: ignore[union-attr]
@@ -394,7 +394,7 @@ def test_global_service_rolls_over_its_nodes() -> None:
 
 
 def test_slot_whose_last_task_was_removed_gets_the_new_spec() -> None:
-    """The running leader decides it as a new one does (the twins of every turn)."""
+    """The running leader decides like a new one, which the harness checks at every turn."""
     world = ReconcilerHarness(1)
     world.programs["app:1"] = world.programs["app:2"] = Program(ends_after=0.5)
     world.create(make_spec(replicas=1, restart=RestartPolicy(RestartCondition.NONE)))
@@ -443,7 +443,7 @@ def test_new_registry_credentials_restart_tasks_whose_pull_was_denied(
 
 
 def test_a_task_that_an_update_keeps_waits_for_the_one_that_ran_meanwhile() -> None:
-    """The minute begins when it is kept, not when it was made."""
+    """The one-minute wait starts when the update keeps the task, not when the task was created."""
     start_first = UpdateConfig(monitor=1.0, order=UpdateOrder.START_FIRST)
     world = begin(1, start_first, restart=RestartPolicy(delay=1000.0))
     world.programs["app:2"] = Program(stop=30.0)
@@ -600,7 +600,7 @@ def test_programmatic_scaling_does_not_disturb_an_update() -> None:
 
 
 def test_a_rollback_that_keeps_an_older_task_stops_the_newer_one() -> None:
-    """When the rollback comes to slot 2, its first task still starts, and its second one runs."""
+    """When the rollback reaches slot 2, its first task is still starting and its second runs."""
     world = ReconcilerHarness(1)
     world.programs = {"slow": Program(prepare=20.0), "quick": Program(prepare=1.0)}
     one_by_one = UpdateConfig(order=UpdateOrder.START_FIRST)

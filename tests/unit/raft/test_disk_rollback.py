@@ -23,7 +23,7 @@ def group(**settings: Any) -> LocalRaft:
 
 
 def put_back(cluster: LocalRaft, id: int) -> None:
-    """The member's disk is copied; it is started again and goes on; then it gets the copy."""
+    """Copy a member's disk, let the member make progress, and then restore the old copy."""
     cluster.crash(id)
     copy = cluster.nodes[id].disk.copy()
     cluster.restart(id)
@@ -37,7 +37,7 @@ def put_back(cluster: LocalRaft, id: int) -> None:
 def test_rolled_back_disk_is_detected_before_it_votes(changes_leader: bool) -> None:
     cluster = group()
     put_back(cluster, 3)
-    if changes_leader:  # nobody leads who knows what it has acknowledged
+    if changes_leader:  # the new leader does not know what the member acknowledged
         cluster.elect(2)
     told: dict[int, tuple[int, ...]] = {}
     cluster.on_ready = lambda id, ready: told.update({id: ready.lost_disks or told.get(id, ())})
@@ -67,7 +67,7 @@ def test_rollback_is_detected_even_after_the_peers_restart() -> None:
 
 
 def test_log_missing_acknowledged_entries_is_detected() -> None:
-    """A copy of a running member's disk is of its last start."""
+    """The copy is from the current run, so the start count does not reveal the rollback."""
     cluster = group()
     copy = cluster.nodes[3].disk.copy()
     cluster.propose(1, b"b")
@@ -80,13 +80,13 @@ def test_log_missing_acknowledged_entries_is_detected() -> None:
 
 @pytest.mark.parametrize("keeps_writes", [False, True])
 def test_crash_is_not_mistaken_for_a_rollback(keeps_writes: bool) -> None:
-    """What was not yet synced was not promised; neither while the log is compacted."""
+    """Unsynced writes were never acknowledged, so losing them is normal, also during compaction."""
     cluster = group()
     for life in range(6):
         cluster[1].propose(b"%d" % life)
         cluster.settle(1)
         cluster.deliver(3)
-        cluster.process_ready(3)  # and its disk has not answered
+        cluster.process_ready(3)  # the write is not synced yet
         if life % 2:
             cluster.compact(1)
         cluster.crash(3, keep_writes=keeps_writes)
@@ -128,7 +128,7 @@ def test_group_restored_as_a_whole_keeps_working() -> None:
 
 
 def test_disk_without_a_start_count_is_not_reported_as_rolled_back() -> None:
-    """Of a version that did not count, or a storage that keeps term, vote and epoch alone."""
+    """Older versions and some storages keep only the term, the vote and the epoch."""
     cluster = group()
     for _ in range(3):
         cluster.crash(3)
@@ -140,7 +140,7 @@ def test_disk_without_a_start_count_is_not_reported_as_rolled_back() -> None:
 
 
 def test_member_waiting_to_join_writes_nothing() -> None:
-    """So it may still be given another epoch."""
+    """The member can therefore still be given another epoch."""
     replica = Replica(RaftConfig(id=4), Rng(1), hard_state=HardState(epoch=5), counts_starts=True)
     for _ in range(50):
         replica.tick()
@@ -152,7 +152,7 @@ def test_member_waiting_to_join_writes_nothing() -> None:
 
 
 def test_older_member_ignores_the_started_message() -> None:
-    """It reads a pre-vote that the leader has asked for, of which there is none."""
+    """An older member decodes it as a pre-vote for a leadership transfer, which has no effect."""
     told = encode(Started(1, 3, 0, EPOCH, 4, 2**62))
     assert decode(told) == Started(1, 3, 0, EPOCH, 4, 2**62)
     cluster = LocalRaft(3)

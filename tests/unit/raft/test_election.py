@@ -16,7 +16,7 @@ from pyswarm.testing.raft.cluster import EPOCH, LocalRaft
 
 
 def test_every_role_has_an_answer_to_every_message() -> None:
-    """State times input is complete (``Removed`` is dealt with before the role is asked)."""
+    """Every role has a handler for every message except ``Removed``, which is handled earlier."""
     messages = {cls.__name__ for cls in CODES.values()} - {"Removed"} | {"Started"}
     assert set(HANDLERS) == set(Role) == set(NEXT_ROLES)
     for handlers in HANDLERS.values():
@@ -24,7 +24,7 @@ def test_every_role_has_an_answer_to_every_message() -> None:
 
 
 def test_a_follower_campaigns_after_its_timeout_and_never_earlier() -> None:
-    """3.4: the timeout is drawn between once and twice the least."""
+    """3.4: the timeout is random, between the minimum and twice the minimum."""
     drawn = set()
     for seed in range(40):
         cluster = LocalRaft(3)
@@ -63,7 +63,7 @@ def test_a_single_member_leads_only_when_its_vote_is_on_disk() -> None:
 
 
 def test_votes_and_requests_wait_for_the_disk() -> None:
-    """A vote granted twice after a crash would elect two leaders (3.4): it is a promise."""
+    """3.4: a vote is synced before it is sent, or a crash could lead to two leaders."""
     cluster = LocalRaft(3, pre_vote=False)
     cluster[1].campaign()
     ready = cluster[1].ready()
@@ -80,7 +80,7 @@ def test_votes_and_requests_wait_for_the_disk() -> None:
 
 @pytest.mark.parametrize("synced", [True, False])
 def test_no_second_vote_in_a_term_after_a_restart(synced: bool) -> None:
-    """Who lost its vote in a crash cannot have sent it; who sent it remembers."""
+    """A vote that a crash lost was never sent, and a vote that was sent survives."""
     cluster = LocalRaft(3, pre_vote=False)
     cluster[1].campaign()
     cluster.settle(1)
@@ -119,7 +119,7 @@ def test_a_vote_goes_only_to_a_log_that_is_as_up_to_date(
 
 
 def test_a_returning_member_disturbs_nobody() -> None:
-    """9.6: it asks with PreVote, is not listened to, and its term has not moved."""
+    """9.6: the other members reject its pre-votes, so its term does not increase."""
     cluster = LocalRaft(3)
     cluster.elect(1)
     term = cluster[1].term
@@ -135,7 +135,7 @@ def test_a_returning_member_disturbs_nobody() -> None:
 
 
 def test_without_prevote_followers_ignore_votes_while_they_have_a_leader() -> None:
-    """4.2.3: who hears a leader does not even look at a request for votes."""
+    """4.2.3: a follower with a live leader does not even adopt the request's term."""
     cluster = LocalRaft(3, pre_vote=False)
     cluster.elect(1)
     term = cluster[1].term
@@ -194,7 +194,7 @@ def test_a_refused_candidate_waits_as_a_follower() -> None:
 
 
 def test_split_votes_are_resolved_by_new_timeouts() -> None:
-    """3.4: two candidates at the same moment; nobody wins, then somebody does."""
+    """3.4: two simultaneous candidates split the vote, and a later election succeeds."""
     cluster = LocalRaft(4, pre_vote=False)
     cluster[1].campaign()
     cluster[2].campaign()
@@ -231,7 +231,7 @@ def test_repeated_votes_count_once() -> None:
 
 
 def test_a_clock_that_jumps_does_not_harm_a_healthy_cluster() -> None:
-    """A follower whose host slept wakes to a burst of ticks: it asks, and is not listened to."""
+    """A follower wakes from suspension to a burst of ticks, and its pre-vote is rejected."""
     cluster = LocalRaft(3)
     cluster.elect(1)
     term = cluster[1].term
@@ -275,7 +275,7 @@ def test_messages_of_another_epoch_or_address_are_dropped(change: dict[str, int]
 
 
 def test_a_crash_of_the_leader_is_overcome_within_two_seconds_at_p99() -> None:
-    """The default timings' promise, in ticks of 50 ms: 500 crashes of one leader of three."""
+    """This uses the default timings, ticks of 50 ms, and 500 leader crashes in groups of three."""
     ticks: list[int] = []
     for seed in range(500):
         cluster = LocalRaft(3)

@@ -66,7 +66,7 @@ def test_a_learner_that_lags_is_not_promoted() -> None:
 
 
 def test_a_learner_promoted_just_before_it_lags_holds_nothing_up() -> None:
-    """Its vote counts from the moment of the entry; the others are still a majority."""
+    """Its vote counts as soon as the entry is appended, but the others still form a majority."""
     cluster = LocalRaft(3)
     cluster.elect(1)
     join(cluster, 1, promote=False)
@@ -144,7 +144,7 @@ def test_only_one_membership_change_may_be_in_progress() -> None:
 
 
 def test_no_change_before_the_noop_is_committed() -> None:
-    """Ongaro's correction of July 2015: a change under an old leader may still be about."""
+    """Ongaro's correction of July 2015: an earlier leader's change may still be uncommitted."""
     cluster = LocalRaft(3)
     cluster[1].campaign()
     while cluster[1].role is not Role.LEADER:
@@ -158,7 +158,7 @@ def test_no_change_before_the_noop_is_committed() -> None:
 
 
 def test_an_uncommitted_change_is_lost_with_its_leader() -> None:
-    """Its followers go back to the configuration before; the id was never given."""
+    """The old leader reverts to the previous configuration, and the member id stays unused."""
     cluster = LocalRaft(3)
     cluster.elect(1)
     cluster.isolate(1)
@@ -215,7 +215,7 @@ def test_a_member_removed_while_it_was_cut_off_learns_it_from_anyone() -> None:
 
 
 def test_removed_member_learns_of_its_removal_from_a_former_learner() -> None:
-    """All the voters it knows are gone; a learner of its time leads what is left."""
+    """All voters that it knows have left, and a former learner now leads."""
     cluster = LocalRaft(3, learners=1)
     cluster.elect(1)
     cluster.isolate(3)
@@ -237,7 +237,7 @@ def test_removed_member_learns_of_its_removal_from_a_former_learner() -> None:
 
 
 def test_a_learner_removed_while_it_was_cut_off_asks_and_learns() -> None:
-    """It never stands for election, but it wonders."""
+    """A learner never campaigns, but it still contacts the group when it hears from no leader."""
     cluster = LocalRaft(3, learners=1)
     cluster.elect(1)
     cluster.isolate(4)
@@ -367,7 +367,7 @@ def test_a_change_that_leaves_no_majority_is_refused() -> None:
     cluster[1].propose_membership(DemoteMember(3))
     cluster.stabilize()
     assert cluster[1].committed_configuration.voters == (1, 2)
-    cluster[1].propose_membership(AddMember(voter=True))  # of three two are in touch
+    cluster[1].propose_membership(AddMember(voter=True))  # two of the three voters are reachable
     cluster.stabilize()
     assert cluster[1].committed_configuration.voters == (1, 2, 4)
 

@@ -17,7 +17,7 @@ def group_of(count: int, id: int = 1, seed: int = 0) -> Replica:
 
 
 def settle(replica: Replica) -> bool:
-    """Everything done at once; True if there was anything."""
+    """Process every pending ``Ready``, and return whether there was any."""
     something = False
     while ready := replica.ready():
         something = True

@@ -11,7 +11,7 @@ from pyswarm.testing.raft.cluster import EPOCH, LocalRaft
 
 
 def answered(cluster: LocalRaft, id: int) -> list[object]:
-    """The marks of the reads that this member may answer."""
+    """Return the contexts of the reads that this member may answer."""
     return [ctx for ctx, _ in cluster.nodes[id].reads]
 
 
@@ -26,7 +26,7 @@ def test_a_read_is_answered_at_the_commit_index(reader: int) -> None:
 
 
 def test_a_leader_that_is_cut_off_answers_no_read() -> None:
-    """6.4: another one may have been elected; it gives the reads back when it notices."""
+    """6.4: another leader may have been elected. The reads are aborted when this one steps down."""
     cluster = LocalRaft(3)
     cluster.elect(1)
     cluster.isolate(1)

@@ -32,7 +32,7 @@ HEADER = FileHeader(SEGMENT, 7, 41, b"swarm", b"node", salt=b"s" * 16)
 
 
 class XorSeal:
-    """A seal that shows what the codec hands to one: nonce and header are part of the tag."""
+    """A fake cipher whose tag covers the nonce and the header, to check what the codec passes."""
 
     def encrypt(self, nonce: bytes, data: bytes, associated: bytes) -> bytes:
         return bytes(byte ^ 0xA5 for byte in data) + self.tag(nonce, data, associated)
@@ -123,8 +123,10 @@ def test_record_from_another_file_is_not_accepted() -> None:
 
 
 def test_command_data_resembling_a_record_is_not_read_as_one() -> None:
-    """A user's data may hold anything, a later group's record too: at its place it does not check,
-    so a torn tail with it stays a torn tail."""
+    """User data may contain what looks like a later record.
+
+    Its checksum is invalid at that offset, so a torn tail that contains it is still a torn tail.
+    """
     made = codec()
     begin = file_of(made, [(1, b"x")])
     fake = made.encode_group([(1, b"y")], HEADER_BYTES, 99)

@@ -98,7 +98,7 @@ def test_an_append_is_bounded_in_bytes_and_the_window_in_appends() -> None:
 
 
 def test_a_leader_counts_itself_only_when_its_disk_is_done() -> None:
-    """10.2.1: it may send first, but its own vote for the entry is its disk's."""
+    """10.2.1: the leader may send before it syncs, but counts itself only afterwards."""
     cluster = LocalRaft(3)
     cluster.elect(1)
     commit = cluster[1].commit_index
@@ -170,7 +170,7 @@ def test_figure_3_6_every_divergent_log_becomes_the_leaders(follower: list[int])
 
 
 def test_a_conflict_of_many_terms_is_skipped_term_by_term() -> None:
-    """3.5, end: one rejection a conflicting term, not one an entry."""
+    """3.5, end: the follower rejects once per conflicting term, not once per entry."""
     cluster = LocalRaft(3, pre_vote=False)
     give_log(cluster, 1, [2] * 50 + [9] * 50)
     give_log(cluster, 2, [2] * 50 + [9] * 50)
@@ -390,7 +390,7 @@ def test_restart_keeps_everything_that_was_synced() -> None:
 
 
 def test_heartbeat_never_commits_beyond_the_followers_log() -> None:
-    """A leader names what was acknowledged to it: a log that ends before has lost something."""
+    """A heartbeat commits only acknowledged entries, so a shorter log must have lost some."""
     cluster = LocalRaft(3)
     cluster[1].step(Heartbeat(1, 2, 5, EPOCH, 99, 1))
     assert cluster[1].commit_index == 0
@@ -428,7 +428,7 @@ def test_a_member_starts_from_a_disk_with_a_kept_tail() -> None:
 
 
 def test_very_many_committed_entries_come_in_portions() -> None:
-    """After a restart; heartbeats and reads go between them."""
+    """This happens after a restart. Heartbeats and reads are served between the batches."""
     cluster = LocalRaft(1)
     give_log(cluster, 1, [2] * 10_000)
     cluster[1].campaign()

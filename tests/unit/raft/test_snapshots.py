@@ -37,7 +37,7 @@ def lagging_cluster(commands: int = 20, keep: int = 0, **settings: int) -> Local
 
 
 def beat(cluster: LocalRaft) -> None:
-    """One heartbeat there and back, so that the leader sees member 3 again."""
+    """Exchange one heartbeat, so that the leader sees member 3 again."""
     cluster.tick(1, 3)
     for id in (1, 3):
         cluster.settle(id)
@@ -45,7 +45,7 @@ def beat(cluster: LocalRaft) -> None:
 
 
 def snapshot_begins(cluster: LocalRaft) -> list[InstallSnapshot]:
-    """Goes on until the first chunks are on their way; gives them back."""
+    """Run until the first snapshot chunks are in flight, and return them."""
     for _ in range(10):
         beat(cluster)
         cluster.settle(1)
@@ -117,7 +117,7 @@ def test_a_damaged_chunk_is_asked_for_again() -> None:
     cluster.settle(3)
     (reply,) = cluster.messages
     assert isinstance(reply, SnapshotReply) and reply.next_chunk == chunk.chunk
-    # A chunk that is sound by itself and belongs to something else: all begins anew.
+    # A chunk with a valid checksum but from another snapshot restarts the transfer.
     data = b"x" * 16
     cluster[3].step(attrs.evolve(chunk, data=data, checksum=zlib.crc32(data)))
     cluster.messages.clear()
@@ -140,7 +140,7 @@ def test_a_receiver_that_restarts_begins_anew() -> None:
 
 
 def test_snapshot_and_concurrent_appends_leave_a_consistent_log() -> None:
-    """An append that is ahead of the snapshot arrives first; and one that is behind, after."""
+    """An append arrives before the snapshot that it follows, and again afterwards."""
     cluster = lagging_cluster()
     chunks = snapshot_begins(cluster)
     assert len(chunks) == 4

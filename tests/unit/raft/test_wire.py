@@ -156,7 +156,7 @@ def test_forcing_a_new_cluster_keeps_the_log_and_leaves_the_others_out() -> None
     assert [entry.data for entry in applied if entry.kind == EntryKind.NORMAL] == [b"a", b"b"]
     assert replica.is_leader_ready
     before = replica.term
-    replica.step(Heartbeat(2, 1, before + 5, EPOCH, 0, 1))  # the old cluster calls
+    replica.step(Heartbeat(2, 1, before + 5, EPOCH, 0, 1))  # a heartbeat from the old cluster
     assert replica.term == before
 
 

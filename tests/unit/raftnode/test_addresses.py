@@ -80,7 +80,7 @@ def test_all_members_come_back_at_new_addresses() -> None:
 
 
 def test_initial_addresses_do_not_override_a_later_move() -> None:
-    """Programs go on naming the founders as they were."""
+    """Programs keep passing the original ``founders`` after a member has moved."""
 
     async def story() -> None:
         group, founders = Group(), {1: "a", 2: "b", 3: "c"}
@@ -102,7 +102,7 @@ def test_initial_addresses_do_not_override_a_later_move() -> None:
 
 
 async def test_member_on_a_wildcard_address_advertises_a_reachable_one(monkeypatch) -> None:
-    """The founders are told it at their start, a newcomer learns it from who reaches it."""
+    """Founders find their address in ``founders``. A new member learns it from its peers."""
     told: set[str] = set()
     receive = RaftNode.receive
 

@@ -26,7 +26,7 @@ FOUNDERS = {1: "a", 2: "b", 3: "c"}
 
 
 class EventLog:
-    """A member's machine, disk and wire, which note what is done with them."""
+    """A state machine whose log also records the operations of the disk and the transport."""
 
     def __init__(self) -> None:
         self.told: list[str] = []
@@ -42,7 +42,7 @@ class EventLog:
 
 
 class QuickDisk(MemoryStorage):
-    """What is written is there before ``submit`` returns."""
+    """Completes each write before ``submit`` returns."""
 
     def __init__(self, event_log: EventLog) -> None:
         super().__init__()

@@ -70,7 +70,7 @@ class Wire:
 
 
 def in_virtual_time(story: Callable[[], Awaitable[None]]) -> Callable[[], None]:
-    """Whoever waits long is kept waiting for no time."""
+    """Run an async test under a clock that skips all waiting."""
 
     def test() -> None:
         trio.run(story, clock=MockClock(autojump_threshold=0))
@@ -126,7 +126,7 @@ async def test_unknown_peer_is_ignored_until_it_completes_a_handshake() -> None:
 
 @in_virtual_time
 async def test_version_mismatch_is_reported_on_both_sides() -> None:
-    """Both sides can say what is wrong, and do not go on telling each other."""
+    """Both sides can report the mismatch, and they do not repeat the handshake forever."""
     wire = Wire("a")
     async with run_raft(member(1, wire)) as node:
         await trio.sleep(REPEAT_SECONDS)
@@ -165,7 +165,8 @@ async def test_a_member_that_lost_its_disk_is_refused_and_ends() -> None:
                 await trio.sleep_forever()
         assert lost.status().vote in (None, 3), "for nobody else"
         await until(lambda: any("c" in nodes[id].refused for id in (1, 2)))
-        await until(lambda: nodes[1].leader in (1, 2))  # if it was the third, it is missed first
+        # If member 3 was the leader, this waits for an election.
+        await until(lambda: nodes[1].leader in (1, 2))
         assert await nodes[1].propose(b"x", timeout=60.0) == b"x"
         async with run_raft(member(3, MemoryTransport(hub, "c"), disks[3])) as back:
             assert await back.propose(b"x", timeout=60.0) == b"x"
@@ -174,7 +175,7 @@ async def test_a_member_that_lost_its_disk_is_refused_and_ends() -> None:
 
 
 def copied(disk: MemoryStorage) -> MemoryStorage:
-    """What lies on the disk of a member that is stopped."""
+    """Return a copy of a stopped member's disk."""
     found, copy = disk.load(), MemoryStorage(deliver=lambda job: job())
     copy.instance = disk.instance
     copy.submit(Batch(found.hard_state, found.entries, found.snapshot), lambda error: None)
@@ -212,7 +213,7 @@ async def test_a_member_with_an_older_copy_of_its_disk_is_named_and_ends() -> No
 
 @in_virtual_time
 async def test_member_rejected_for_a_lost_disk_grants_no_more_votes() -> None:
-    """Not even what it was about to write."""
+    """This includes a vote that it was about to write."""
     for is_refused in (False, True):
         written: list[Callable[[], object]] = []
         wire, disk = Wire("a"), MemoryStorage(deliver=written.append)
@@ -222,7 +223,7 @@ async def test_member_rejected_for_a_lost_disk_grants_no_more_votes() -> None:
                 await wait_all_tasks_blocked()
                 while written:
                     written.pop(0)()
-                await trio.sleep(0.15)  # it promises nothing for as long as it asks whether it may
+                await trio.sleep(0.15)  # it grants no vote until its start-up check has finished
                 heard(node, "b", Frame.HANDSHAKE, (FRAME_VERSION, False, 2, b"disk of 2"))
                 vote = VoteRequest(1, 2, 9, node.replica.epoch, 9, 9, transfer=True)
                 heard(node, "b", Frame.MESSAGE, to_form(vote))

@@ -21,7 +21,7 @@ run = partial(trio.run, clock=MockClock(autojump_threshold=0))
 
 
 class Words(list[str]):
-    """A sound one."""
+    """A correct state machine."""
 
     def apply(self, command: bytes) -> None:
         if command == b"bad":
@@ -90,7 +90,6 @@ async def fill(node: RaftNode, count: int = 30) -> None:
     ],
 )
 def test_snapshot_failure_is_reported_and_loses_no_command(machine: Words, said: str) -> None:
-    """And no command that was confirmed is lost."""
     disk = MemoryStorage()
     with pytest.raises(ExceptionGroup, match=said):
         run(fill, member(machine, disk))

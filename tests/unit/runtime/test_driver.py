@@ -20,7 +20,7 @@ WAKE = "wake"
 
 
 class Clock:
-    """trio's own, which a test may let run by itself."""
+    """trio's clock, which a test may replace with a mock."""
 
     def monotonic(self) -> float:
         return trio.current_time()
@@ -30,7 +30,7 @@ class Clock:
 
 
 class Recorder:
-    """A machine that remembers, and has every input performed."""
+    """A state machine that records each input and returns it as an effect."""
 
     def __init__(self) -> None:
         self.taken: list[Any] = []

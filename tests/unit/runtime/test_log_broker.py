@@ -25,7 +25,7 @@ READER, READER_ADDR, STREAM = SimpleNamespace(swarm_id="s", is_manager=True, nod
 
 
 class Node:
-    """What a desk needs of its node: an executor whose one task wrote a line and goes on."""
+    """A fake node for the log broker, whose only task has logged a line and keeps running."""
 
     def __init__(self) -> None:
         self.message_handlers: dict[type, Any] = {}
@@ -55,7 +55,7 @@ class Node:
 
 @pytest.mark.parametrize("answered", [1, 2])
 def test_reader_that_stops_early_ends_only_its_own_stream(answered: int) -> None:
-    """Between two questions, and while the node waits for lines."""
+    """The reader stops between two requests, or while the node is waiting for lines."""
 
     async def main() -> None:
         node = Node()
@@ -81,7 +81,7 @@ def test_reader_that_stops_early_ends_only_its_own_stream(answered: int) -> None
 
 
 async def test_logs_that_cannot_be_read_are_an_error_of_their_reader_alone() -> None:
-    """Of a task here as of one on another node."""
+    """This holds for local tasks and for tasks on other nodes."""
     node, taken = Node(), []
     node.error = InvalidArgument("the log driver cannot read")
 

@@ -32,6 +32,6 @@ async def test_text_and_bytes_are_payloads(answer: Any) -> None:
 
 @pytest.mark.parametrize("answer", [16, None, [1, 2], True])
 async def test_other_payload_types_reject_the_task(answer: Any) -> None:
-    """A number least of all: it would make a secret of so many zeros."""
+    """A number is the dangerous case, because ``bytes(n)`` would be a secret of n zero bytes."""
     with pytest.raises(TaskRejected, match=r"^secret key: driver vault failed: TypeError$"):
         await vault(answer).fetch(SOURCE)

@@ -1,4 +1,4 @@
-"""The constraint language: spec/scheduler.md section 3 and what a real swarm answered."""
+"""The constraint language, checked against the answers of a Docker swarm."""
 
 from __future__ import annotations
 
@@ -149,7 +149,8 @@ FLEET = Node(
         ("node.hostname in (web.12*)", False),
         ("node.hostname in (*e*-1*)", True),
         ("node.hostname in (*1*2*2)", False),
-        ("node.labels.long in (*a*a*a*a*a*a*a*b)", False),  # at once, however many stars
+        # Many wildcards must not cause backtracking.
+        ("node.labels.long in (*a*a*a*a*a*a*a*b)", False),
         ("node.ip in (10.0.*)", True),
         ("node.hostname==web-* or node.role==manager", False),
         ("node.ip in (10.1.0.0/16, 10.0.3.7)", True),
@@ -170,8 +171,8 @@ FLEET = Node(
         ("node.labels.missing < 5", False),
         ("node.labels.ram==8 or node.labels.gpu exists", True),
         ("node.labels.ram==8 or node.id==f2 or node.ip==10.0.0.1", False),
-        ("node.labels.zone==boston or new york", False),  # a value, as in Swarm
-        ("services==cache", True),  # as far as the node itself can tell
+        ("node.labels.zone==boston or new york", False),  # "or" is part of the value, as in Swarm
+        ("services==cache", True),  # the node's own attributes do not rule it out
     ],
 )
 def test_extended_operators_match_and_round_trip(text: str, holds: bool) -> None:

@@ -123,7 +123,7 @@ def test_the_ranking_under_preferences_counts_branches_without_the_task() -> Non
 
 
 class Last:
-    """The node known for the shortest time."""
+    """A strategy that prefers the newest node."""
 
     name = "last"
     by_shape = True

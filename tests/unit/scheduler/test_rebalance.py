@@ -18,7 +18,7 @@ def moves(
     scheduler: Scheduler | None = None,
     max_moves: int | None = None,
 ) -> tuple[Move, ...]:
-    """With the tasks of each service running ``on`` these nodes, in the order of their slots."""
+    """Return the rebalancing moves. ``on`` lists the nodes of each service's tasks, by slot."""
     data = parse_plan({"nodes": nodes, "services": services})
     planned = data.run()
     scheduler = scheduler or Scheduler()

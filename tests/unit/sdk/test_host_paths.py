@@ -1,4 +1,4 @@
-"""Sources of binds that are relative, as docker's command line takes them."""
+"""Relative bind mount sources are resolved as in the docker CLI."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ async def test_relative_bind_sources_are_resolved_in_process(here: Path) -> None
 async def test_relative_bind_sources_are_resolved_by_the_daemon_client(
     here: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its client does it: the daemon may run in another directory."""
+    """The client resolves them, because the daemon may run in another directory."""
     monkeypatch.setattr(services, "with_host_paths", lambda given: given)
     config = HostConfig(state_dir=here, executor=executor, name="one")
     async with (

@@ -28,7 +28,7 @@ NOBODY = Unavailable("the node does not answer")
 
 
 class FakeLogBroker:
-    """Each task wrote its id, on a node that answers or not."""
+    """Returns each task's id as its only log line, or fails for the nodes in ``broken``."""
 
     def __init__(self, broken: Mapping[str, SwarmError]) -> None:
         self.broken = broken
@@ -49,7 +49,7 @@ def task(id: str, node: str, state: TaskState = TaskState.RUNNING, driver: str =
 async def read(
     broker: FakeLogBroker, tasks: Iterable[Task], task_id: str = "", **options: Any
 ) -> tuple[list[str], SwarmError | None]:
-    """The lines, and the error at the end."""
+    """Read the logs, and return the lines and the final error."""
     store = Store()
     tx = store.begin(1, 1.0)
     for id, state in (("up", NodeState.READY), ("mute", NodeState.READY), ("down", NodeState.DOWN)):

@@ -1,4 +1,4 @@
-"""A service's references to secrets and configs, and the resulting files (spec: 2, 3)."""
+"""A service's references to secrets and configs, and the resulting files."""
 
 from __future__ import annotations
 

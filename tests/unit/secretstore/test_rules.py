@@ -1,4 +1,4 @@
-"""Name and size rules, with Docker's error messages (spec: secrets-configs, 1)."""
+"""Name and size rules, with Docker's error messages."""
 
 from __future__ import annotations
 

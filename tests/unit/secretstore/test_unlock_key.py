@@ -1,4 +1,4 @@
-"""The unlock key's text form (spec: security, 7)."""
+"""The unlock key's text form."""
 
 from __future__ import annotations
 

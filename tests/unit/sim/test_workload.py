@@ -19,8 +19,10 @@ WHY = Reason("test")
 
 
 def asked(*members: Member, left: str = "") -> set[tuple[str, Role]]:
-    """What changes of a role are asked for, of four nodes that all should be managers but the last,
-    where these hold the seats."""
+    """Return the role changes that the workload requests, given these Raft members.
+
+    Of the four nodes, all but the last should be managers.
+    """
     configuration = Configuration(members, len(members) + 1)
     replica = SimpleNamespace(configuration=configuration)
     machine = SimpleNamespace(manager=SimpleNamespace(replica=replica))

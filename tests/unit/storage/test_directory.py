@@ -84,7 +84,7 @@ async def test_autolock_can_be_enabled_and_disabled(tmp_path) -> None:
     assert await directory.rewrap(KEK, 4) is True
     assert directory.ring.ids == (1, 2), "the log still needs the old one"
     await put(log, batch(entry(6)), batch(snap=snapshot(6)))
-    await directory.state.flush()  # the old key goes after the answer
+    await directory.state.flush()  # the old key is dropped after the write completes
     assert directory.ring.ids == (2,)
     await directory.aclose()
     for path in tmp_path.rglob("*"):

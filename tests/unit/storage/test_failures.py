@@ -93,8 +93,10 @@ def test_a_full_disk_refuses_and_recovers(tmp_path, operation, when, code) -> No
 
 @pytest.mark.parametrize("operation", OPERATIONS)
 def test_after_a_refusal_nothing_else_is_taken(tmp_path, operation) -> None:
-    """A group whose sync failed lies whole in the file; the segment after it says where the log
-    ended, and then the same entries come again."""
+    """A group whose sync failed may still be complete in the file.
+
+    The next segment records where the log ended, and the same entries are then written again.
+    """
     files = FailingFiles()
     log = Log(tmp_path, files=files, segment_bytes=4096)
     log.put(batch(*entries(1, 3), term=1))
@@ -132,8 +134,7 @@ def test_gap_in_entry_indexes_is_rejected(tmp_path) -> None:
 
 
 def test_batches_queued_behind_a_failed_write_fail_too(tmp_path) -> None:
-    """Through the thread: the second batch would fit behind the first, and must not be written
-    when the first was not."""
+    """The disk thread must not write the second batch after the first has failed."""
     files = FailingFiles()
     heard: list = []
     disk = DiskThread(heard.append)  # answers are delivered when the test says so
@@ -144,7 +145,7 @@ def test_batches_queued_behind_a_failed_write_fail_too(tmp_path) -> None:
     storage.submit(batch(entry(1), term=1), answers)
     wait_for(lambda: len(heard) == 1)
     files.code = 0
-    storage.submit(batch(term=2), answers)  # not heard yet
+    storage.submit(batch(term=2), answers)  # the failure has not been delivered yet
     wait_for(lambda: len(heard) == 2)
     for tell in heard:
         tell()

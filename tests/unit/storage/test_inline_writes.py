@@ -26,7 +26,10 @@ from pyswarm.storage.writer import (
 
 
 class StorageHarness:
-    """A storage whose disk's thread answers into ``heard``, and what each answer was."""
+    """A storage whose disk thread queues its callbacks in ``heard``.
+
+    ``answers`` has the results.
+    """
 
     def __init__(self, path, *, files=None, segment_bytes=16 * 1024 * 1024) -> None:
         self.path = path
@@ -90,7 +93,7 @@ def test_disk_is_assumed_slow_until_measured(tmp_path) -> None:
 
 
 def test_inline_write_does_not_overtake_queued_writes(tmp_path) -> None:
-    """What was handed to the thread comes first, and so the rest goes there as well."""
+    """While the disk thread has queued work, later writes go to the thread as well."""
     harness = StorageHarness(tmp_path).quick()
     gate, order = threading.Event(), []
     harness.disk.run(lambda: gate.wait(60))
@@ -106,7 +109,7 @@ def test_inline_write_does_not_overtake_queued_writes(tmp_path) -> None:
 
 
 def test_answers_come_in_order(tmp_path) -> None:
-    """What the thread has written and nobody has heard of yet is still before."""
+    """A result that the thread has not yet delivered still comes before those of later writes."""
     harness = StorageHarness(tmp_path).quick()
     harness.told.clear()
     harness.storage.submit(batch(entry(1)), harness.answers.append)
@@ -201,7 +204,7 @@ def test_inline_stall_suspends_inline_writes_for_a_while() -> None:
 
 
 def test_a_busy_core_does_not_make_the_disk_slow(tmp_path, monkeypatch) -> None:
-    """The disk answers at once, but others have the core for longer than a slow disk takes."""
+    """The disk is fast, but other processes occupy the CPU for longer than a slow write takes."""
 
     class Queue:
         waited = 0.0
@@ -241,7 +244,7 @@ def test_cpu_wait_time_is_read_where_the_kernel_reports_it(monkeypatch) -> None:
 
 @pytest.mark.usefixtures("default_sigint")
 def test_keyboard_interrupt_is_not_treated_as_a_disk_failure(tmp_path) -> None:
-    """It comes once the write is done, and the storage takes the next one."""
+    """The interrupt is raised after the write completes, and the storage accepts the next write."""
 
     class Interrupted(SystemFiles):
         armed = False
@@ -259,7 +262,7 @@ def test_keyboard_interrupt_is_not_treated_as_a_disk_failure(tmp_path) -> None:
         files.armed = True
         assert harness.put(batch(entry(1), term=2))
         assert harness.answers == [None, None]
-        await trio.sleep_forever()  # trio brings it when it comes round
+        await trio.sleep_forever()  # trio delivers the interrupt at this checkpoint
 
     with pytest.raises(KeyboardInterrupt):
         trio.run(main)

@@ -1,4 +1,4 @@
-"""Data keys, and the key that wraps them (spec: security, 7)."""
+"""Data keys, and the key that wraps them."""
 
 from __future__ import annotations
 

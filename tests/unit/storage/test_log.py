@@ -122,7 +122,7 @@ def test_snapshot_marker_outlives_its_segment(tmp_path, sealed) -> None:
     log.put(batch(*entries(1, 5), term=1))
     log.put(batch(snap=snapshot(5)))
     log.close()
-    for _ in range(3):  # each life begins a segment; the first can go with the next snapshot
+    for _ in range(3):  # each restart begins a segment; the next snapshot frees the first
         log = Log(tmp_path, sealed=sealed)
         log.put(batch(term=7))
         log.close()

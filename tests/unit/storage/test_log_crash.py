@@ -1,5 +1,7 @@
-"""Power is lost at each write, sync, rename and unlink of a history, in turn. What was acknowledged
-is there afterwards, whatever the disk kept of the rest; and the member goes on from there."""
+"""Power is lost at each write, sync, rename and unlink of a history, in turn.
+
+Acknowledged writes survive, whatever happens to the others, and the member can continue.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +27,7 @@ HISTORY: list[list[Batch]] = [
     [batch(*entries(5, 7, 2), term=2)],  # replaces a tail
     [batch(entry(8, 2, b"z" * 1500))],
     [batch(entry(9, 2, b"z" * 1500))],
-    [batch(snap=snapshot(6, 2))],  # its own
+    [batch(snap=snapshot(6, 2))],  # a snapshot of its own log
     [batch(*entries(10, 12, 2))],
     [batch(*entries(21, 23, 4), snap=snapshot(20, 3, (b"a" * 900, b"b" * 900)), term=4)],
     [batch(entry(24, 4)), batch(snap=snapshot(23, 4)), batch(term=5)],
@@ -102,7 +104,7 @@ def test_power_loss_at_any_operation_keeps_acknowledged_writes(tmp_path, how) ->
         try:
             acknowledged = run(Log(root, files=files, segment_bytes=SEGMENT_BYTES))
         except PowerLost:
-            pass  # while the keys were made
+            pass  # power was lost while the keys were created
         after.mkdir()
         files.survive(root, after, how)
         if not (after / "keys").exists():
@@ -114,7 +116,7 @@ def test_power_loss_at_any_operation_keeps_acknowledged_writes(tmp_path, how) ->
 def check_and_go_on(root: Path, acknowledged: int, cut: int) -> None:
     log = Log(root, files=QuietFiles(), segment_bytes=SEGMENT_BYTES)
     found = log.recovered
-    # The group that was under way may be there whole; nothing between, since it was one group.
+    # The group in progress is either complete or absent, because a group is atomic.
     groups = next(
         (n for n in (acknowledged, acknowledged + 1) if model_after(n).matches(found)), None
     )
@@ -128,7 +130,7 @@ def check_and_go_on(root: Path, acknowledged: int, cut: int) -> None:
 
 @pytest.mark.parametrize("how", QUICK_HOWS)
 def test_crash_during_recovery_keeps_acknowledged_writes(tmp_path, how) -> None:
-    """The second while the first is being recovered from."""
+    """A second crash happens during the recovery from the first."""
     total = operations(tmp_path / "whole")
     for cut in range(20, total, 11):
         root, after = tmp_path / f"{cut}", tmp_path / f"{cut}-after"
@@ -151,16 +153,18 @@ def test_crash_during_recovery_keeps_acknowledged_writes(tmp_path, how) -> None:
 
 @pytest.mark.parametrize("how", ["dropped", "torn"])
 def test_data_recovered_after_a_kill_survives_a_power_loss(tmp_path, how) -> None:
-    """What a killed process had written and not synced is what the next one reads. That says so to
-    its leader at once, who may count on it."""
+    """A restarted process reads the unsynced writes of the killed one.
+
+    It acknowledges them to its leader at once, so they must be durable by then.
+    """
     for cut in range(operations(tmp_path / "whole")):
         root, after = tmp_path / f"{cut}", tmp_path / f"{cut}-after"
         files = CrashFiles(cut)
         try:
             run(Log(root, files=files, segment_bytes=SEGMENT_BYTES))
         except PowerLost:
-            continue  # while the keys were made
-        files.cut = -1  # the machine lives on
+            continue  # power was lost while the keys were created
+        files.cut = -1  # only the process died, not the machine
         found = Log(root, files=files, segment_bytes=SEGMENT_BYTES).recovered
         after.mkdir()
         files.survive(root, after, how)
@@ -169,7 +173,7 @@ def test_data_recovered_after_a_kill_survives_a_power_loss(tmp_path, how) -> Non
 
 
 def twin(root: Path) -> tuple[CrashFiles, dict[Path, bytes]]:
-    """A crash file system that knows what lies in ``root`` (all of it durable)."""
+    """Return a crash file system in which the files in ``root`` are durable, and their contents."""
     files = CrashFiles()
     contents = {path: path.read_bytes() for path in sorted(root.rglob("*")) if path.is_file()}
     for path, data in contents.items():
@@ -191,7 +195,7 @@ KEK = UnlockKey(b"k" * 32)
 
 
 class Locking:
-    """A member that goes from open to locked, step by step, as ``FileDirectory.rewrap`` does."""
+    """A member that enables locking step by step, as ``FileDirectory.rewrap`` does."""
 
     def __init__(self, root: Path, files: CrashFiles, ring: KeyRing) -> None:
         disk = DiskThread(lambda job: job())
@@ -207,7 +211,7 @@ class Locking:
         self.log.roll()
 
     def leave_old_keys(self, index: int) -> None:
-        """What is left to do when the ring has two keys, in this life or the next."""
+        """Finish a key rotation, before or after a restart."""
         if self.state.key_id != self.ring.current_id:
             self.state.rewrite()
         assert self.log.write([batch(entry(index), snap=None)]) is None
@@ -222,8 +226,10 @@ class Locking:
 
 @pytest.mark.parametrize("how", QUICK_HOWS)
 def test_power_loss_during_locking_and_key_rotation_loses_nothing(tmp_path, how) -> None:
-    """Nothing acknowledged is lost, and the next life ends what this one began: the data key that
-    lay there in clear is in no file any more."""
+    """Acknowledged writes survive, and the next start finishes the rotation.
+
+    Afterwards, no file contains the data key that was stored unencrypted.
+    """
 
     def life(root: Path, files: CrashFiles) -> int:
         stage = 0
@@ -279,7 +285,7 @@ def test_power_loss_during_locking_and_key_rotation_loses_nothing(tmp_path, how)
 @pytest.mark.parametrize("is_read", [False, True])
 @pytest.mark.parametrize("how", QUICK_HOWS)
 def test_state_file_survives_a_crash_at_any_operation(tmp_path, how, is_read) -> None:
-    """``is_read``: the process alone is killed, and the power is lost once another one has read."""
+    """With ``is_read``, only the process dies, and power is lost after another one has read."""
     changes: list[dict[str, bytes | None]] = [
         {"identity": b"me"},
         {"tasks/1": b"a", "tasks/2": b"b"},

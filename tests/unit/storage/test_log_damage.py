@@ -1,4 +1,4 @@
-"""A torn tail is cut and noted. Everything else stops with its own error, and changes nothing."""
+"""A torn tail is truncated and reported. Other damage raises an error and changes nothing."""
 
 from __future__ import annotations
 

@@ -122,7 +122,7 @@ async def test_new_membership_starts_a_fresh_log(tmp_path) -> None:
     await persisted(disk, ready(1, *entries(1, 4), term=2))
     disk.drop_log()
     disk.save(RECORD, attrs.evolve(ME, member_id=0).to_bytes())
-    disk.save(RECORD, attrs.evolve(ME, member_id=9).to_bytes())  # and taken anew
+    disk.save(RECORD, attrs.evolve(ME, member_id=9).to_bytes())  # the node joins Raft again
     assert await persisted(disk, ready(1, entry(1, 7), term=7)) == [None]
     await disk.aclose()
     disk, found = open_disk(tmp_path)
@@ -186,7 +186,7 @@ async def test_read_failure_names_the_file(tmp_path, name) -> None:
     (tmp_path / name).mkdir()
     with pytest.raises(ReadFailed, match=f"cannot read .*/{name}: Is a directory"):
         open_disk(tmp_path)
-    os.close(lock_file(tmp_path / "lock"))  # nobody holds on to it
+    os.close(lock_file(tmp_path / "lock"))  # the lock was released
 
 
 async def test_torn_tails_are_reported_in_the_recovery_notes(tmp_path) -> None:
@@ -237,7 +237,7 @@ async def test_writes_after_a_failed_ready_are_not_persisted(tmp_path, monkeypat
 
 
 async def test_the_log_waits_for_the_nodes_record(tmp_path, monkeypatch) -> None:
-    """A vote that is on disk while the seat it was given from is not would be given again."""
+    """Save the membership before the vote, or the node could vote twice after a crash."""
     disk = new_disk(tmp_path)
     await persisted(disk, ready(1, *entries(1, 2), term=2))
     state = disk.directory.state._files  # type: ignore[attr-defined]

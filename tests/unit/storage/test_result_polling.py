@@ -10,7 +10,7 @@ from pyswarm.storage import DiskThread, FileStorage
 
 
 def written(disk: DiskThread) -> None:
-    """Wait until the thread has done all and would have told."""
+    """Wait until the disk thread has finished all submitted work."""
     while disk._finished != disk._submitted:
         time.sleep(0.001)
 

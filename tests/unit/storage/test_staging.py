@@ -46,7 +46,7 @@ def test_staged_directory_is_removed_on_failure(tmp_path: Path) -> None:
 
 
 def test_leftovers_of_a_killed_process_are_removed_by_the_next(tmp_path: Path) -> None:
-    """While it lives its part stays, whoever makes the same."""
+    """The staging directory of a live process is left alone."""
     target = tmp_path / "it"
     command = [sys.executable, "-c", MAKER, str(target)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as maker:

@@ -80,7 +80,7 @@ def test_thousands_of_changes_fit_in_one_group(tmp_path) -> None:
 
 
 def test_ordered_write_is_not_overtaken_by_later_writes(tmp_path) -> None:
-    """A busy disk, a log's batch, a record, another batch: nobody overtakes the record."""
+    """On a busy disk, a record stays between the log batches submitted before and after it."""
 
     class Other:
         def write(self, items):

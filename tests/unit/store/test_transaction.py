@@ -1,4 +1,4 @@
-"""Writes of a turn: what a caller is promised (design.md, laws 4 and 5)."""
+"""The guarantees of a transaction, which holds the writes of one turn."""
 
 from __future__ import annotations
 
@@ -132,7 +132,7 @@ def test_change_is_update_of_a_changed_copy() -> None:
 
 
 def test_net_changes_merge_the_raw_writes_to_each_object() -> None:
-    """A task created and placed in one turn is one change, because of its creation."""
+    """A task created and placed in one turn is one change, with the reason of its creation."""
     tx = _store().begin(4, 200.0)
     mark = tx.mark()
     task = tx.create(Task("t4", "s1", SPEC.task), Reason("scale-up"))

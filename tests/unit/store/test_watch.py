@@ -37,7 +37,7 @@ def test_watch_filters_by_kind() -> None:
     _commit(store)
     (commit,) = watch.take()
     assert [change.id for change in commit.changes] == ["n1", "n2"]
-    assert watch.version == 2  # resuming goes on after what was left out, too
+    assert watch.version == 2  # the position also advances past filtered changes
 
 
 def test_take_returns_at_most_the_requested_number_of_commits() -> None:
@@ -84,7 +84,7 @@ def test_history_is_empty_after_a_snapshot() -> None:
 
 
 def test_a_watch_may_begin_ahead() -> None:
-    """A client that saw a newer member than this one gets what comes after what it saw."""
+    """A client that has seen a later version on another member gets only the changes after it."""
     store = Store()
     watch = store.watch(2)
     for number in range(4):

@@ -201,7 +201,7 @@ def test_syntax_errors_get_gos_messages(text: str, problem: str) -> None:
     ],
 )
 def test_execution_errors_get_gos_messages(text: str, problem: str) -> None:
-    check(text)  # it can be read
+    check(text)  # the template parses
     with pytest.raises(TemplateError) as caught:
         expand(text, DATA)
     assert str(caught.value).endswith(f">: {problem}")

@@ -115,7 +115,7 @@ def test_a_bad_template_is_refused_in_swarms_words(container: ContainerSpec, sen
 
 
 def test_placeholder_task_used_for_validation_has_no_labels() -> None:
-    """As Swarm has it: a label is asked for with ``index``."""
+    """As in Swarm, a template must use ``index`` to read a label."""
     checked = check_container(ContainerSpec("a", env=('A={{index .Service.Labels "x"}}',)))
     assert checked.env == ("A=",)
     with pytest.raises(TemplateError, match='map has no entry for key "x"'):

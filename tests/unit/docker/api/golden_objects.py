@@ -1,4 +1,4 @@
-"""Recorded Engine JSON as objects of the model, by what reads Docker's swarms."""
+"""Converts recorded Engine JSON to model objects, with the code that mirrors Docker swarms."""
 
 from __future__ import annotations
 

@@ -153,7 +153,7 @@ def test_stats_have_the_shape_that_docker_stats_reads() -> None:
     used, before = shown["cpu_stats"], shown["precpu_stats"]
     spent = used["cpu_usage"]["total_usage"] - before["cpu_usage"]["total_usage"]
     of = used["system_cpu_usage"] - before["system_cpu_usage"]
-    assert (spent / of * used["online_cpus"]) == 0.5  # as the CLI makes a percentage of it
+    assert (spent / of * used["online_cpus"]) == 0.5  # the CLI's formula for CPU usage
     alone = json.loads(encode((None, then)))
     assert alone["preread"] == "0001-01-01T00:00:00Z"
     assert "system_cpu_usage" not in alone["precpu_stats"]

@@ -1,7 +1,7 @@
-"""Swarms of older and newer engines, by what Docker's history of the API says of each version.
+"""Swarms of older and newer engines, modelled on Docker's API version history.
 
-No engine newer than Debian's (API 1.41) runs in the tests. So recorded answers get here what 1.42
-to 1.56 have added to services, tasks, nodes and networks.
+The tests run no engine newer than Debian's (API 1.41). They therefore extend the recorded responses
+with the fields that 1.42 to 1.56 added to services, tasks, nodes and networks.
 """
 
 from __future__ import annotations

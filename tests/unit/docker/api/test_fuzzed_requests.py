@@ -1,8 +1,8 @@
 """Fuzzed requests get a documented response, never an internal error or a traceback.
 
-Requests are drawn from the routes: real paths with odd parameters, queries and bodies; and from
-the recorded ones (golden/errors.jsonl) with one value of their bodies replaced. They are asked of a
-host outside a swarm, and of a manager that runs a task. Nothing that ends the node is drawn.
+Requests are drawn from the routes: real paths with odd parameters, queries and bodies; and from the
+recorded ones (golden/errors.jsonl) with one value of their bodies replaced. They are sent to a host
+outside a swarm, and to a manager that runs a task. Requests that stop the node are excluded.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from pyswarm.runtime import MemoryNetwork
 from swarms import executor
 
 EXAMPLES = 12
-"""Lists of requests; a thousand take half a minute."""
+"""The number of request lists to draw. A thousand take half a minute."""
 
 STATUSES = {200, 201, 204, 304, 400, 401, 403, 404, 409, 500, 501, 503}
 ENDING = {"/swarm/leave", "/swarm/join", "/swarm/init", "/swarm/unlock"}
@@ -49,7 +49,7 @@ QUERY = (
     *("signal", "t", "all", "limit", "type", "size", "fromImage", "tag"),
 )
 TASK = "the-task"
-"""In a path: the id of the task that runs."""
+"""A placeholder in paths for the id of the running task."""
 
 SERVICE = {"Name": "web", "TaskTemplate": {"ContainerSpec": {"Image": "sleeper"}}}
 
@@ -108,7 +108,7 @@ RECORDED = [
 
 
 def places(value: Any) -> Iterator[tuple[Any, Any]]:
-    """Every container in a body with a key of it."""
+    """Yield every (container, key) pair in a JSON value, recursively."""
     keys = value if isinstance(value, dict) else range(len(value) if type(value) is list else 0)
     for key in keys:
         yield value, key
@@ -145,7 +145,7 @@ def check(engine: Engine, asked: list[Any], caplog: pytest.LogCaptureFixture) ->
 
 
 async def listen(answer: Streaming) -> None:
-    """To its first item, if there is one by now."""
+    """Read the first item of a stream, if one is available."""
     async with aclosing(answer.items) as items:  # type: ignore[type-var]
         with trio.move_on_after(0.01):
             async for item in items:
@@ -154,7 +154,7 @@ async def listen(answer: Streaming) -> None:
 
 
 async def running(host: Host) -> str:
-    """The id of the one task, made to run."""
+    """Create a service, wait until its task runs, and return the container's id."""
     engine = Engine(host)
     body = json.dumps(SERVICE).encode()
     answer = await engine.respond("POST", "/v1.41/services/create", {}, body)

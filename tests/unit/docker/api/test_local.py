@@ -64,7 +64,7 @@ HERE = Containers(NOW, (RUNNING, ENDED))
 
 
 class Node:
-    """Answers the asks, and keeps them."""
+    """A fake node that answers and records operations."""
 
     def __init__(self) -> None:
         self.asked: list[Any] = []

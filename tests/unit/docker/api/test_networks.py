@@ -233,7 +233,7 @@ def test_a_worker_shows_the_networks_that_it_is_on(api: InMemoryApi) -> None:
     assert [listed[field] for field in ("Containers", "Labels")] == [{}, {}]
     for reference in ("ingress", "my-network", private.id[:8]):
         shown = api.get(f"/networks/{reference}")
-        del shown["Peers"]  # of whom it is told nothing
+        del shown["Peers"]  # a worker has no list of peers here
         assert worker.get(f"/networks/{reference}") == shown
     assert "c" * 64 in worker.get("/networks/my-network")["Containers"]
     [container] = worker.get("/containers/json")

@@ -58,7 +58,7 @@ def test_manager_status_shows_leader_and_reachability(api: InMemoryApi) -> None:
 
 
 def test_manager_that_left_is_unreachable_until_demoted(api: InMemoryApi) -> None:
-    """Though its seat is given up: as Docker shows it."""
+    """Docker shows it this way, although the node is no longer a Raft member."""
     api.desk.node("n3", manager=2)
     api.desk.ask(LeaveNode("n3", True))
     node = api.desk.put(

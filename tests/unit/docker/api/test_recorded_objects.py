@@ -1,6 +1,6 @@
 """Recorded errors for services, tasks, nodes, secrets, configs and networks, replayed in memory.
 
-Over sockets they are made again in tests/recorded/test_errors.py; here a failure is quickly found.
+tests/recorded/test_errors.py replays them over sockets, which is slower.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ NODES = {  # recorded id → whether it was a manager
 
 
 def records(*states: str) -> list[Any]:
-    """Those of objects, without logs (streams are runtime's own)."""
+    """Return the records about objects. Logs are excluded, because streams need a running node."""
     found = []
     for one in replay.records(*states):
         path = PATH.match(one["path"])

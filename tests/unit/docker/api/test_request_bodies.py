@@ -1,4 +1,4 @@
-"""Request bodies are decoded as Go does (recorded from Docker 20.10; newer: api-cli A1)."""
+"""Request bodies are decoded as in Go, matching Docker 20.10 and newer API versions."""
 
 from __future__ import annotations
 

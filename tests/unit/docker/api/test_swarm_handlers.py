@@ -71,7 +71,7 @@ def recorded(name: str) -> Any:
 
 
 def shape(value: Any) -> Any:
-    """Keys and types, in order; of lists the first item's."""
+    """Return the keys and types of a value, in order. A list is represented by its first item."""
     match value:
         case dict():
             return [(key, shape(one)) for key, one in value.items()]

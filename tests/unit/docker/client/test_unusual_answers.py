@@ -26,7 +26,7 @@ def test_missing_null_and_empty_collections_are_equivalent(said: dict[str, Any])
 async def test_rate_limited_registry_keeps_the_tag_with_a_warning(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """It is not asked again meanwhile: the service is created with its tag, and a warning."""
+    """The request is not retried."""
     asked: list[str] = []
 
     async def fetch(url: str, **_: Any) -> RegistryResponse:
@@ -44,7 +44,7 @@ async def test_rate_limited_registry_keeps_the_tag_with_a_warning(
 
 
 async def test_only_a_new_manifest_counts_as_a_pull(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Docker Hub allows few of them, and counts no HEAD."""
+    """Docker Hub limits manifest GET requests, but does not count HEAD requests."""
     asked: list[str] = []
     manifests = [b"{}"]
 
@@ -64,7 +64,7 @@ async def test_only_a_new_manifest_counts_as_a_pull(monkeypatch: pytest.MonkeyPa
 
 
 def test_interrupted_netlink_dump_is_retried() -> None:
-    """It may lack what never changed, so it is asked for again."""
+    """An interrupted dump may omit even entries that did not change."""
     exceptions = pytest.importorskip("pyroute2.netlink.exceptions")
     from pyswarm.dataplane.overlay.fabric import dump_consistently
 

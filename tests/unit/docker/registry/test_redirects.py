@@ -20,7 +20,7 @@ HERE = "https://here/token?account=me"
 
 @pytest.fixture
 def asked(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, Mapping[str, str], bytes]]:
-    """What was asked. Whoever is asked for a token sends the client elsewhere."""
+    """Record all requests, and redirect token requests to another host."""
     found: list[tuple[str, Mapping[str, str], bytes]] = []
 
     async def once(url: str, method: str, headers: Any, body: bytes, *_: Any) -> RegistryResponse:

@@ -128,7 +128,7 @@ async def test_unused_and_finished_execs_expire() -> None:
     harness.executions[1].exit_code = 0
     harness.now += 1
     assert harness.execs.show(never) is None and harness.execs.show(runs) is not None
-    assert harness.execs.show(ended) is not None  # a second ago it was seen to run
+    assert harness.execs.show(ended) is not None  # it was still running a second ago
     harness.now += RETENTION_S
     assert harness.execs.show(ended) is None and harness.execs.show(runs) is not None
 
@@ -138,7 +138,7 @@ async def test_number_of_execs_is_limited() -> None:
     first = harness.create()
     for _ in range(EXECS_MAX - 1):
         await harness.execs.start(harness.create())
-    last = harness.create()  # in the place of the first one, which never began
+    last = harness.create()  # evicts the first exec, which was never started
     assert harness.execs.show(first) is None
     await harness.execs.start(last)
     with pytest.raises(ResourceExhausted):

@@ -24,8 +24,7 @@ CHECKED = ContainerSpec("host", healthcheck=Healthcheck(("CMD", "look"), interva
 
 
 class LongRunningExecutor:
-    """An executor of a task that runs until it is told to stop; its check succeeds when it is
-    ``well``."""
+    """Runs one task until it is stopped. Its health check passes while ``well`` is set."""
 
     def __init__(self) -> None:
         self.well = False
@@ -51,7 +50,7 @@ class LongRunningExecutor:
 def local_node(
     executor: LongRunningExecutor, nursery: trio.Nursery
 ) -> tuple[LocalNode, ExecutorBridge, Any]:
-    """A node with this executor, its bridge, and its agent, which knows what a test tells it."""
+    """Return a node with this executor, its bridge, and a stub agent for the test to fill."""
     bridge = ExecutorBridge(executor, print, nursery, None, None, None, None)  # type: ignore[arg-type]
     agent: Any = SimpleNamespace(description=NodeDescription())
     machine = SimpleNamespace(agent=agent, node_id="n1")
@@ -95,7 +94,7 @@ def test_container_reports_its_health_status() -> None:
     ],
 )
 async def test_container_reports_its_command(container: ContainerSpec, command: str) -> None:
-    """With what its image says, if the node still knows that image."""
+    """The command includes the image's defaults, if the node still has that image."""
     async with trio.open_nursery() as nursery:
         local, _, agent = local_node(LongRunningExecutor(), nursery)
         agent.tasks = lambda: [("t1", TaskStatus(TaskState.RUNNING))]

@@ -31,7 +31,7 @@ def credentials(node_id: str, role: Role, life_s: float = 3600.0, root: RootCA =
 
 
 class Peer:
-    """An endpoint with what it heard."""
+    """An endpoint that records the messages that it receives."""
 
     def __init__(self, node_id: str, role: Role = Role.MANAGER, root: RootCA = ROOT) -> None:
         self.node_id = node_id
@@ -60,7 +60,7 @@ class Peer:
 
 @pytest.fixture(autouse=True)
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A call that is given up loses what was said: here none is, however busy the machine."""
+    """Raise the timeouts, because a connection that timed out would lose its messages."""
     monkeypatch.setattr(endpoint, "CONNECT_S", 600.0)
     monkeypatch.setattr(connection, "HANDSHAKE_S", 600.0)
     monkeypatch.setattr(connection, "SILENT_S", 600.0)
@@ -132,7 +132,7 @@ async def test_broken_connection_is_reported_and_reopened() -> None:
 
 
 async def test_message_is_delivered_only_to_the_intended_node() -> None:
-    """Whoever listens at an address: without the right certificate it hears nothing."""
+    """A peer at the right address receives nothing without the right certificate."""
     async with peers(Peer("a"), Peer("thief")) as (a, thief):
         assert a.door.send(thief.door.addr, Heartbeat("secret"), "b")
         await until(lambda: a.broken == [thief.door.addr])
@@ -216,10 +216,11 @@ async def test_a_peer_that_falls_silent_is_given_up(monkeypatch: pytest.MonkeyPa
         await until(lambda: bool(b.heard))
         (line,) = a.door._members
         heard_at = line.last_received_at
-        await until(lambda: line.last_received_at > heard_at)  # signs of life keep it
+        await until(lambda: line.last_received_at > heard_at)  # pings keep the connection open
         assert list(a.door._members) == [line]
         for one in b.door._members:
-            monkeypatch.setattr(one, "put", lambda _: True)  # the host is gone, TCP says nothing
+            # The host disappears without closing the connection.
+            monkeypatch.setattr(one, "put", lambda _: True)
         monkeypatch.setattr(connection, "SILENT_S", 0.2)
         await until(lambda: bool(a.broken))
         assert not a.door._members
@@ -228,7 +229,7 @@ async def test_a_peer_that_falls_silent_is_given_up(monkeypatch: pytest.MonkeyPa
 async def test_unresponsive_hosts_time_out_without_blocking_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """They take a call and say nothing: an agent's other managers are heard meanwhile."""
+    """Hosts that accept a connection but never answer do not delay messages to other peers."""
     assert CONNECT_S < 5.0
     with ExitStack() as mute:
         first, second = [

@@ -100,7 +100,7 @@ async def test_key_file_follows_locking_rotation_and_unlocking(tmp_path: Path) -
     assert not disk.certificates.was_unencrypted
     await disk.wrap_keys(SECOND, 6)
     assert not disk.certificates.was_unencrypted
-    await disk.wrap_keys(FIRST, 4)  # old news
+    await disk.wrap_keys(FIRST, 4)  # an outdated version, which is ignored
     await disk.aclose()
     disk = opened(tmp_path, SECOND)
     assert disk.certificates.load() == OTHER
@@ -123,7 +123,7 @@ async def test_openssl_decrypts_the_key_with_the_unlock_key(tmp_path: Path) -> N
 async def test_key_is_readable_after_a_crash_before_the_data_keys_are_written(
     tmp_path: Path,
 ) -> None:
-    """Whether the data keys had followed or not, what opens them opens the key."""
+    """Whichever unlock key opens the data keys after the crash also opens the node's key."""
     disk = opened(tmp_path)
     disk.certificates.put(ONE)
     await disk.wrap_keys(FIRST, 5)
@@ -133,16 +133,16 @@ async def test_key_is_readable_after_a_crash_before_the_data_keys_are_written(
     after = (place / KEY).read_bytes()
     await disk.aclose()
     (place / NEXT_KEY).write_bytes(after)
-    (place / KEY).write_bytes(before)  # the data keys have followed, the key has not
+    (place / KEY).write_bytes(before)  # the data keys were rewrapped, but the node's key was not
     disk = opened(tmp_path, SECOND)
     assert disk.certificates.load() == ONE
     assert not (place / NEXT_KEY).exists()
-    (place / NEXT_KEY).write_bytes(before)  # a key that never came to count
+    (place / NEXT_KEY).write_bytes(before)  # left by a rotation that never took effect
     assert disk.certificates.load() == ONE
     (place / KEY).write_bytes(before)
     with pytest.raises(DamagedRecords, match=r"swarm-node.key is damaged"):
         disk.certificates.load()
-    (place / KEY).write_bytes(ONE.key_pem)  # still in clear, though the data keys are not
+    (place / KEY).write_bytes(ONE.key_pem)  # unencrypted, although the data keys are locked
     assert disk.certificates.load() == ONE
     assert ONE.key_pem not in (place / KEY).read_bytes()
     assert disk.certificates.was_unencrypted

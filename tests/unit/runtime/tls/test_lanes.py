@@ -27,7 +27,7 @@ def test_heartbeat_overtakes_queued_bulk_data(busy: Lane) -> None:
 
 
 def test_send_queue_is_bounded_but_has_room_for_heartbeats() -> None:
-    """A peer that takes nothing costs so much memory; a heartbeat has room all the same."""
+    """A peer that reads nothing costs a bounded amount of memory."""
     queue = SendQueue()
     taken = 0
     while queue.put(Lane.BULK, b"x" * 1_000_000):

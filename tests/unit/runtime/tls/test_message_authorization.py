@@ -75,7 +75,7 @@ ANYONE: list[Any] = [
     FormQuestion(b"{}", b"proof"),
     FormAnswer(b"{}", b"proof"),
 ]
-"""What may be said without a certificate."""
+"""Messages that need no certificate."""
 
 MEMBERS: list[Any] = [
     CertificateRequest(1, b"csr"),
@@ -89,7 +89,7 @@ MEMBERS: list[Any] = [
     LogsResponse(1, 1),
     UsageResponse(1, (TaskUsage("task", 1.5),)),
 ]
-"""What a node may say for itself, whatever its role."""
+"""Messages that any member may send, whatever its role."""
 
 MANAGERS: list[Any] = [
     JoinReply("id"),
@@ -111,11 +111,11 @@ MANAGERS: list[Any] = [
 
 EVERYTHING = [*ANYONE, *MEMBERS, *MANAGERS]
 INSIDE = (Ping, RootRequest, FormOpen, FormQuestion)
-"""Answered by the connection; nobody behind it hears of them."""
+"""Messages that the connection answers itself, and does not pass on to the node."""
 
 
 def test_authorization_table_covers_every_message() -> None:
-    """A new message is not heard from anybody before somebody wrote down here who may say it."""
+    """A new message type fails this test until its permitted senders are listed here."""
     table = {
         **{type(one): wire.Sender.ANYONE for one in ANYONE},
         **{type(one): wire.Sender.MEMBER for one in MEMBERS},
@@ -156,7 +156,7 @@ async def test_removed_node_may_send_no_message(role: Role) -> None:
 
 
 async def test_without_a_certificate_one_may_only_ask_to_join() -> None:
-    """The first wrong word ends the line."""
+    """The first unauthorized message closes the connection."""
     async with peers(Peer("a")) as (a,):
         heard: list[str] = []
         a.door._receive = lambda identity, addr, message: heard.append(_name(message))
@@ -170,7 +170,7 @@ async def test_without_a_certificate_one_may_only_ask_to_join() -> None:
 
 
 async def test_member_with_a_newer_version_is_logged_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Once at a level that is seen; what strangers say is not."""
+    """Only the first rejection is a warning. Unauthenticated peers cause none."""
     kind = wire.kind_of(Heartbeat).number
     told: list[tuple[str, str, dict[str, Any]]] = []
     async with peers(Peer("a"), Peer("w", Role.WORKER)) as (a, member):
@@ -192,7 +192,7 @@ async def test_member_with_a_newer_version_is_logged_once(monkeypatch: pytest.Mo
 
 
 async def whisper(port: int, message: Any) -> None:
-    """Say one thing on a line of its own, and hang up."""
+    """Send one message on a new connection, and close it."""
     tcp = await trio.open_tcp_stream("127.0.0.2", port)
     line = connection.PeerConnection(Channel(tcp, unverified_context()), dialed=True)
     await line.handshake(Hello(), now=0.0)

@@ -26,7 +26,7 @@ SEAT = object()
 
 
 class Member(Peer):
-    """A node with the certificate of a manager and without a seat, as one has that was demoted."""
+    """A node that has a manager certificate but is not a Raft member, as after a demotion."""
 
     def __init__(self, node_id: str, signer: Peer) -> None:
         super().__init__(node_id, Role.MANAGER)
@@ -43,7 +43,7 @@ class Member(Peer):
         node: Any = SimpleNamespace(
             machine=self.machine, message_handlers=self.message_handlers, clock=SystemClock()
         )
-        none: Any = None  # without a seat it asks, and signs nothing
+        none: Any = None  # a node outside Raft signs nothing
         self.renewer = Renewer(node, self.door, none, self.store, lambda fields: None)
 
     def _hear(self, identity: Identity | None, addr: str, message: Any) -> None:
@@ -59,8 +59,11 @@ async def renewed(
     coming: RootCA | None = None,
     as_of: tuple[float, int] = (0.0, 0),
 ) -> None:
-    """One renewal. The node has this ``seat`` by the time that it is answered; ``coming`` takes the
-    place of the swarm's root just then."""
+    """Run one renewal.
+
+    ``seat`` is the node's Raft membership when the response arrives. With ``coming``, the
+    certificate is signed by that new root.
+    """
     async with trio.open_nursery() as nursery:
         nursery.start_soon(member.renewer.renew)
         await until(lambda: bool(signer.heard))
@@ -83,7 +86,7 @@ async def meeting() -> AsyncIterator[tuple[Peer, Member]]:
 
 
 async def refused(signer: Peer, member: Member, role: Role, why: str, **options: Any) -> None:
-    """The node stays with what it has."""
+    """Check that a renewal fails, and that the node keeps its credentials."""
     former = member.door.credentials
     with pytest.RaisesGroup(pytest.RaisesExc(Unavailable, match=why)):
         await renewed(signer, member, role, **options)
@@ -98,14 +101,17 @@ async def test_a_demoted_node_shows_its_certificate_as_a_worker() -> None:
 
 
 async def test_node_promoted_again_does_not_adopt_a_worker_certificate() -> None:
-    """Promoted again before it was answered, it votes already: as a worker nobody would hear that,
-    and with the leader gone nobody could give it another certificate."""
+    """The node is promoted again before the response arrives, so it is already a voter.
+
+    With a worker certificate its votes would be rejected, and without a leader it could never get
+    another certificate.
+    """
     async with meeting() as (signer, member):
         await refused(signer, member, Role.WORKER, "became a Raft member", seat=SEAT)
 
 
 async def test_manager_certificate_is_adopted_with_or_without_raft_membership() -> None:
-    """It is asked for before the seat comes."""
+    """A promoted node requests the certificate before it becomes a Raft member."""
     async with meeting() as (signer, member):
         former = member.door.credentials
         for seat in (None, SEAT):
@@ -117,8 +123,10 @@ async def test_manager_certificate_is_adopted_with_or_without_raft_membership() 
 
 
 async def test_certificate_from_an_unknown_root_waits_until_the_root_is_trusted() -> None:
-    """Whoever shows it is not waited for any more: the former root could be dropped, and the node
-    would know nobody's."""
+    """The rotation stops waiting for a node that presents the new certificate.
+
+    The old root could then be dropped, and the node would trust none of its peers.
+    """
     coming = RootCA.create(NOW)
     async with meeting() as (signer, member):
         await refused(signer, member, Role.MANAGER, "currently trusts", coming=coming)
@@ -129,7 +137,7 @@ async def test_certificate_from_an_unknown_root_waits_until_the_root_is_trusted(
 
 
 async def test_older_roots_do_not_replace_newer_ones_after_a_restart() -> None:
-    """The leader that a node finds first may have been deposed, and not know it."""
+    """The first leader that a node finds may have been deposed without knowing it."""
     coming = RootCA.create(NOW).cert_pem
     async with meeting() as (_, member):
         newer = Trust(ROOT.cert_pem, coming, as_of=(20.0, 9))
@@ -144,7 +152,6 @@ async def test_older_roots_do_not_replace_newer_ones_after_a_restart() -> None:
 
 
 async def test_roots_older_than_the_certificate_are_ignored() -> None:
-    """Roots that were told before it was signed are older than it."""
     async with meeting() as (signer, member):
         await renewed(signer, member, Role.WORKER, as_of=(20.0, 9))
         member.agent.trust = Trust(ROOT.cert_pem, RootCA.create(NOW).cert_pem, as_of=(20.0, 8))

@@ -1,7 +1,7 @@
-"""Every recorded object, read into the model and rendered again, is the JSON that was recorded.
+"""Every recorded object round-trips through the model to the same JSON.
 
-Keys, their order, values and what is absent are compared; times to the microsecond, since cluster
-time has no nanoseconds.
+The comparison covers keys, their order, values and absent fields. Times are compared to the
+microsecond, because cluster time has no nanoseconds.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _time = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d+))?Z")
 
 
 def in_microseconds(value: Any) -> Any:
-    """Recorded times without what is finer than a microsecond."""
+    """Truncate the recorded times to microseconds."""
 
     def cut(match: re.Match[str]) -> str:
         digits = (match[2] or "")[:6].rstrip("0")
@@ -40,7 +40,7 @@ def in_microseconds(value: Any) -> Any:
 
 
 def text(value: Any) -> str:
-    """With the order of keys."""
+    """Serialise a value, so that comparisons include the order of keys."""
     return json.dumps(value, indent=1)
 
 
@@ -65,7 +65,7 @@ def test_recorded_services_round_trip(name: str) -> None:
         expected = in_microseconds(data)
         expected.pop("ServiceStatus", None)
         shown = show(service)
-        if name == "service_rjob_done":  # our updates are watched for 30 s where nothing is said
+        if name == "service_rjob_done":  # our default monitor period is 30 s, not 5 s
             shown["Spec"]["UpdateConfig"]["Monitor"] = 5_000_000_000
         assert text(shown) == text(expected)
 
@@ -109,7 +109,7 @@ def test_recorded_networks_round_trip(name: str) -> None:
         if data["Scope"] != "swarm":
             continue
         if not data["IPAM"]["Config"] and data["Driver"] != "bridge":
-            continue  # never addressed there; here such a network is refused
+            continue  # Docker allocated no subnet, and we reject such a network
         assert text(show_network(made.network(data), (1, 41))) == text(in_microseconds(data))
 
 

@@ -1,4 +1,4 @@
-"""Running, desired and completed task counts in cases that no recording covers (tasks.md 9)."""
+"""Running, desired and completed task counts in cases that no recording covers."""
 
 from __future__ import annotations
 
