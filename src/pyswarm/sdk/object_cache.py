@@ -13,6 +13,7 @@ from typing import Generic, TypeVar
 
 import trio
 
+from pyswarm._util.exports import exported_by
 from pyswarm.errors import (
     DeadlineExceeded,
     FailedPrecondition,
@@ -20,7 +21,6 @@ from pyswarm.errors import (
     Unavailable,
     UndecodableObject,
 )
-from pyswarm.exports import exported_by
 from pyswarm.ioutil.clock import SystemClock, lease_clock
 from pyswarm.ioutil.errorgroups import run_alongside
 from pyswarm.ioutil.startable import Closeable
