@@ -1,22 +1,28 @@
 """Tracks the requests that a node has forwarded to the leader, and defines the local calls other
-than requests (``Barrier``, ``Leave`` and ``HandOver``)."""
+than requests (``Barrier``, ``Leave`` and ``HandOver``).
+
+A forwarded request is answered by whichever comes first: the leader's ``ForwardReply``, or the
+committed entry that contains the request's record and its result.
+"""
 
 from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import attrs
 
 from pyswarm.env import Rng
 from pyswarm.errors import SwarmError, Unavailable
-from pyswarm.model import Request
+from pyswarm.model import Request, RequestRecord
 from pyswarm.model.requests import SetAttachments
 from pyswarm.model.session import ManagerAddress
 from pyswarm.node.config import FORWARD_TIMEOUT_S, FORWARDED_MAX
 from pyswarm.node.messages import AttachmentRequest, ForwardReply, ForwardRequest
 from pyswarm.node.outbox import Outbox
+from pyswarm.store import Commit, Store
 
 Done = Callable[[Any, SwarmError | None], None]  # called exactly once, with the value or the error
 
@@ -47,6 +53,15 @@ class _Forwarded:
     addr: str
     done: Done
     deadline: float
+    request_id: str
+
+
+def has_result(store: Store, record: RequestRecord) -> bool:
+    """Return whether a request has succeeded, and ``store`` has its result in the same version."""
+    return record.error is None and all(
+        (stored := store.get(kind, id)) is not None and stored.version == version
+        for kind, id, version in record.written
+    )
 
 
 class RequestForwarder:
@@ -56,6 +71,7 @@ class RequestForwarder:
         self._out = out
         self._last_number = rng.getrandbits(32)
         self.forwarded: dict[int, _Forwarded] = {}
+        self._numbers: dict[str, list[int]] = {}  # the keys of `forwarded`, by request id
         self._served: OrderedDict[tuple[str, int], None] = OrderedDict()
 
     def forward(
@@ -69,7 +85,8 @@ class RequestForwarder:
         """Forward ``request`` to the leader. If no answer arrives in time, its outcome is
         unknown."""
         if isinstance(request, Request):
-            self.ask(leader, lambda number: ForwardRequest(number, request), done, now, deadline)
+            message = partial(ForwardRequest, request=request)
+            self.ask(leader, message, done, now, deadline, request.id)
         else:
             self.ask(leader, lambda number: AttachmentRequest(number, request), done, now, deadline)
 
@@ -80,6 +97,7 @@ class RequestForwarder:
         done: Done,
         now: float,
         deadline: float | None = None,
+        request_id: str = "",
     ) -> None:
         """Send ``message(number)`` with a new number, and call ``done`` with the ``ForwardReply``
         that has the same number."""
@@ -97,8 +115,9 @@ class RequestForwarder:
         if deadline is not None:
             expires_at = min(expires_at, deadline)
         self.forwarded[self._last_number] = _Forwarded(
-            leader.node_id, leader.addr, done, expires_at
+            leader.node_id, leader.addr, done, expires_at, request_id
         )
+        self._numbers.setdefault(request_id, []).append(self._last_number)
         self._out.send(leader.node_id, leader.addr, message(self._last_number))
 
     def is_duplicate(self, node_id: str, number: int) -> bool:
@@ -125,8 +144,25 @@ class RequestForwarder:
         if call is not None and call.node_id == node_id:
             self._finish(number, value, error)
 
+    def on_applied(self, store: Store, commit: Commit) -> None:
+        """Answer the requests whose results ``commit`` has just brought into ``store``."""
+        if not self.forwarded:
+            return
+        for kind, _, record, _ in commit.changes:
+            if kind != "request" or record is None or record.id not in self._numbers:
+                continue
+            if has_result(store, record):
+                value = store.get(*record.written[0][:2]) if record.written else None
+                for number in tuple(self._numbers[record.id]):
+                    self._finish(number, value, None)
+
     def _finish(self, number: int, value: Any, error: SwarmError | None) -> None:
-        self.forwarded.pop(number).done(value, error)
+        call = self.forwarded.pop(number)
+        numbers = self._numbers[call.request_id]
+        numbers.remove(number)
+        if not numbers:
+            del self._numbers[call.request_id]
+        call.done(value, error)
 
     def expire(self, now: float) -> None:
         """Fail the requests whose deadline has passed."""

@@ -14,6 +14,7 @@ from pyswarm.machine import frozen
 from pyswarm.model import Identity, Request
 from pyswarm.model.session import ManagerAddress
 from pyswarm.node.calls import Barrier
+from pyswarm.node.messages import ForwardReply, ForwardRequest
 
 CALL_BATCH_MAX = 64
 """The maximum number of calls that the machine gets as one input. A larger batch would keep other
@@ -51,10 +52,11 @@ class Call:
 
 @frozen
 class CallBatch:
-    """Calls that were queued together. The node handles all of them before it decides, so that they
-    share a turn or a read index."""
+    """Calls that were queued together: local ones, forwarded ones, and the replies to forwarded
+    ones. The node handles all of them before it decides, so that they share a turn or a read
+    index."""
 
-    calls: tuple[Call, ...]
+    calls: tuple[Call | FromPeer, ...]
 
 
 @frozen
@@ -180,4 +182,6 @@ def take_next_input(inbox: deque[Any]) -> Any:
 
 
 def _can_batch(input: Any) -> bool:
+    if type(input) is FromPeer:
+        return type(input.message) in (ForwardRequest, ForwardReply)
     return type(input) is Call and type(input.body) in (Request, Barrier)

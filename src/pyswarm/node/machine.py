@@ -187,10 +187,7 @@ class NodeMachine:
             return ()
         if self.manager is not None:
             self.manager.skip_idle_ticks(now)
-        if type(input) is FromPeer:  # the most common input
-            self._from_peer(input.identity, input.addr, input.message)
-        else:
-            self._handle_input(input)
+        self._handle_input(input)
         self._run()
         return self._out.take()
 
@@ -211,6 +208,8 @@ class NodeMachine:
 
     def _handle_input(self, input: NodeInput) -> None:
         match input:
+            case FromPeer():
+                self._from_peer(input.identity, input.addr, input.message)
             case Persisted() | SnapshotSaved() | KeysWrapped():
                 if self.manager is not None:
                     self.manager.on_disk_result(input)
@@ -223,7 +222,7 @@ class NodeMachine:
                     self.manager.set_wall_clock(wall, self._now)
             case CallBatch(calls):
                 for call in calls:
-                    self._handle_call(call)
+                    self._handle_input(call)
             case FromExecutor(event):
                 self._step_agent(event)
             case SessionBroken(addr, reason, untrusted):
@@ -503,6 +502,7 @@ class NodeMachine:
                 self._now, follower, is_alone=leadership.is_idle
             )
             self.manager.expedite(identity.node_id)
+            answer = self.manager.replies.replier(self.manager.store, follower, request.id, answer)
             leadership.submit(request, answer)
 
     # -- the agent --------------------------------------------------------------------------
@@ -559,7 +559,12 @@ class NodeMachine:
         # "Seat" is an older term for Raft membership. It remains in log events, and in the name of
         # this random stream, which seeded runs depend on.
         self.manager = Manager(
-            self.config, log, self._out, self._rng.child(f"seat {log.member_id}"), now=self._now
+            self.config,
+            log,
+            self._out,
+            self._rng.child(f"seat {log.member_id}"),
+            now=self._now,
+            on_applied=self._forwarder.on_applied,
         )
         self.manager.set_wall_clock(self._now + self._wall_offset, self._now)
 

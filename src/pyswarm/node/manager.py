@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable
 from copy import copy
+from math import inf
 
 import attrs
 
@@ -29,7 +30,7 @@ from pyswarm.node.leadership import Leadership
 from pyswarm.node.locks import LockTimers
 from pyswarm.node.membership import member_context, node_of_member
 from pyswarm.node.messages import ManagerCheck, ManagerReport, RaftPacket
-from pyswarm.node.notices import CommitNotices
+from pyswarm.node.notices import CommitNotices, HeldReplies
 from pyswarm.node.outbox import Outbox
 from pyswarm.node.snapshots import SnapshotRestorer, Snapshots, restore
 from pyswarm.raft import (
@@ -48,7 +49,7 @@ from pyswarm.raft import (
 from pyswarm.raft.log import NORMAL
 from pyswarm.raft.message import Started
 from pyswarm.raft.role import LEADER
-from pyswarm.store import Store
+from pyswarm.store import Commit, Store
 
 READ_TIMEOUT_S = 5.0  # a read fails if its read index is not confirmed within this time
 
@@ -89,8 +90,16 @@ class Manager:
     """One manager: a member of the Raft group."""
 
     def __init__(
-        self, config: NodeConfig, log: RecoveredLog, out: Outbox, rng: Rng, *, now: float
+        self,
+        config: NodeConfig,
+        log: RecoveredLog,
+        out: Outbox,
+        rng: Rng,
+        *,
+        now: float,
+        on_applied: Callable[[Store, Commit], None],
     ) -> None:
+        self._on_applied = on_applied
         self.config = config
         self.out = out
         self.leadership: Leadership | None = None
@@ -130,6 +139,7 @@ class Manager:
         self.replica: Replica = self._create_replica(log)
         self._pipeline = Pipeline(self.replica)
         self.notices: CommitNotices = CommitNotices(self.replica)
+        self.replies: HeldReplies = HeldReplies(self.replica, lambda: self._now)
         self.snapshots: Snapshots = Snapshots(
             self.replica, out, log.snapshot.index if log.snapshot else 0
         )
@@ -242,6 +252,7 @@ class Manager:
             self._write(self._pipeline.due(now))
         if self.leadership is not None:
             self.notices.release_if_due(now)
+            self.replies.release(now)
 
     def _extend_timeouts(self, seconds: float) -> None:
         """Extend all timeouts by the time that this node overslept, because it cannot conclude that
@@ -275,6 +286,7 @@ class Manager:
                 at = due
             if self.notices.due_at < at and self.replica.has_commit_notice:
                 at = self.notices.due_at
+            at = min(at, self.replies.due_at)
         return at
 
     def on_disk_result(self, answer: Persisted | SnapshotSaved | KeysWrapped) -> None:
@@ -448,6 +460,7 @@ class Manager:
             commit = self.store.apply(entry.index, entry.data)
             self.clock.follow(self.store, entry.term, self._now)
             self.out.add(Published(commit))
+            self._on_applied(self.store, commit)
         self._lock_timers.on_commit(commit.changes, self._now)
 
     def expedite(self, node_id: str) -> None:
@@ -518,6 +531,7 @@ class Manager:
             self.has_changed = True
             self.out.observe("leader.resigned", term=leadership.term, reason=reason)
             self.checks.end_leading()
+            self.replies.release(inf)
             leadership.close(reason)
 
     def work(self, now: float) -> None:

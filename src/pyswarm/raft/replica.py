@@ -236,6 +236,11 @@ class Replica:
             id for id in s.configuration.learners if id in s.progress and s.progress[id].caught_up
         )
 
+    def match_index(self, id: MemberID) -> int:
+        """Return the last index that a follower has acknowledged to this leader, or 0."""
+        progress = self._s.progress.get(id)
+        return 0 if progress is None else progress.match
+
     def active_members(self) -> tuple[MemberID, ...]:
         """Return the members that have answered within an election timeout, including the leader
         itself. Pass them to ``Configuration.keeps_quorum_without`` to check whether a removal is

@@ -40,7 +40,7 @@ from pyswarm.errors import Cancelled, Compacted, DeadlineExceeded, SwarmError, U
 from pyswarm.executors.bridge import ExecutorBridge, open_bridge
 from pyswarm.ids import new_id
 from pyswarm.ioutil.clock import LagMonitor, SystemClock, lease_clock, simulated_clock
-from pyswarm.ioutil.concurrency import BurstHint, ConcurrencyHint
+from pyswarm.ioutil.concurrency import ConcurrencyHint
 from pyswarm.ioutil.observe import Counters, Observer, SafeObserver, log_event
 from pyswarm.ioutil.outcomes import note_write, uncertain_refusal, with_unknown_outcome
 from pyswarm.ioutil.temporary import has_temporary_directory
@@ -76,7 +76,7 @@ from pyswarm.node import (
 from pyswarm.node.calls import HandOver
 from pyswarm.node.inputs import take_next_input
 from pyswarm.node.manager import MANAGER_COUNT_KEY
-from pyswarm.node.messages import ForwardReply, ForwardRequest, RaftPacket
+from pyswarm.node.messages import RaftPacket
 from pyswarm.node.turn import APPLIED_KEY
 from pyswarm.raft import RaftConfig, Snapshot
 from pyswarm.runtime.backup_progress import RunningBackup
@@ -114,8 +114,6 @@ and ``CRASHED`` means that it stopped as if it had been killed."""
 
 STOP_SLACK_S = 5.0
 """The extra time that a stopping node gets, beyond the longest grace period of its tasks."""
-
-_FORWARDING = (ForwardRequest, ForwardReply)
 
 
 class _CallTimedOut(Exception):
@@ -167,7 +165,6 @@ class RunningNode:
         """The common prefix of this run's request ids; a number follows it."""
         self._next_request = 0
         self._concurrency = ConcurrencyHint()
-        self._forward_bursts = BurstHint()
         self._yielded_at = float("-inf")
         self._change_listeners: dict[Callable[[], None], None] = {}
         self._sealer: tuple[Any, Sealer] | None = None
@@ -425,15 +422,11 @@ class RunningNode:
         if handler is not None:
             handler(identity, addr, message)
         elif self.driver.waiting < INBOX_MAX:  # otherwise it is dropped, as any message may be
-            # Raft messages and forwarded requests delay a waiting caller, so they are handled
-            # inline, without a switch to the driver's task. Bursts of requests are queued instead,
-            # so that they can share a turn. All messages on an in-memory network are queued too,
-            # because there the sender is another node in the middle of its own step.
-            kind = type(message)
-            is_urgent = self._is_over_sockets and (
-                kind is RaftPacket
-                or (kind in _FORWARDING and self._forward_bursts.is_alone(self.clock.monotonic()))
-            )
+            # Raft messages delay a commit, so they are handled inline, without a switch to the
+            # driver's task. Forwarded requests are queued, so that those of one read share a step.
+            # All messages on an in-memory network are queued too, because there the sender is
+            # another node in the middle of its own step.
+            is_urgent = self._is_over_sockets and type(message) is RaftPacket
             (self.driver.act if is_urgent else self.driver.post)(FromPeer(identity, addr, message))
 
     def _perform(self, effect: Effect) -> None:

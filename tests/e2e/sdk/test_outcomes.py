@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from dataclasses import dataclass
+from math import inf
 
 import pytest
 import trio
@@ -21,6 +22,8 @@ from pyswarm.errors import (
 )
 from pyswarm.ioutil import clock
 from pyswarm.model.requests import ReleaseLock
+from pyswarm.node import notices
+from pyswarm.node.calls import RequestForwarder
 from pyswarm.node.messages import ForwardReply, ForwardRequest, JoinReply
 from pyswarm.store import records
 from pyswarm.testing import LocalSwarm
@@ -29,6 +32,14 @@ from pyswarm.testing import LocalSwarm
 @dataclass
 class Text:
     letters: str
+
+
+@pytest.fixture
+def answers_are_messages(monkeypatch):
+    """Keep followers from taking their results from the log, so that one lost reply leaves a call
+    without an answer, as a broken connection does."""
+    monkeypatch.setattr(notices, "RESULTS_IN_LOG_FORMAT", inf)
+    monkeypatch.setattr(RequestForwarder, "on_applied", lambda *_: None)
 
 
 def managers(count=3):
@@ -85,6 +96,7 @@ async def test_a_write_that_the_leader_could_not_commit_has_an_unknown_outcome()
     assert "may have been applied" not in status_and_text(second.value)[1]
 
 
+@pytest.mark.usefixtures("answers_are_messages")
 async def test_a_retried_update_returns_its_own_version():
     async with managers() as swarm:
         leader, follower = await roles(swarm)
@@ -99,6 +111,7 @@ async def test_a_retried_update_returns_its_own_version():
             await mine.update(Text("ac"))
 
 
+@pytest.mark.usefixtures("answers_are_messages")
 async def test_a_retried_create_returns_the_object_that_another_writer_has_removed():
     async with managers() as swarm:
         leader, follower = await roles(swarm)
@@ -111,6 +124,7 @@ async def test_a_retried_create_returns_the_object_that_another_writer_has_remov
         assert await leader.configs.list() == []
 
 
+@pytest.mark.usefixtures("answers_are_messages")
 async def test_a_retry_on_a_demoted_manager_is_not_reported_as_a_refusal():
     async with managers(4) as swarm:
         leader, follower = await roles(swarm)
@@ -126,6 +140,7 @@ async def test_a_retry_on_a_demoted_manager_is_not_reported_as_a_refusal():
             await follower.configs.create("b", b"1")
 
 
+@pytest.mark.usefixtures("answers_are_messages")
 async def test_a_request_is_not_repeated_once_its_record_may_be_gone(monkeypatch):
     monkeypatch.setattr(records, "REQUESTS_MAX", 3)
     async with managers() as swarm:
@@ -148,6 +163,7 @@ async def test_a_lost_request_is_repeated():
         assert lost.is_set()
 
 
+@pytest.mark.usefixtures("answers_are_messages")
 async def test_a_read_that_fails_after_the_write_of_a_call_leaves_the_outcome_unknown(tmp_path):
     file = tmp_path / "stack.yml"
     file.write_text("services:\n  web:\n    image: idle\n    deploy:\n      replicas: 0\n")
@@ -291,6 +307,7 @@ async def test_a_lease_ends_when_the_system_resumes_after_its_ttl(monkeypatch):
         assert not lease.is_held
 
 
+@pytest.mark.usefixtures("answers_are_messages")
 async def test_a_duplicated_forward_is_answered_once():
     async with managers() as swarm:
         _, follower = await roles(swarm)

@@ -209,7 +209,7 @@ def test_entry_committed_without_the_leader_knowing_is_applied_once(
 
 def test_retry_after_a_lost_answer_is_applied_once(cluster: SteppedCluster) -> None:
     """The follower's caller is told that the outcome is unknown; a retry finds it done."""
-    cluster.is_lost = lambda packet: type(packet.message).__name__ == "ForwardReply"
+    cluster.is_lost = lambda packet: packet.to == "m3"
     token = cluster.send("m3", WEB, "r")
     cluster.pump()
     [service] = cluster["m1"].store.services()

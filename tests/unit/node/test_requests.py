@@ -179,7 +179,7 @@ def test_a_leader_without_a_quorum_steps_down_and_says_so() -> None:
 
 def test_a_forwarded_request_ends_when_nobody_answers() -> None:
     cluster = SteppedCluster.formed(3)
-    cluster.is_lost = lambda packet: isinstance(packet.message, ForwardReply)
+    cluster.is_lost = lambda packet: isinstance(packet.message, ForwardRequest)
     token = cluster.send("m2", service("web"))
     error = cluster.error("m2", token)
     assert isinstance(error, Unavailable)
