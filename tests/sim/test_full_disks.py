@@ -124,7 +124,7 @@ def test_writes_fail_but_tasks_run_while_all_manager_disks_are_full() -> None:
     swarm.until(lambda: swarm.world.leader() is not None)
     assert swarm.create("accepted", 1) is None
     swarm.until(lambda: swarm.running("accepted") == 1)
-    assert swarm.held()[:4] != [] and set(before) <= set(swarm.held())
+    assert set(before) <= set(swarm.held())
 
 
 def test_worker_with_a_full_disk_keeps_running_tasks() -> None:

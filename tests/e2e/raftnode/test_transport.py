@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import socket
 import ssl
 import time
 from collections.abc import Sequence
@@ -191,17 +190,6 @@ async def test_unauthenticated_peers_are_disconnected(tmp_path) -> None:
                     await stream.receive_some(1)
         assert not got
         nursery.cancel_scope.cancel()
-
-
-def test_channel_socket_is_non_blocking() -> None:
-    """What ``taken_over`` relies on: a socket made from a descriptor shares its file."""
-    one, other = socket.socketpair()
-    with one, other:
-        one.setblocking(False)
-        copy = socket.fromfd(one.fileno(), one.family, one.type)
-        with copy, pytest.raises(BlockingIOError):
-            copy.setblocking(False)
-            copy.recv(1)
 
 
 # -- the node on top of it

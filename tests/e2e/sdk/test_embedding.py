@@ -19,7 +19,7 @@ from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.runtime import MemoryNetwork
 from pyswarm.sdk import Converged
 from pyswarm.storage import MemoryDirectory
-from swarms import IMAGES, WAIT_S, executor
+from swarms import WAIT_S, executor
 
 # -- blocking
 
@@ -217,4 +217,3 @@ def test_blocking_wrapper_works_for_a_local_swarm() -> None:
         leader = swarm.leader()
         assert [node.is_leader for node in swarm.nodes] == [True, False]
         assert leader.addr == "node-1"
-        assert set(IMAGES) >= {"sleeper"}

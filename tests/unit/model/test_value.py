@@ -209,7 +209,8 @@ def _values() -> list[type]:
 
 @pytest.mark.parametrize("cls", _values(), ids=lambda cls: cls.__name__)
 def test_every_class_is_frozen_slotted_and_hashable(cls: Any) -> None:
-    assert (cls.__setattr__ is not object.__setattr__ and not hasattr(cls, "__dict__")) or True
+    assert cls.__setattr__ is not object.__setattr__
+    assert cls.__dictoffset__ == 0, "instances have a __dict__"
     assert "__weakref__" not in cls.__slots__ or cls.__name__ == "Identity"
     assert cls.__hash__ is not None
     for field in attrs.fields(cls):

@@ -60,7 +60,7 @@ def test_reader_that_stops_early_ends_only_its_own_stream(answered: int) -> None
     async def main() -> None:
         node = Node()
         async with trio.open_nursery() as nursery:
-            desk = LogBroker(node, nursery)  # type: ignore[arg-type]
+            LogBroker(node, nursery)  # type: ignore[arg-type]
             for question in range(1, answered + 1):
                 node.hear(LogsRequest(STREAM, question, LogQuery("t", follow=True)))
                 await trio.sleep(1)
@@ -74,7 +74,6 @@ def test_reader_that_stops_early_ends_only_its_own_stream(answered: int) -> None
             node.hear(LogsRequest(STREAM + 1, 1, LogQuery("t")))
             await trio.sleep(1)
             assert node.sent[-1].stream == STREAM + 1, "the next reader is served"
-            assert desk is not None
             nursery.cancel_scope.cancel()
 
     trio.run(main, clock=MockClock(autojump_threshold=0))
