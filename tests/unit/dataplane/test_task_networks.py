@@ -113,7 +113,7 @@ async def test_a_network_that_comes_back_after_a_failure_is_made_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     class Failing(FakeKernel):
-        """The kernel takes the network down, and refuses what comes next."""
+        """Removes the network, and then raises an error once."""
 
         def apply(self, gone: Any, new: Any) -> None:
             super().apply(gone, new)

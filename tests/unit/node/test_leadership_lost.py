@@ -1,4 +1,4 @@
-"""Law 4: a leader is lost at every point of a turn, and no request is lost, torn or done twice."""
+"""A leader is lost at every point of a turn, and each request is applied once and atomically."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def assert_unknown(error: SwarmError) -> None:
 
 
 def assert_applied_once(cluster: SteppedCluster, request_id: str, body: Any = WEB) -> Any:
-    """A retry with the same id, twice, gives one and the same service everywhere."""
+    """Retry a request twice with the same id, and check that all managers have one service."""
     leader = cluster.settle()
     first = cluster.ask(leader.name, body, request_id)
     again = cluster.ask("m3" if leader.name != "m3" else "m2", body, request_id)
@@ -44,7 +44,7 @@ def assert_applied_once(cluster: SteppedCluster, request_id: str, body: Any = WE
 
 
 def assert_resigned(old: SteppedHost, leadership: Any, reconcilers: list[Any]) -> None:
-    """The overlay and everything that decided are gone."""
+    """Check that the former leader has dropped its leadership state and its reconcilers."""
     assert old.leadership is not leadership
     if old.leadership is not None:
         assert not any(one is other for one in old.leadership.reconcilers for other in reconcilers)
@@ -91,7 +91,7 @@ def test_request_decided_but_not_proposed_is_not_applied(
 
 
 def test_leadership_lost_at_a_tick_opens_no_turn(cluster: SteppedCluster) -> None:
-    """The tick at which the replica steps down may be the moment of something that is due, too."""
+    """Work may be due at the same tick at which the replica steps down."""
     leader = cluster["m1"]
     leadership, replica = leader.leadership, leader.node.manager.replica
     told: list[Any] = []
@@ -110,7 +110,7 @@ def test_leadership_lost_at_a_tick_opens_no_turn(cluster: SteppedCluster) -> Non
 def test_suspended_follower_does_not_consider_its_peers_unreachable(
     cluster: SteppedCluster,
 ) -> None:
-    """Else a command would be refused at once, as if no majority were up."""
+    """Otherwise it would reject commands at once, as if the quorum were lost."""
     cluster.crash("m1")
     follower = cluster["m2"]
     cluster.now += 10.0
@@ -126,7 +126,7 @@ def test_suspended_follower_does_not_consider_its_peers_unreachable(
 def test_entry_proposed_but_not_replicated_is_discarded(
     cluster: SteppedCluster, synced: bool, crashes: bool
 ) -> None:
-    """The entry is in one log only, on disk or not: the others go on without it."""
+    """The entry is only in the old leader's log, so the other managers continue without it."""
     leader = cluster["m1"]
     leadership, reconcilers = leader.leadership, leader.leadership.reconcilers
     leader.is_disk_held = not synced
@@ -154,7 +154,7 @@ def test_entry_proposed_but_not_replicated_is_discarded(
 
 
 def test_locally_persisted_entry_commits_once_after_reelection(cluster: SteppedCluster) -> None:
-    """It lost leadership, but the entry was in its log: its next term commits it, decoded."""
+    """The leader steps down with the entry in its log, and commits it in its next term."""
     leader = cluster["m1"]
     leadership, reconcilers = leader.leadership, leader.leadership.reconcilers
     cluster.is_lost = is_append
@@ -222,7 +222,7 @@ def test_retry_after_a_lost_answer_is_applied_once(cluster: SteppedCluster) -> N
 
 
 def test_a_refusal_is_remembered_across_leaders(cluster: SteppedCluster) -> None:
-    """The outcome of a request id is its first outcome, also when the situation has changed."""
+    """A request id keeps its first outcome, even if the state has changed since."""
     stale = UpdateService("nosuchservice", 1, service_spec("web", image="web"))
     token = cluster.send("m1", stale, "r")
     first = cluster.error("m1", token)

@@ -125,7 +125,7 @@ class InMemoryApi:
         raise AssertionError(f"not answered: {operation}")
 
     def _local(self, verb: str) -> Any:
-        """What the node itself knows, whatever the managers say."""
+        """Answer a node-local operation, which needs no manager."""
         if verb == "networks":
             return self.attached_networks
         assert verb == "containers"
@@ -139,5 +139,5 @@ class InMemoryApi:
 
 
 def seal(data: bytes) -> Sealed:
-    """Everybody can open it; equal payloads have equal digests."""
+    """Seal a payload without encrypting it. Equal payloads have equal digests."""
     return Sealed(1, b"n", data, len(data), hashlib.sha256(data).digest())
