@@ -32,7 +32,7 @@ import attrs
 import msgpack
 
 from pyswarm.env import Entropy
-from pyswarm.errors import DamagedBackup, WrongSecret
+from pyswarm.errors import DamagedBackup, NewerFormat, WrongSecret
 from pyswarm.model import Swarm
 from pyswarm.raft import Entry, Snapshot, records
 
@@ -203,7 +203,7 @@ def _content(name: str, data: bytes | None) -> memoryview:
     if not data.startswith(MAGIC) or len(data) == len(MAGIC):
         raise damaged(name)
     if (format := data[len(MAGIC)]) > FORMAT:
-        raise records.NewerFormat(
+        raise NewerFormat(
             f"{name} in the backup is in format {format}; this version reads up to {FORMAT}",
             hint="use the version of pyswarm that wrote it, or a later one",
         )

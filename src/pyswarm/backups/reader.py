@@ -64,7 +64,7 @@ class Reader:
 
     def __init__(self, codec: Codec, key: bytes = b"", unlock_key: bytes = b"") -> None:
         self.codec = codec
-        self.key = key
+        self.key: bytes = key
         """The backup key of the last head. It also opens the records of earlier secrets."""
         self._unlock_key = unlock_key
 

@@ -23,7 +23,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 
 from pyswarm.errors import FailedPrecondition, InvalidArgument, UndecodableObject, exception_text
 from pyswarm.model.converters import dumps, from_data, to_data
-from pyswarm.model.kinds import kind_of_class
+from pyswarm.model.kinds import Kind, kind_of_class
 from pyswarm.model.round_trip import (
     ConversionError,
     call_at_root,
@@ -63,8 +63,8 @@ class ObjectCodec(Generic[T]):
                 hint="decorate the class with @attrs.frozen or @dataclass",
             )
         self.cls = cls
-        self.kind = kind_of_class(cls)
-        self.written_version = self.kind.version - (self.kind.downgrade is not None)
+        self.kind: Kind = kind_of_class(cls)
+        self.written_version: int = self.kind.version - (self.kind.downgrade is not None)
 
     def encode(self, spec: T, stored: bytes = b"") -> bytes:
         """Do what :meth:`write` does, for JSON of ``written_version``."""

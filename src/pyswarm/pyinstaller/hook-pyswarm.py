@@ -8,8 +8,10 @@ from PyInstaller.utils.hooks import collect_data_files
 # These would bring in pytest, Hypothesis and click. They are bundled if the application uses them.
 _FOR_DEVELOPMENT = ("pyswarm/testing", "pyswarm/cli", "pyswarm/pyinstaller")
 
-datas = collect_data_files("pyswarm", include_py_files=True, excludes=["**/*.pyi", "**/*.md"])
-hiddenimports = [
+datas: list[tuple[str, str]] = collect_data_files(
+    "pyswarm", include_py_files=True, excludes=["**/*.pyi", "**/*.md"]
+)
+hiddenimports: list[str] = [
     f"{folder}/{os.path.basename(file)}".removesuffix(".py")
     .removesuffix("/__init__")
     .replace("/", ".")

@@ -128,8 +128,8 @@ class Claim:
 
     def __init__(self, session: _Session, name: str) -> None:
         self.name = name
-        self.block = trio.CancelScope()
-        self.ended = StopSignal(session.backend.loop)
+        self.block: trio.CancelScope = trio.CancelScope()
+        self.ended: StopSignal = StopSignal(session.backend.loop)
         self.was_removed = False
         self._session = session
         session.users += 1
@@ -170,10 +170,12 @@ class _Session:
     """A lease that owns held objects, and a watch on their kind. It ends with its last user."""
 
     def __init__(self, cluster: Cluster, kind: str, ttl: float) -> None:
-        self.backend, self.kind, self.ttl = cluster._backend, kind, ttl
+        self.backend: Backend = cluster._backend
+        self.kind = kind
+        self.ttl = ttl
         self.lease: Lease | None = None
-        self.users = 0
-        self.is_ending = False
+        self.users: int = 0
+        self.is_ending: bool = False
         self._cluster = cluster
         self._mirror = core.ObjectMirror()
         self._version = 0  # the version of the store that the mirror shows

@@ -14,6 +14,7 @@ from pyswarm.model import Task, TaskStatus
 from pyswarm.node import NodeRecord, RecoveredLog
 from pyswarm.node.record import RECORD
 from pyswarm.raft import Ready
+from pyswarm.raft.storedlog import StoredLog
 from pyswarm.sim.credentials import HostCredentials
 from pyswarm.sim.logdisk import DiskFaults as DiskFaults, LogDisk, WriteOutcome as WriteOutcome
 
@@ -77,7 +78,7 @@ class SimulatedDisk(LogDisk):
 
     def restore(self, copy: SimulatedDisk) -> None:
         """Replace the contents with those of a copy. No node may be running on this disk."""
-        self.stored = copy.stored.copy()
+        self.stored: StoredLog = copy.stored.copy()
         self._blobs, self._tasks = dict(copy._blobs), dict(copy._tasks)
         self.credentials = copy.credentials and attrs.evolve(copy.credentials, is_copy=True)
 

@@ -58,7 +58,7 @@ class CallWorkload(Workload):
         if name not in self._open:
             return
         if hosts := list(self._world.managers()):
-            self.asked += 1
+            self.asked: int = self.asked + 1
             done = partial(self._on_result, name, rng.chance(LOST_ANSWERS) and not self._stopped)
             self._world.request(rng.choice(hosts), CreateObject(KIND, name, b"{}"), done, name)
         pause = RETRY_AFTER_S[0] if self._stopped else rng.choice(RETRY_AFTER_S)

@@ -46,7 +46,8 @@ class _Services(Workload):
 class _Locks(LocksWorkload):
     """Lock callers that leave the wall clocks to the history's faults."""
 
-    ttls = (2.0, 5.0, 8.0)  # renewals of shorter leases would take most of the simulator's time
+    # Renewals of shorter leases would take most of the simulator's time.
+    ttls: tuple[float, ...] = (2.0, 5.0, 8.0)
 
     def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
         return self._caller_actions()

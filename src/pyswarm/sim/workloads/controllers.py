@@ -33,8 +33,8 @@ RECONCILE_EVERY_S = 0.5
 class ControllerWorkload(LocksWorkload):
     """Random changes to widgets and to the controller's instances."""
 
-    names = (f"controller/{KIND}",)
-    ttls = (3.0, 8.0)
+    names: tuple[str, ...] = (f"controller/{KIND}",)
+    ttls: tuple[float, ...] = (3.0, 8.0)
 
     def __init__(self, world: World, rng: Rng, *, every_s: float = 0.4) -> None:
         super().__init__(world, rng, every_s=every_s)
