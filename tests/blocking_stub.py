@@ -16,6 +16,7 @@ from importlib import import_module
 from pathlib import Path
 
 import pyswarm
+from pyswarm import blocking
 from pyswarm.sdk.operations import ApiObject
 
 SOURCE = Path(pyswarm.__file__).parent
@@ -158,7 +159,10 @@ class Stub:
         ]
         docstring = ast.get_docstring(ast.parse((SOURCE / "blocking.py").read_text()))
         parts = [f'{HEAD}"""{docstring}\n"""\n', "import builtins", *sorted(self.imports)]
-        return "\n".join([*parts, HANDWRITTEN, *self.aliases, "", "\n\n".join(classes), ""])
+        exported = ["__all__ = [", *(f'    "{name}",' for name in blocking.__all__), "]\n"]
+        return "\n".join(
+            [*parts, HANDWRITTEN, *exported, *self.aliases, "", "\n\n".join(classes), ""]
+        )
 
     # -- names
 

@@ -9,18 +9,60 @@ waiting.
 
 from __future__ import annotations
 
+import pyswarm
 from pyswarm import cluster, daemon_client, sdk
 from pyswarm.ioutil.loops import LoopThread
 from pyswarm.sdk.operations import ApiObject
 from pyswarm.sdk.sync import (
-    Block as Block,
-    Startable as Startable,
-    Stream as Stream,
+    Block,
+    Startable,
+    Stream,
     SyncProxy,
     T as T,
     blocking_class,
     to_blocking,
 )
+
+__all__ = [  # noqa: F822 - __getattr__ creates most of these classes
+    "Autoscaler",
+    "Block",
+    "Cluster",
+    "ClusterTransaction",
+    "Collection",
+    "ConfigHandle",
+    "Configs",
+    "Controller",
+    "Daemon",
+    "FunctionCaller",
+    "Handle",
+    "HeldObject",
+    "Lease",
+    "Locks",
+    "NetworkHandle",
+    "NetworkWrites",
+    "Networks",
+    "NodeHandle",
+    "Nodes",
+    "ObjectCache",
+    "ObjectChange",
+    "ObjectHandle",
+    "ObjectWrites",
+    "Objects",
+    "PayloadWrites",
+    "Rotation",
+    "SecretHandle",
+    "Secrets",
+    "ServiceHandle",
+    "ServiceWrites",
+    "Services",
+    "Singleton",
+    "StackHandle",
+    "Stacks",
+    "Startable",
+    "Stream",
+    "TaskHandle",
+    "Tasks",
+]
 
 Cluster = blocking_class(cluster.Cluster)
 Daemon = blocking_class(daemon_client.Daemon)
@@ -32,10 +74,15 @@ Part, Portal, Shadow, shadowed = Startable, LoopThread, SyncProxy, to_blocking
 def __getattr__(name: str) -> type:
     """Return the blocking counterpart of a collection or handle."""
     if not name.startswith("__"):
-        getattr(sdk, name, None)  # imports its module, if that is loaded on first use
+        # Import the module of the class, which may not have been used yet.
+        getattr(pyswarm if name in __all__ else sdk, name, None)
         classes = ApiObject.__subclasses__()
         for cls in classes:
             if cls.__name__ == name:
                 return blocking_class(cls)
             classes += cls.__subclasses__()
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+
+
+def __dir__() -> list[str]:
+    return sorted({*__all__, *(name for name in globals() if name.startswith("__"))})

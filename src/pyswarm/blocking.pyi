@@ -18,8 +18,6 @@ from collections.abc import Mapping
 from collections.abc import Sequence
 from os import PathLike
 from prometheus_client.registry import Collector
-from pyswarm.agent.executor import Executor
-from pyswarm.backups.policy import BackupPolicy
 from pyswarm.cluster import T as T_
 from pyswarm.compose.stack import ExportedStack
 from pyswarm.compose.variables import Dialect
@@ -27,8 +25,6 @@ from pyswarm.docker.api.host_operations import HostStatus
 from pyswarm.docker.registry.resolver import ImageResolver
 from pyswarm.errors import UndecodableObject
 from pyswarm.invariants.state import Violation
-from pyswarm.ioutil.observe import Observer
-from pyswarm.ipam.driver import IpamDriver
 from pyswarm.machine import Caller
 from pyswarm.model.build import ServiceOptions
 from pyswarm.model.change import ServiceChanges
@@ -38,7 +34,7 @@ from pyswarm.model.objects import Endpoint
 from pyswarm.model.objects import JobStatus
 from pyswarm.model.objects import Lock
 from pyswarm.model.objects import ManagerStatus
-from pyswarm.model.objects import Network as Network_
+from pyswarm.model.objects import Network
 from pyswarm.model.objects import NetworkAttachment
 from pyswarm.model.objects import Node
 from pyswarm.model.objects import NodeDescription
@@ -67,7 +63,6 @@ from pyswarm.model.states import TaskOrigin
 from pyswarm.model.states import TaskState
 from pyswarm.model.states import UpdateOrder
 from pyswarm.model.trust import Certificate
-from pyswarm.node.admission import AdmissionFunction
 from pyswarm.node.convergence_results import Outcome
 from pyswarm.node.convergence_results import Progress
 from pyswarm.node.stack_diff import StackDiff
@@ -76,16 +71,11 @@ from pyswarm.node.whatif import Hypothesis
 from pyswarm.node.whatif import WhatIf
 from pyswarm.orchestrator.autoscale import Load
 from pyswarm.orchestrator.autoscale import Rule
-from pyswarm.raft.config import RaftConfig
 from pyswarm.runtime.backup_info import Backup
 from pyswarm.runtime.bootstrap import StateDir
-from pyswarm.runtime.network import Network
 from pyswarm.runtime.secret_drivers import DriverFunction
 from pyswarm.runtime.task_usage import TaskUsage
 from pyswarm.scheduler.explain import Explanation
-from pyswarm.scheduler.filters import Filter
-from pyswarm.scheduler.filters import FilterFunction
-from pyswarm.scheduler.strategy import Strategy
 from pyswarm.sdk.authority import Pem
 from pyswarm.sdk.authority import RotationProgress
 from pyswarm.sdk.cached_specs import CachedSpecs
@@ -123,7 +113,6 @@ from pyswarm.sdk.sources import Source
 from pyswarm.sdk.stacks import StackOutcome
 from pyswarm.sdk.status import Status
 from pyswarm.sdk.update_status import UpdateStep
-from pyswarm.storage.keyvalue import Storage
 from typing import Any
 from typing import ClassVar
 from typing import Generic
@@ -141,6 +130,47 @@ Part = Startable
 Portal = LoopThread
 Shadow = SyncProxy
 shadowed = to_blocking
+
+__all__ = [
+    "Autoscaler",
+    "Block",
+    "Cluster",
+    "ClusterTransaction",
+    "Collection",
+    "ConfigHandle",
+    "Configs",
+    "Controller",
+    "Daemon",
+    "FunctionCaller",
+    "Handle",
+    "HeldObject",
+    "Lease",
+    "Locks",
+    "NetworkHandle",
+    "NetworkWrites",
+    "Networks",
+    "NodeHandle",
+    "Nodes",
+    "ObjectCache",
+    "ObjectChange",
+    "ObjectHandle",
+    "ObjectWrites",
+    "Objects",
+    "PayloadWrites",
+    "Rotation",
+    "SecretHandle",
+    "Secrets",
+    "ServiceHandle",
+    "ServiceWrites",
+    "Services",
+    "Singleton",
+    "StackHandle",
+    "Stacks",
+    "Startable",
+    "Stream",
+    "TaskHandle",
+    "Tasks",
+]
 
 H = TypeVar('H', bound=Handle[Any])
 
@@ -416,31 +446,12 @@ class Cluster(Block[Cluster]):
         cls,
         *,
         state_dir: StateDir | None = None,
-        network: Network | None = None,
-        executor: Executor | None = None,
-        advertise_addr: str | None = None,
-        listen_addr: str | None = None,
-        data_path_addr: str | None = None,
-        availability: Availability | str = 'active',
         default_addr_pools: Sequence[str] = ('10.0.0.0/8',),
         subnet_size: int = 24,
         autolock: bool = False,
-        name: str | None = None,
-        labels: Mapping[str, str] | None = None,
-        own_thread: bool = False,
-        own_process: bool = False,
-        python: str | PathLike[str] | None = None,
-        tune_gc: bool = False,
-        observer: Observer | None = None,
-        raft: RaftConfig | None = None,
-        strategy: Strategy | str | None = None,
-        filters: Sequence[Filter | FilterFunction] | None = None,
-        admission: Sequence[AdmissionFunction] | None = None,
-        ipam: Mapping[str, IpamDriver] | None = None,
-        storage: Storage | None = None,
-        backup: BackupPolicy | str | PathLike[str] | None = None,
         root_cert: Pem | None = None,
         root_key: Pem | None = None,
+        **options: Unpack[NodeOptions],
     ) -> Self:
         """Create a swarm with this node as its first manager and leader.
 
@@ -463,10 +474,12 @@ class Cluster(Block[Cluster]):
     ) -> Self:
         """Join the swarm whose managers listen at ``remote_addrs``; the token decides the role.
 
-        The options are those of :meth:`init`, except for the address pools, and ``network`` is
-        required. The block begins when the node has a session with the leader and, if it is a
-        manager, has become a Raft voter. Raises ``InvalidArgument`` (a wrong token),
-        ``Unavailable`` (no manager answers), ``FailedPrecondition``.
+        :class:`JoinOptions` describes the keywords. One of ``listen_addr``, ``advertise_addr`` and
+        ``network`` is needed, so that the node can communicate. The block begins when the node has
+        a session with the leader and, if it is a manager, has become a Raft voter.
+
+        Raises ``InvalidArgument`` for a wrong token, ``Unavailable`` if no manager answers, and
+        ``FailedPrecondition`` if the state directory already has a node.
         """
     @classmethod
     def open(
@@ -1128,7 +1141,7 @@ class Daemon(HostMethods, Block[Daemon]):
     def connect(cls, url: str | PathLike[str]) -> Self:
         """Connect to the daemon at the control socket ``unix:///path``. Raises ``Unavailable``."""
 
-class NetworkHandle(Handle[Network_]):
+class NetworkHandle(Handle[Network]):
     """One network. Networks cannot be changed, only removed."""
     warnings: tuple[str, ...]
     spec: NetworkSpec
@@ -1489,7 +1502,7 @@ class StackHandle(Handle[DeployedStack]):
     """One stack: all objects that have its label."""
     value: DeployedStack
     warnings: tuple[str, ...]
-    networks: tuple[Network_, ...]
+    networks: tuple[Network, ...]
     secrets: tuple[Secret, ...]
     configs: tuple[Config, ...]
     @property

@@ -106,31 +106,12 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         cls,
         *,
         state_dir: sdk.StateDir | None = None,
-        network: sdk.Network | None = None,
-        executor: sdk.Executor | None = None,
-        advertise_addr: str | None = None,
-        listen_addr: str | None = None,
-        data_path_addr: str | None = None,
-        availability: sdk.Availability | str = "active",
         default_addr_pools: Sequence[str] = ("10.0.0.0/8",),
         subnet_size: int = 24,
         autolock: bool = False,
-        name: str | None = None,
-        labels: Mapping[str, str] | None = None,
-        own_thread: bool = False,
-        own_process: bool = False,
-        python: str | os.PathLike[str] | None = None,
-        tune_gc: bool = False,
-        observer: sdk.Observer | None = None,
-        raft: sdk.RaftConfig | None = None,
-        strategy: sdk.Strategy | str | None = None,
-        filters: Sequence[sdk.Filter | sdk.FilterFunction] | None = None,
-        admission: Sequence[sdk.AdmissionFunction] | None = None,
-        ipam: Mapping[str, sdk.IpamDriver] | None = None,
-        storage: sdk.Storage | None = None,
-        backup: sdk.BackupPolicy | str | os.PathLike[str] | None = None,
         root_cert: sdk.authority.Pem | None = None,
         root_key: sdk.authority.Pem | None = None,
+        **options: Unpack[sdk.NodeOptions],
     ) -> Startable[Cluster]:
         """Create a swarm with this node as its first manager and leader.
 
@@ -153,10 +134,12 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     ) -> Startable[Cluster]:
         """Join the swarm whose managers listen at ``remote_addrs``; the token decides the role.
 
-        The options are those of :meth:`init`, except for the address pools, and ``network`` is
-        required. The block begins when the node has a session with the leader and, if it is a
-        manager, has become a Raft voter. Raises ``InvalidArgument`` (a wrong token),
-        ``Unavailable`` (no manager answers), ``FailedPrecondition``.
+        :class:`JoinOptions` describes the keywords. One of ``listen_addr``, ``advertise_addr`` and
+        ``network`` is needed, so that the node can communicate. The block begins when the node has
+        a session with the leader and, if it is a manager, has become a Raft voter.
+
+        Raises ``InvalidArgument`` for a wrong token, ``Unavailable`` if no manager answers, and
+        ``FailedPrecondition`` if the state directory already has a node.
         """
         return _start_node("join", locals())
 

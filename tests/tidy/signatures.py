@@ -29,6 +29,7 @@ INTERNAL_MEMBERS = {
     *("Locks.__init__", "Lease.__init__", "Singleton.__init__", "Controller.__init__"),
     *("Chained.__init__", "PendingTask.__init__", "ExecutorBridge.__init__", "open_bridge"),
     *("Objects.__init__", "ObjectHandle.__init__", "ClusterTransaction.__init__"),
+    "ObjectCache.__init__",
     # Members that only other parts of pyswarm use. They keep their released names.
     *("Collection.handle", "ExecutorBridge.perform", "ExecutorBridge.context"),
     *("ContainerExecutor.attach", "ContainerExecutor.execute", "ProcessExecutor.execute"),
@@ -36,7 +37,7 @@ INTERNAL_MEMBERS = {
     *("KeyRing.codec_for", "KeyRing.codec_for_new_file", "StateFile.write"),
     *("DiskThread.write_here", "DiskThread.submit", "Constraint.matches", "Constraint.test"),
     *("ClusterState.shape", "ClusterState.is_cached", "Scheduler.reason"),
-    *("MemoryNetwork.detach", "TaskGroup.__init__", "encode_error", "decode_error"),
+    *("MemoryNetwork.detach", "TaskGroup.__init__"),
 }
 
 

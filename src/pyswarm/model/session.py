@@ -15,11 +15,41 @@ from pyswarm.model.objects import Network, Node, NodeDescription, Sealed, Task, 
 from pyswarm.model.specs import Driver, PortConfig
 from pyswarm.model.value import since, value
 
+__all__ = [
+    "OVERLAY_LABEL",
+    "NO_OVERLAY_LABEL",
+    "TUNNEL_LABEL",
+    "ManagerAddress",
+    "Trust",
+    "Plain",
+    "Driven",
+    "Dependency",
+    "OpenSession",
+    "Heartbeat",
+    "ReportStatus",
+    "SessionOpened",
+    "SessionRefused",
+    "HeartbeatAnswer",
+    "SessionChanged",
+    "Frontend",
+    "Backend",
+    "Traffic",
+    "NetworkService",
+    "WIDE",
+    "NetworkMember",
+    "is_loopback",
+    "NetworkNews",
+    "Assignments",
+    "StatusRecorded",
+    "ToLeader",
+    "ToAgent",
+]
+
 OVERLAY_LABEL = "pyswarm.overlay"
 """The engine label of nodes that have overlay networking."""
 
-# The engine label of nodes without overlay networking. Its value says what they lack.
 NO_OVERLAY_LABEL = "pyswarm.overlay.lacks"
+"""The engine label of nodes without overlay networking. Its value says what they lack."""
 
 TUNNEL_LABEL = "pyswarm.overlay.key"
 """The label of nodes whose kernel encrypts networks: the public key that the node uses until it
@@ -232,7 +262,8 @@ class NetworkService:
     ports: tuple[PortConfig, ...] = ()
 
 
-WIDE = "*"  # The name that marks a :class:`NetworkMember`'s port as listening at all addresses.
+WIDE = "*"
+"""The name that marks a :class:`NetworkMember`'s port as listening at all addresses."""
 
 
 @value
@@ -316,6 +347,8 @@ class StatusRecorded:
 
 
 ToLeader = OpenSession | Heartbeat | ReportStatus
+"""A message from an agent to the leader."""
 ToAgent = (
     SessionOpened | SessionRefused | HeartbeatAnswer | SessionChanged | Assignments | StatusRecorded
 )
+"""A message from the leader to an agent."""

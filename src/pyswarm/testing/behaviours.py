@@ -14,6 +14,8 @@ from pyswarm._util.exports import exported_by
 from pyswarm.agent import TaskContext
 from pyswarm.model.specs import ContainerSpec, Healthcheck
 
+__all__ = ["Behaviours", "ShellBehaviours", "CallableBehaviours"]
+
 
 @exported_by("pyswarm.testing")
 class Behaviours(Protocol):

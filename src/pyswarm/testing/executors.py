@@ -46,10 +46,45 @@ from pyswarm.testing.behaviours import (
     ShellBehaviours as ShellBehaviours,
 )
 
+__all__ = [
+    "CHECK_SECONDS_MAX",
+    "MakeExecutor",
+    "Bench",
+    "Check",
+    "describes_itself",
+    "keeps_the_protocol",
+    "tells_exit_codes",
+    "refuses_unknown_images",
+    "refuses_what_it_cannot_give",
+    "knows_what_it_does_not_have",
+    "takes_repeated_calls_as_done",
+    "keeps_what_a_task_prints",
+    "shows_lines_as_they_come",
+    "follows_from_before_the_start",
+    "stops_what_listens",
+    "ends_what_does_not_listen",
+    "terminates_at_once",
+    "stops_what_never_ran",
+    "stops_what_has_ended",
+    "removes_everything",
+    "hands_over_the_environment",
+    "hands_over_files",
+    "probes_health",
+    "keeps_tasks_apart",
+    "survives_cancelled_calls",
+    "survives_a_cancelled_start",
+    "closes_with_tasks_running",
+    "EXECUTOR_CHECKS",
+    "check_name",
+    "run_check",
+    "check_executor",
+]
+
 CHECK_SECONDS_MAX = 120.0
 """The timeout of a check. No check needs even a second of work, but the machine may be busy."""
 
 MakeExecutor = Callable[[], Executor]
+"""A function that returns a new executor for one check."""
 
 
 @attrs.define
@@ -132,6 +167,7 @@ class Bench:
 
 
 Check = Callable[[Bench], Awaitable[None]]
+"""A conformance check, which raises ``AssertionError`` if the executor fails it."""
 
 
 async def describes_itself(bench: Bench) -> None:

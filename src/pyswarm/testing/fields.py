@@ -31,6 +31,8 @@ from pyswarm.model.specs import (
 from pyswarm.model.states import MountType
 from pyswarm.testing.executors import Bench
 
+__all__ = ["SAMPLES", "LOOKED_AT_ELSEWHERE", "treats_fields_as_declared"]
+
 HERE = "/usr"  # the source of the sample bind mounts: a directory that exists on every host
 
 

@@ -16,6 +16,8 @@ from collections.abc import Sequence
 
 import attrs
 
+__all__ = ["Operation", "is_linearizable", "next_states"]
+
 
 @attrs.frozen
 class Operation:

@@ -19,20 +19,41 @@ from typing import TYPE_CHECKING, Any, cast
 import pytest
 
 from pyswarm.testing.seeds import (
-    pytest_addoption as pytest_addoption,
-    pytest_configure as pytest_configure,
-    pytest_generate_tests as pytest_generate_tests,
-    pytest_pyfunc_call as pytest_pyfunc_call,
-    pytest_pyfunc_call_in_chosen_loop as pytest_pyfunc_call_in_chosen_loop,
-    pytest_runtest_call as pytest_runtest_call,
-    pytest_runtest_makereport as pytest_runtest_makereport,
+    pytest_addoption,
+    pytest_configure,
+    pytest_generate_tests,
+    pytest_pyfunc_call,
+    pytest_pyfunc_call_in_chosen_loop,
+    pytest_runtest_call,
+    pytest_runtest_makereport,
 )
 from pyswarm.testing.unproved_reports import (
-    pytest_fixture_setup as pytest_fixture_setup,
-    pytest_make_collect_report as pytest_make_collect_report,
-    pytest_runtest_makereport_if_unproved as pytest_runtest_makereport_if_unproved,
-    pytest_runtest_protocol as pytest_runtest_protocol,
+    pytest_fixture_setup,
+    pytest_make_collect_report,
+    pytest_runtest_makereport_if_unproved,
+    pytest_runtest_protocol,
 )
+
+__all__ = [
+    "placement",
+    "assert_placed",
+    "assert_pending",
+    "assert_spread",
+    "local_swarm",
+    "blocking_swarm",
+    # A conftest.py that imports * from here needs the hooks too.
+    "pytest_addoption",
+    "pytest_configure",
+    "pytest_generate_tests",
+    "pytest_pyfunc_call",
+    "pytest_pyfunc_call_in_chosen_loop",
+    "pytest_runtest_call",
+    "pytest_runtest_makereport",
+    "pytest_fixture_setup",
+    "pytest_make_collect_report",
+    "pytest_runtest_makereport_if_unproved",
+    "pytest_runtest_protocol",
+]
 
 if TYPE_CHECKING:
     from pyswarm.blocking import Block

@@ -34,6 +34,27 @@ from pyswarm.model.states import MountType
 from pyswarm.testing.executors import Bench, Check, ShellBehaviours
 from pyswarm.testing.fields import treats_fields_as_declared
 
+__all__ = [
+    "wants_a_command",
+    "works_where_it_is_told",
+    "keeps_volumes",
+    "mounts_what_volumes_ask_for",
+    "forgets_volumes_without_a_name",
+    "gives_memory_to_write_to",
+    "binds_what_is_there",
+    "sets_limits",
+    "heeds_the_stop_signal",
+    "names_generic_resources",
+    "counts_what_it_uses",
+    "runs_commands",
+    "lists_processes",
+    "takes_signals",
+    "manages_volumes",
+    "attaches_to_what_runs",
+    "copies_files",
+    "PROGRAM_CHECKS",
+]
+
 
 def _shell(bench: Bench, script: str, **fields: object) -> ContainerSpec:
     assert isinstance(bench.behaviours, ShellBehaviours), "these checks are for programs"

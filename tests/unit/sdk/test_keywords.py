@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
-
 import attrs
 import pytest
 
@@ -12,7 +10,6 @@ from pyswarm import Cluster, InvalidArgument, LocalSwarm, NetworkSpec, NodeSpec,
 from pyswarm.errors import UnknownKeyword
 from pyswarm.scheduler import planfile
 from pyswarm.sdk import options
-from pyswarm.sdk.node_options import JoinOptions
 from pyswarm.testing import placement
 
 
@@ -37,7 +34,6 @@ def test_without_a_near_keyword_the_hint_lists_them() -> None:
 
 
 def test_typed_keywords_match_the_accepted_parameters() -> None:
-    assert {*JoinOptions.__annotations__} <= {*inspect.signature(Cluster.init).parameters}
     assert {*options.NodeChanges.__annotations__} == {*attrs.fields_dict(NodeSpec)}
     assert {*options.NetworkOptions.__annotations__, "name"} == {*attrs.fields_dict(NetworkSpec)}
     assert {*placement.NodeKeys.__annotations__, "name"} == {*planfile.NODE_KEYS}
