@@ -91,6 +91,7 @@ class ReplicaWorkload(Workload):
 
     def restart(self, host: SimulatedHost) -> None:
         """Start a replica again as ``Cluster.form`` does."""
+        self._stopped_at.pop(host.node_id, None)
         self._replicas.restart(host)
 
     def rewind(self, version: int, commits: Sequence[Commit]) -> None:
