@@ -1,7 +1,7 @@
 """Collects the programs in the README, docs and examples, current and released.
 
-Each runs as its reader would run it. ``run`` takes any of them; what a program expects around it (a
-daemon, other members) is told by its text, so that it holds for each release.
+Each program runs as its reader would run it. ``run`` infers from the program's text what it depends
+on, such as a daemon or other members, so the same code works for every release.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ ROOT = Path(__file__).parents[1]
 RELEASED = sorted(path.parent for path in (ROOT / "tests" / "released").glob("*/docs"))
 
 ONE_PROGRAM = {"scheduler.md", "testing-placement.md"}
-"""Pages whose later examples go on where the first ones end."""
+"""Pages whose examples together form one program."""
 
 CONTINUED = re.compile(r"^## Testing placement\n.*?(?=^## )", re.S | re.M)
 """A section whose examples form one program."""
@@ -45,7 +45,7 @@ OWN_TESTS = {"tutorial.md", "frameworks.md", "recipes.md", "parts.md"}
 ``tests/e2e/docs``."""
 
 DAEMON_S = 120.0
-"""A guard: on a busy machine a process alone takes half a minute to start."""
+"""The timeout for a daemon's start, which can take half a minute on a busy machine."""
 
 BLOCK = re.compile(r"^```python\n(.*?)^```", re.S | re.M)
 
@@ -56,11 +56,11 @@ class Program(NamedTuple):
     place: str
     text: str
     is_released: bool = False
-    """A released commit had it, and today's documentation has it no more."""
+    """Whether the example is from a released commit and is no longer in the documentation."""
 
 
 def programs() -> list[Program]:
-    """Today's, and of the released ones those that have changed since."""
+    """Return the current programs, and the released ones that have changed since."""
     found = list(_programs(ROOT))
     known = {_essence(one.text) for one in found}
     for commit in RELEASED:
@@ -117,9 +117,9 @@ def versions(name: str, *former_names: str) -> list[Path]:
 
 
 def run(program: Program, directory: Path) -> str:
-    """Run it to its end, in a directory of its own, which is the working directory; what it prints.
+    """Run a program and return its output. ``directory`` must be the working directory.
 
-    What a comment says beside a statement holds: the value, the line that is printed, or the error.
+    A comment beside a statement is checked as that statement's value, printed line or error.
     """
     text = at_home(program.text, directory)
     if re.search(r"^(async )?def test_", text, re.M):
@@ -134,7 +134,7 @@ def run(program: Program, directory: Path) -> str:
 
 
 def at_home(text: str, directory: Path) -> str:
-    """With addresses and directories that are ours."""
+    """Replace the program's addresses and directories with ones that belong to the test."""
     text = text.replace("EXECUTOR_CHECKS, ids", "EXECUTOR_CHECKS[:2], ids")  # all take long
     text = text.replace('init(advertise_addr="192.0.2.1"', 'init(listen_addr="127.0.0.1:0"')
     engine = f'ContainerExecutor("unix://{directory}/engine.sock")'  # never the host's own
@@ -146,7 +146,7 @@ def at_home(text: str, directory: Path) -> str:
 
 
 def _run_tests(text: str, directory: Path) -> str:
-    """In a pytest of their own, as their readers have it: fixtures come by the entry point."""
+    """Run the example's tests in a new pytest process, which loads our fixtures by entry point."""
     (directory / "test_example.py").write_text(text, encoding="utf-8")
     (directory / "conftest.py").write_text((ROOT / "tests" / "conftest.py").read_text())
     command = [
@@ -198,12 +198,12 @@ def _is_value(comment: str) -> bool:
 
 
 def _with_an_authority(text: str, out: StringIO) -> None:
-    """``root.crt`` is one; a swarm is described, and not begun."""
+    """Run a program that reads a CA certificate from ``root.crt`` but starts no swarm."""
     exec(text, {"open": lambda *_: BytesIO(RootCA.create(time.time()).cert_pem)})
 
 
 def _in_a_swarm(text: str, out: StringIO) -> None:
-    """``cluster`` is one."""
+    """Run a program with ``cluster`` bound to a single-node swarm."""
 
     async def main() -> None:
         async with one_node() as cluster:
@@ -213,17 +213,17 @@ def _in_a_swarm(text: str, out: StringIO) -> None:
 
 
 def _without_a_registry(text: str, out: StringIO) -> None:
-    """``cluster`` is one; its registry is a port of ours where nobody answers."""
+    """Run a program in a swarm, with its registry replaced by an unused local port."""
     _in_a_swarm(text.replace("registry.example.com", f"127.0.0.1:{free_ports(1)[0]}"), out)
 
 
 async def _awaited(text: str, names: dict[str, Any]) -> None:
-    """Code whose ``await`` stands outside of any function."""
+    """Run code that uses top-level ``await``."""
     await eval(compile(text, "example", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), names)
 
 
 def _beside_a_daemon(text: str, out: StringIO) -> None:
-    """It listens where the program looks for it; a program that begins no swarm finds one."""
+    """Run a program against a daemon. Create a swarm first, unless the program does so."""
     url = re.findall(r"unix://[^\"]+", text)[0]
     state_dir = str(Path(url.removeprefix("unix://")).parent)
     process = subprocess.Popen(
@@ -251,7 +251,7 @@ def _beside_a_daemon(text: str, out: StringIO) -> None:
 
 
 async def _until_an_event(text: str, url: str) -> None:
-    """A program that prints events for ever, until it has printed one."""
+    """Run a program that prints events forever, and stop it after the first one."""
     async with trio.open_nursery() as nursery:
 
         def told(what: object) -> None:
@@ -267,7 +267,7 @@ async def _until_an_event(text: str, url: str) -> None:
 
 
 def _on_two_nodes(text: str, out: StringIO) -> None:
-    """A program that is started twice: the second time with what the first one printed."""
+    """Run a program twice, passing the output of the first run as arguments to the second."""
     names: dict[str, Any] = {"__name__": "example"}
     exec(text, names)
     first = names["main"]("127.0.0.1:0")
@@ -287,9 +287,9 @@ def _on_two_nodes(text: str, out: StringIO) -> None:
 
 
 def _as_three_members(text: str, out: StringIO) -> None:
-    """A program that is started three times, each time with another number, until one has ended.
+    """Run a program as members 1, 2 and 3, until one of them returns.
 
-    The others are cut off then, as by the end of their processes; their disks are closed for them.
+    The other two are then cancelled, and their disks are closed.
     """
     names: dict[str, Any] = {}
     exec(text.rpartition("trio.run(main, 1)")[0], names)
@@ -319,7 +319,7 @@ def _as_three_members(text: str, out: StringIO) -> None:
 
 
 def _on_an_engine(text: str, out: StringIO) -> None:
-    """``docker`` means one in swarm mode with a service ``web``: a daemon of pyswarm's."""
+    """Run a program with ``DOCKER_HOST`` set to a pyswarm daemon that has a service ``web``."""
     with TemporaryDirectory() as folder, MonkeyPatch.context() as patch:
         address = f"unix://{folder}/docker.sock"
         patch.setenv("DOCKER_HOST", address)
@@ -377,4 +377,4 @@ AROUND: dict[str, Callable[[str, StringIO], None]] = {
     "if not remote": _on_two_nodes,
     "founders = {1: ": _as_three_members,
 }
-"""By a part of the program's text."""
+"""The runner for each program that contains the key in its text."""

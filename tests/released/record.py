@@ -34,7 +34,7 @@ from documented import BLOCK, CONTINUED, OWN_TESTS
 from released import interfaces, surface
 
 Offered = dict[str, dict[str, Any]]
-"""By module, the names that a program may import, with what they stand for."""
+"""The importable names and their objects, by module."""
 
 
 def main(commit: Path) -> None:
@@ -74,7 +74,7 @@ def examples_of(path: Path) -> list[str]:
 
 
 def stubs(found: Offered, pages: str) -> dict[str, list[str]]:
-    """The lines for each module. What several offer stands where its name is shortest."""
+    """Return the stub lines of each module. A re-exported name is defined at its shortest path."""
     known = {
         one: name
         for names in found.values()
@@ -101,11 +101,11 @@ def stubs(found: Offered, pages: str) -> dict[str, list[str]]:
     return result
 
 
-# -- what is offered
+# -- the public names
 
 
 def offered(pages: list[str]) -> Offered:
-    """What packages name in ``__all__``, what the pages name, and what comes out of it."""
+    """Return the public API: names in ``__all__`` or the docs, and the classes that they expose."""
     found: Offered = {}
     house = import_module("pyswarm")
     below = [one.name for one in walk_packages(house.__path__, "pyswarm.") if one.ispkg]
@@ -158,15 +158,15 @@ def named_in(page: str) -> Iterator[str]:
 
 
 def is_module(name: str) -> bool:
-    """Whether there is one."""
+    """Return whether a module with this name exists."""
     try:
         return find_spec(name) is not None
-    except ModuleNotFoundError:  # what is above it is no package
+    except ModuleNotFoundError:  # the parent is not a package
         return False
 
 
 def own_names(module: ModuleType) -> dict[str, Any]:
-    """Of a module that is offered whole: what it defines itself."""
+    """Return the public names that a module defines itself."""
     lines = ast.parse(inspect.getsource(module)).body
     targets = [target for line in lines for target in getattr(line, "targets", [])]
     targets += [line.target for line in lines if isinstance(line, ast.AnnAssign)]
@@ -179,7 +179,7 @@ def own_names(module: ModuleType) -> dict[str, Any]:
     }
 
 
-# -- what comes out of it
+# -- the classes that they expose
 
 
 def given_by(things: Iterable[Any]) -> list[type]:
@@ -195,7 +195,7 @@ def given_by(things: Iterable[Any]) -> list[type]:
 
 
 def annotated(thing: Any) -> Iterator[type]:
-    """The classes of pyswarm in the annotations of a function's answer, or of a class's members."""
+    """Yield the pyswarm classes in a function's return type, or in a class's annotations."""
     places = [one for one in getattr(thing, "__mro__", ()) if is_ours(one)]
     kept = [one for place in places for name, one in vars(place).items() if name[0] != "_"]
     functions = [thing, *(getattr(one, "fget", getattr(one, "__func__", one)) for one in kept)]

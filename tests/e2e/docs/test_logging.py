@@ -9,7 +9,7 @@ DOCS = Path(__file__).parents[3] / "docs"
 
 
 def test_every_log_event_is_documented() -> None:
-    """Every event that the code names is on the page, and none else."""
+    """The page lists exactly the events that the code logs."""
     source = Path(__file__).parents[3] / "src" / "pyswarm"
     named = set()
     for path in source.rglob("*.py"):
