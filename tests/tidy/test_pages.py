@@ -73,10 +73,11 @@ def test_commands_have_the_options_that_are_shown() -> None:
 
 
 def test_documented_benchmarks_exist() -> None:
-    page = next((ROOT / "docs").rglob("performance.md")).read_text()
-    listed = set(re.findall(r"benchmarks/(\w+\.py)", page))
+    page = (ROOT / "docs" / "reference" / "performance.md").read_text()
+    tables = re.findall(r"\| Benchmark \|\n(.*?)\n\n", page, re.S)
+    listed = set(re.findall(r"\| `(\w+)[^`|]*` \|$", "\n".join(tables), re.M))
     assert listed
-    assert listed <= {path.name for path in (ROOT / "benchmarks").glob("*.py")}
+    assert listed <= {path.stem for path in (ROOT / "benchmarks").glob("*.py")}
 
 
 def test_the_readme_shows_each_of_the_three_uses_in_a_short_program() -> None:

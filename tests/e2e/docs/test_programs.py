@@ -35,9 +35,12 @@ def test_released_programs_run_if_they_differ_from_current_ones(
     ]
 
 
+SLOW = r'^(async )?def test_|/control\.sock|connect\("docker"|fastapi|app\.internal'
+
+
 def case(program: Program):
-    """Programs that start a daemon or another pytest take seconds, so they are long tests."""
-    is_slow = re.search(r'^(async )?def test_|/control\.sock|connect\("docker"', program.text, re.M)
+    """Programs that start a daemon, replicas or another pytest take seconds."""
+    is_slow = re.search(SLOW, program.text, re.M)
     marks = [pytest.mark.long] if program.is_released or is_slow else []
     return pytest.param(program, id=program.place, marks=marks)
 
@@ -65,7 +68,7 @@ def test_plan_files_print_what_is_shown() -> None:
 
 
 def test_the_parts_print_what_is_shown(tmp_path: Path) -> None:
-    page = next((ROOT / "docs").rglob("parts.md")).read_text()
+    page = (ROOT / "docs" / "how-to" / "parts.md").read_text()
     shown = re.findall(r"```python\n(.*?)```\n\n```text\n(.*?)```", page, re.S)
     assert len(shown) == 6
     for text, output in shown:
