@@ -61,7 +61,11 @@ def _check_limits(
     if any(change.kind == "node" for change in commit.changes):
         return
     nodes = [(other, view.node(other.node_id)) for other in _wanted(view, service)]
-    placed = [(t.slot, node) for t, node in nodes if node and t.state >= TaskState.ASSIGNED]
+    placed = [
+        (other.slot, node)
+        for other, node in nodes
+        if node and TaskState.ASSIGNED <= other.state <= TaskState.RUNNING
+    ]
     for label, limit in policy_of(service.spec).max_replicas_per:
         value = view.need("node", task.node_id).spec.labels.get(label, "")
         slots = {slot: None for slot, node in placed if node.spec.labels.get(label, "") == value}

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from pyswarm.model.budgets import MAX_UNAVAILABLE, Budget, budget_of, max_unavailable, slot_of
 from pyswarm.model.draining import is_draining, is_graceful, is_paced, stays_for_successor
 from pyswarm.model.objects import Node, Service, Task
+from pyswarm.model.policies import policy_of
 from pyswarm.model.specs import Replicated, UpdateConfig
 from pyswarm.model.states import TaskState, UpdateOrder, UpdateState
 
@@ -25,6 +26,24 @@ def current_budget(view: Reader, service: Service, *, is_graceful: bool = False)
     if not is_graceful and MAX_UNAVAILABLE not in service.spec.labels:
         return None
     return _budget(service, view.tasks_of_service(service.id), view.node, is_graceful)
+
+
+def about_to_stop(view: Reader, service: Service, *, only_with_room: bool = False) -> list[Task]:
+    """Return the members of a gang that stop as soon as their successors are certain of their room.
+
+    They still serve, but no other replacement may begin on their share of the budget. The waiting
+    tasks of a gang are placed all at once, so one stop that the budget then refused would block
+    all of them. ``only_with_room`` leaves out the members whose successors have found no room.
+    """
+    if not policy_of(service.spec).is_gang:
+        return []
+    awaited = (
+        view.task(task.replaces)
+        for task in view.tasks_of_service(service.id)
+        if task.replaces and task.desired_state is TaskState.READY
+        if not (only_with_room and task.err and not task.reserved_on)
+    )
+    return [old for old in awaited if old is not None and old.takes_traffic]
 
 
 def _budget(

@@ -32,7 +32,7 @@ from pyswarm.model.replace import replace
 from pyswarm.model.states import TaskState
 from pyswarm.orchestrator.approval import service_for_successor
 from pyswarm.orchestrator.backlog import Backlog
-from pyswarm.orchestrator.budget import current_budget
+from pyswarm.orchestrator.budget import about_to_stop, current_budget
 from pyswarm.orchestrator.gangs import prepare_successor
 from pyswarm.orchestrator.reasons import because
 from pyswarm.orchestrator.restart import restart
@@ -187,7 +187,10 @@ class _Pace:
 
     def may_stop(self, task: Task, node: Node) -> bool:
         budget = self._budget(node) if is_paced(task, self._service, node) else None
-        return budget is None or budget.allows_stopping([task])
+        if budget is None:
+            return True
+        claimed = about_to_stop(self._tx, self._service, only_with_room=True)
+        return budget.allows_stopping([task] if task in claimed else [task, *claimed])
 
     def may_move(self, task: Task, node: Node) -> bool:
         budget = self._budget(node) if is_paced(task, self._service, node) else None

@@ -26,6 +26,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from pyswarm.env import Rng
+from pyswarm.machine import Reason
 from pyswarm.model.backoff import crash_counts_until, ended_by_itself, failures_in_row
 from pyswarm.model.defaults import OLD_TASK_TIMEOUT, restart_delay
 from pyswarm.model.objects import Node, Service, Task
@@ -140,8 +141,12 @@ class Restarts:
 
     def _check_task(self, tx: Transaction, task: Task, now: float, rng: Rng) -> None:
         """Start the task, restart it, or set a deadline to check it again."""
-        if task.desired_state is TaskState.READY and not self._may_start(tx, task, now):
-            return
+        if task.desired_state is TaskState.READY:
+            if _is_lost_in_advance(tx, task):  # the update or drain that created it tries again
+                tx.update(with_desired(task, TaskState.SHUTDOWN), _why_ended(task))
+                return
+            if not self._may_start(tx, task, now):
+                return
         service = tx.service(task.service_id)
         if service is None:
             return  # the reaper removes it
@@ -182,8 +187,7 @@ def restart(tx: Transaction, service: Service, task: Task, now: float, rng: Rng)
     node = tx.node(task.node_id) if task.node_id else None
     if not _is_policy_applicable(service, task, node):
         return
-    code = ("task-ended", str(task.state)) if has_ended(task) else ("node-lost", task.node_id)
-    ended = tx.update(with_desired(task, TaskState.SHUTDOWN), because(*code))
+    ended = tx.update(with_desired(task, TaskState.SHUTDOWN), _why_ended(task))
     if not _allows_successor(tx, service, node):
         return
     siblings = tasks_of_slot(tx, service, task.slot, task.node_id)
@@ -194,7 +198,7 @@ def restart(tx: Transaction, service: Service, task: Task, now: float, rng: Rng)
     kept_room = resources_to_keep(tx, [task])
     if (existing := _successor(tx, service, siblings)) is not None:
         if kept_room is not None and is_unplaced(existing) and existing.kept_room is None:
-            tx.update(replace(existing, kept_room=kept_room), because(*code))
+            tx.update(replace(existing, kept_room=kept_room), _why_ended(task))
         return
     if not should_restart(ended, siblings):
         if not ended_by_itself(task):
@@ -229,6 +233,21 @@ def restart(tx: Transaction, service: Service, task: Task, now: float, rng: Rng)
     )
     reason = ("retry", failed, round(delay)) if failed > 1 else ("restart", task.id)
     tx.create(successor, because(*reason))
+
+
+def _why_ended(task: Task) -> Reason:
+    if has_ended(task):
+        return because("task-ended", str(task.state))
+    return because("node-lost", task.node_id)
+
+
+def _is_lost_in_advance(view: Reader, task: Task) -> bool:
+    """Return whether a task has ended or lost its node before the task that it replaces was told to
+    stop. That can happen in a gang, whose old tasks wait for room and for the budget."""
+    old = view.task(task.replaces) if task.replaces else None
+    if old is None or not is_wanted(old) or has_stopped(old, view):
+        return False
+    return has_ended(task) or bool(task.node_id and is_invalid_node(view.node(task.node_id)))
 
 
 def _waits_since(task: Task) -> float:

@@ -17,7 +17,7 @@ A dirty slot whose task has no node or no address is UNPLACED. Nothing runs ther
 of the new spec at once, outside ``parallelism``, and the update does not wait for it. A busy slot
 does block the update when its new task cannot be placed, because the new spec may fit nowhere, and
 continuing would stop every task. If the slot's previous node was lost, or drained in a way that
-would have stopped its task anyway, the slot becomes UNPLACED instead.
+would have stopped its task anyway, and no old task is left, the slot becomes UNPLACED instead.
 
 A stop-first update also draws on the service's budget (:mod:`~pyswarm.orchestrator.budget`), and
 shares its parallelism with graceful drains. When the budget is used up, the update starts only
@@ -52,7 +52,7 @@ from pyswarm.model.states import (
     UpdateState,
 )
 from pyswarm.orchestrator.approval import awaits_approval
-from pyswarm.orchestrator.budget import current_budget
+from pyswarm.orchestrator.budget import about_to_stop, current_budget
 from pyswarm.orchestrator.deadlines import Deadlines
 from pyswarm.orchestrator.global_ import occupants, wants_task_on
 from pyswarm.orchestrator.task import (
@@ -141,6 +141,11 @@ def _lost_its_node(task: Task, service: Service, reader: Reader) -> bool:
     if node is not None and is_draining(node) and not is_global(service):
         return not (starts_first(node, service) or paces(node, service))
     return is_invalid_node(node)
+
+
+def _was_withdrawn(task: Task, slot: list[Task]) -> bool:
+    """Return whether a new task was shut down before the task that it was to replace."""
+    return not is_wanted(task) and any(t.id == task.replaces and is_wanted(t) for t in slot)
 
 
 def _is_drained_gracefully(tasks: list[Task], reader: Reader) -> bool:
@@ -283,7 +288,7 @@ class Rollout:
     def phase(self, tasks: list[Task], reader: Reader) -> tuple[SlotPhase, float]:
         """Return the phase of a slot with these tasks and, if it is UP, since when."""
         for task in reversed(tasks):
-            if not self.owns(task, reader):
+            if not self.owns(task, reader) or _was_withdrawn(task, tasks):
                 continue
             # If a task lost its node before it ran, the update waits for its successor.
             awaits_successor = is_wanted(task) and not ended_by_itself(task)
@@ -293,7 +298,8 @@ class Rollout:
                     return SlotPhase.UP, running_since
                 return SlotPhase.UP, max(running_since, task.start_after)
             if is_wanted(task):
-                is_lost = _lost_its_node(task, self.service, reader)
+                is_empty = all(map(is_unplaced, filter(is_wanted, tasks)))
+                is_lost = is_empty and _lost_its_node(task, self.service, reader)
                 return SlotPhase.UNPLACED if is_lost else SlotPhase.BUSY, 0.0
         live = live_tasks(tasks, self.service, reader)
         if len(live) > 1:  # a moving task and its successor count as one
@@ -365,11 +371,15 @@ class Rollout:
         if self.settings.order is UpdateOrder.START_FIRST:
             return first
         budget = current_budget(reader, self.service, is_graceful=bool(self._drained))
-        if budget is None or budget.left:
+        if budget is None:
+            return first
+        claimed = about_to_stop(reader, self.service)
+        if budget.left > len(claimed):
             return first
         for _, key in sorted(self._dirty.values()):
             tasks = reader.tasks_of_slot(self.service.id, *key)
-            if budget.allows_stopping(task for task in tasks if self.outdated(task, reader)):
+            stopped = [task for task in tasks if task.takes_traffic and self.outdated(task, reader)]
+            if not stopped or budget.allows_stopping([*stopped, *claimed]):
                 return key
         return None
 

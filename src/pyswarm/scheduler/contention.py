@@ -466,7 +466,8 @@ class Contention(GroupPlacement):
 
     def _stop(self, tasks: Iterable[Task], reason: str, decisions: list[Decision]) -> None:
         """Evict running tasks, and take away kept room."""
-        for task in tasks if self.may_evict else ():
+        for chosen in tasks if self.may_evict else ():
+            task = self.tasks.get(chosen.id, chosen)  # a cached victim may have an earlier state
             keeper = self.reservations.keeper_of(task)
             if keeper is not None and keeper.state > TaskState.RUNNING:
                 self._evict_task(keeper, keeper.err or reason, decisions)

@@ -6,12 +6,17 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from pyswarm import Blocked, CallableExecutor
+from pyswarm import Blocked, CallableExecutor, Converged
 from pyswarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument
-from pyswarm.model import Availability
+from pyswarm.model import Availability, TaskState
 from pyswarm.testing import LocalSwarm
 
 CHECK = {"test": ["CMD", "ready"], "interval": "1s", "start_period": "30s"}
+
+
+async def converged(service):
+    outcome = await service.wait_converged(timeout=120)
+    assert isinstance(outcome, Converged), outcome
 
 
 class World:
@@ -46,7 +51,7 @@ class World:
         service = await self.cluster.services.create(
             name, image="app", healthcheck=CHECK, update_monitor=1, **options
         )
-        await service.wait_converged(timeout=60)
+        await converged(service)
         return service
 
     def zones(self):
@@ -74,7 +79,7 @@ async def test_an_update_and_two_drains_share_one_budget(budget, fewest):
         await web.update(env_add="MODE=fast")
         await world.nodes["a1"].update(availability="drain")
         await world.nodes["b1"].drain(wait=True)
-        assert await web.wait_converged(timeout=120)
+        await converged(web)
         assert (world.fewest, world.zones()) == (fewest, {"c": 8})
 
 
@@ -92,7 +97,7 @@ async def test_maintenance_paces_a_service_by_its_parallelism_beside_its_update(
             nursery.start_soon(update)
             async with node.maintenance(timeout="10m"):
                 assert "a1" not in world.alive.values()
-        assert await web.wait_converged(timeout=120)
+        await converged(web)
         assert (world.fewest, world.most, node.spec) == (5, 6, before)
 
 
@@ -126,7 +131,7 @@ async def test_a_budget_of_zero_warns_and_blocks_until_it_is_removed():
         outcome = await web.wait_converged(timeout=60)
         assert isinstance(outcome, Blocked) and "the update waits for the budget" in outcome.reason
         await web.update(max_unavailable=None)
-        assert await web.wait_converged(timeout=60)
+        await converged(web)
 
 
 async def test_a_broken_version_is_rolled_back_although_it_uses_up_the_budget():
@@ -136,7 +141,7 @@ async def test_a_broken_version_is_rolled_back_although_it_uses_up_the_budget():
         await world.swarm.advance(20)
         assert len(world.serving) == 3
         await web.rollback()
-        assert await web.wait_converged(timeout=60)
+        await converged(web)
         assert world.fewest == 3
 
 
@@ -146,7 +151,7 @@ async def test_a_limit_per_zone_lets_a_start_first_update_finish():
         db = await world.create(replicas=3, max_unavailable=0, update_parallelism=2, **options)
         assert not db.warnings
         await db.update(force=True)
-        assert await db.wait_converged(timeout=60)
+        await converged(db)
         await world.swarm.advance(5)
         assert (world.fewest, world.zones()) == (3, {"a": 1, "b": 1, "c": 1})
 
@@ -158,7 +163,7 @@ async def test_a_gang_with_a_budget_leaves_a_node_only_when_it_has_room():
             await world.nodes["a1"].drain(wait=True)
         await world.swarm.join("c1")
         await world.swarm.advance(20)
-        assert await gang.wait_converged(timeout=60)
+        await converged(gang)
         assert (world.fewest, world.most, world.zones()) == (1, 2, {"b": 1, "c": 1})
 
 
@@ -272,3 +277,65 @@ async def test_a_maintenance_that_is_cancelled_at_once_restores_the_node():
                     await trio.sleep_forever()
             await trio.sleep(0.1)
             assert (await world.cluster.nodes.get("a1")).spec == before
+
+
+async def test_a_start_first_update_keeps_the_old_task_if_the_new_one_loses_its_node():
+    async with running("a1", "a2", "b1", "b2") as world:
+        options = {"update_order": "start-first", "update_parallelism": 2}
+        web = await world.create(replicas=2, reserve_cpu=4, **options)
+        await web.update(env_add="MODE=fast")
+        await world.swarm.advance(1)
+        await world.nodes["b1"].remove(force=True)
+        await world.swarm.advance(20)
+        await converged(web)
+        assert world.fewest == 2
+
+
+async def test_a_gang_is_updated_although_a_new_task_loses_its_node_while_it_waits():
+    async with running("a1", "b1", "c1", "c2", "c3") as world:
+        nodes = world.nodes
+        gang = await world.create(replicas=2, reserve_cpu=4, gang=True, max_unavailable=1)
+        await nodes["c1"].label(new="yes")
+        await gang.update(constraints=["node.labels.new==yes"])
+        await world.swarm.advance(10)
+        # The first slot starts again, so the budget holds back the second, whose new task gets c1.
+        del world.serving[(await gang.tasks(node="c1"))[0].id]  # its health check fails
+        await world.swarm.advance(10)
+        await nodes["c2"].label(new="yes")
+        (waiting,) = [task for task in await gang.tasks(node="c1") if task.slot == 2]
+        assert (waiting.desired_state, world.zones()) == (TaskState.READY, {"b": 1})
+        await nodes["c1"].remove(force=True)
+        await nodes["c3"].label(new="yes")
+        await converged(gang)
+        assert (world.zones(), world.most) == ({"c": 2}, 2)
+
+
+async def test_preemption_does_not_take_a_victim_back_to_an_earlier_state():
+    async with running("a1", "b1") as world:
+        create, options = world.cluster.services.create, {"image": "app", "reserve_cpu": 4}
+        low = await create("low", replicas=2, healthcheck=CHECK, **options)
+        await create("first", priority=1, **options)
+        await world.swarm.advance(10)
+        (victim,) = await low.tasks(node="b1")
+        await create("second", priority=1, **options)
+        assert (await world.cluster.tasks.get(victim.id)).value.running_at
+
+
+@pytest.mark.parametrize("budget", [1, 2])
+async def test_a_gang_is_updated_within_a_budget_below_its_parallelism(budget):
+    async with running("a1", "b1", "c1") as world:
+        options = {"gang": True, "max_unavailable": budget, "update_parallelism": 3}
+        gang = await world.create(replicas=3, reserve_cpu=4, **options)
+        await gang.update(env_add="MODE=fast")
+        await converged(gang)
+        assert world.fewest == 3 - budget
+
+
+async def test_the_update_of_a_gang_and_a_graceful_drain_take_turns():
+    async with running("a1", "b1") as world:
+        gang = await world.create(replicas=6, gang=True)
+        await gang.update(env_add="MODE=fast")
+        await world.swarm.advance(1)
+        await world.nodes["b1"].drain(graceful=True, wait=True, timeout=120)
+        await converged(gang)
+        assert world.fewest == 5
