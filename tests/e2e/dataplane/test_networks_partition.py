@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from hosts import NEEDS_HOSTS, ip, on, switched
-from pyswarm import Cluster, ProcessExecutor
+from pyswarm import Cluster, Converged, ProcessExecutor
 from pyswarm.dataplane.overlay import missing, task_networks
 from pyswarm.dataplane.overlay.pings import Pings
 from pyswarm.network.reachability import CONFIRM_ROUNDS
@@ -139,7 +139,7 @@ async def test_nodes_on_one_host_stay_reachable_to_each_other(monkeypatch, caplo
             web = await cluster.services.create(
                 "web", command=["sleep", "100"], mode="global", networks=["back"]
             )
-            assert await web.wait_converged()
+            assert isinstance(await web.wait_converged(), Converged)
             rounds.clear()
             await until(lambda: len(rounds) > 6 * CONFIRM_ROUNDS)
     assert "networks.reach" not in caplog.text

@@ -9,6 +9,7 @@ import trio
 from pyswarm import (
     AddService,
     Cluster,
+    Converged,
     FailedPrecondition,
     InvalidArgument,
     NotFound,
@@ -218,7 +219,7 @@ async def test_an_omitted_admission_function_is_required_until_it_is_removed():
             await cluster.remove_plugin("quota")
         await cluster.remove_plugin("admission:quota")
         web = await cluster.services.create("web", image="sleeper", replicas=4)
-        assert await web.wait_converged(timeout=30)
+        assert isinstance(await web.wait_converged(timeout=30), Converged)
         assert await plugins(cluster) == ()
 
 

@@ -10,6 +10,7 @@ import trio
 
 from pyswarm import (
     Cluster,
+    Converged,
     FailedPrecondition,
     InvalidArgument,
     Locked,
@@ -57,7 +58,7 @@ async def test_a_stack_waits_for_a_slow_driver_without_holding_up_the_swarm(tmp_
     async with one_node(ipam={"register": register}) as cluster:
         await cluster.stacks.deploy("shop", path)
         other = await cluster.services.create("other", image="sleeper")
-        assert await other.wait_converged(timeout=30)
+        assert isinstance(await other.wait_converged(timeout=30), Converged)
         web = await cluster.services.get("shop_web")
         with trio.move_on_after(0.1) as waiting:
             await web.wait_converged()
