@@ -317,7 +317,7 @@ def rebalance(
             }
             for move in result.moves
         ]
-        print_json({"moves": moves, "failure": result.failure})
+        print_json({"moves": moves, "failure": result.failure, "skipped": list(result.skipped)})
     else:
         print_report(result)
     if result.failure:

@@ -10,12 +10,13 @@ from collections.abc import Sequence
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.machine import Reason
-from pyswarm.model import Availability, NodeState, Replicated, Task, TaskState, replace
+from pyswarm.model import Availability, NodeState, Service, Task, TaskState, replace
 from pyswarm.model.requests import MoveTasks
 from pyswarm.node.context import Context
 from pyswarm.node.lookup import find
 from pyswarm.orchestrator.moves import is_updating, successors
 from pyswarm.orchestrator.place import load_scheduler
+from pyswarm.orchestrator.task import is_replicated
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.policy import MakeScheduler
 from pyswarm.scheduler.rebalance import Move, rebalance
@@ -37,23 +38,35 @@ def plan_moves(
     """
     if max_moves is not None and max_moves < 1:
         raise InvalidArgument(f"max_moves must be at least 1, not {max_moves}")
-    chosen = [find(view, "service", name) for name in services] or list(view.services())
-    for service in chosen if services else ():
-        if not isinstance(service.spec.mode, Replicated):
-            raise InvalidArgument(
-                f"service {service.spec.name} is not replicated: its tasks cannot move"
-            )
+    chosen = _replicated_services(view, services)
     # Leave out waiting tasks: they would take the resources that the moves free.
     placed = (task for task in view.tasks() if task.state is not TaskState.PENDING)
     scheduler = load_scheduler(make_scheduler(), view, placed)
     tasks = [
         task
         for service in chosen
-        if isinstance(service.spec.mode, Replicated) and not is_updating(service)
+        if not is_updating(service)
         for task in view.tasks_of_service(service.id)
         if _can_move(view, task)
     ]
     return rebalance(scheduler, tasks, now, min(max_moves or MOVES_MAX, MOVES_MAX))
+
+
+def skipped_services(view: Reader, services: Sequence[str] = ()) -> tuple[str, ...]:
+    """Return the names of the services that :func:`plan_moves` leaves out for their update."""
+    chosen = _replicated_services(view, services)
+    return tuple(sorted({service.spec.name: None for service in chosen if is_updating(service)}))
+
+
+def _replicated_services(view: Reader, names: Sequence[str]) -> list[Service]:
+    """Return the named services, or else all replicated services."""
+    named = [find(view, "service", name) for name in names]
+    for service in named:
+        if not is_replicated(service):
+            raise InvalidArgument(
+                f"service {service.spec.name} is not replicated: its tasks cannot move"
+            )
+    return named or list(filter(is_replicated, view.services()))
 
 
 def _can_move(view: Reader, task: Task) -> bool:
@@ -82,7 +95,7 @@ def move_tasks(tx: Transaction, request: MoveTasks, context: Context) -> None:
         if task is None or node is None or node_id == task.node_id or not _can_move(tx, task):
             continue
         service = tx.service(task.service_id)
-        if service is None or not isinstance(service.spec.mode, Replicated):
+        if service is None or not is_replicated(service):
             continue
         because = Reason("rebalance", (node.hostname,))
         for failed in successors(tx, task):  # successors left over from an earlier request

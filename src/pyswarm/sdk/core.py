@@ -108,7 +108,10 @@ if TYPE_CHECKING:
         objects_of as objects_of,
     )
     from pyswarm.node.plugins import without_plugin as without_plugin
-    from pyswarm.node.rebalancing import plan_moves as plan_moves
+    from pyswarm.node.rebalancing import (
+        plan_moves as plan_moves,
+        skipped_services as skipped_services,
+    )
     from pyswarm.node.rotations import (
         ROTATIONS_FORMAT as ROTATIONS_FORMAT,
         rotated_versions as rotated_versions,
@@ -259,7 +262,7 @@ else:
                 find_object object_name object_problem objects_of
             """,
             "pyswarm.node.plugins": "without_plugin",
-            "pyswarm.node.rebalancing": "plan_moves",
+            "pyswarm.node.rebalancing": "plan_moves skipped_services",
             "pyswarm.node.rotations": "ROTATIONS_FORMAT rotated_versions with_current_versions",
             "pyswarm.node.stack_diff": "StackDiff changes_of",
             "pyswarm.node.stack_undo": "remaining_network_removals rollback_request",

@@ -15,6 +15,7 @@ from pyswarm.model import TaskState
 from pyswarm.model.requests import MoveTasks
 from pyswarm.model.serializable import Serializable
 from pyswarm.model.strings import printable_lines
+from pyswarm.model.value import since
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import StoreBackend
 
@@ -33,14 +34,22 @@ class Rebalanced(Serializable):
     """The moves that were made. It is empty after a dry run."""
     failure: str = ""
     """Why the rebalance stopped early, if it did."""
+    skipped: tuple[str, ...] = attrs.field(default=(), metadata=since(5))
+    """The names of the services that were left out, because an update or rollback was in progress.
+    An update lasts until its last monitoring period is over."""
 
     def __str__(self) -> str:
-        if not self.moves:
+        if not self.moves and not self.skipped:
             return "every task is where it would be placed now"
-        if not self.made and not self.failure:
-            return printable_lines(map(str, self.moves))
-        done = dict.fromkeys(self.made)
-        lines = [f"{'moved' if move in done else 'stays'}  {move}" for move in self.moves]
+        if self.made or self.failure:
+            done = dict.fromkeys(self.made)
+            lines = [f"{'moved' if move in done else 'stays'}  {move}" for move in self.moves]
+        else:
+            lines = list(map(str, self.moves))
+        lines += [
+            f"{name} was skipped; rebalance it when its update or rollback has completed"
+            for name in self.skipped
+        ]
         return printable_lines([*lines, *([self.failure] if self.failure else [])])
 
 
@@ -116,14 +125,18 @@ async def rebalance(
     names = () if services is None else as_strings("services", services)
     check_type("max_moves", max_moves or 0, Integral, "an integer or None")
     now, make_scheduler = member.cluster_time(), member.make_scheduler
-    moves = await member.read(
-        lambda store: core.plan_moves(store, names, max_moves, now, make_scheduler)
+    moves, skipped = await member.read(
+        lambda store: (
+            core.plan_moves(store, names, max_moves, now, make_scheduler),
+            core.skipped_services(store, names),
+        )
     )
     if dry_run or not moves:
-        return Rebalanced(moves)
+        return Rebalanced(moves, skipped=skipped)
     await member.request(MoveTasks(tuple((move.task_id, move.target_id) for move in moves)))
     version = (await member.barrier()).version
     watcher = RebalanceWatcher(moves, version)
-    return await member.wait_until(
+    result = await member.wait_until(
         watcher.check, timeout=timeout, late=lambda: watcher.timeout_error(timeout or 0.0)
     )
+    return attrs.evolve(result, skipped=skipped)
