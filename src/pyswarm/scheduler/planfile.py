@@ -15,7 +15,8 @@ names are optional::
                    "ports": ["8500:80/tcp@host"], "platforms": ["linux/amd64"], "log_driver",
                    "volume_drivers": [NAME], "network_drivers": [NAME], "labels", "priority",
                    "gang", "sticky", "tolerations", "affinities": {CONSTRAINT: WEIGHT},
-                   "max_replicas_per": {LABEL: N}, "max_unavailable"}],
+                   "max_replicas_per": {LABEL: N}, "max_unavailable", "update_order",
+                   "update_parallelism"}],
      "strategy": "spread"}
 
 A node offers only what the file lists: without ``cpus``, no task that reserves CPUs fits on it. A
@@ -57,7 +58,7 @@ from pyswarm.model.specs import (
     ServiceSpec,
     VolumeOptions,
 )
-from pyswarm.model.states import Availability, NodeState, Role, TaskState
+from pyswarm.model.states import Availability, NodeState, Role, TaskState, UpdateOrder
 from pyswarm.model.value import INT_MAX
 from pyswarm.scheduler.constraint import Constraint, parse_ip
 from pyswarm.scheduler.node import NodeInfo
@@ -209,6 +210,8 @@ SERVICE_KEYS: dict[str, Callable[[Place], Any]] = {
     "affinities": Place.labels,
     "max_replicas_per": Place.labels,
     "max_unavailable": Place.text,
+    "update_order": _member(UpdateOrder),
+    "update_parallelism": _count,
     **TASK_KEYS,
 }
 NODE_KEYS: dict[str, Callable[[Place], Any]] = {

@@ -59,6 +59,8 @@ class ServiceKeys(TypedDict, total=False):
     affinities: Mapping[str, int]
     max_replicas_per: Mapping[str, int]
     max_unavailable: int | str
+    update_order: str
+    update_parallelism: int
 
 
 def node(name: str, **keys: Unpack[NodeKeys]) -> Node:
