@@ -17,6 +17,7 @@ from pyswarm.env import Rng
 from pyswarm.ipam.cidr import parse_address
 from pyswarm.machine import Effect
 from pyswarm.model import Availability, Global, NodeState, Replicated, Service, Task, TaskState
+from pyswarm.model.draining import is_graceful
 from pyswarm.model.resources import UNIT
 from pyswarm.model.serializable import Serializable
 from pyswarm.model.states import PublishMode
@@ -275,13 +276,17 @@ def _check_one_per_node(view: Reader, service: Service) -> Iterator[Violation]:
 
 def _check_lost_nodes(view: Reader) -> Iterator[Violation]:
     """Check that no task should run on a node that is down or drained, unless it stays on a drained
-    node because its successor cannot be placed."""
+    node because its successor cannot be placed, or as a global task beside such a task."""
     for node in view.nodes():
         if node.state is NodeState.DOWN or node.spec.availability is Availability.DRAIN:
             for task in view.tasks_of_node(node.id):
-                siblings = view.tasks_of_slot(task.service_id, task.slot) if task.slot else []
+                if task.slot:
+                    waits = any(map(is_unplaceable, view.tasks_of_slot(task.service_id, task.slot)))
+                else:
+                    others = view.tasks_of_node(node.id) if is_graceful(node) else []
+                    waits = any(t.slot and t.state is TaskState.RUNNING for t in others)
                 may_stay = node.state is not NodeState.DOWN and task.state is TaskState.RUNNING
-                stays = may_stay and any(map(is_unplaceable, siblings))
+                stays = may_stay and waits
                 if task.service_id and task.desired_state <= TaskState.RUNNING and not stays:
                     yield Violation("lost nodes", f"task {task.name} stays on {node.hostname}")
 

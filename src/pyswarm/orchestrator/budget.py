@@ -108,7 +108,7 @@ def unfinished_drains(view: Reader, nodes: Iterable[Node]) -> dict[str, str]:
     for node in filter(is_draining, nodes):
         for task in view.tasks_of_node(node.id):
             service = view.service(task.service_id) if task.takes_traffic else None
-            if service is not None and service.spec.name not in reasons:
+            if task.slot and service is not None and service.spec.name not in reasons:
                 waits = budget_waits(service, view.tasks_of_service(service.id), view.node)
                 no_room = f"the drain of {node.hostname or node.id} waits for room on other nodes"
                 reasons[service.spec.name] = waits.get(task.id, no_room)

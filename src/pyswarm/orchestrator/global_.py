@@ -13,6 +13,9 @@ A task that ended, and that the restart policy does not restart, still occupies 
 that was shut down because its node no longer fitted does not occupy the node: when the node fits
 again, it gets a new task.
 
+In a graceful drain, a running task stays until the node's replicated tasks have ended, because they
+may need it to the last, as they need a log shipper or a proxy.
+
 A node that was paused during a rolling update comes back with an outdated task. As the update is
 over by then, that task is replaced at once.
 """
@@ -22,6 +25,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from pyswarm.env import Rng
+from pyswarm.model.draining import is_graceful
 from pyswarm.model.objects import Node, Service, Task
 from pyswarm.model.states import Availability, TaskState
 from pyswarm.orchestrator.approval import approved_service
@@ -78,6 +82,8 @@ class GlobalServices:
             elif change.kind == "task":
                 if self._with_neighbour_constraints:
                     self._on_neighbour(change)
+                if self._services and _may_advance_drain(tx, change):
+                    self._nodes[change.old.node_id] = None
                 if change.new is not None:
                     continue
                 old: Task = change.old
@@ -156,6 +162,14 @@ def _placement(task: Task | None) -> tuple[str, bool]:
     return task.node_id, task.desired_state <= TaskState.COMPLETE
 
 
+def _may_advance_drain(view: Reader, change: Change) -> bool:
+    """Return whether a task has left a node that is being drained gracefully."""
+    old: Task | None = change.old
+    if old is None or (change.new is not None and may_hold_node(change.new)):
+        return False
+    return may_hold_node(old) and is_graceful(view.node(old.node_id))
+
+
 def _is_relevant(old: Service, new: Service) -> bool:
     """Return whether a change of a service can change which tasks should run on which node."""
     return old.spec is not new.spec or old.update_status is not new.update_status
@@ -208,6 +222,10 @@ def _reconcile_node(
             tx.delete("task", task.id, because("node-unfit", node_id))
         return
     if not wants_task_on(tx, service, node, tasks):
+        if is_graceful(node) and any(
+            t.slot and may_hold_node(t) for t in tx.tasks_of_node(node_id)
+        ):
+            tasks = [task for task in tasks if task.state is not TaskState.RUNNING]
         _shut_down(tx, tasks, node_id)
         return
     if node.spec.availability is not Availability.ACTIVE:

@@ -12,7 +12,13 @@ import attrs
 import trio
 
 from pyswarm._util.exports import exported_by
-from pyswarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, NotFound
+from pyswarm.errors import (
+    DeadlineExceeded,
+    FailedPrecondition,
+    InvalidArgument,
+    NotFound,
+    Unavailable,
+)
 from pyswarm.ioutil.startable import Startable
 from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.model import (
@@ -106,12 +112,13 @@ class NodeHandle(Handle[Node], target="node"):
         With ``order="start-first"`` each task keeps running until its successor is healthy on
         another node; with ``"stop-first"`` it stops at once. The order becomes a label of the node
         (``pyswarm.drain.order``). Without the label, each service's update order applies. Tasks of
-        global services and jobs stop at once.
+        jobs stop at once, and so do those of global services unless the drain is ``graceful``.
 
         The tasks of a service with ``max_unavailable`` leave only as fast as that budget allows.
         With ``graceful``, every other service is paced by its update parallelism, and an order from
-        an earlier drain no longer applies. ``force`` ignores all budgets, also for a drain that is
-        waiting already.
+        an earlier drain no longer applies. The tasks of global services then stop last, when all
+        replicated tasks have ended. ``force`` ignores all budgets, also for a drain that is waiting
+        already.
 
         ``wait`` waits until the node is empty. It raises ``FailedPrecondition`` if a task stays
         because no node can take its successor, and ``DeadlineExceeded`` after ``timeout`` seconds;
@@ -142,7 +149,8 @@ class NodeHandle(Handle[Node], target="node"):
 
         The block begins when the node is empty; see :meth:`drain` with ``graceful=True``, which
         also describes the errors. ``timeout`` limits that wait, not the block. Afterwards the node
-        has its former availability, even if the block has failed or could not begin.
+        has its former availability, even if the block has failed or could not begin. Only if the
+        swarm has no leader by then, ``Unavailable`` is raised and the node stays drained.
         """
         seconds = parse_duration(timeout) if isinstance(timeout, str) else timeout
         block = self._maintenance(None if seconds is None else checked_timeout(seconds))
@@ -162,14 +170,25 @@ class NodeHandle(Handle[Node], target="node"):
             yield self
         finally:
             with trio.CancelScope(shield=True), suppress(NotFound):
-                await self.label(**{own: None})
-                # Otherwise the drain never began, or somebody else has changed the node since.
-                is_ours = DRAIN_PACE in self.labels and self.availability is Availability.DRAIN
-                if is_ours and not self._maintenances():
-                    await self.update(availability=former or before.availability)
-                    if former is None:
-                        keys = (DRAIN_ORDER, DRAIN_PACE)
-                        await self.label(**{key: before.labels.get(key) for key in keys})
+                try:
+                    await self._end_maintenance(own, before, former)
+                except Unavailable as error:
+                    name = self.hostname or self.id
+                    error.add_note(
+                        f"Node {name} may still be drained. Call activate() on it later."
+                    )
+                    raise
+
+    async def _end_maintenance(self, label: str, before: NodeSpec, former: str | None) -> None:
+        """Remove a maintenance's label, and restore the node unless another one is going on."""
+        await self.label(**{label: None})
+        # Otherwise the drain never began, or somebody else has changed the node since.
+        is_ours = DRAIN_PACE in self.labels and self.availability is Availability.DRAIN
+        if is_ours and not self._maintenances():
+            await self.update(availability=former or before.availability)
+            if former is None:
+                keys = (DRAIN_ORDER, DRAIN_PACE)
+                await self.label(**{key: before.labels.get(key) for key in keys})
 
     def _maintenances(self) -> list[str]:
         """Return the availability to restore for each maintenance of the node that is going on."""
@@ -303,6 +322,8 @@ class DrainWatcher:
         ]
         if not tasks:
             return True
+        if any(task.slot for task in tasks):  # the global tasks that remain only wait for these
+            tasks = [task for task in tasks if task.slot or not core.is_wanted(task)]
         stuck = _obstacles(view, tasks, self._make_scheduler)
         names, waits = {node.id: self._name}, dict[str, str]()
         for service in filter(None, map(view.service, {t.service_id: None for t in tasks})):

@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from pyswarm import Blocked, CallableExecutor, Converged
-from pyswarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument
+from pyswarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, Unavailable
 from pyswarm.model import Availability, TaskState
 from pyswarm.testing import LocalSwarm
 
@@ -339,3 +339,43 @@ async def test_the_update_of_a_gang_and_a_graceful_drain_take_turns():
         await world.nodes["b1"].drain(graceful=True, wait=True, timeout=120)
         await converged(gang)
         assert world.fewest == 5
+
+
+async def test_global_tasks_stop_last_in_a_graceful_drain():
+    async with running("a1", "b1") as world:
+        agent = await world.create("agent", mode="global")
+        await world.create(replicas=2, reserve_cpu=4, update_order="start-first")
+        (last,) = await agent.tasks(node="a1")
+        with pytest.raises(FailedPrecondition, match=r"not empty: web\.1 stays(?!.*agent)"):
+            await world.nodes["a1"].drain(graceful=True, wait=True, timeout=60)
+        await world.swarm.join("c1")
+        while list(world.alive.values()).count("a1") == 2:
+            assert last.id in world.serving
+            await trio.sleep(0.2)
+        await world.nodes["a1"].drain(graceful=True, wait=True, timeout=60)
+        assert "a1" not in world.alive.values()
+        await world.nodes["a1"].activate()
+        await converged(agent)
+        assert world.zones()["a"] == 1
+
+
+async def test_a_rebalance_names_the_service_that_it_skips_for_its_update():
+    async with running("a1") as world:
+        web = await world.create(replicas=2)
+        await web.update(env_add="MODE=fast", update_monitor=60)
+        await converged(web)
+        await world.swarm.join("b1")
+        result = await world.cluster.rebalance()
+        assert (result.moves, result.skipped) == ((), ("web",))
+        assert str(result).startswith("web was skipped")
+        await world.swarm.advance(60)
+        result = await world.cluster.rebalance()
+        assert (len(result.made), result.skipped) == (1, ())
+
+
+async def test_a_maintenance_that_cannot_restore_its_node_says_so():
+    async with LocalSwarm(2, 0, virtual_time=True, seed=1) as swarm:
+        leader = await swarm.leader()
+        with pytest.raises(Unavailable, match="may still be drained"):
+            async with leader.node.maintenance():
+                await swarm.crash(next(node for node in swarm.managers if node is not leader))

@@ -131,3 +131,17 @@ def test_a_drain_that_would_stop_a_whole_gang_fails_the_assertion():
     p.fleet(zones(4, "a"), [gang]).assert_drains()
     with pytest.raises(AssertionError, match="model: its whole gang would stop"):
         p.fleet(zones(3, "a"), [gang]).assert_drains()
+
+
+def test_the_update_settings_of_a_service_decide_whether_a_node_drains():
+    def drains(**keys):
+        web, agent = p.service("web", replicas=2, **keys), p.service("agent", mode="global")
+        p.fleet(zones(1, "ab"), [web, agent]).assert_drains()
+
+    drains(reserve_cpu=4)
+    with pytest.raises(AssertionError, match=r"emptied: web: [^;]* room on other nodes\n"):
+        drains(reserve_cpu=4, update_order="start-first")
+    four = {"replicas": 4, "reserve_cpu": 2}
+    p.fleet(zones(1, "ab"), [p.service("web", update_parallelism=2, **four)]).assert_drains()
+    with pytest.raises(AssertionError, match="update parallelism"):
+        p.fleet(zones(1, "ab"), [p.service("web", **four)]).assert_drains()
