@@ -321,7 +321,7 @@ def requirements(lines: list[str]) -> dict[str, SpecifierSet]:
 
 
 def test_constraints_pin_every_ci_requirement() -> None:
-    """docs/contributing.md says how to renew them."""
+    """CONTRIBUTING.md says how to renew them."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     lines = [*project["dependencies"], *(ROOT / ".ci/requirements.txt").read_text().splitlines()]
     for extra in ("cli", "daemon", "registry", "test", "docs"):
