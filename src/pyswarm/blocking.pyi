@@ -1224,12 +1224,13 @@ class NodeHandle(Handle[Node]):
         With ``order="start-first"`` each task keeps running until its successor is healthy on
         another node; with ``"stop-first"`` it stops at once. The order becomes a label of the node
         (``pyswarm.drain.order``). Without the label, each service's update order applies. Tasks of
-        global services and jobs stop at once.
+        jobs stop at once, and so do those of global services unless the drain is ``graceful``.
 
         The tasks of a service with ``max_unavailable`` leave only as fast as that budget allows.
         With ``graceful``, every other service is paced by its update parallelism, and an order from
-        an earlier drain no longer applies. ``force`` ignores all budgets, also for a drain that is
-        waiting already.
+        an earlier drain no longer applies. The tasks of global services then stop last, when all
+        replicated tasks have ended. ``force`` ignores all budgets, also for a drain that is waiting
+        already.
 
         ``wait`` waits until the node is empty. It raises ``FailedPrecondition`` if a task stays
         because no node can take its successor, and ``DeadlineExceeded`` after ``timeout`` seconds;
@@ -1240,7 +1241,8 @@ class NodeHandle(Handle[Node]):
 
         The block begins when the node is empty; see :meth:`drain` with ``graceful=True``, which
         also describes the errors. ``timeout`` limits that wait, not the block. Afterwards the node
-        has its former availability, even if the block has failed or could not begin.
+        has its former availability, even if the block has failed or could not begin. Only if the
+        swarm has no leader by then, ``Unavailable`` is raised and the node stays drained.
         """
     def pause(self) -> None:
         """Give the node no new tasks; it keeps its current tasks."""
