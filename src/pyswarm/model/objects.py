@@ -736,6 +736,10 @@ class Extension(Serializable):
     """Whether a removed object of this kind stays until its controller has finalized it."""
     finalizer_version: int = attrs.field(default=1, metadata=since(5))
     """The newest version of the kind's class whose controller has registered that finalizer."""
+    is_finalizer_added: bool = attrs.field(default=False, metadata=since(5))
+    """Whether a controller of that version ran without a finalizer before it was registered."""
+    finalizer_until: float = attrs.field(default=0.0, metadata=since(5))
+    """When an older release took over. Objects created later need no finalizer; 0 means all do."""
 
 
 @value

@@ -172,14 +172,42 @@ def _check_not_outranked(view: Reader, kind: str, scope: RequestScope) -> None:
 
 
 def set_finalizer(tx: Transaction, request: SetFinalizer, context: Context) -> None:
-    """Record whether removed objects of a kind wait for their controller. The requirement stays
-    while the newest of the kind's controllers has a finalizer."""
-    extension = _register(tx, request.kind, context)
-    if not request.enabled and _newest_controller_rank(tx, request.kind) % 2:
-        return
-    version = max(extension.finalizer_version, request.class_version) if request.enabled else 1
-    because = Reason("set-finalizer", (request.kind,))
-    tx.update(replace(extension, has_finalizer=request.enabled, finalizer_version=version), because)
+    """Record whether removed objects of a kind wait for their controller.
+
+    Only a later release ends that requirement. If an older release takes over, the requirement
+    stays for the objects that exist, since the newer release may have left something to clean up.
+    """
+    kind, version = request.kind, request.class_version
+    extension = _register(tx, kind, context)
+    registered = extension.finalizer_version if extension.has_finalizer else 0
+    if request.enabled:
+        extension = replace(extension, has_finalizer=True, finalizer_until=0.0)
+        if version > registered:
+            is_added = _has_run_without_finalizer(tx, kind, version)
+            extension = replace(extension, finalizer_version=version, is_finalizer_added=is_added)
+    elif _newest_controller_rank(tx, kind) % 2:
+        return  # the newest of the running controllers has a finalizer
+    elif version < registered or (version == registered and extension.is_finalizer_added):
+        extension = replace(extension, finalizer_until=extension.finalizer_until or tx.now)
+    else:
+        extension = replace(
+            extension,
+            has_finalizer=False,
+            finalizer_version=1,
+            is_finalizer_added=False,
+            finalizer_until=0.0,
+        )
+    tx.update(extension, Reason("set-finalizer", (kind,)))
+
+
+def _has_run_without_finalizer(view: Reader, kind: str, version: int) -> bool:
+    """Return whether a controller of this version runs or has run, given that none of them has
+    registered a finalizer."""
+    queue = view.select("lock", "queue", controller_lock(kind))
+    return any(lock.rank == controller_rank(version, False) for lock in queue) or any(
+        resource.spec.class_version == version and (resource.observed_generation or resource.error)
+        for resource in objects_of(view, kind)
+    )
 
 
 def record_outcomes(tx: Transaction, request: RecordOutcomes, context: Context) -> None:

@@ -33,7 +33,7 @@ def owner_exists(view: Reader, owner: str) -> bool:
 
 
 def discard(tx: Transaction, resource: Resource, reason: Reason, *, force: bool = False) -> None:
-    """Delete an object. If its kind has a finalizer, only mark it for deletion, unless ``force`` is
+    """Delete an object. If it needs a finalizer, only mark it for deletion, unless ``force`` is
     set."""
     if force or not _has_finalizer(tx, resource):
         tx.delete("resource", resource.id, reason)
@@ -47,7 +47,9 @@ def discard(tx: Transaction, resource: Resource, reason: Reason, *, force: bool 
 
 def _has_finalizer(view: Reader, resource: Resource) -> bool:
     extension: Extension | None = view.by_name("extension", resource.spec.kind)
-    return extension is not None and extension.has_finalizer
+    if extension is None or not extension.has_finalizer:
+        return False
+    return not extension.finalizer_until or resource.created_at <= extension.finalizer_until
 
 
 def _needs_finalizer(view: Reader, resources: list[Resource]) -> bool:

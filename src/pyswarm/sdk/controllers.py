@@ -10,9 +10,9 @@ instance runs these trio tasks, none of which polls:
 An object is not taken from the queue again until the outcome of its call has been stored.
 
 During a rollout, each instance queues for the lock with a rank, and the active one yields to a
-higher rank. An instance without ``finalize`` is *outdated* if a newer release has registered a
-finalizer, and then leaves removed objects alone even while no such instance runs. If it is not
-clear which release is newer, it does so for ``FINALIZER_GRACE_S``.
+higher rank. An instance without ``finalize`` leaves removed objects alone for as long as the swarm
+requires a finalizer. The leader decides whether that instance ends the requirement, or belongs to
+an older release (see :func:`pyswarm.node.objects.set_finalizer`).
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ FINALIZER_WAIT_S = 2.0
 
 FINALIZER_GRACE_S = 60.0
 """How long a controller without ``finalize`` is active before it concludes that the replicas with
-one have not merely restarted, so that further removals need no finalizer."""
+one have not merely restarted, and tells the swarm that it has none."""
 
 
 @exported_by("pyswarm")
@@ -261,7 +261,6 @@ class _ActiveController(Generic[S]):
         self._options = control
         self._lease = lease
         self._owner = owner
-        self._awaits_finalizer = owner._is_outdated or owner._has_met_finalizer
         self._backend = lease.cluster._backend
         self._requests = ObjectRequests(self._backend)
         self._mirror = core.ObjectMirror()
@@ -278,12 +277,12 @@ class _ActiveController(Generic[S]):
         """Outcomes that were stored but that the watch has not delivered yet."""
 
     async def run(self) -> None:
-        kind = self._options.objects.kind
-        if not self._awaits_finalizer:
+        kind, has_met_finalizer = self._options.objects.kind, self._owner._has_met_finalizer
+        if not has_met_finalizer:
             await _set_finalizer(self._requests, self._options)
         with plain_errors():
             async with trio.open_nursery() as nursery:
-                if self._awaits_finalizer:
+                if has_met_finalizer:
                     nursery.start_soon(self._drop_finalizer_later)
                 for watch in self._options.watches:
                     await nursery.start(watch.follow, partial(self._trigger, f"watch {watch.kind}"))
@@ -295,7 +294,6 @@ class _ActiveController(Generic[S]):
     async def _drop_finalizer_later(self) -> None:
         await trio.sleep(FINALIZER_GRACE_S)
         await _retry_while_unavailable(_set_finalizer, self._requests, self._options)
-        self._awaits_finalizer = self._owner._is_outdated
         for id, resource in self._mirror.objects.items():
             if resource.pending_delete:
                 self.queue.changed(id, trio.current_time())
@@ -303,13 +301,14 @@ class _ActiveController(Generic[S]):
 
     async def _check_may_remove(self) -> None:
         """Raise ``FailedPrecondition`` if removed objects need another controller's finalizer."""
-        if self._awaits_finalizer:
-            version = await self._requests._finalizer_version(self._options.objects.kind)
-            if not 0 < version < self._options.version:
-                raise FailedPrecondition(
-                    "the removal waits for a release of the controller that has a finalizer",
-                    hint="run that release, or remove the object with force=True",
-                )
+        options = self._options
+        if options.finalize is not None or self._backend.peer_format < core.RELEASES_FORMAT:
+            return
+        if await self._requests._finalizer_version(options.objects.kind) >= options.version:
+            raise FailedPrecondition(  # the object's `error` and the health show no hint
+                "the active controller lacks the finalizer of another release; run that release, "
+                "or pass a `finalize` function to this one"
+            )
 
     # -- filling the queue
 
@@ -482,7 +481,7 @@ class Controller(Singleton):
         self._durations = Durations(LONG)
         self._errors = 0
         self._rank = core.controller_rank(control.version, control.finalize is not None)
-        self._is_outdated = self._has_met_finalizer = False  # only without `finalize`
+        self._has_met_finalizer = False  # only without `finalize`
 
     @property
     def is_active(self) -> bool:
@@ -539,17 +538,13 @@ class Controller(Singleton):
             self._active = None
 
     async def _register(self) -> None:
-        """Register this controller's finalizer, or find out whether it is outdated without one."""
+        """Register this controller's finalizer, or find out whether another instance has one."""
         requests, options = ObjectRequests(self._backend), self._options
         if options.finalize is not None:
             await _set_finalizer(requests, options)
         elif self._backend.peer_format >= core.RELEASES_FORMAT:
-            # A finalizer that is registered after this block has begun is from a newer release too.
-            version = await requests._finalizer_version(options.objects.kind)
-            self._is_outdated = version == 0 or version > options.version
-            if version:
-                queue = await unfenced_locks(self._cluster).list(self.name)
-                self._has_met_finalizer = any(lock.rank > self._rank for lock in queue)
+            queue = await unfenced_locks(self._cluster).list(self.name)
+            self._has_met_finalizer = any(lock.rank > self._rank for lock in queue)
 
     async def _register_and_serve(self, registered: trio.Event) -> None:
         kind = self._options.objects.kind

@@ -80,27 +80,58 @@ async def test_the_newest_controller_is_the_active_one():
         assert "stored as version 2" in db.error
 
 
-async def test_a_removal_waits_while_the_release_with_the_finalizer_is_down():
+@pytest.mark.parametrize("newer", [Database, Postgres], ids=["same-version", "later-version"])
+@pytest.mark.parametrize("older_starts", ["before", "beside", "after"])
+async def test_an_older_release_never_skips_the_finalizer(older_starts, newer):
     finalized = []
 
     async def finalize(db, cluster):
         finalized.append(db.name)
 
-    async with one_node() as (swarm, cluster), cluster.controller(Database, nothing, ttl=60):
+    async with one_node() as (swarm, cluster):
+        older = cluster.controller(Database, nothing, ttl=60)
         databases = cluster.objects(Database)
         early, late = [await databases.create(name, Database()) for name in ("early", "late")]
-        async with cluster.controller(Database, nothing, finalize=finalize):
+
+        async def start_older(moment):
+            if older_starts == moment:
+                await older.start()
+
+        async with cluster.controller(Database, nothing):
             await swarm.advance(1)
-        await swarm.advance(5)
+        await start_older("before")
+        async with cluster.controller(newer, nothing, finalize=finalize):
+            await swarm.advance(1)
+            await start_older("beside")
+        await start_older("after")
         await early.remove()
-        await swarm.advance("11m")
-        await late.remove()  # by now the release counts as rolled back
-        assert await names(databases) == ["early"]
-        [problem] = await object_problems(cluster._backend)
-        assert "Database early has been waiting for its finalizer for 11 minutes" in problem
-        async with cluster.controller(Database, nothing, finalize=finalize):
+        await swarm.advance(90)
+        await late.remove()
+        await (await databases.create("unclaimed", Database())).remove()
+        await swarm.advance(1)
+        assert await names(databases) == ["early", "late"]
+        async with cluster.controller(newer, nothing, finalize=finalize):
             await swarm.advance(1)
-        assert (finalized, await names(databases)) == (["early"], [])
+        assert (sorted(finalized), await names(databases)) == (["early", "late"], [])
+        await older.aclose()
+
+
+@pytest.mark.parametrize(
+    ("cls", "finalize"), [(Database, nothing), (Postgres, None)], ids=["finalize", "later-version"]
+)
+async def test_health_says_how_to_complete_a_rollback(cls, finalize):
+    async with one_node() as (swarm, cluster), cluster.controller(Database, nothing, ttl=600):
+        async with cluster.controller(Database, nothing, finalize=nothing):
+            db = await cluster.objects(Database).create("orders", Database())
+        await db.remove()
+        await swarm.advance("11m")
+        [problem] = (await cluster.health()).problems
+        assert "Database orders has been waiting for its finalizer for 11 min" in problem.message
+        assert "pass a `finalize` function" in problem.message
+        assert "object rm --force" in problem.message
+        async with cluster.controller(cls, nothing, finalize=finalize):
+            await swarm.advance(1)
+        assert await names(cluster.objects(Database)) == []
 
 
 async def test_a_controller_that_knows_no_ranks_cannot_skip_a_waiting_finalizer():

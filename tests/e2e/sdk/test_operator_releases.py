@@ -86,6 +86,10 @@ async def test_the_operator_survives_a_release_and_its_rollback():
         await swarm.advance(90, faults=False)
         await (await (await objects(Database)).get("scratch")).remove()
         await swarm.advance(10, faults=False)
+        scratch = await (await objects(Database)).get("scratch")
+        assert "lacks the finalizer of another release" in scratch.error
+        await scratch.remove(force=True)
+        await swarm.advance(10, faults=False)
 
         [orders] = await (await objects(Database)).list()
         assert (orders.spec, orders.status, orders.error) == (Database("17", 2), {"running": 2}, "")
