@@ -15,6 +15,8 @@ from pyswarm.node import NodeMachine
 from pyswarm.runtime.node import RunningNode
 from pyswarm.runtime.node_disk import Disk
 
+Position = tuple[int, int, int]  # the epoch, index and term of an entry
+
 RECORD = "committed"
 
 SAVE_EVERY_S = 1.0
@@ -30,30 +32,33 @@ def restore_commit_hint(machine: NodeMachine, disk: Disk) -> None:
         machine.manager.replica.restore_committed(*msgpack.unpackb(data)[:3])
 
 
+def save_commit_hint(
+    node: RunningNode, disk: Disk, saved: Position | None = None
+) -> Position | None:
+    """Queue a write of the hint unless it is ``saved`` already, and return the latest hint."""
+    manager = node.machine.manager
+    if manager is None or node.halted is not None or not disk.is_persistent:
+        return saved
+    replica = manager.replica
+    # The only voter needs no hint, because it elects itself as soon as it starts.
+    if replica.configuration.voters == (replica.id,) or replica.committed_position == saved:
+        return saved
+    saved = replica.committed_position
+    disk.directory.state.save(RECORD, msgpack.packb(saved))  # a failure need not delay the log
+    return saved
+
+
 async def save_commit_hints(node: RunningNode, disk: Disk) -> None:
     """Save the hint after commits, and a last time when cancelled."""
-    saved: tuple[int, int, int] | None = None
-
-    def save() -> bool:
-        nonlocal saved
-        manager = node.machine.manager
-        if manager is None or node.halted is not None:
-            return False
-        replica = manager.replica
-        # The only voter needs no hint, because it elects itself as soon as it starts.
-        if replica.configuration.voters == (replica.id,) or replica.committed_position == saved:
-            return False
-        saved = replica.committed_position
-        disk.directory.state.save(RECORD, msgpack.packb(saved))  # a failure need not delay the log
-        return True
-
+    saved: Position | None = None
     try:
         while node.halted is None:
-            if not save():
+            before, saved = saved, save_commit_hint(node, disk, saved)
+            if saved == before:
                 await node.wait_changed()
             await trio.sleep(SAVE_EVERY_S)
     finally:
-        save()
+        save_commit_hint(node, disk, saved)
 
 
 async def wait_replayed(node: RunningNode) -> None:

@@ -3,14 +3,16 @@
 import json
 import os
 import sys
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 
 import pytest
 import trio
 
 import pyswarm
 from pyswarm import Cluster, FailedPrecondition, PermissionDenied
+from pyswarm.runtime import commit_hint
 from pyswarm.sdk.backends.local import forming
 from pyswarm.sdk.backends.local.backup import restore
 from pyswarm.secretstore import UnlockKey
@@ -56,6 +58,15 @@ class Replicas:
             await self.running[number].crash()
             self.scopes[number].cancel()
         await self.until(lambda: not set(numbers) & set(self.running))
+
+    async def connection_to(self, number):
+        """Return a connection to one replica, which accepts clients only once its node runs."""
+        connect = partial(Cluster.connect, f"pyswarm://{self.addrs[number]}", secret=SECRET)
+        with trio.fail_after(WAIT_S):
+            while True:
+                with suppress(pyswarm.PeerUnreachable):
+                    async with connect():
+                        return connect()
 
     async def until(self, condition):
         with trio.fail_after(WAIT_S):
@@ -130,14 +141,7 @@ async def test_the_most_recent_survivor_is_chosen_and_the_other_follows(tmp_path
         await write(group, "recent")
         await group.crash(0, 1, 2)
         group.launch(4)  # it lacks the note, and waits for a leader
-        with trio.fail_after(100):
-            while True:  # a replica accepts clients only once its node runs
-                try:
-                    async with Cluster.connect(f"pyswarm://{group.addrs[4]}", secret=SECRET):
-                        break
-                except pyswarm.PeerUnreachable:
-                    await trio.sleep(0.1)
-        async with Cluster.connect(f"pyswarm://{group.addrs[4]}", secret=SECRET) as client:
+        async with await group.connection_to(4) as client:
             recovery = await client.recover()
             assert (recovery.survivor, recovery.followers) == ("r3", ("r4",))
             assert await notes(client) == {"recent"}
@@ -145,6 +149,19 @@ async def test_the_most_recent_survivor_is_chosen_and_the_other_follows(tmp_path
         await group.start(0, 1, 2, unlock_key=key)  # a majority of the former voters
         await group.until_whole()
         assert await notes(group.running[0]) == {"recent"}
+
+
+@pytest.mark.long
+async def test_a_replica_that_crashed_right_after_joining_can_be_recovered(tmp_path, monkeypatch):
+    monkeypatch.setattr(commit_hint, "SAVE_EVERY_S", 3600)  # the crash precedes any periodic save
+    async with replicas(tmp_path, 3) as group:
+        founder = min(await group.running[0].nodes.list(), key=lambda node: node.created_at)
+        number = 1 if founder.hostname == "r0" else 0
+        await group.crash(0, 1, 2)
+        group.launch(number)
+        async with await group.connection_to(number) as client:
+            assert (await client.recover()).survivor == f"r{number}"
+        await group.until(lambda: number in group.running)
 
 
 @pytest.mark.long
@@ -186,6 +203,18 @@ async def test_the_command_recovers_from_a_spare(tmp_path):
         assert len(json.loads(await command("swarm", "recover", "--json"))["missing"]) == 3
         assert await notes(spare) == {"kept"}
         assert "warning: only 1 of 3 voters" in await command("status", "--check")
+
+
+async def test_a_crash_releases_the_state_directory_before_the_cluster_is_closed(tmp_path):
+    crashed = await Cluster.open_or_init(tmp_path, executor=executor()).start()
+    try:
+        await crashed.objects(Note).create("kept", Note("kept"))
+        await crashed.crash()
+        async with Cluster.open_or_init(tmp_path, executor=executor()) as reopened:
+            await reopened.wait_ready(timeout=WAIT_S)
+            assert await notes(reopened) == {"kept"}
+    finally:
+        await crashed.aclose()
 
 
 async def test_a_swarm_without_replicas_names_its_own_way_of_recovery():

@@ -28,6 +28,7 @@ from pyswarm.node.machine import NOT_A_MANAGER
 from pyswarm.node.plugins import scheduler_for
 from pyswarm.runtime.backup import Backup, Image
 from pyswarm.runtime.callers import current_caller
+from pyswarm.runtime.commit_hint import save_commit_hint
 from pyswarm.runtime.log_broker import LogBroker
 from pyswarm.runtime.node import REQUEST_TIMEOUT_S, RunningNode
 from pyswarm.runtime.node_disk import Disk
@@ -44,7 +45,7 @@ from pyswarm.sdk.core import ImageResolver
 from pyswarm.sdk.recovery_plan import Recovery
 from pyswarm.sdk.status import Status
 from pyswarm.secretstore import UnlockKey
-from pyswarm.storage import StateDirectory
+from pyswarm.storage import MemoryDirectory, StateDirectory
 from pyswarm.store import Store
 
 T = TypeVar("T")
@@ -254,8 +255,14 @@ class Member(NodeBackend):
         """Delete the swarm's state from the disk, once the node has left."""
         await self._disk.forget()
 
+    def save_commit_hint(self) -> None:
+        """Record how much of the log is committed, for a restart without a quorum."""
+        save_commit_hint(self.node, self._disk)
+
     async def crash(self) -> None:
         self.node.crash()
+        if not isinstance(self.directory, MemoryDirectory):
+            await self.release_node()  # a process that dies releases its locks
 
     # -- reading and waiting
 

@@ -72,6 +72,8 @@ class Rescuer:
         survivor, store = members[addr], self._node().store
         names = {node.id: node.hostname or node.id for node in store.nodes() if node.manager}
         running = {peer.node_id for peer in members.values()}
+        # After a restart without a quorum, the store may not have the latest members yet.
+        names = {peer.node_id: peer.name for peer in members.values() if peer.name} | names
         others = [(at, peer) for at, peer in members.items() if peer is not survivor]
         return Recovery(
             survivor=names.get(survivor.node_id, addr),

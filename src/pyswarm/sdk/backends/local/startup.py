@@ -82,6 +82,8 @@ async def running(settings: Settings, prepare: Prepare, wait: Wait) -> AsyncIter
         check_node_can_run()
         async with run_prepared(settings, await prepare()) as member:
             await wait(member)
+            # Without a hint, a manager that has just joined would not know its swarm after a crash.
+            member.save_commit_hint()
             if member.node.backup is not None:
                 await member.node.backup.wait_started()
             yield member
