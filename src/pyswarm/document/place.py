@@ -143,12 +143,7 @@ class Place:
             value = int(value)
         if isinstance(value, bool) or not isinstance(value, int | float) or not 0 <= value <= most:
             raise self.wrong(f"a whole number from 0 to {most}")
-        text = str(self.value)
-        if OLD_OCTAL.fullmatch(text) and int(text, 8) != int(text):
-            hint = "remove the leading zero"
-            raise self.refuse(
-                f"{text} is ambiguous: {int(text)} in decimal, or {int(text, 8)} in octal", hint
-            )
+        check_not_octal(self)
         if value != int(value):
             raise self.wrong("a whole number")
         return int(value)
@@ -160,3 +155,13 @@ class Place:
             return parse(self.plain)
         except InvalidArgument as error:
             raise self.refuse(error.message, error.hint) from None
+
+
+def check_not_octal(place: Place) -> None:
+    """Refuse a number such as ``010``, which YAML 1.1 and 1.2 read differently."""
+    text = str(place.value)
+    if OLD_OCTAL.fullmatch(text) and int(text, 8) != int(text):
+        raise place.refuse(
+            f"{text} is ambiguous: {int(text)} in decimal, or {int(text, 8)} in octal",
+            "remove the leading zero",
+        )

@@ -12,6 +12,7 @@ from typing import Any
 import attrs
 
 from pyswarm.document import Place, ScalarNode, read_documents
+from pyswarm.document.place import check_not_octal
 from pyswarm.errors import AlreadyExists, InvalidArgument, OutOfSequence
 from pyswarm.model import Resource
 from pyswarm.model.converters import dumps
@@ -82,16 +83,19 @@ def _class_version(place: Place) -> int:
 def _spec(place: Place) -> dict[str, Any]:
     if TYPES_KEY in place.pairs():
         raise place.refuse(f"the key {TYPES_KEY} is reserved", "leave it out")
-    spec: dict[str, Any] = _json_data(place.value)
+    spec: dict[str, Any] = _json_data(place)
     return spec
 
 
-def _json_data(node: Any) -> Any:
+def _json_data(place: Place) -> Any:
+    node: Any = place.value
     if isinstance(node, ScalarNode):
+        if isinstance(node.value, int):
+            check_not_octal(place)
         return node.value
     if isinstance(node, list):
-        return [_json_data(item) for item in node]
-    return {str(key): _json_data(item) for key, item in node.items()}
+        return [_json_data(item) for item in place.items()]
+    return {str(key): _json_data(place.at(key)) for key in node}
 
 
 async def apply_objects(backend: Backend, documents: Sequence[ObjectDocument]) -> list[str]:

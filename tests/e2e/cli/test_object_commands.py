@@ -70,6 +70,7 @@ def test_objects_are_applied_printed_edited_and_removed(cluster, run):
     ("old", "new", "message"),
     [
         ("size_gb: 1}", "size_gb: 101}", "too large"),
+        ("size_gb: 1}", "size_gb: 010}", "spec.size_gb: 010 is ambiguous"),
         ("name: billing", "name: Orders", "given twice"),
         ("name: billing, ", "", "has no name"),
         ("labels:", "label:", "did you mean 'labels'"),
