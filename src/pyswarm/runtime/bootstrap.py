@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import socket
 import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
@@ -139,7 +140,9 @@ class Settings:
 
     def observe(self, event: str, level: str, **fields: object) -> None:
         """Log an event before the node runs, and pass it to the observer."""
-        name = self.name or str(listen_address(self.listen_addr))
+        listen = listen_address(self.listen_addr)
+        addr = f"{socket.gethostname()}:{listen.port}" if listen.is_any else str(listen)
+        name = self.name or addr
         log_event(name, event, level, fields)
         if self.observer is not None:
             SafeObserver(self.observer, name).event(event, fields)

@@ -120,9 +120,14 @@ class CloudStore:
         try:
             self._store: Any = obstore.store.from_url(policy.location, **options)
         except (obstore.exceptions.BaseError, TypeError, ValueError) as error:
+            if "No CA certificates" in str(error):  # only its debugging dump says so
+                raise FailedPrecondition(
+                    "this host has no CA certificates, which the client for the backup at "
+                    f"{policy.location} needs even for an http:// endpoint",
+                    hint="install the package ca-certificates, or set SSL_CERT_FILE",
+                ) from None
             raise InvalidArgument(
-                f"the location {policy.location} or its options are invalid: {_cause(error)}",
-                hint="if they are right, check that this host has CA certificates",
+                f"the location {policy.location} or its options are invalid: {_cause(error)}"
             ) from None
 
     def get(self, name: str) -> bytes | None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import shutil
+import socket
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -381,6 +382,23 @@ def test_an_invalid_policy_is_refused_at_once(make):
     with pytest.raises(pyswarm.InvalidArgument) as caught:
         make()
     assert "hunter2" not in str(caught.value)
+
+
+def test_missing_ca_certificates_are_named_as_the_cause(tmp_path, monkeypatch):
+    pytest.importorskip("obstore")
+    for variable in "SSL_CERT_FILE", "SSL_CERT_DIR":
+        monkeypatch.setenv(variable, str(tmp_path / "missing"))
+    options = {"endpoint": f"http://127.0.0.1:{free_ports(1)[0]}", "region": "local"}
+    options |= {"access_key_id": "test", "secret_access_key": "test"}
+    backup = BackupPolicy("s3://swarms/test", secret=SECRET, options=options)
+    with pytest.raises(pyswarm.FailedPrecondition, match="has no CA certificates"):
+        pyswarm.restore(backup, tmp_path / "state")
+
+
+async def test_a_node_without_a_name_or_address_logs_under_its_hosts_name(tmp_path, caplog):
+    async with node(tmp_path, "first"):
+        [record] = [one for one in caplog.records if getattr(one, "event", "") == "backup.empty"]
+    assert record.node.startswith(f"{socket.gethostname()}:")
 
 
 def test_durations_may_be_given_in_days():
