@@ -15,6 +15,7 @@ import pyswarm
 from e2e.sdk.test_forming import SECRET, replicas
 from pyswarm import BackupPolicy, Cluster
 from pyswarm.backups import founding, writer
+from pyswarm.node import shutdown
 from pyswarm.node.divergence import DIVERGED
 from pyswarm.node.inputs import RefuseDisk
 from pyswarm.raft.starts import OUTDATED
@@ -110,7 +111,9 @@ async def test_a_replica_without_a_disk_restores_and_only_the_first_start_warns(
 
 
 @pytest.mark.long
-async def test_three_replicas_scale_to_zero_and_back(tmp_path):
+async def test_three_replicas_scale_to_zero_and_back(tmp_path, monkeypatch):
+    # The last replica closes the backup only if the others have announced their stop in time.
+    monkeypatch.setattr(shutdown, "HAND_OVER_S", 5.0)
     backup = policy(tmp_path, interval="1h", secret=None)
     async with replicas(tmp_path, 3) as group:
         for run, order in enumerate([[(0, 1, 2)], [(0,), (1,), (2,)], [(2,), (1, 0)], []]):
