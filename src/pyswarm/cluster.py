@@ -158,7 +158,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
 
         If the swarm's managers were locked when this node last ran, ``unlock_key`` must be the key
         that was valid then. ``force_new_cluster`` recovers from the permanent loss of a quorum:
-        this node becomes the only manager, with the state on its disk; see docs/operations.md.
+        this node becomes the only manager, with the state on its disk; see docs/how-to/operate.md.
 
         The block begins as soon as the node runs: ``await cluster.wait_ready()`` waits until the
         swarm has a leader again. Raises ``Locked``, and ``FailedPrecondition`` if the directory has
@@ -179,13 +179,13 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         shared: bool = False,
         **options: Unpack[sdk.NodeOptions],
     ) -> Startable[Cluster]:
-        """Restart the node of the directory, or create a swarm if the directory holds none. With
-        ``backup``, it restores that instead of creating a swarm, unless the location is empty.
+        """Restart the node of the directory, or create a swarm if the directory holds none. If the
+        directory is empty and the ``backup`` location has a backup, restore that backup instead.
 
         With ``shared``, several processes may do this at once: one runs the node, the others
         connect to it, and one of them takes over when it exits. With ``own_process`` as well, the
         node runs in a separate process, which ends when the last of these processes has ended. See
-        docs/replicas.md.
+        docs/reference/cluster.md.
         """
         return _start_node("open_or_init", locals())
 
@@ -217,9 +217,9 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         With ``elastic`` (the default for a DNS name), replicas may leave for good: a replica that
         stops gives up its vote, and dead replicas are removed. ``bootstrap_expect`` replicas (by
         default ``managers``) must answer before a swarm is founded; with 1, replicas that cannot
-        see each other may found two, and with 0, none is ever founded. With ``backup``, replicas
-        without state restore it instead. The other keywords are those of :meth:`open_or_init`. See
-        docs/replicas.md and docs/backups.md.
+        reach each other may found separate swarms, and with 0, the replica never founds one. With
+        ``backup``, replicas without state restore it instead. The other keywords are those of
+        :meth:`open_or_init`. See docs/how-to/replicas.md and docs/how-to/backups.md.
 
         The block begins when the swarm has a leader. Raises ``WrongSecret``, ``ForeignPeer``,
         ``DuplicateIdentity``, and ``PeerUnreachable`` after ``timeout`` seconds.
@@ -242,11 +242,12 @@ class Cluster(ApiObject, Closeable, target="cluster"):
 
         - ``pyswarm://app.internal`` or ``pyswarm://10.0.0.5,10.0.0.6:2378``: the replicas of
           :meth:`form`, with their ``secret``. The client fails over between them (see
-          docs/replicas.md).
-        - ``unix:///path`` of a daemon's control socket (see docs/daemon.md).
+          docs/how-to/replicas.md).
+        - ``unix:///path`` of a daemon's control socket (see docs/reference/daemon.md).
         - ``unix://``, ``tcp://`` (with ``certificates``, a directory with ``ca.pem``, ``cert.pem``
           and ``key.pem``) or ``ssh://`` of a Docker engine, a docker context's name, or
-          ``"docker"`` for the engine that the docker CLI would use (see docs/docker.md).
+          ``"docker"`` for the engine that the docker CLI would use (see
+          docs/how-to/containers.md).
 
         ``write`` allows changes to the swarm. By default a connection to pyswarm is writable, and a
         connection to Docker is read-only.
@@ -304,7 +305,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """Return whether this node is ready, and what is wrong with it or the swarm.
 
         The answer comes from the node's own state, so it never waits for a leader. A worker knows
-        only its own problems. See docs/monitoring.md.
+        only its own problems. See docs/reference/health.md.
         """
         if self._backend.peer_format >= HEALTH_FORMAT:
             return await self._health()
@@ -326,7 +327,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
 
     @reads(on_workers=True)
     async def wait_stopped(self) -> str:
-        """Wait until the node has stopped by itself (left, or removed); return the reason."""
+        """Wait until the node stops because it has left or was removed, and return the reason."""
         return await require_node(self._backend, "wait_stopped").wait_stopped()
 
     @writes
@@ -407,8 +408,9 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         A client of ``pyswarm://`` writes it on its own host.
 
         The backup holds the swarm's secrets: encrypted with the unlock key while autolock is on,
-        and otherwise readable by the files' owner. ``pyswarm restore`` makes a state directory of
-        it. Raises ``AlreadyExists``, ``ResourceExhausted`` (the disk is full) and ``Unavailable``.
+        and otherwise readable by the files' owner. :func:`pyswarm.restore` and the command
+        ``pyswarm restore`` turn it into a state directory. Raises ``AlreadyExists``,
+        ``ResourceExhausted`` (the disk is full) and ``Unavailable``.
         """
         return await sdk.swarm.backup(self._store_backend, path, stale=stale)
 
@@ -419,7 +421,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         The running replica with the most recent log becomes the only voter. The others set their
         state aside and join it as new nodes, and so do missing replicas that return. Writes that
         only the missing replicas have are lost, so call this only if they will not return.
-        ``dry_run`` changes nothing, and returns what would be done. See docs/replicas.md.
+        ``dry_run`` changes nothing, and returns what would be done. See docs/how-to/operate.md.
 
         Raises ``FailedPrecondition`` while a quorum exists, and for a swarm without replicas.
         """
@@ -430,7 +432,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """Return the addresses of a service, alias or task, as DNS gives them on its network.
 
         ``tasks.web`` are the addresses of the tasks of ``web``. A worker knows the networks of its
-        own tasks. Raises ``NotFound``. See docs/networks.md.
+        own tasks. Raises ``NotFound``. See docs/how-to/networks.md.
         """
         return await sdk.resolution.resolve(self._store_backend, name)
 
@@ -442,15 +444,15 @@ class Cluster(ApiObject, Closeable, target="cluster"):
 
         To resume, pass the ``position`` of an event that ``is_last``, or its string form. A plain
         version also works, unless the swarm is restored from a backup meanwhile. Raises
-        ``Compacted`` if the history does not reach back so far, for a position from before a
-        restore, and for a reader that is too slow: then list the objects and watch again.
+        ``Compacted`` if the position is older than the stored history or predates a restore, or if
+        the reader falls too far behind. In that case, list the objects and watch again.
         """
         return sdk.events.events(self._store_backend, after, kinds)
 
     def objects(self, cls: type[T], *, kind: str | None = None) -> sdk.Objects[T]:
-        """Return the collection of objects whose specs are instances of ``cls``, an attrs class,
-        a dataclass or a Pydantic model. Their ``kind`` defaults to the name given by
-        :func:`pyswarm.kind`, or else to the name of the class. See docs/objects.md."""
+        """Return the collection of objects whose specs are instances of ``cls``, an attrs class, a
+        dataclass or a Pydantic model. Their ``kind`` defaults to the name given by
+        :func:`pyswarm.kind`, or else to the name of the class. See docs/how-to/objects.md."""
         require(self._backend, "objects")
         objects = sdk.Objects(self._backend, cls, kind)
         objects._holds = self._holds
@@ -483,7 +485,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
 
         The dashboard is read-only. On a loopback address, programs of this host can read it. On any
         other address, it is served over TLS with ``certificate`` (PEM files of certificate and
-        key), and its address contains a secret ``token``. See docs/monitoring.md. Raises
+        key), and its address contains a secret ``token``. See docs/how-to/monitor.md. Raises
         ``InvalidArgument``, ``AlreadyExists`` and ``Unavailable`` for the address.
         """
         if certificate is not None:
@@ -506,15 +508,15 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """Scale a service by a rule, for the duration of the block:
         ``async with cluster.autoscale("web", rule, max=10):``.
 
-        ``rule`` is a plain or async function that takes a :class:`Load`. It returns a number
-        of replicas, None for no change, or a pair of either and the reason. The default aims at
-        tasks that use 70 % of their CPU (:func:`by_cpu`). The rule is called every ``every``
+        ``rule`` is a plain or async function that takes a :class:`Load`. It returns a number of
+        replicas, None for no change, or a pair of either and the reason. The default rule scales so
+        that tasks use 70 % of their CPU (:func:`by_cpu`). The rule is called every ``every``
         seconds, and a change is followed by ``cooldown`` seconds without changes. Events report
         each change with its reason. If the rule raises, this is logged and the service stays as it
         is.
 
-        From now on, ``services.apply`` and stack deployments keep the service's number of replicas
-        unless they name one.
+        Once a service has been autoscaled, ``services.apply`` and stack deployments keep its number
+        of replicas unless they specify one.
         """
         options = sdk.scaling.ScalingOptions(rule, min, max, cooldown, every)
         block = sdk.scaling.autoscale(self.services, service, options)
@@ -527,13 +529,14 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """Hold a swarm-wide lock during the block: ``async with cluster.lock("migrate") as lease``.
 
         Callers get the lock in order of arrival; it is not reentrant. Entering raises
-        ``DeadlineExceeded`` after ``timeout`` seconds, and with 0 at once if the lock is held. Up
-        to ``limit`` callers hold it at the same time, as they would a semaphore.
+        ``DeadlineExceeded`` after ``timeout`` seconds; with ``timeout=0``, it does not wait for a
+        lock that is held. Up to ``limit`` callers hold it at the same time, as they would a
+        semaphore.
 
         The lease is renewed in the background. If this process dies, the swarm frees the lock after
         ``ttl`` seconds. If renewals fail, the block is cancelled before then, and raises
-        ``LeaseLost``. Blocking code cannot be cancelled, and polls ``lease.is_held``. Writes
-        through ``lease.cluster`` are refused once the lock is lost. See docs/locks.md.
+        ``LeaseLost``. Blocking code cannot be cancelled, so it must poll ``lease.is_held``. Writes
+        through ``lease.cluster`` are refused once the lock is lost. See docs/how-to/locks.md.
         """
         seconds = sdk.locks.checked_ttl(self, name, ttl, limit)
         block = sdk.locks.hold_lock(self, name, seconds, timeout, limit=limit)
@@ -574,20 +577,21 @@ class Cluster(ApiObject, Closeable, target="cluster"):
 
         It is called at the start, and after an object or something that it owns has changed. Its
         result is the object's status, or a :class:`Requeue`. If it raises, that object is tried
-        again with back-off. An object owns what is created through the ``cluster`` argument. When
-        it is removed, ``finalize`` is called until it succeeds, and then all of that is removed.
+        again with back-off. An object owns the resources that are created through the ``cluster``
+        argument. When the object is removed, ``finalize`` is called until it succeeds, and then
+        those resources are removed.
 
         A call is cancelled when its object is removed. After ``timeout``, it is cancelled and
-        counts as failed. Blocking code cannot be cancelled, and checks ``obj.is_cancelled``.
+        counts as failed. Blocking code cannot be cancelled, so it must check ``obj.is_cancelled``.
 
         ``watches`` names other kinds whose changes cause calls: ``"node"``, ``"service"`` or a
         class of objects. Each maps to a function that takes the changed object's handle and returns
         the names of the objects to reconcile, or to None for all of them.
 
         The controller is a :meth:`singleton` with this ``ttl``, and its writes are fenced. At most
-        ``concurrency`` calls run at once, and one for each object. If replicas of several releases
-        run, one with the latest version of ``cls`` is active, and among those one with
-        ``finalize``. See docs/orchestrators.md.
+        ``concurrency`` calls run at once, and never two for the same object. If replicas run
+        different releases of the application, a replica with the latest version of ``cls`` becomes
+        active; a tie goes to one that has a ``finalize`` function. See docs/how-to/controllers.md.
         """
         objects = self.objects(cls, kind=kind)
         watched = sdk.controllers.parse_watches(self, watches)
@@ -603,8 +607,9 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         registry: ``REGISTRY.register(cluster.collector())``. Needs the extra ``metrics``.
 
         A scrape may come from any thread. Raises ``FailedPrecondition`` for a daemon's swarm: the
-        daemon serves its metrics itself (``--web``). With ``own_process`` a scrape waits for the
-        node, so a trio program scrapes from another thread, or passes ``own_thread=True``.
+        daemon serves its metrics itself (``--web``). With ``own_process``, a scrape blocks until
+        the node answers, so a trio program must scrape from another thread, or pass
+        ``own_thread=True``.
         """
         from pyswarm.web.metrics import collector
 
@@ -623,8 +628,8 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """Predict the effects of ``change``: :class:`Drain`, :class:`Lose`, :class:`Scale`,
         :class:`AddService`, :class:`ChangeService`, :class:`Remove` or :class:`Rebalance`.
 
-        The keywords are short for these: ``plan(drain="node-3", scale={"web": 9})``. Nodes are
-        given by name or by a constraint: ``lose="node.labels.rack==3"``.
+        The keywords are shorthand for these classes: ``plan(drain="node-3", scale={"web": 9})``.
+        Nodes are given by name or by a constraint: ``lose="node.labels.rack==3"``.
         """
         changes = sdk.hypotheses(change, drain=drain, lose=lose, scale=scale, remove=remove)
         return await sdk.plan(self._store_backend, changes)
@@ -662,19 +667,24 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     async def explain(
         self, what: sdk.TaskHandle | sdk.Task | sdk.ServiceHandle | sdk.Service | str
     ) -> sdk.Explanation | tuple[sdk.Explanation, ...]:
-        """Explain why a task (a handle, a ``Task``, an id) is on its node or has none. For a
-        service (also by name), return one :class:`Explanation` for each task it wants."""
+        """Explain why a task (a handle, ``Task`` or id) was placed on its node, or is pending. For
+        a service or a service's name, return one :class:`Explanation` for each task that should
+        run."""
         return await sdk.explain(self._store_backend, what)
 
     @writes
     async def reschedule(self) -> None:
-        """Try every waiting task again, because data that a custom filter or strategy reads has
-        changed. The scheduler otherwise reuses their answers. Running tasks stay where they are."""
+        """Try to place every pending task again.
+
+        Call this after a change to data that a custom filter or strategy reads, because the
+        scheduler caches their answers. Running tasks stay where they are.
+        """
         await sdk.reschedule(self._store_backend)
 
     @writes
     async def remove_plugin(self, name: str) -> None:
-        """Stop requiring a plug-in of ``Swarm.plugins``, which no manager may still have."""
+        """Remove a plug-in from ``Swarm.plugins``, so that the swarm no longer requires it. Restart
+        every manager without the plug-in first."""
         await sdk.remove_plugin(self._store_backend, name)
 
     @reads
@@ -696,7 +706,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """Return the host and port at which a client reaches the target ``port`` of one task.
 
         Raises ``Unavailable`` if the task is not running, and ``FailedPrecondition`` if it is on
-        another node and no published port leads to it alone.
+        another node and has no published port of its own.
         """
         return await sdk.address(self._store_backend, task, port, protocol)
 

@@ -1,4 +1,4 @@
-"""The client of a daemon's control socket, for what ``Cluster`` cannot do: init, join and leave."""
+"""The client that makes a daemon create, join or leave a swarm, through its control socket."""
 
 from __future__ import annotations
 
@@ -17,7 +17,9 @@ from pyswarm.sdk.backends import remote
 
 @exported_by("pyswarm")
 class Daemon(HostMethods, Closeable):
-    """A daemon, in a swarm or not: ``async with Daemon.connect("unix:///…/control.sock")``.
+    """A connection to a daemon, which need not be in a swarm yet.
+
+    Create one with ``async with Daemon.connect("unix:///…/control.sock")``.
 
     ``cluster`` is the handle on its swarm, as :meth:`Cluster.connect` returns it. While the daemon
     is not a manager, its methods raise an error that says why.

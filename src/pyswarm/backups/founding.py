@@ -46,7 +46,7 @@ the tokens of the lost last writes, even if the new host's clock is behind."""
 
 
 class Silence:
-    """Measures how long a head has been the head."""
+    """Measures how long the newest record of a location has stayed the same."""
 
     def __init__(self) -> None:
         self._sequence, self._since = 0, 0.0
@@ -159,8 +159,9 @@ class Founder:
     def attempt(
         self, swarm: Swarm | None, addr: str = "", *, may_restore: bool = True
     ) -> Procedure[Restored | Empty | InUse]:
-        """Claim the location for its own state, or else for the new ``swarm``. Raises the errors of
-        :class:`~.reader.Reader`, and ``AlreadyExists`` for a state unless it ``may_restore``."""
+        """Claim the location in order to restore it or, if it is empty, for the new ``swarm``.
+        Raises the errors of :class:`~.reader.Reader`, and ``AlreadyExists`` if the location has a
+        state and ``may_restore`` is false."""
         reader = self._reader
         while True:
             asked_at = self._now()
@@ -188,7 +189,8 @@ class Founder:
                 owner,
                 addrs=(addr,) if addr else (),
                 is_closed=False,
-                token_time=head.token_time + TOKEN_MARGIN_S,  # it may grant some and then die
+                # The new owner may grant fencing tokens and then die.
+                token_time=head.token_time + TOKEN_MARGIN_S,
             )
             if (yield from create_exclusively(reader.codec, claim, key)):
                 return outcome

@@ -8,8 +8,8 @@
 **Records** have consecutive sequence numbers. An object is created only if its name is free, and is
 never changed. Of several writers that have read the same newest record, the *head*, exactly one can
 therefore add the next. Each record describes a whole state: a snapshot, and the records whose log
-entries follow it. It may carry new entries itself; without them it is a sign of life. The names
-count down, so that a listing begins with the head.
+entries follow it. It may carry new entries itself; a record without entries is a heartbeat. The
+names count down, so that a listing begins with the head.
 
 **Keys.** The *backup key* is derived from the swarm's first sealing key, so every manager has it
 and it never changes. Each record contains it, encrypted with each of the writer's secrets. It
@@ -292,7 +292,7 @@ class Codec:
 
 
 def _checksum(wrapped: Sequence[bytes]) -> bytes:
-    """Return the check value that tells damage to the wrapped keys from a wrong secret."""
+    """Return a checksum that distinguishes damaged keys from a wrong secret."""
     return hmac.digest(b"", b"".join(wrapped), "sha256")[:4]
 
 

@@ -48,14 +48,16 @@ def _seconds(value: str | float) -> float:
 @exported_by("pyswarm")
 @attrs.frozen
 class BackupPolicy:
-    """Where and how a swarm backs itself up. A URL or a path alone stands for the defaults."""
+    """Where and how a swarm backs itself up. Passing only a URL or a path as ``backup`` selects the
+    defaults."""
 
     location: str = attrs.field(converter=_location)
     """``s3://``, ``gs://`` or ``az://`` with a bucket and a prefix, or a directory."""
     interval: float = attrs.field(default=1.0, converter=_seconds, kw_only=True)
     """How often new writes are uploaded, in seconds or as text such as ``"1s"``."""
     keep: float = attrs.field(default=7 * 86400.0, converter=_seconds, kw_only=True)
-    """How long earlier states can be restored, by default ``"7d"``. The latest is never removed."""
+    """How long earlier states can be restored, by default ``"7d"``. The latest state is never
+    removed."""
     secret: str | Sequence[str] | None = attrs.field(default=None, repr=False, kw_only=True)
     """Protects the backup's key; a list accepts several, for a rotation. ``Cluster.form`` uses its
     own secret by default, and the other constructors require one."""

@@ -1,4 +1,4 @@
-"""Reads a backup: its head, the state at a time, or all of it as a check."""
+"""Reads a backup's newest record or its state at a given time, and verifies whole backups."""
 
 from __future__ import annotations
 
@@ -138,8 +138,11 @@ class Reader:
     def last_where(
         self, head: Record, is_early: Callable[[Record], bool]
     ) -> Procedure[Record | None]:
-        """Return the newest intact record that ``is_early``, which must hold up to some record and
-        for none after it. Damaged records are passed over, so the times before them stay usable."""
+        """Return the newest intact record for which ``is_early`` is true.
+
+        ``is_early`` must be true for all records up to some point, and false for all later ones.
+        Damaged records are skipped, so that earlier states can still be restored.
+        """
         found, low, high = None, head.oldest, head.sequence
         while low <= high:
             middle, record = (low + high) // 2, None

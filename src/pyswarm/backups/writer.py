@@ -259,7 +259,8 @@ class Writer:
         head = (yield from self._reader.head()) or Record()
         self.head, self._is_head_known = None, False
         yield from self._check_owner(head, asked_at)
-        # Only wall clocks can tell how long no writer ran, so little of that time counts.
+        # Only wall clocks can measure a period without a writer. They may be wrong, so only a small
+        # part of that period counts towards the backup's age.
         idle_s = self._manager.clock.at(self._now()) - head.time if head.time else 0.0
         age = head.age + min(max(idle_s, 0.0), self._policy.keep / 10)
         self.head, self._age_offset, self._is_head_known = head, age - self._now(), True
@@ -354,7 +355,7 @@ class Writer:
             node_id=manager.config.identity.node_id if is_complete else record.node_id,
             has_data=has_data(manager.store) or (record.has_data and not is_complete),
         )
-        self._is_head_known = False  # unless this works
+        self._is_head_known = False  # until this write succeeds
         name = layout.record_name(record.sequence)
         if not (yield Create(name, self._codec.encode(record, self._key, sealed))):
             return False
@@ -367,7 +368,8 @@ class Writer:
         return True
 
     def _with_snapshot(self, upload: _Upload) -> Record:
-        """Return the head with the uploaded snapshot in place of its own, if that loses nothing."""
+        """Return the head with its snapshot replaced by the uploaded one, unless that would lose
+        entries."""
         head, snapshot = self._head, upload.snapshot
         if head.snapshot is not None and head.snapshot.sequence > snapshot.sequence:
             return head
@@ -423,7 +425,8 @@ class Writer:
         return (
             head.segment_bytes > max(LOG_BYTES_MAX, size)
             or count > max(SEGMENTS_MIN, size // REQUEST_COST_BYTES)
-            or head.age > head.snapshot.age + self._policy.keep / 4  # or nothing could expire
+            # Without a newer snapshot, no record could expire.
+            or head.age > head.snapshot.age + self._policy.keep / 4
         )
 
     def _upload_snapshot(self) -> Procedure[None]:

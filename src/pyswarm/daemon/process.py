@@ -168,7 +168,8 @@ async def _serve_dashboard(
     *,
     task_status: trio.TaskStatus[str],
 ) -> None:
-    """Serve the dashboard. Report its address, or the file that holds it if it is secret."""
+    """Serve the dashboard and report its URL. If the URL is secret, report the path of the file
+    that contains it."""
     if not config.web:
         task_status.started("")
         return

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class HostMethods(ApiObject, target="daemon"):
-    """A host's methods with plain arguments, as users call them."""
+    """The methods that change a daemon's membership in a swarm, or report it."""
 
     def __init__(self, host: Host) -> None:
         self._host = host
@@ -80,8 +80,9 @@ class HostMethods(ApiObject, target="daemon"):
     ) -> None:
         """Join a swarm; the token decides the daemon's role.
 
-        Raises ``AlreadyInSwarm``, ``InvalidArgument``, the manager's refusal, and ``JoinContinues``
-        if no manager answers within 20 seconds: joining then continues in the background.
+        Raises ``AlreadyInSwarm``, ``InvalidArgument``, the error with which a manager refuses the
+        node, and ``JoinContinues`` if no manager answers within 20 seconds: joining then continues
+        in the background.
         """
         remotes = (remote_addrs,) if isinstance(remote_addrs, str) else tuple(remote_addrs)
         request = JoinSwarm(

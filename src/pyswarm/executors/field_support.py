@@ -1,6 +1,7 @@
 """Tables of how each executor treats every field of a service's spec, and their enforcement.
 
-``docs/executors.md`` shows these tables, and a test compares them with the model's fields.
+``docs/reference/executors.md`` shows these tables, and a test compares them with the model's
+fields.
 """
 
 from __future__ import annotations

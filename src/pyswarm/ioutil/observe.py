@@ -2,8 +2,8 @@
 
 Every event goes to the standard logger ``pyswarm.node``, with its name and fields in the message
 and as ``extra`` (``event``, ``node``, ``fields``), so the host's logging configuration applies. The
-list of events is in docs/monitoring.md. An :class:`Observer` gets the same events and may count or
-time them; the default one keeps plain numbers that ``cluster.status()`` shows.
+list of events is in docs/reference/metrics.md. An :class:`Observer` gets the same events and may
+count or time them; the default one keeps plain numbers that ``cluster.status()`` shows.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class Observer(Protocol):
     """Receives events for metrics or traces. Runs in the node's loop, so it must not wait."""
 
     def event(self, name: str, fields: Mapping[str, object]) -> None:
-        """Receive an event (the names are in docs/monitoring.md)."""
+        """Receive an event (the names are in docs/reference/metrics.md)."""
         ...
 
     def count(self, name: str, value: float = 1.0) -> None:

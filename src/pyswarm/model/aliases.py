@@ -14,7 +14,8 @@ def model_keys(cls: Any) -> dict[str, tuple[str, ...]]:
     """Return the keys that a model reads for each of its fields, with the preferred key first.
 
     An alias that is another word is usually the field's former name, which earlier versions of the
-    class read, so it is preferred. One that only spells the name differently is not.
+    class read, so it is preferred. An alias that only changes the spelling of the name is not
+    preferred.
     """
 
     def spelling(name: str) -> str:

@@ -84,8 +84,8 @@ class Budget:
         return max(self.left, 1)
 
     def allows_stopping(self, tasks: Iterable[Task]) -> bool:
-        """Return whether these tasks may stop now. A task that serves nobody may always stop, so a
-        broken version can be replaced although it has used up the budget."""
+        """Return whether these tasks may stop now. A task that is not serving may always stop, so
+        that a broken version can be replaced even if it has used up the budget."""
         serving = {task.id: slot_of(task) for task in tasks if task.takes_traffic}
         emptied = [
             slot

@@ -201,7 +201,7 @@ class Privileges(Spec):
 @attrs.frozen(weakref_slot=False, repr=False)
 class ContainerSpec(Spec):
     """The program that a task runs, and its environment. Not every executor supports every field;
-    see docs/executors.md."""
+    see docs/reference/executors.md."""
 
     image: str
     """The image's name."""

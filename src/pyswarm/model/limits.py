@@ -1,4 +1,4 @@
-"""The limits on what users may ask for; ``docs/limits.md`` lists them.
+"""The limits on what users may ask for; ``docs/reference/limits.md`` lists them.
 
 Each limit lies far above real use. It turns a typo or a runaway program into a quick
 ``InvalidArgument``, instead of a manager that runs out of memory or stalls.

@@ -99,7 +99,7 @@ class Published(Effect):
 
 @frozen
 class Observed(Effect):
-    """An event for logs and metrics. The events are listed in ``docs/monitoring.md``."""
+    """An event for logs and metrics. The events are listed in ``docs/reference/metrics.md``."""
 
     event: str
     fields: dict[str, Any] = attrs.field(factory=dict)

@@ -79,7 +79,7 @@ def ignored_limits(spec: ServiceSpec, executor: object) -> Iterator[str]:
         if str(support.get(f"resources.limits.{name}")) == "carried":
             yield (
                 f"service {spec.name}: resources.limits.{name} is not enforced by this node's "
-                f"{type(executor).__name__}; see docs/executors.md"
+                f"{type(executor).__name__}; see docs/reference/executors.md"
             )
 
 

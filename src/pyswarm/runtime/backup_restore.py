@@ -48,8 +48,9 @@ async def claim_location(
     unlock_key: UnlockKey | None = None,
     may_restore: bool = True,
 ) -> Restored | Empty:
-    """Claim the location for its own state, or else for the new ``swarm``, as a node without peers.
-    Raises ``FailedPrecondition`` if a swarm is writing there, and the errors of reading."""
+    """Claim the location for a node without peers, in order to restore it or, if it is empty, for
+    the new ``swarm``. Raises ``FailedPrecondition`` if a swarm is writing there, and the errors of
+    reading."""
     founder, has_warned = new_founder(location, unlock_key), False
     while isinstance(
         found := await location.run(founder.attempt(swarm, may_restore=may_restore)), InUse

@@ -153,7 +153,8 @@ class BackupStream:
                 await trio.sleep(POLL_S)
 
     def note_stopping(self) -> None:
-        """Remember from now on whether this node has led, since it will hand that over."""
+        """Record whether this node is the leader, because it hands over leadership while it
+        stops."""
         self._is_stopping = True
 
     async def _flush(self) -> None:

@@ -1,6 +1,6 @@
 """The handle that ``cluster.web()`` returns.
 
-It is defined apart from the server, because importing the server needs the ``web`` extra.
+It has its own module, so that annotations can name it without importing the server.
 """
 
 from __future__ import annotations

@@ -48,7 +48,8 @@ _POSITION_PATTERN = re.compile(r"([0-9a-f]{1,16})-([0-9]{1,19})\Z")
 @exported_by("pyswarm")
 @attrs.frozen(order=False)
 class Position:
-    """The position after the entry ``version`` of the cluster ``epoch``, which programs can store.
+    """A position in the event stream, which a program can store and resume from. It is the point
+    after the log entry ``version`` in the given ``epoch``.
 
     After a restore, or with ``force_new_cluster``, the log continues from an earlier entry, so
     version numbers are reused. The epoch changes then, so that resuming fails instead of skipping
@@ -143,7 +144,8 @@ class Event(Serializable):
 
     @property
     def position(self) -> Position:
-        """The position to resume at, valid also after a restore of the swarm."""
+        """The position from which to resume. Unlike ``version``, it detects a restore of the
+        swarm."""
         return Position(self.epoch, self.version)
 
     @property

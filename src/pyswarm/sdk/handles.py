@@ -159,7 +159,7 @@ class Collection(ApiObject, Generic[H]):
     @reads
     async def get(self, reference: str, *, stale: bool = False) -> H:
         """Return the object with this id, name or unique prefix of an id. A prefix must have at
-        least six characters, so that a name which does not exist selects nothing.
+        least six characters, so that a mistyped name does not match an id by accident.
 
         Raises ``NotFound``, and ``InvalidArgument`` if a prefix fits several objects.
         """
@@ -173,7 +173,8 @@ class Collection(ApiObject, Generic[H]):
     async def list(
         self, *, stale: bool = False, **filters: Unpack[ListFilters]
     ) -> builtins.list[H]:
-        """Return the objects that match every filter; the values of one filter are alternatives."""
+        """Return the objects that match every filter. A filter with several values matches any of
+        them."""
         return await self._list(filters, stale)
 
     def __repr__(self) -> str:

@@ -17,7 +17,7 @@ class Problem(Serializable):
 
     code: str
     """The kind of problem, such as ``quorum-lost`` or ``disk``, for programs and alert rules.
-    docs/monitoring.md lists the codes. Later releases may add more."""
+    docs/reference/health.md lists the codes. Later releases may add more."""
     severity: Literal["error", "warning"]
     """An ``error`` makes the swarm unhealthy. With a ``warning``, everything works, but the swarm
     tolerates fewer failures than it should."""

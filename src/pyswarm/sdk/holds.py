@@ -226,7 +226,7 @@ class _Session:
                 changed.set()
 
     def _check(self, id: str) -> None:
-        """End the block whose object has gone, or remove the object whose block has gone."""
+        """Cancel a block if its object was removed, and remove an object if its block has ended."""
         resource, claim = self._mirror.objects.get(id), self._held.get(id)
         is_present = resource is not None and not resource.pending_delete
         if claim is not None:
@@ -307,7 +307,7 @@ class _Session:
         """Remove an object in the background. Return an event that is set once that is over."""
         if (removed := self._removals.get(id)) is None:
             removed = trio.Event()
-            if self._nursery is None:  # the object goes with the lease
+            if self._nursery is None:  # releasing the lease removes the object
                 removed.set()
             else:
                 self._removals[id] = removed

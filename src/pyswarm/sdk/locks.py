@@ -112,7 +112,8 @@ class Locks(ApiObject, target="locks"):
 
     @writes
     async def _renew(self, id: str) -> None:
-        # For a retried request, the leader returns the lock's current state: None if it is gone.
+        # For a retried request, the leader returns the lock's current state, or None if the lock is
+        # gone.
         if await self._store_backend.request(RenewLock(id)) is None:
             raise LeaseLost("the lease has expired")
 
@@ -249,8 +250,8 @@ class Lease(ApiObject):
 
     @property
     def _deadline(self) -> float:
-        """``_expires_at`` converted to trio's clock. It is too late if the system is suspended
-        meanwhile."""
+        """``_expires_at`` converted to trio's clock. That clock stops while the system is
+        suspended, so the result can be later than the real expiry."""
         now = self._now()
         return self._expires_at + (trio.current_time() - now)
 

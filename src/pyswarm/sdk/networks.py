@@ -30,7 +30,7 @@ class NetworkHandle(Handle[Network], target="network"):
 
     kind = "network"
     warnings: tuple[str, ...] = ()
-    """The settings that have no effect, on the handle that ``create`` returned."""
+    """Warnings about settings that have no effect. Only the handle from ``create`` has them."""
 
     # The attributes of ``value``, which the handle forwards.
     spec: NetworkSpec
@@ -57,7 +57,7 @@ class NetworkHandle(Handle[Network], target="network"):
 
 @exported_by("pyswarm")
 class Networks(Collection[NetworkHandle], target="networks"):
-    """``cluster.networks``."""
+    """The swarm's networks, available as ``cluster.networks``."""
 
     handle: ClassVar[type[NetworkHandle]] = NetworkHandle
 

@@ -62,8 +62,9 @@ class NodeOptions(SharedOptions, total=False):
     storage: core.Storage | None
     """A key-value store for the node's state, in place of a ``state_dir``."""
     backup: core.BackupPolicy | str | os.PathLike[str] | None
-    """Where the swarm backs itself up continuously while this node leads. Without state,
-    ``Cluster.form`` and ``open_or_init`` restore that backup. See docs/backups.md."""
+    """The location to which this node continuously backs up the swarm while it is the leader. If
+    the node has no state, ``Cluster.form`` and ``open_or_init`` restore that backup. See
+    docs/how-to/backups.md."""
     advertise_addr: str | None
     """The address at which other nodes reach this one. Without a ``listen_addr``, the node listens
     there if this host has the address."""

@@ -94,7 +94,7 @@ class NodeChanges(TypedDict, total=False):
     """The keywords of ``node.update``: the fields of ``NodeSpec``."""
 
     name: str
-    """A free-form name. Lists show the host name."""
+    """A free-form name. Listings of nodes show the host name instead."""
     labels: Mapping[str, str]
     """Replaces the labels, except for settings such as taints, whose keys begin with ``pyswarm.``.
     ``node.label`` sets and removes single labels, including those."""

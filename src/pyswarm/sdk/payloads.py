@@ -46,7 +46,8 @@ class SecretHandle(Handle[Secret], target="secret"):
 
     @writes
     async def update(self, *, labels: Mapping[str, str]) -> None:
-        """Replace the labels; a secret of a stack stays in it. Nothing else can change."""
+        """Replace the labels, which are all that can change. A stack's secret stays in its
+        stack."""
         await self._change(
             lambda secret: UpdateSecret(
                 secret.id, secret.version, with_user_labels(secret.spec.labels, labels)
@@ -84,7 +85,8 @@ class ConfigHandle(Handle[Config], target="config"):
 
     @writes
     async def update(self, *, labels: Mapping[str, str]) -> None:
-        """Replace the labels; a config of a stack stays in it. Nothing else can change."""
+        """Replace the labels, which are all that can change. A stack's config stays in its
+        stack."""
         await self._change(
             lambda config: UpdateConfig_(
                 config.id, config.version, with_user_labels(config.spec.labels, labels)
@@ -177,9 +179,9 @@ class _Payloads(Collection[H]):
         no service uses the old version, it is removed. Returns the new version. ``name`` may also
         be the name of the first version.
 
-        Raises ``NotFound``, ``InvalidArgument`` (size, or no room for a longer name),
-        ``FailedPrecondition`` if the update of a service was paused or rolled back (the old version
-        stays), ``DeadlineExceeded`` after ``timeout`` seconds.
+        Raises ``NotFound``, ``InvalidArgument`` (the payload is too large, or the new name would be
+        too long), ``FailedPrecondition`` if the update of a service was paused or rolled back (the
+        old version stays), ``DeadlineExceeded`` after ``timeout`` seconds.
         """
         check_type("name", name, str, "a string")
         kind: Any = self.handle.kind
@@ -198,7 +200,7 @@ class _Payloads(Collection[H]):
 
 @exported_by("pyswarm")
 class Secrets(_Payloads[SecretHandle], target="secrets"):
-    """``cluster.secrets``."""
+    """The swarm's secrets, available as ``cluster.secrets``."""
 
     handle: ClassVar[type[SecretHandle]] = SecretHandle
     spec_class: ClassVar[type[SecretSpec]] = SecretSpec
@@ -207,7 +209,7 @@ class Secrets(_Payloads[SecretHandle], target="secrets"):
 
 @exported_by("pyswarm")
 class Configs(_Payloads[ConfigHandle], target="configs"):
-    """``cluster.configs``."""
+    """The swarm's configs, available as ``cluster.configs``."""
 
     handle: ClassVar[type[ConfigHandle]] = ConfigHandle
     spec_class: ClassVar[type[ConfigSpec]] = ConfigSpec

@@ -33,7 +33,7 @@ class Follower(Serializable):
 @exported_by("pyswarm")
 @attrs.frozen(kw_only=True)
 class LogStatus(Serializable):
-    """One manager's replica of the log. Indexes count entries."""
+    """The state of one manager's Raft log. An index is the number of a log entry."""
 
     member_id: int
     """This manager's id in the Raft group."""
@@ -50,7 +50,7 @@ class LogStatus(Serializable):
     learners: int
     """The number of members that receive the log without voting."""
     first_index: int
-    """The first entry in memory; what came before is in the snapshot."""
+    """The first entry in memory. Earlier entries are in the snapshot."""
     last_index: int
     """The last entry in this manager's log."""
     stable_index: int

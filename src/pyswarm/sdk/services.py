@@ -95,8 +95,9 @@ class ServiceHandle(Handle[Service], target="service"):
         """Run this many tasks. Raises ``InvalidArgument`` for a negative number, or if the
         service is global (one task on each node).
 
-        ``because`` is for programs that autoscale a service. The events report it as the reason, a
-        running or paused update is not affected, and a rollback does not undo the change.
+        Programs that autoscale a service should pass their reason as ``because``, which the events
+        report. Such a change does not affect a running or paused update, and a rollback does not
+        undo it.
         """
         _check_count(replicas)
 
@@ -117,10 +118,10 @@ class ServiceHandle(Handle[Service], target="service"):
         """Give the service a new spec, or change keywords of its current spec.
 
         ``update(image="v2", parallelism=2)`` changes the current spec, even if another client wrote
-        it. So do Docker's add and remove options: ``env_add``, ``label_rm``, ``publish_add``,
-        ``secret_rm``, ``force=True`` … (:class:`pyswarm.model.ServiceChanges`). A whole ``spec``
-        replaces what this handle last saw, and is refused (``OutOfSequence``) if another client has
-        set a spec meanwhile: ``await service.refresh()`` and retry.
+        it. :class:`pyswarm.model.ServiceChanges` lists the keywords, which include Docker's options
+        to add and remove items, such as ``env_add`` and ``label_rm``. A whole ``spec`` replaces
+        what this handle last saw, and raises ``OutOfSequence`` if another client has set a spec
+        meanwhile. In that case, call ``await service.refresh()`` and retry.
         """
         if spec is not None:
             check_type("spec", spec, ServiceSpec, "a ServiceSpec (pass single changes as keywords)")
@@ -225,10 +226,10 @@ class ServiceHandle(Handle[Service], target="service"):
     ) -> core.Outcome:
         """Wait until every slot runs a task of the current spec, or until that cannot happen.
 
-        Returns ``Converged``, ``Failed``, or ``Blocked`` if only a change can help. With
-        ``monitored``, every task must also have run for the service's monitor period (5 s by
-        default), and three failures in one slot result in ``Failed``. Raises ``DeadlineExceeded``
-        after ``timeout`` seconds, and ``NotFound`` if the service was removed.
+        Returns ``Converged``, ``Failed``, or ``Blocked`` if the service cannot converge until it or
+        the swarm is changed. With ``monitored``, every task must also have run for the service's
+        monitor period (5 s by default), and three failures in one slot result in ``Failed``. Raises
+        ``DeadlineExceeded`` after ``timeout`` seconds, and ``NotFound`` if the service was removed.
         """
         backend = self._store_backend
         backend.check_manager()
@@ -275,8 +276,8 @@ class ServiceHandle(Handle[Service], target="service"):
 
     @reads
     async def explain(self) -> tuple[core.Explanation, ...]:
-        """Explain why each task that should run is on its node, or has none. Pending tasks come
-        first."""
+        """Explain why each task that should run was placed on its node, or is pending. Pending
+        tasks come first."""
         make_scheduler, now = self._store_backend.make_scheduler, self._store_backend.cluster_time()
         explanations = await self._store_backend.read(
             lambda store: core.explain_service(store, self._current(store), make_scheduler, now)
@@ -308,7 +309,7 @@ async def _prepare_create(services: object, arguments: dict[str, Any]) -> None:
 
 @exported_by("pyswarm")
 class Services(Collection[ServiceHandle], target="services"):
-    """``cluster.services``."""
+    """The swarm's services, available as ``cluster.services``."""
 
     handle: ClassVar[type[ServiceHandle]] = ServiceHandle
 
@@ -348,10 +349,10 @@ class Services(Collection[ServiceHandle], target="services"):
         return handle
 
     def resolve_images(self, resolver: core.ImageResolver | None) -> None:
-        """Have this manager pin images to the digests that ``resolver`` knows.
+        """Make this manager pin images to the digests that ``resolver`` returns.
 
         From now on a service's image is pinned when the service is created and when its image is
-        set; never for another change. If the resolver does not know a digest, the handle's
+        set. Other changes keep the digest. If the resolver does not know a digest, the handle's
         ``warnings`` say why and the tag stays. ``None`` ends the pinning.
         """
         require(self._backend, "image_resolver")

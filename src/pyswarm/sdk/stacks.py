@@ -165,9 +165,9 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
         """Wait until each of its services has converged, or cannot.
 
         ``print(outcome)`` says what failed, and why. A task must have run for a second, since
-        misconfigured programs often exit immediately; with ``monitored``, for the monitor period of
-        its service's updates. Raises ``DeadlineExceeded`` after ``timeout`` seconds with the
-        services that are still in progress, ``NotFound`` if the stack is gone.
+        misconfigured programs often exit immediately; with ``monitored``, it must have run for the
+        monitor period of its service's updates. Raises ``DeadlineExceeded`` after ``timeout``
+        seconds with the services that are still in progress, ``NotFound`` if the stack is gone.
         """
         self._store_backend.check_manager()
         stack = await self._refresh_first(timeout)
@@ -213,8 +213,8 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
         not waited for.
 
         Raises ``FailedPrecondition`` or ``InvalidArgument`` while something outside the stack uses
-        its networks, secrets or configs, and ``DeadlineExceeded`` after ``timeout`` seconds: then
-        another ``remove`` removes the rest.
+        its networks, secrets or configs, and ``DeadlineExceeded`` after ``timeout`` seconds. After
+        a timeout, call ``remove`` again to remove the rest.
         """
         await remove_stack(self._store_backend, self.name, timeout)
 
@@ -356,7 +356,7 @@ async def _read_files(stacks: Stacks, arguments: dict[str, Any]) -> None:
 
 @exported_by("pyswarm")
 class Stacks(Collection[StackHandle], target="stacks"):
-    """``cluster.stacks``."""
+    """The swarm's stacks, available as ``cluster.stacks``."""
 
     handle: ClassVar[type[StackHandle]] = StackHandle
 
@@ -385,8 +385,8 @@ class Stacks(Collection[StackHandle], target="stacks"):
         variables as ``docker compose`` does. ``profiles`` are the active profiles, by default taken
         from ``COMPOSE_PROFILES``.
 
-        Raises ``InvalidArgument`` with file and line, ``NotFound`` for something external that the
-        swarm does not have, and what creating and updating the parts would raise.
+        Raises ``InvalidArgument`` with file and line, ``NotFound`` for an external network, secret
+        or config that does not exist, and the errors of creating or updating the stack's objects.
         """
         stack = await read_stack(trimmed(name), files, env, dialect, profiles)
         if with_registry_auth:

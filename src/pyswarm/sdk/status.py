@@ -60,7 +60,7 @@ class Status(Serializable):
     term: int
     """Raft's term; grows with each election."""
     version: int
-    """The last entry installed in this member's store."""
+    """The index of the last log entry that this manager has applied to its store."""
     commit_index: int
     """The index of the last log entry that it knows to be committed."""
     managers: tuple[ManagerState, ...]
@@ -74,7 +74,7 @@ class Status(Serializable):
     lag_s: float
     """The recent lag of this node's event loop, in seconds."""
     log: LogStatus | None
-    """This manager's replica of the managers' log; None on a worker."""
+    """The state of this manager's Raft log; None on a worker."""
     counters: Mapping[str, float]
     """What the default observer has counted; empty with a custom observer."""
     objects: Mapping[str, int] = {}
@@ -89,7 +89,7 @@ class Status(Serializable):
     """What is wrong with this node itself, such as an engine that does not answer, a published port
     that another program uses, or a full disk; "" if nothing is."""
     faults: Mapping[str, str] = attrs.field(factory=dict, metadata=since(5))
-    """The parts of ``problem``, by the codes of :class:`Problem`."""
+    """The individual messages of ``problem``, keyed by their :class:`Problem` code."""
     backup_lag_s: float | None = attrs.field(default=None, metadata=since(5))
     """On a leader with ``backup``, the age of the oldest write that is not backed up yet."""
     backup_failures: int | None = attrs.field(default=None, metadata=since(5))

@@ -86,7 +86,7 @@ class TaskHandle(Handle[Task], target="task"):
 
     @reads
     async def explain(self) -> core.Explanation:
-        """Explain the task's placement, or why it has none: filter by filter, node by node."""
+        """Explain why the task was placed on its node or is pending, with each filter's results."""
         make_scheduler, now = self._store_backend.make_scheduler, self._store_backend.cluster_time()
         explanation = await self._store_backend.read(
             lambda store: core.explain_task(store, self._current(store), make_scheduler, now)

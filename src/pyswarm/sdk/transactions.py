@@ -108,7 +108,8 @@ def _not_a_handle(kind: str, value: object) -> InvalidArgument:
 
 @exported_by("pyswarm")
 class ServiceWrites(ApiObject):
-    """``tx.services``. A service may use secrets, configs and networks of earlier changes."""
+    """Records changes to services, as ``tx.services``. A service may use secrets, configs and
+    networks that were created earlier in the same transaction."""
 
     def __init__(self, tx: ClusterTransaction) -> None:
         self._tx = tx
@@ -136,7 +137,7 @@ class ServiceWrites(ApiObject):
 
 @exported_by("pyswarm")
 class NetworkWrites(ApiObject):
-    """``tx.networks``."""
+    """Records changes to networks, as ``tx.networks``."""
 
     def __init__(self, tx: ClusterTransaction) -> None:
         self._tx = tx
@@ -160,7 +161,7 @@ class NetworkWrites(ApiObject):
 
 @exported_by("pyswarm")
 class PayloadWrites(ApiObject):
-    """``tx.secrets`` and ``tx.configs``."""
+    """Records changes to secrets or configs, as ``tx.secrets`` and ``tx.configs``."""
 
     def __init__(self, tx: ClusterTransaction, kind: str) -> None:
         self._tx = tx
@@ -191,7 +192,7 @@ class PayloadWrites(ApiObject):
 
 @exported_by("pyswarm")
 class ObjectWrites(ApiObject, Generic[S]):
-    """``tx.objects(cls)``."""
+    """Records changes to an application's objects, as ``tx.objects(cls)``."""
 
     def __init__(self, tx: ClusterTransaction, objects: Objects[S]) -> None:
         self._tx = tx

@@ -51,7 +51,7 @@ class UpdateStep(Serializable):
     total: int
     """The number of slots."""
     state: UpdateState | None
-    """None if the service needs no update."""
+    """The state of the update, or None if the service needs no update."""
     message: str
     """The progress in words."""
     failures: int = 0

@@ -191,7 +191,7 @@ async def tells_exit_codes(bench: Bench) -> None:
     """Check that ``wait`` returns the exit code, also repeatedly."""
     for code in (0, 3):
         id = await bench.start(bench.behaviours.exits(code))
-        for _ in range(2):  # also when it has long ended
+        for _ in range(2):  # the exit code is still available later
             await bench.ended(id, code)
 
 

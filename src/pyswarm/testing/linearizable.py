@@ -29,7 +29,8 @@ class Operation:
     """What was written, or what the read returned."""
     begin: int
     end: int | None
-    """None: the outcome is unknown. (Leave out reads of unknown outcome: they prove nothing.)"""
+    """When the operation ended, or None if its outcome is unknown. Leave out reads with an unknown
+    outcome, because they prove nothing."""
 
 
 def is_linearizable(history: Sequence[Operation], initial: object = None) -> bool:

@@ -130,10 +130,10 @@ class LocalSwarm(ApiObject, Closeable):
 
     With ``virtual_time``, the whole event loop runs in virtual time inside the ``async with``
     block, and the same ``seed`` (0 by default) gives the same :attr:`history`. A broken invariant
-    ends the block with an ``AssertionError``, and a real socket, a subprocess or a primitive of the
-    wrong loop with ``Unimplemented``. Virtual time needs function tasks, and either trio or a
-    :class:`VirtualEventLoop`, in which it is the default. It raises ``Unimplemented`` in other
-    asyncio loops, in blocking code and from :meth:`start`.
+    ends the block with an ``AssertionError``. Using a real socket, a subprocess or a primitive of
+    the wrong event loop ends it with ``Unimplemented``. Virtual time needs function tasks, and
+    either trio or a :class:`VirtualEventLoop`, in which it is the default. It raises
+    ``Unimplemented`` in other asyncio loops, in blocking code and from :meth:`start`.
     """
 
     @checks_keywords
@@ -213,10 +213,10 @@ class LocalSwarm(ApiObject, Closeable):
     ) -> LocalSwarm:
         """Return a swarm that has the nodes, services and plug-ins of ``fleet`` once it is started.
 
-        It repeats the fleet's changes in order, and comes to rest after each. Nodes are named by
-        their host names. If the fleet has no manager, a drained manager named ``fleet-manager`` is
-        added. A task runs the function that ``images`` has for its image, or else stays idle until
-        it is stopped. The other arguments are those of the constructor.
+        It repeats the fleet's changes in order, and waits for the swarm to settle after each. Nodes
+        are named by their host names. If the fleet has no manager, a drained manager named
+        ``fleet-manager`` is added. A task runs the function that ``images`` has for its image, or
+        else stays idle until it is stopped. The other arguments are those of the constructor.
 
         Raises ``InvalidArgument`` if the fleet was given ``existing`` tasks, or if a constraint
         refers to ``node.id`` or ``node.ip``.
@@ -298,9 +298,8 @@ class LocalSwarm(ApiObject, Closeable):
     async def restart(
         self, name: str, *, wait: bool = True, **options: Unpack[RestartOptions]
     ) -> Cluster:
-        """Start a stopped node from its disk; ``wait`` until it is ready. Options (``unlock_key``,
-        ``force_new_cluster``) go to ``Cluster.open``.
-        """
+        """Start a stopped node from its disk. With ``wait``, return only once it is ready. Options
+        (``unlock_key``, ``force_new_cluster``) go to ``Cluster.open``."""
         check_keywords(self.restart, options)
         if name in self._running or name not in self._states:
             raise InvalidArgument(f"{name} is not a stopped node of this swarm")

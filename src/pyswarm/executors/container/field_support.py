@@ -1,7 +1,7 @@
 """What Docker and Podman do with each field of a service's spec, and since which API version.
 
-``docs/docker.md`` shows these tables; tests compare them with the model's fields and with the
-engines. The support levels are those of :mod:`pyswarm.executors.field_support`.
+``docs/reference/docker.md`` shows these tables; tests compare them with the model's fields and with
+the engines. The support levels are those of :mod:`pyswarm.executors.field_support`.
 """
 
 from __future__ import annotations

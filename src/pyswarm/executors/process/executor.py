@@ -5,7 +5,7 @@ ensures that no process outlives its task, and that no task outlives its node, e
 restore (:mod:`pyswarm.executors.process.survivors`). A task shares the host's file tree, network
 and process table. Fields that need namespaces (mounts, a read-only root, its own address) are
 refused where ignoring them would be wrong, and ignored where they only restrict the task.
-``docs/executors.md`` lists both.
+``docs/reference/executors.md`` lists both.
 
 Blocking work (starting processes, files, the user database) runs in threads that live as long
 as the executor; ``aclose()`` ends them and every process.
