@@ -175,7 +175,7 @@ __all__ = [
 H = TypeVar('H', bound=Handle[Any])
 
 class HostMethods(SyncProxy):
-    """A host's methods with plain arguments, as users call them."""
+    """The methods that change a daemon's membership in a swarm, or report it."""
     def state(self) -> HostStatus:
         """Return the state: ``.state`` is inactive, pending, active, error or locked."""
     def init(
@@ -209,8 +209,9 @@ class HostMethods(SyncProxy):
     ) -> None:
         """Join a swarm; the token decides the daemon's role.
 
-        Raises ``AlreadyInSwarm``, ``InvalidArgument``, the manager's refusal, and ``JoinContinues``
-        if no manager answers within 20 seconds: joining then continues in the background.
+        Raises ``AlreadyInSwarm``, ``InvalidArgument``, the error with which a manager refuses the
+        node, and ``JoinContinues`` if no manager answers within 20 seconds: joining then continues
+        in the background.
         """
     def unlock(self, key: str) -> None:
         """Start the manager whose disk is locked. Raises ``WrongKey``, ``NotLocked``."""
@@ -368,7 +369,9 @@ class ClusterTransaction(SyncProxy):
         """Return the writer for one of the application's own kinds; see ``Cluster.objects``."""
 
 class ServiceWrites(SyncProxy):
-    """``tx.services``. A service may use secrets, configs and networks of earlier changes."""
+    """Records changes to services, as ``tx.services``. A service may use secrets, configs and
+    networks that were created earlier in the same transaction.
+    """
     def create(self, spec: ServiceSpec | str, **options: Unpack[ServiceOptions]) -> None:
         """Create a service from a spec, or from a name and keywords."""
     def update(
@@ -382,7 +385,7 @@ class ServiceWrites(SyncProxy):
         """Remove a service."""
 
 class NetworkWrites(SyncProxy):
-    """``tx.networks``."""
+    """Records changes to networks, as ``tx.networks``."""
     def create(
         self,
         spec: NetworkSpec | str,
@@ -397,7 +400,7 @@ class NetworkWrites(SyncProxy):
         """Remove a network."""
 
 class PayloadWrites(SyncProxy):
-    """``tx.secrets`` and ``tx.configs``."""
+    """Records changes to secrets or configs, as ``tx.secrets`` and ``tx.configs``."""
     def create(
         self,
         name: str,
@@ -495,7 +498,7 @@ class Cluster(Block[Cluster]):
 
         If the swarm's managers were locked when this node last ran, ``unlock_key`` must be the key
         that was valid then. ``force_new_cluster`` recovers from the permanent loss of a quorum:
-        this node becomes the only manager, with the state on its disk; see docs/operations.md.
+        this node becomes the only manager, with the state on its disk; see docs/how-to/operate.md.
 
         The block begins as soon as the node runs: ``await cluster.wait_ready()`` waits until the
         swarm has a leader again. Raises ``Locked``, and ``FailedPrecondition`` if the directory has
@@ -513,13 +516,13 @@ class Cluster(Block[Cluster]):
         shared: bool = False,
         **options: Unpack[NodeOptions],
     ) -> Self:
-        """Restart the node of the directory, or create a swarm if the directory holds none. With
-        ``backup``, it restores that instead of creating a swarm, unless the location is empty.
+        """Restart the node of the directory, or create a swarm if the directory holds none. If the
+        directory is empty and the ``backup`` location has a backup, restore that backup instead.
 
         With ``shared``, several processes may do this at once: one runs the node, the others
         connect to it, and one of them takes over when it exits. With ``own_process`` as well, the
         node runs in a separate process, which ends when the last of these processes has ended. See
-        docs/replicas.md.
+        docs/reference/cluster.md.
         """
     @classmethod
     def form(
@@ -548,9 +551,9 @@ class Cluster(Block[Cluster]):
         With ``elastic`` (the default for a DNS name), replicas may leave for good: a replica that
         stops gives up its vote, and dead replicas are removed. ``bootstrap_expect`` replicas (by
         default ``managers``) must answer before a swarm is founded; with 1, replicas that cannot
-        see each other may found two, and with 0, none is ever founded. With ``backup``, replicas
-        without state restore it instead. The other keywords are those of :meth:`open_or_init`. See
-        docs/replicas.md and docs/backups.md.
+        reach each other may found separate swarms, and with 0, the replica never founds one. With
+        ``backup``, replicas without state restore it instead. The other keywords are those of
+        :meth:`open_or_init`. See docs/how-to/replicas.md and docs/how-to/backups.md.
 
         The block begins when the swarm has a leader. Raises ``WrongSecret``, ``ForeignPeer``,
         ``DuplicateIdentity``, and ``PeerUnreachable`` after ``timeout`` seconds.
@@ -570,11 +573,12 @@ class Cluster(Block[Cluster]):
 
         - ``pyswarm://app.internal`` or ``pyswarm://10.0.0.5,10.0.0.6:2378``: the replicas of
           :meth:`form`, with their ``secret``. The client fails over between them (see
-          docs/replicas.md).
-        - ``unix:///path`` of a daemon's control socket (see docs/daemon.md).
+          docs/how-to/replicas.md).
+        - ``unix:///path`` of a daemon's control socket (see docs/reference/daemon.md).
         - ``unix://``, ``tcp://`` (with ``certificates``, a directory with ``ca.pem``, ``cert.pem``
           and ``key.pem``) or ``ssh://`` of a Docker engine, a docker context's name, or
-          ``"docker"`` for the engine that the docker CLI would use (see docs/docker.md).
+          ``"docker"`` for the engine that the docker CLI would use (see
+          docs/how-to/containers.md).
 
         ``write`` allows changes to the swarm. By default a connection to pyswarm is writable, and a
         connection to Docker is read-only.
@@ -610,12 +614,12 @@ class Cluster(Block[Cluster]):
         """Return whether this node is ready, and what is wrong with it or the swarm.
 
         The answer comes from the node's own state, so it never waits for a leader. A worker knows
-        only its own problems. See docs/monitoring.md.
+        only its own problems. See docs/reference/health.md.
         """
     def wait_ready(self, *, timeout: float | None = None) -> None:
         """Wait until there is a leader and this node is ready. Raises ``DeadlineExceeded``."""
     def wait_stopped(self) -> str:
-        """Wait until the node has stopped by itself (left, or removed); return the reason."""
+        """Wait until the node stops because it has left or was removed, and return the reason."""
     def leave(self, *, force: bool = False) -> None:
         """Leave the swarm; the node stops and deletes its state. A manager needs ``force``."""
     def crash(self) -> None:
@@ -664,8 +668,9 @@ class Cluster(Block[Cluster]):
         A client of ``pyswarm://`` writes it on its own host.
 
         The backup holds the swarm's secrets: encrypted with the unlock key while autolock is on,
-        and otherwise readable by the files' owner. ``pyswarm restore`` makes a state directory of
-        it. Raises ``AlreadyExists``, ``ResourceExhausted`` (the disk is full) and ``Unavailable``.
+        and otherwise readable by the files' owner. :func:`pyswarm.restore` and the command
+        ``pyswarm restore`` turn it into a state directory. Raises ``AlreadyExists``,
+        ``ResourceExhausted`` (the disk is full) and ``Unavailable``.
         """
     def recover(self, *, dry_run: bool = False) -> Recovery:
         """End a lost quorum among the replicas of :meth:`form`, and return once there is a leader.
@@ -673,7 +678,7 @@ class Cluster(Block[Cluster]):
         The running replica with the most recent log becomes the only voter. The others set their
         state aside and join it as new nodes, and so do missing replicas that return. Writes that
         only the missing replicas have are lost, so call this only if they will not return.
-        ``dry_run`` changes nothing, and returns what would be done. See docs/replicas.md.
+        ``dry_run`` changes nothing, and returns what would be done. See docs/how-to/operate.md.
 
         Raises ``FailedPrecondition`` while a quorum exists, and for a swarm without replicas.
         """
@@ -681,7 +686,7 @@ class Cluster(Block[Cluster]):
         """Return the addresses of a service, alias or task, as DNS gives them on its network.
 
         ``tasks.web`` are the addresses of the tasks of ``web``. A worker knows the networks of its
-        own tasks. Raises ``NotFound``. See docs/networks.md.
+        own tasks. Raises ``NotFound``. See docs/how-to/networks.md.
         """
     def events(
         self,
@@ -693,13 +698,13 @@ class Cluster(Block[Cluster]):
 
         To resume, pass the ``position`` of an event that ``is_last``, or its string form. A plain
         version also works, unless the swarm is restored from a backup meanwhile. Raises
-        ``Compacted`` if the history does not reach back so far, for a position from before a
-        restore, and for a reader that is too slow: then list the objects and watch again.
+        ``Compacted`` if the position is older than the stored history or predates a restore, or if
+        the reader falls too far behind. In that case, list the objects and watch again.
         """
     def objects(self, cls: type[T_], *, kind: str | None = None) -> Objects[T_]:
-        """Return the collection of objects whose specs are instances of ``cls``, an attrs class,
-        a dataclass or a Pydantic model. Their ``kind`` defaults to the name given by
-        :func:`pyswarm.kind`, or else to the name of the class. See docs/objects.md.
+        """Return the collection of objects whose specs are instances of ``cls``, an attrs class, a
+        dataclass or a Pydantic model. Their ``kind`` defaults to the name given by
+        :func:`pyswarm.kind`, or else to the name of the class. See docs/how-to/objects.md.
         """
     def transaction(self) -> Startable[ClusterTransaction]:
         """Collect changes in a block, and commit them at its end: all of them, or none.
@@ -718,7 +723,7 @@ class Cluster(Block[Cluster]):
 
         The dashboard is read-only. On a loopback address, programs of this host can read it. On any
         other address, it is served over TLS with ``certificate`` (PEM files of certificate and
-        key), and its address contains a secret ``token``. See docs/monitoring.md. Raises
+        key), and its address contains a secret ``token``. See docs/how-to/monitor.md. Raises
         ``InvalidArgument``, ``AlreadyExists`` and ``Unavailable`` for the address.
         """
     def autoscale(
@@ -734,15 +739,15 @@ class Cluster(Block[Cluster]):
         """Scale a service by a rule, for the duration of the block:
         ``async with cluster.autoscale("web", rule, max=10):``.
 
-        ``rule`` is a plain or async function that takes a :class:`Load`. It returns a number
-        of replicas, None for no change, or a pair of either and the reason. The default aims at
-        tasks that use 70 % of their CPU (:func:`by_cpu`). The rule is called every ``every``
+        ``rule`` is a plain or async function that takes a :class:`Load`. It returns a number of
+        replicas, None for no change, or a pair of either and the reason. The default rule scales so
+        that tasks use 70 % of their CPU (:func:`by_cpu`). The rule is called every ``every``
         seconds, and a change is followed by ``cooldown`` seconds without changes. Events report
         each change with its reason. If the rule raises, this is logged and the service stays as it
         is.
 
-        From now on, ``services.apply`` and stack deployments keep the service's number of replicas
-        unless they name one.
+        Once a service has been autoscaled, ``services.apply`` and stack deployments keep its number
+        of replicas unless they specify one.
         """
     def lock(
         self,
@@ -755,13 +760,14 @@ class Cluster(Block[Cluster]):
         """Hold a swarm-wide lock during the block: ``async with cluster.lock("migrate") as lease``.
 
         Callers get the lock in order of arrival; it is not reentrant. Entering raises
-        ``DeadlineExceeded`` after ``timeout`` seconds, and with 0 at once if the lock is held. Up
-        to ``limit`` callers hold it at the same time, as they would a semaphore.
+        ``DeadlineExceeded`` after ``timeout`` seconds; with ``timeout=0``, it does not wait for a
+        lock that is held. Up to ``limit`` callers hold it at the same time, as they would a
+        semaphore.
 
         The lease is renewed in the background. If this process dies, the swarm frees the lock after
         ``ttl`` seconds. If renewals fail, the block is cancelled before then, and raises
-        ``LeaseLost``. Blocking code cannot be cancelled, and polls ``lease.is_held``. Writes
-        through ``lease.cluster`` are refused once the lock is lost. See docs/locks.md.
+        ``LeaseLost``. Blocking code cannot be cancelled, so it must poll ``lease.is_held``. Writes
+        through ``lease.cluster`` are refused once the lock is lost. See docs/how-to/locks.md.
         """
     def singleton(
         self,
@@ -796,28 +802,30 @@ class Cluster(Block[Cluster]):
 
         It is called at the start, and after an object or something that it owns has changed. Its
         result is the object's status, or a :class:`Requeue`. If it raises, that object is tried
-        again with back-off. An object owns what is created through the ``cluster`` argument. When
-        it is removed, ``finalize`` is called until it succeeds, and then all of that is removed.
+        again with back-off. An object owns the resources that are created through the ``cluster``
+        argument. When the object is removed, ``finalize`` is called until it succeeds, and then
+        those resources are removed.
 
         A call is cancelled when its object is removed. After ``timeout``, it is cancelled and
-        counts as failed. Blocking code cannot be cancelled, and checks ``obj.is_cancelled``.
+        counts as failed. Blocking code cannot be cancelled, so it must check ``obj.is_cancelled``.
 
         ``watches`` names other kinds whose changes cause calls: ``"node"``, ``"service"`` or a
         class of objects. Each maps to a function that takes the changed object's handle and returns
         the names of the objects to reconcile, or to None for all of them.
 
         The controller is a :meth:`singleton` with this ``ttl``, and its writes are fenced. At most
-        ``concurrency`` calls run at once, and one for each object. If replicas of several releases
-        run, one with the latest version of ``cls`` is active, and among those one with
-        ``finalize``. See docs/orchestrators.md.
+        ``concurrency`` calls run at once, and never two for the same object. If replicas run
+        different releases of the application, a replica with the latest version of ``cls`` becomes
+        active; a tie goes to one that has a ``finalize`` function. See docs/how-to/controllers.md.
         """
     def collector(self) -> Collector:
         """Return a collector of this node's metrics for a program's own ``prometheus_client``
         registry: ``REGISTRY.register(cluster.collector())``. Needs the extra ``metrics``.
 
         A scrape may come from any thread. Raises ``FailedPrecondition`` for a daemon's swarm: the
-        daemon serves its metrics itself (``--web``). With ``own_process`` a scrape waits for the
-        node, so a trio program scrapes from another thread, or passes ``own_thread=True``.
+        daemon serves its metrics itself (``--web``). With ``own_process``, a scrape blocks until
+        the node answers, so a trio program must scrape from another thread, or pass
+        ``own_thread=True``.
         """
     def plan(
         self,
@@ -831,8 +839,8 @@ class Cluster(Block[Cluster]):
         """Predict the effects of ``change``: :class:`Drain`, :class:`Lose`, :class:`Scale`,
         :class:`AddService`, :class:`ChangeService`, :class:`Remove` or :class:`Rebalance`.
 
-        The keywords are short for these: ``plan(drain="node-3", scale={"web": 9})``. Nodes are
-        given by name or by a constraint: ``lose="node.labels.rack==3"``.
+        The keywords are shorthand for these classes: ``plan(drain="node-3", scale={"web": 9})``.
+        Nodes are given by name or by a constraint: ``lose="node.labels.rack==3"``.
         """
     def rebalance(
         self,
@@ -852,25 +860,32 @@ class Cluster(Block[Cluster]):
         """
     @overload
     def explain(self, what: TaskHandle | Task) -> Explanation:
-        """Explain why a task (a handle, a ``Task``, an id) is on its node or has none. For a
-        service (also by name), return one :class:`Explanation` for each task it wants.
+        """Explain why a task (a handle, ``Task`` or id) was placed on its node, or is pending. For
+        a service or a service's name, return one :class:`Explanation` for each task that should
+        run.
         """
     @overload
     def explain(self, what: ServiceHandle | Service) -> tuple[Explanation, ...]:
-        """Explain why a task (a handle, a ``Task``, an id) is on its node or has none. For a
-        service (also by name), return one :class:`Explanation` for each task it wants.
+        """Explain why a task (a handle, ``Task`` or id) was placed on its node, or is pending. For
+        a service or a service's name, return one :class:`Explanation` for each task that should
+        run.
         """
     @overload
     def explain(self, what: str) -> Explanation | tuple[Explanation, ...]:
-        """Explain why a task (a handle, a ``Task``, an id) is on its node or has none. For a
-        service (also by name), return one :class:`Explanation` for each task it wants.
+        """Explain why a task (a handle, ``Task`` or id) was placed on its node, or is pending. For
+        a service or a service's name, return one :class:`Explanation` for each task that should
+        run.
         """
     def reschedule(self) -> None:
-        """Try every waiting task again, because data that a custom filter or strategy reads has
-        changed. The scheduler otherwise reuses their answers. Running tasks stay where they are.
+        """Try to place every pending task again.
+
+        Call this after a change to data that a custom filter or strategy reads, because the
+        scheduler caches their answers. Running tasks stay where they are.
         """
     def remove_plugin(self, name: str) -> None:
-        """Stop requiring a plug-in of ``Swarm.plugins``, which no manager may still have."""
+        """Remove a plug-in from ``Swarm.plugins``, so that the swarm no longer requires it. Restart
+        every manager without the plug-in first.
+        """
     def check(self) -> builtins.list[Violation]:
         """Return the invariants that the swarm's state violates; each is a bug in pyswarm."""
     @property
@@ -886,7 +901,7 @@ class Cluster(Block[Cluster]):
         """Return the host and port at which a client reaches the target ``port`` of one task.
 
         Raises ``Unavailable`` if the task is not running, and ``FailedPrecondition`` if it is on
-        another node and no published port leads to it alone.
+        another node and has no published port of its own.
         """
     def run(
         self,
@@ -937,12 +952,14 @@ class Collection(SyncProxy, Generic[H]):
     """All objects of one kind. Reads are linearizable, unless ``stale`` is set."""
     def get(self, reference: str, *, stale: bool = False) -> H:
         """Return the object with this id, name or unique prefix of an id. A prefix must have at
-        least six characters, so that a name which does not exist selects nothing.
+        least six characters, so that a mistyped name does not match an id by accident.
 
         Raises ``NotFound``, and ``InvalidArgument`` if a prefix fits several objects.
         """
     def list(self, *, stale: bool = False, **filters: Unpack[ListFilters]) -> builtins.list[H]:
-        """Return the objects that match every filter; the values of one filter are alternatives."""
+        """Return the objects that match every filter. A filter with several values matches any of
+        them.
+        """
 
 class ObjectHandle(SyncProxy, Generic[S]):
     """One object of an application's own kind, as this handle last read it."""
@@ -1114,7 +1131,7 @@ class Objects(SyncProxy, Generic[S]):
         """
 
 class ObjectWrites(SyncProxy, Generic[S]):
-    """``tx.objects(cls)``."""
+    """Records changes to an application's objects, as ``tx.objects(cls)``."""
     def create(self, name: str, spec: S, *, labels: Mapping[str, str] | None = None) -> None:
         """Create an object."""
     def update(
@@ -1131,7 +1148,9 @@ class ObjectWrites(SyncProxy, Generic[S]):
         """Remove an object."""
 
 class Daemon(HostMethods, Block[Daemon]):
-    """A daemon, in a swarm or not: ``async with Daemon.connect("unix:///…/control.sock")``.
+    """A connection to a daemon, which need not be in a swarm yet.
+
+    Create one with ``async with Daemon.connect("unix:///…/control.sock")``.
 
     ``cluster`` is the handle on its swarm, as :meth:`Cluster.connect` returns it. While the daemon
     is not a manager, its methods raise an error that says why.
@@ -1161,7 +1180,7 @@ class NetworkHandle(Handle[Network]):
         """Remove the network. Raises ``FailedPrecondition`` while a service or task uses it."""
 
 class Networks(Collection[NetworkHandle]):
-    """``cluster.networks``."""
+    """The swarm's networks, available as ``cluster.networks``."""
     def list(
         self,
         *,
@@ -1311,7 +1330,9 @@ class SecretHandle(Handle[Secret]):
     updated_at: float
     owner: str
     def update(self, *, labels: Mapping[str, str]) -> None:
-        """Replace the labels; a secret of a stack stays in it. Nothing else can change."""
+        """Replace the labels, which are all that can change. A stack's secret stays in its
+        stack.
+        """
     def remove(self) -> None:
         """Remove the secret. Raises ``InvalidArgument`` while a service refers to it."""
 
@@ -1325,7 +1346,9 @@ class ConfigHandle(Handle[Config]):
     def data(self, *, stale: bool = False) -> bytes:
         """Return the payload: configs are not secret. With ``stale``, no leader is needed."""
     def update(self, *, labels: Mapping[str, str]) -> None:
-        """Replace the labels; a config of a stack stays in it. Nothing else can change."""
+        """Replace the labels, which are all that can change. A stack's config stays in its
+        stack.
+        """
     def remove(self) -> None:
         """Remove the config. Raises ``InvalidArgument`` while a service refers to it."""
 
@@ -1368,9 +1391,9 @@ class _Payloads(Collection[H]):
         no service uses the old version, it is removed. Returns the new version. ``name`` may also
         be the name of the first version.
 
-        Raises ``NotFound``, ``InvalidArgument`` (size, or no room for a longer name),
-        ``FailedPrecondition`` if the update of a service was paused or rolled back (the old version
-        stays), ``DeadlineExceeded`` after ``timeout`` seconds.
+        Raises ``NotFound``, ``InvalidArgument`` (the payload is too large, or the new name would be
+        too long), ``FailedPrecondition`` if the update of a service was paused or rolled back (the
+        old version stays), ``DeadlineExceeded`` after ``timeout`` seconds.
         """
 
 class ServiceHandle(Handle[Service]):
@@ -1393,17 +1416,18 @@ class ServiceHandle(Handle[Service]):
         """Run this many tasks. Raises ``InvalidArgument`` for a negative number, or if the
         service is global (one task on each node).
 
-        ``because`` is for programs that autoscale a service. The events report it as the reason, a
-        running or paused update is not affected, and a rollback does not undo the change.
+        Programs that autoscale a service should pass their reason as ``because``, which the events
+        report. Such a change does not affect a running or paused update, and a rollback does not
+        undo it.
         """
     def update(self, spec: ServiceSpec | None = None, **changes: Unpack[ServiceChanges]) -> None:
         """Give the service a new spec, or change keywords of its current spec.
 
         ``update(image="v2", parallelism=2)`` changes the current spec, even if another client wrote
-        it. So do Docker's add and remove options: ``env_add``, ``label_rm``, ``publish_add``,
-        ``secret_rm``, ``force=True`` … (:class:`pyswarm.model.ServiceChanges`). A whole ``spec``
-        replaces what this handle last saw, and is refused (``OutOfSequence``) if another client has
-        set a spec meanwhile: ``await service.refresh()`` and retry.
+        it. :class:`pyswarm.model.ServiceChanges` lists the keywords, which include Docker's options
+        to add and remove items, such as ``env_add`` and ``label_rm``. A whole ``spec`` replaces
+        what this handle last saw, and raises ``OutOfSequence`` if another client has set a spec
+        meanwhile. In that case, call ``await service.refresh()`` and retry.
         """
     def rollback(self) -> None:
         """Return to the previous spec. Raises ``FailedPrecondition`` if there is none."""
@@ -1429,10 +1453,10 @@ class ServiceHandle(Handle[Service]):
     def wait_converged(self, *, timeout: float | None = None, monitored: bool = False) -> Outcome:
         """Wait until every slot runs a task of the current spec, or until that cannot happen.
 
-        Returns ``Converged``, ``Failed``, or ``Blocked`` if only a change can help. With
-        ``monitored``, every task must also have run for the service's monitor period (5 s by
-        default), and three failures in one slot result in ``Failed``. Raises ``DeadlineExceeded``
-        after ``timeout`` seconds, and ``NotFound`` if the service was removed.
+        Returns ``Converged``, ``Failed``, or ``Blocked`` if the service cannot converge until it or
+        the swarm is changed. With ``monitored``, every task must also have run for the service's
+        monitor period (5 s by default), and three failures in one slot result in ``Failed``. Raises
+        ``DeadlineExceeded`` after ``timeout`` seconds, and ``NotFound`` if the service was removed.
         """
     def progress(self) -> Progress:
         """Return the service's progress: how many slots are wanted and done, and what the remaining
@@ -1446,8 +1470,8 @@ class ServiceHandle(Handle[Service]):
         The last step has the ``outcome``. Raises ``NotFound`` if the service is removed.
         """
     def explain(self) -> tuple[Explanation, ...]:
-        """Explain why each task that should run is on its node, or has none. Pending tasks come
-        first.
+        """Explain why each task that should run was placed on its node, or is pending. Pending
+        tasks come first.
         """
     def logs(self, **options: Unpack[LogOptions]) -> Stream[TaskLine]:
         """Stream the output of its tasks, as it arrives from their nodes: ``follow``, ``tail``,
@@ -1458,7 +1482,7 @@ class ServiceHandle(Handle[Service]):
         """
 
 class Services(Collection[ServiceHandle]):
-    """``cluster.services``."""
+    """The swarm's services, available as ``cluster.services``."""
     def list(
         self,
         *,
@@ -1480,10 +1504,10 @@ class Services(Collection[ServiceHandle]):
         ``AlreadyExists``, ``NotFound`` (a network), ``FailedPrecondition``.
         """
     def resolve_images(self, resolver: ImageResolver | None) -> None:
-        """Have this manager pin images to the digests that ``resolver`` knows.
+        """Make this manager pin images to the digests that ``resolver`` returns.
 
         From now on a service's image is pinned when the service is created and when its image is
-        set; never for another change. If the resolver does not know a digest, the handle's
+        set. Other changes keep the digest. If the resolver does not know a digest, the handle's
         ``warnings`` say why and the tag stays. ``None`` ends the pinning.
         """
     def apply(
@@ -1523,9 +1547,9 @@ class StackHandle(Handle[DeployedStack]):
         """Wait until each of its services has converged, or cannot.
 
         ``print(outcome)`` says what failed, and why. A task must have run for a second, since
-        misconfigured programs often exit immediately; with ``monitored``, for the monitor period of
-        its service's updates. Raises ``DeadlineExceeded`` after ``timeout`` seconds with the
-        services that are still in progress, ``NotFound`` if the stack is gone.
+        misconfigured programs often exit immediately; with ``monitored``, it must have run for the
+        monitor period of its service's updates. Raises ``DeadlineExceeded`` after ``timeout``
+        seconds with the services that are still in progress, ``NotFound`` if the stack is gone.
         """
     def rollback(self) -> None:
         """Restore the stack to its state before the last deployment, in one request. Services that
@@ -1541,12 +1565,12 @@ class StackHandle(Handle[DeployedStack]):
         not waited for.
 
         Raises ``FailedPrecondition`` or ``InvalidArgument`` while something outside the stack uses
-        its networks, secrets or configs, and ``DeadlineExceeded`` after ``timeout`` seconds: then
-        another ``remove`` removes the rest.
+        its networks, secrets or configs, and ``DeadlineExceeded`` after ``timeout`` seconds. After
+        a timeout, call ``remove`` again to remove the rest.
         """
 
 class Stacks(Collection[StackHandle]):
-    """``cluster.stacks``."""
+    """The swarm's stacks, available as ``cluster.stacks``."""
     def deploy(
         self,
         name: str,
@@ -1571,8 +1595,8 @@ class Stacks(Collection[StackHandle]):
         variables as ``docker compose`` does. ``profiles`` are the active profiles, by default taken
         from ``COMPOSE_PROFILES``.
 
-        Raises ``InvalidArgument`` with file and line, ``NotFound`` for something external that the
-        swarm does not have, and what creating and updating the parts would raise.
+        Raises ``InvalidArgument`` with file and line, ``NotFound`` for an external network, secret
+        or config that does not exist, and the errors of creating or updating the stack's objects.
         """
     def diff(
         self,
@@ -1645,7 +1669,7 @@ class TaskHandle(Handle[Task]):
     def is_running(self) -> bool:
         """Whether the task was running when it was last read, and was not being shut down."""
     def explain(self) -> Explanation:
-        """Explain the task's placement, or why it has none: filter by filter, node by node."""
+        """Explain why the task was placed on its node or is pending, with each filter's results."""
     def logs(self, **options: Unpack[LogOptions]) -> Stream[TaskLine]:
         """Yield the task's output line by line, from whichever node it runs on.
 
@@ -1674,10 +1698,10 @@ class Tasks(Collection[TaskHandle]):
         """Return the tasks that match every filter (see :class:`TaskFilters`)."""
 
 class Secrets(_Payloads[SecretHandle]):
-    """``cluster.secrets``."""
+    """The swarm's secrets, available as ``cluster.secrets``."""
 
 class Configs(_Payloads[ConfigHandle]):
-    """``cluster.configs``."""
+    """The swarm's configs, available as ``cluster.configs``."""
 
 class ObjectCache(CachedSpecs[S_], Block[ObjectCache[S_]], Generic[S_]):
     """The result of :meth:`Objects.cache`: a read-only mapping from names to specs.
