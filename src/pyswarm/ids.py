@@ -6,18 +6,7 @@ first digit, which is not evenly distributed. The caller draws another id if one
 
 from __future__ import annotations
 
-from typing import NewType
-
 from pyswarm.env import Rng
-
-SwarmID = NewType("SwarmID", str)
-NodeID = NewType("NodeID", str)
-ServiceID = NewType("ServiceID", str)
-TaskID = NewType("TaskID", str)
-NetworkID = NewType("NetworkID", str)
-SecretID = NewType("SecretID", str)
-ConfigID = NewType("ConfigID", str)
-SessionID = NewType("SessionID", str)
 
 ID_LENGTH = 25
 ID_PREFIX_MIN = 6

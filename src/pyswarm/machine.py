@@ -31,7 +31,6 @@ else:
 InputT = TypeVar("InputT", contravariant=True)
 TxT = TypeVar("TxT", contravariant=True)
 ChangeT = TypeVar("ChangeT", contravariant=True)
-ViewT = TypeVar("ViewT", contravariant=True)
 
 
 class Effect:

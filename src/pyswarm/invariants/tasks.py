@@ -12,9 +12,9 @@ from typing import Any
 
 from pyswarm.agent import Operation, Perform
 from pyswarm.invariants.state import Violation, waits_for_room
+from pyswarm.invariants.waits import is_paused
 from pyswarm.machine import Effect
 from pyswarm.model import (
-    Availability,
     GlobalJob,
     ReplicatedJob,
     Service,
@@ -223,11 +223,6 @@ def _check_history_limit(view: Reader) -> Iterator[Violation]:
                 )
 
 
-def _is_paused(view: Reader, node_id: str) -> bool:
-    node = view.node(node_id)
-    return node is not None and node.spec.availability is Availability.PAUSE
-
-
 def _check_specs(view: Reader) -> Iterator[Violation]:
     """Check that every running task has its service's spec, apart from the placement."""
     for service in view.services():
@@ -240,7 +235,7 @@ def _check_specs(view: Reader) -> Iterator[Violation]:
         for task in view.tasks_of_service(service.id):
             if task.desired_state > TaskState.RUNNING or task.state is not TaskState.RUNNING:
                 continue
-            if not task.slot and _is_paused(view, task.node_id):
+            if not task.slot and is_paused(view, task.node_id):
                 continue  # A paused node keeps a global service's task through an update.
             actual = (task.spec.container, task.spec.force_update, task.spec.networks)
             if actual != (wanted.container, wanted.force_update, wanted.networks):

@@ -52,7 +52,7 @@ def _is_stalled(view: Reader, service: Service) -> bool:
         for task in live
         if task.state is TaskState.RUNNING
         and task.spec.container != service.spec.task.container
-        and (task.slot or not _is_paused(view, task.node_id))
+        and (task.slot or not is_paused(view, task.node_id))
     ]
     limit = max_unavailable(service.spec, len(live))
     if limit is not None and sum(map(is_unplaceable, live)) >= limit:
@@ -63,7 +63,7 @@ def _is_stalled(view: Reader, service: Service) -> bool:
     return bool(is_stop_first and old and stopped_for < max(config.parallelism, 1))
 
 
-def _is_paused(view: Reader, node_id: str) -> bool:
+def is_paused(view: Reader, node_id: str) -> bool:
     """Return whether a node keeps its tasks and takes no new tasks."""
     node = view.node(node_id)
     return node is not None and node.spec.availability is Availability.PAUSE

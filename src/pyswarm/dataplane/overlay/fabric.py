@@ -60,8 +60,7 @@ addresses takes only milliseconds."""
 
 ALIAS = "pyswarm"  # marks the interfaces that a node gives to tasks
 
-NTF_SELF, NTF_MASTER = 2, 4
-ISOLATED = "IFLA_BRPORT_ISOLATED"
+NTF_SELF = 2
 
 
 @attrs.frozen
