@@ -139,8 +139,8 @@ class NodeHandle(Handle[Node], target="node"):
             lambda spec: {"availability": Availability.DRAIN, "labels": _merged(spec, labels)}
         )
         if wait:
-            watcher = DrainWatcher(self.value, self._member.make_scheduler)
-            await self._member.wait_until(
+            watcher = DrainWatcher(self.value, self._store_backend.make_scheduler)
+            await self._store_backend.wait_until(
                 watcher.check, timeout=timeout, late=lambda: watcher.timeout_error(timeout or 0.0)
             )
 
@@ -258,7 +258,7 @@ class NodeHandle(Handle[Node], target="node"):
         """Remove a worker that is down (with ``force``: any worker) from the swarm. Managers refuse
         it from then on. Raises ``FailedPrecondition``.
         """
-        await self._member.request(core.RemoveNode(self.id, force))
+        await self._store_backend.request(core.RemoveNode(self.id, force))
 
     @reads
     async def tasks(
@@ -267,7 +267,7 @@ class NodeHandle(Handle[Node], target="node"):
         """Return the node's tasks, ended ones included; filters as in ``tasks.list``."""
         if "node" in filters:
             raise InvalidArgument("the tasks of a node cannot be filtered by node")
-        return await Tasks(self._member)._list({**filters, "node": self.id}, stale)
+        return await Tasks(self._store_backend)._list({**filters, "node": self.id}, stale)
 
 
 def _merged(spec: NodeSpec, labels: Mapping[str, str | None]) -> dict[str, str]:

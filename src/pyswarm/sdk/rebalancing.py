@@ -114,7 +114,7 @@ class RebalanceWatcher:
 
 
 async def rebalance(
-    member: StoreBackend,
+    backend: StoreBackend,
     services: str | Sequence[str] | None,
     max_moves: int | None,
     *,
@@ -124,8 +124,8 @@ async def rebalance(
     """Move tasks to better nodes, as :meth:`Cluster.rebalance` says."""
     names = () if services is None else as_strings("services", services)
     check_type("max_moves", max_moves or 0, Integral, "an integer or None")
-    now, make_scheduler = member.cluster_time(), member.make_scheduler
-    moves, skipped = await member.read(
+    now, make_scheduler = backend.cluster_time(), backend.make_scheduler
+    moves, skipped = await backend.read(
         lambda store: (
             core.plan_moves(store, names, max_moves, now, make_scheduler),
             core.skipped_services(store, names),
@@ -133,10 +133,10 @@ async def rebalance(
     )
     if dry_run or not moves:
         return Rebalanced(moves, skipped=skipped)
-    await member.request(MoveTasks(tuple((move.task_id, move.target_id) for move in moves)))
-    version = (await member.barrier()).version
+    await backend.request(MoveTasks(tuple((move.task_id, move.target_id) for move in moves)))
+    version = (await backend.barrier()).version
     watcher = RebalanceWatcher(moves, version)
-    result = await member.wait_until(
+    result = await backend.wait_until(
         watcher.check, timeout=timeout, late=lambda: watcher.timeout_error(timeout or 0.0)
     )
     return attrs.evolve(result, skipped=skipped)

@@ -34,7 +34,7 @@ from pyswarm.errors import (
     Unimplemented,
 )
 from pyswarm.sdk import Blocked, Converged
-from pyswarm.sdk.backends.docker.member import DockerMember
+from pyswarm.sdk.backends.docker.backend import DockerBackend
 from registries import NEEDS_REGISTRY, REGISTRY, push, registry
 from sshserver import HAS_SSHD, NEEDS_SSHD, ssh_server
 from swarms import free_ports
@@ -126,14 +126,14 @@ async def test_create_scale_and_wait(dockerd: EngineProcess, name: str) -> None:
 async def test_creating_a_network_that_another_client_removes_at_once_raises_not_found(
     dockerd: EngineProcess, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    send = DockerMember._send
+    send = DockerBackend._send
 
     async def send_and_remove(self, call):
         document = await send(self, call)
         dockerd.ask("DELETE", f"/networks/{document['Id']}")
         return document
 
-    monkeypatch.setattr(DockerMember, "_send", send_and_remove)
+    monkeypatch.setattr(DockerBackend, "_send", send_and_remove)
     async with Cluster.connect(dockerd.address, write=True) as swarm:
         with pytest.raises(NotFound):
             await swarm.networks.create(name)

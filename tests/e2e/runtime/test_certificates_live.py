@@ -47,7 +47,7 @@ def joined(founder: Cluster, token: str, name: str, **options: Any) -> Any:
 
 
 def credentials(cluster: Cluster) -> Any:
-    endpoint: Any = cluster._member.node.endpoint
+    endpoint: Any = cluster._store_backend.node.endpoint
     return endpoint.credentials
 
 
@@ -156,7 +156,7 @@ async def test_external_ca_signs_without_a_root_key_in_the_swarm() -> None:
 
     network = TlsNetwork(external_ca=sign)
     async with founded(network=network, root_cert=root.cert_pem) as founder:
-        assert founder._member.node.store.swarm.root_ca.key == b""
+        assert founder._store_backend.node.store.swarm.root_ca.key == b""
         token = await founder.join_token("worker")
         async with joined(founder, token, "worker") as worker:
             ids = {one.identity.node_id for one in asked}
@@ -174,7 +174,7 @@ async def test_external_ca_signs_without_a_root_key_in_the_swarm() -> None:
             back = await founder.rotate_ca(cert=root.cert_pem)
             await back.wait(timeout=2 * WAIT_S)
             assert len(asked) > count
-            assert founder._member.node.store.swarm.root_ca.key == b""
+            assert founder._store_backend.node.store.swarm.root_ca.key == b""
 
 
 async def test_wrong_certificate_from_an_external_ca_is_rejected() -> None:
@@ -219,7 +219,7 @@ async def test_mismatched_node_certificate_is_rejected_at_startup(
     """The check runs before anything on disk changes, also with ``force_new_cluster``."""
     path = tmp_path / "founder"
     async with founded(state_dir=path) as founder:
-        state = founder._member.node.store.swarm.root_ca
+        state = founder._store_backend.node.store.swarm.root_ca
         root, own = RootCA.load(state.cert, state.key), credentials(founder)
     now, year_s = SystemClock().realtime(), 365 * 86_400.0
 
@@ -269,7 +269,7 @@ async def test_workers_too_refuse_a_removed_node() -> None:
         token = await founder.join_token("worker")
         worker = await stack.enter_async_context(joined(founder, token, "worker"))
         other = await stack.enter_async_context(joined(founder, token, "other"))
-        node = worker._member.node.endpoint
+        node = worker._store_backend.node.endpoint
         assert not node.is_revoked(other.node_id)  # type: ignore[attr-defined]
         await (await founder.nodes.get(other.node_id)).remove(force=True)
         await until(lambda: node.is_revoked(other.node_id))  # type: ignore[attr-defined]

@@ -60,14 +60,14 @@ async def test_force_new_cluster_recovers_from_permanent_quorum_loss(tmp_path: P
         assert caught.value.hint.startswith("1 of 3 managers can be reached, 2 are needed")
         assert await running(last, "web") == before
         for worker in swarm.workers:
-            tasks = worker._member.node.machine.agent.tasks()
+            tasks = worker._store_backend.node.machine.agent.tasks()
             assert {one for one, status in tasks if status.state is TaskState.RUNNING}
 
-        epoch = last._member.node.machine.manager.replica.epoch
+        epoch = last._store_backend.node.machine.manager.replica.epoch
         name = await swarm.stop(last)
         alone = await swarm.restart(name, force_new_cluster=True, unlock_key=key)
         assert alone.is_leader and not await alone.check()
-        assert alone._member.node.machine.manager.replica.epoch not in (0, epoch)
+        assert alone._store_backend.node.machine.manager.replica.epoch not in (0, epoch)
         assert (await alone.swarm()).id == swarm_id
         assert await alone.unlock_key() == key
         assert (await alone.secrets.get("token")).id == secret.id
@@ -89,7 +89,7 @@ async def test_force_new_cluster_recovers_from_permanent_quorum_loss(tmp_path: P
         # New managers can join.
         joined = await swarm.join("node-6", "manager")
         await until(lambda: joined.is_manager)
-        assert len(joined._member.node.machine.manager.replica.configuration.voters) == 2
+        assert len(joined._store_backend.node.machine.manager.replica.configuration.voters) == 2
         assert not await joined.check()
 
 

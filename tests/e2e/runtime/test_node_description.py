@@ -37,7 +37,7 @@ async def test_a_changed_description_is_reported(monkeypatch: pytest.MonkeyPatch
         now = attrs.evolve(now, resources=Resources(nano_cpus=7, memory_bytes=7 << 30))
 
         def reported() -> NodeDescription:
-            node = cluster._member.node.store.node(cluster.node_id)
+            node = cluster._store_backend.node.store.node(cluster.node_id)
             assert node is not None and node.description is not None
             return node.description
 

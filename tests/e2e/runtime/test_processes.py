@@ -195,7 +195,7 @@ async def founded(state_dir: Path) -> AsyncIterator[Cluster]:
 
 
 def door(cluster: Cluster) -> endpoint.TlsEndpoint:
-    found = cluster._member.node.endpoint
+    found = cluster._store_backend.node.endpoint
     assert isinstance(found, endpoint.TlsEndpoint)
     return found
 
@@ -254,9 +254,9 @@ def a_frame(message: bytes) -> bytes:
 
 def own_certificate(cluster: Cluster, identity: Identity, now: float | None = None) -> Any:
     """Return credentials for any identity, signed by the swarm's own CA."""
-    state = cluster._member.node.store.swarm.root_ca
+    state = cluster._store_backend.node.store.swarm.root_ca
     root = RootCA.load(state.cert, state.key)
-    made_at = cluster._member.node.clock.realtime() if now is None else now
+    made_at = cluster._store_backend.node.clock.realtime() if now is None else now
     return Credentials.signed_by(root, identity, made_at, 3600.0)
 
 
@@ -310,7 +310,7 @@ async def test_peer_without_a_certificate_can_only_join(tmp_path: Path) -> None:
 
 async def test_worker_certificate_cannot_send_manager_requests(tmp_path: Path) -> None:
     async with founded(tmp_path) as cluster:
-        swarm_id = cluster._member.node.machine.identity.swarm_id
+        swarm_id = cluster._store_backend.node.machine.identity.swarm_id
         proof = own_certificate(cluster, Identity("w" * 25, Role.WORKER, swarm_id))
         assert await talk(cluster, proof.client_context(), RAFT, WRITE) == []
         await until(lambda: door(cluster).refused["role"] == 2)
@@ -320,7 +320,7 @@ async def test_worker_certificate_cannot_send_manager_requests(tmp_path: Path) -
 
 async def test_wrong_certificates_are_refused(tmp_path: Path) -> None:
     async with founded(tmp_path) as cluster:
-        node = cluster._member.node
+        node = cluster._store_backend.node
         swarm_id = node.machine.identity.swarm_id
         me = Identity("m" * 25, Role.MANAGER, swarm_id)
         now = node.clock.realtime()

@@ -46,13 +46,13 @@ def opened(directory: Path, **options: Any) -> Any:
 
 
 def door(cluster: Cluster) -> TlsEndpoint:
-    found = cluster._member.node.endpoint
+    found = cluster._store_backend.node.endpoint
     assert isinstance(found, TlsEndpoint)
     return found
 
 
 def seats(cluster: Cluster) -> int:
-    manager = cluster._member.node.machine.manager
+    manager = cluster._store_backend.node.machine.manager
     return len(manager.replica.configuration.voters) if manager is not None else 0
 
 
@@ -152,7 +152,7 @@ async def test_replayed_certificate_requests_are_rejected() -> None:
             await ask("stolen")
 
         async with joined(founder, token) as worker, joined(founder, token) as thief:
-            manager = founder._member.node.machine.manager
+            manager = founder._store_backend.node.machine.manager
             assert manager is not None
             records = [one.id for one in manager.store.all("request")]
             refused = 0
@@ -168,8 +168,8 @@ async def test_replayed_certificate_requests_are_rejected() -> None:
 
             _, csr = joining.new_key_and_csr()  # stands for a CSR that the thief intercepted
             heard: list[CertificateResponse] = []
-            thief._member.node.message_handlers[CertificateResponse] = lambda who, addr, response: (
-                heard.append(response)
+            thief._store_backend.node.message_handlers[CertificateResponse] = (
+                lambda who, addr, response: heard.append(response)
             )
             door(thief).send(founder.addr, CertificateRequest(7, csr), founder.node_id)
             await until(lambda: bool(heard))

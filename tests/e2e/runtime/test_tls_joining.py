@@ -34,7 +34,7 @@ def joined(remote: str, token: str, **options: Any) -> Any:
 
 
 def door(cluster: Cluster) -> TlsEndpoint:
-    found = cluster._member.node.endpoint
+    found = cluster._store_backend.node.endpoint
     assert isinstance(found, TlsEndpoint)
     return found
 
@@ -71,7 +71,7 @@ async def test_a_manager_joins_a_swarm_of_five_megabytes() -> None:
         async with joined(founder.addr, await founder.join_token("manager")) as manager:
             log = (await manager.status()).log
             assert log is not None and log.voters == 2 and log.snapshot_index >= number
-            found = manager._member.node.store.configs()
+            found = manager._store_backend.node.store.configs()
             assert [len(one.payload.ciphertext) > size for one in found] == [True] * number
 
 
@@ -171,7 +171,7 @@ async def test_advertise_address_may_differ_from_the_listen_address() -> None:
         async with joined(f"localhost:{port}", token, listen_addr="0.0.0.0:0") as worker:
             # The local address that reaches the manager.
             assert worker.addr.startswith("127.0.0.1:")
-            await until(lambda: bool(worker._member.node.machine.agent.session_id))
+            await until(lambda: bool(worker._store_backend.node.machine.agent.session_id))
             web = await founder.services.create("web", image="sleeper", replicas=2)
             await web.wait_converged(timeout=WAIT_S)
             assert len({task.node_id for task in await web.running()}) == 2
@@ -185,10 +185,10 @@ async def test_certificates_are_renewed_without_dropping_sessions(
         token = await founder.join_token("worker")
         async with joined(founder.addr, token) as worker:
             before = {cluster: serial(cluster) for cluster in (founder, worker)}
-            session = worker._member.node.machine.agent.session_id
+            session = worker._store_backend.node.machine.agent.session_id
             (line,) = door(worker)._members
             await until(lambda: all(serial(one) != old for one, old in before.items()))
-            assert worker._member.node.machine.agent.session_id == session
+            assert worker._store_backend.node.machine.agent.session_id == session
             assert list(door(worker)._members) == [line]
             assert door(worker).identity.role is Role.WORKER
 
@@ -210,11 +210,11 @@ async def test_failed_renewal_is_logged_and_retried(
     async with founded() as founder:
         token = await founder.join_token("worker")
         async with joined(founder.addr, token, observer=Listening()) as worker:
-            current = founder._member.node.message_handlers.pop(CertificateRequest)
+            current = founder._store_backend.node.message_handlers.pop(CertificateRequest)
             await until(lambda: len(said) >= 2)
             assert "does not answer" in said[-1]["error"]
             before = serial(worker)
-            founder._member.node.message_handlers[CertificateRequest] = current
+            founder._store_backend.node.message_handlers[CertificateRequest] = current
             await until(lambda: serial(worker) != before)
 
 

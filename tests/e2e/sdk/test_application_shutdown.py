@@ -58,12 +58,12 @@ async def logs(request: Request, name: str):
 @app.get("/blocking/{name}/logs")
 def blocking_logs(request: Request, name: str):
     cluster = request.state.cluster
-    service = blocking.to_blocking(cluster._member.loop, cluster).services.get(name)
+    service = blocking.to_blocking(cluster._store_backend.loop, cluster).services.get(name)
     return StreamingResponse(f"{line}\\n" for line in service.logs(follow=True))
 
 @app.post("/counts")
 async def counts(request: Request):
-    in_node = request.state.cluster._member.loop.ask(trio.lowlevel.current_statistics)
+    in_node = request.state.cluster._store_backend.loop.ask(trio.lowlevel.current_statistics)
     threads = [one for one in threading.enumerate() if not one.name.startswith(("Trio", "AnyIO"))]
     busy = anyio.to_thread.current_default_thread_limiter().borrowed_tokens
     return [len(threads) + busy, len(asyncio.all_tasks()), in_node.tasks_living]

@@ -60,7 +60,7 @@ async def test_autolock_can_be_enabled_rotated_and_disabled(tmp_path: Path) -> N
     async with one_node(state_dir=tmp_path) as cluster:
         assert await cluster.unlock_key() == ""
         assert await cluster.rotate_unlock_key() == "", "nothing to rotate"
-        ring = cluster._member.directory.ring
+        ring = cluster._store_backend.directory.ring
         in_clear = ring._keys[1]
         await cluster.update(autolock=True)
         first = await cluster.unlock_key()
@@ -114,7 +114,7 @@ async def test_autolock_locks_every_manager_and_no_worker(tmp_path: Path) -> Non
             await swarm.restart(down, unlock_key=second)
         back = await swarm.restart(down, unlock_key=first, wait=False)
         await back.wait_ready(timeout=WAIT_S)
-        ring = back._member.directory.ring
+        ring = back._store_backend.directory.ring
         await until(lambda: ring._kek == UnlockKey.parse(second))
         assert await back.unlock_key() == second
         # A demoted manager holds no swarm state, so its disk is unlocked.
@@ -151,9 +151,9 @@ async def test_interrupted_data_key_rotation_completes_after_a_restart(tmp_path:
     assert drawn.ids == (1, 2)
     directory.close()
     async with opened(tmp_path, unlock_key=key) as cluster:
-        ring = cluster._member.directory.ring
+        ring = cluster._store_backend.directory.ring
         await until(lambda: ring.ids == (2,))
         assert [one.name for one in await cluster.services.list()] == ["web"]
     async with opened(tmp_path, unlock_key=key) as cluster:
         await cluster.wait_ready(timeout=WAIT_S)
-        assert cluster._member.directory.ring.ids == (2,)
+        assert cluster._store_backend.directory.ring.ids == (2,)

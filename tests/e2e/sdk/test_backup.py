@@ -80,7 +80,7 @@ async def test_swarm_is_restored_from_a_hot_backup(tmp_path: Path, autolock: boo
         with pytest.raises(FailedPrecondition, match="This node is not a swarm manager"):
             await swarm.workers[0].backup(tmp_path / "of-a-worker")
         secret = await leader.secrets.get("token")
-        payload = await leader._member.read(lambda store: store.secret(secret.id).payload)
+        payload = await leader._store_backend.read(lambda store: store.secret(secret.id).payload)
         for name, data in tree(backup_dir).items():
             assert b"s3cret" not in data, name
             if key:
@@ -100,9 +100,9 @@ async def test_swarm_is_restored_from_a_hot_backup(tmp_path: Path, autolock: boo
         assert again.node_id == follower.node_id and again.is_leader
         assert [await again.join_token(role) for role in ("worker", "manager")] == tokens
         assert [one.name for one in await again.services.list()] == ["web"]
-        assert await again._member.open_sealed(payload) == b"s3cret"
+        assert await again._store_backend.open_sealed(payload) == b"s3cret"
         worker = swarm.workers[0]
-        await until(lambda: bool(worker._member.node.machine.agent.session_id))
+        await until(lambda: bool(worker._store_backend.node.machine.agent.session_id))
         tasks = await again.tasks.list(service="web")
         assert {task.id for task in tasks} == before, "running tasks are kept"
         assert all(task.state is TaskState.RUNNING for task in tasks)
@@ -146,7 +146,7 @@ async def test_backup_without_a_quorum_uses_the_unlock_key_of_the_disk(
     async with Cluster.init(autolock=not snapshot, **options("a")) as cluster:
         if snapshot:
             await cluster.update(autolock=True)  # triggers a snapshot
-            manager = cluster._member.node.machine.manager
+            manager = cluster._store_backend.node.machine.manager
             assert manager is not None
             await until(lambda: manager.snapshots.count > 0)
         token = await cluster.join_token("manager")
@@ -157,7 +157,7 @@ async def test_backup_without_a_quorum_uses_the_unlock_key_of_the_disk(
     disk.save(commit_hint.RECORD, None)  # as if the manager had been killed before it saved one
     await disk.aclose()
     async with Cluster.open(**options("a"), unlock_key=key) as cluster:
-        assert cluster._member.node.store.has_swarm is snapshot
+        assert cluster._store_backend.node.store.has_swarm is snapshot
         made = await cluster.backup(tmp_path / "backup", stale=True)
         assert made.locked
     await restore(tmp_path / "backup", tmp_path / "restored", unlock_key=UnlockKey.parse(key))

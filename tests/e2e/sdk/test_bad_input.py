@@ -359,13 +359,13 @@ async def test_calls_on_a_stopped_node_raise_unavailable() -> None:
     with pytest.raises(Unavailable, match="stopped"):
         await cluster.services.list()
     with pytest.raises(Unavailable, match="stopped"):
-        await cluster._member.request(RemoveNode("x"))
+        await cluster._store_backend.request(RemoveNode("x"))
 
 
 async def test_overloaded_node_rejects_further_calls(monkeypatch: pytest.MonkeyPatch) -> None:
     """The node rejects calls and drops peers' messages, so that its queue stays bounded."""
     async with LocalSwarm(managers=1, workers=1) as swarm:
-        node = swarm["node-1"]._member.node
+        node = swarm["node-1"]._store_backend.node
         with monkeypatch.context() as patch:
             patch.setattr("pyswarm.runtime.node.INBOX_MAX", 0)
             with pytest.raises(Unavailable, match="0 inputs are queued for this node") as caught:

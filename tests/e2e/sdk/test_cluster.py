@@ -378,7 +378,7 @@ async def test_events_begin_and_resume_without_a_leader() -> None:
 
 async def test_reading_compacted_history_raises_compacted() -> None:
     async with one_node() as cluster:
-        cluster._member.node.store._history.changes_max = 10
+        cluster._store_backend.node.store._history.changes_max = 10
         for number in range(12):
             await cluster.configs.create(f"c{number}", b"x")
         with pytest.raises(Compacted):

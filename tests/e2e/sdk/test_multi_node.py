@@ -119,7 +119,7 @@ async def test_the_leader_crashes_and_comes_back() -> None:
         assert again.node_id == lost_id
         await wait_state(successor, name, NodeState.READY)
         assert [task.id for task in await (await again.services.get("web")).running()]
-        digests = {node._member.node.store.digest() for node in await settled(swarm)}
+        digests = {node._store_backend.node.store.digest() for node in await settled(swarm)}
         assert len(digests) == 1
         assert await successor.check() == []
 
@@ -172,7 +172,7 @@ async def test_leadership_can_be_transferred() -> None:
         old = await swarm.leader()
 
         def hands_over() -> bool:
-            old._member.node._note_lag(1.0)
+            old._store_backend.node._note_lag(1.0)
             return any(node.is_leader for node in swarm.nodes if node is not old)
 
         await until(hands_over)

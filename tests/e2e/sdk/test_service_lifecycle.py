@@ -262,7 +262,7 @@ async def test_a_rotation_that_fails_keeps_the_old_version() -> None:
                 raise ValueError("this key is bad")
             await trio.sleep_forever()
 
-        cluster._member.node.bridge.executor.register("picky", picky)
+        cluster._store_backend.node.bridge.executor.register("picky", picky)
         options = {**QUICK, "update_monitor": 5, "update_failure_action": "rollback"}
         web = await cluster.services.create("web", image="picky", secrets=["key"], **options)
         await settled(web)

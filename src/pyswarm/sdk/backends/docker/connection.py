@@ -69,8 +69,8 @@ async def docker_swarm(
     manager, and ``Locked``.
     """
     from pyswarm.docker.api.client import EVERYTHING
+    from pyswarm.sdk.backends.docker.backend import DockerBackend, check_is_manager
     from pyswarm.sdk.backends.docker.engine import SwarmEngine
-    from pyswarm.sdk.backends.docker.member import DockerMember, check_is_manager
 
     engine = SwarmEngine(address)
     try:
@@ -78,7 +78,7 @@ async def docker_swarm(
         check_is_manager(info, address)
         with plain_errors():
             async with trio.open_nursery() as nursery:
-                backend = DockerMember(engine, info, nursery, write=write)
+                backend = DockerBackend(engine, info, nursery, write=write)
                 await backend.fetch(EVERYTHING)
                 nursery.start_soon(backend.watcher.run)
                 try:

@@ -85,7 +85,7 @@ RETRY_S = 0.25
 SUBNET_S = 2.0  # how long a new network may take to get its subnet
 
 
-class DockerMember(StoreBackend):
+class DockerBackend(StoreBackend):
     """One manager of a Docker swarm."""
 
     unsupported = DOCKER
