@@ -3,7 +3,7 @@
     mkdir /tmp/COMMIT && git archive COMMIT | tar -x -C /tmp/COMMIT
     PYTHONPATH=/tmp/COMMIT/src python tests/released/record.py /tmp/COMMIT
 
-This creates a folder beside this script, named after the commit. ``docs/contributing.md`` defines
+This creates a folder beside this script, named after the commit. ``CONTRIBUTING.md`` defines
 what a release offers. Then add the archives of ``stored.py`` and ``sources.py`` to the folder, and
 list the commit in ``releases.py``.
 """

@@ -49,7 +49,8 @@ class Interpreter:
 
     path: str
     is_own: bool
-    """Whether this is the Python of this process. Only that one gets its flags and library."""
+    """Whether this is the Python of this process. Only then does the new process inherit this
+    process's flags and library paths."""
 
     def environment(self, base: Mapping[str, str] | None = None) -> dict[str, str]:
         """Return ``base`` with the variables that the interpreter needs, and no others."""
@@ -74,7 +75,7 @@ class Interpreter:
         return [self.path, *(_own_flags() if self.is_own else ()), "-c", program, *arguments]
 
     def import_path_code(self, path: Iterable[str]) -> str:
-        """Return code that gives a new process the import path ``path`` of this one.
+        """Return code that sets a new process's import path to ``path``.
 
         Another interpreter keeps its own library and packages, and gets the application's
         directories after them.
@@ -153,7 +154,8 @@ def host_environment() -> dict[str, str]:
 
 
 def _is_frozen() -> bool:
-    return bool(getattr(sys, "frozen", False)) or "__compiled__" in globals()  # Nuitka's mark
+    # Nuitka defines this name.
+    return bool(getattr(sys, "frozen", False)) or "__compiled__" in globals()
 
 
 def _candidates() -> Iterator[str]:

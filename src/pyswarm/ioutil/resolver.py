@@ -18,8 +18,8 @@ from pyswarm.ioutil.addresses import is_ip
 
 STAGGER_S = 0.25  # how long one attempt runs before the next address is tried too (RFC 8305)
 PATIENCE_S = 1.0
-"""How long a caller that has other ways to go on waits for a lookup. A working name server answers
-well within this time."""
+"""How long a caller waits for a lookup if it can also continue without the answer. A working name
+server answers well within this time."""
 
 UNKNOWN_NAME = "no such host"
 NO_ADDRESS = "the name exists, but has no address"
@@ -122,7 +122,7 @@ class Resolver:
     async def _refresh(self, name: str) -> None:
         try:
             self._answers[name] = Answer(await resolve(name), "")
-        except (LookupFailed, RuntimeError) as error:  # the latter if no thread can be started
+        except (LookupFailed, RuntimeError) as error:  # RuntimeError: no thread can be started
             self._answers[name] = Answer(self._answers.get(name, Answer()).hosts, str(error))
         finally:
             self._running.pop(name).set()

@@ -12,7 +12,8 @@ from pyswarm.ioutil.greenlets import leave_signals_alone
 @cache
 def adapt_to_server() -> None:
     """Prepare the process for its first loop thread."""
-    # mod_wsgi makes signal.signal succeed in every thread, which trio takes for the main thread.
+    # mod_wsgi makes signal.signal succeed in every thread, so trio mistakes every thread for the
+    # main thread.
     if "mod_wsgi" in sys.modules:
         leave_signals_alone()
     if not getattr(sys.modules.get("uwsgi"), "has_threads", True):

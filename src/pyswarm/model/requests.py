@@ -32,6 +32,53 @@ from pyswarm.model.specs import (
 from pyswarm.model.states import Availability, NodeState
 from pyswarm.model.value import since, value
 
+__all__ = [
+    "CreateService",
+    "UpdateService",
+    "RemoveService",
+    "CreateNetwork",
+    "RemoveNetwork",
+    "CreateSecret",
+    "UpdateSecret",
+    "RemoveSecret",
+    "CreateConfig",
+    "UpdateConfig_",
+    "RemoveConfig",
+    "CreateVolume",
+    "UpdateVolume",
+    "RemoveVolume",
+    "CreateExtension",
+    "RemoveExtension",
+    "CreateResource",
+    "UpdateResource",
+    "RemoveResource",
+    "CreateObject",
+    "UpdateObject",
+    "RemoveObject",
+    "SetFinalizer",
+    "RecordOutcomes",
+    "UpdateNode",
+    "RemoveNode",
+    "UpdateSwarm",
+    "RemoveTask",
+    "MoveTasks",
+    "JoinNode",
+    "LeaveNode",
+    "AcquireLock",
+    "RenewLock",
+    "ReleaseLock",
+    "Together",
+    "RegisterNode",
+    "RecordStatuses",
+    "SetNodeStates",
+    "AssignSubnets",
+    "SubnetsReleased",
+    "SetAttachments",
+    "Fence",
+    "RequestScope",
+    "Request",
+]
+
 
 @value
 @attrs.frozen(weakref_slot=False)

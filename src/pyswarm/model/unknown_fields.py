@@ -1,11 +1,11 @@
-"""Keeps the stored fields that a class lacks when it updates an object.
+"""Preserves stored fields that the application's class does not know when it updates an object.
 
-An update has three forms of the data: the *stored* data, the *known* data that the class makes of
-it by reading and writing it, and the *new* data. What is stored but not known belongs to another
-version of the class, and is added to the new data.
+An update has three forms of the data: the *stored* data, the *known* data, which is what remains
+after the class has read and written the stored data, and the *new* data. What is stored but not
+known belongs to another version of the class, and is added to the new data.
 
-Such a field must stay with the thing that it describes. Wherever the new data does not show which
-of its parts continues a stored part, the update is refused rather than guessed.
+An unknown field must stay in the nested object to which it belongs. If it is unclear which part of
+the new data corresponds to that object, the update is refused.
 """
 
 from __future__ import annotations
@@ -101,8 +101,8 @@ def with_unknown(new: Part, stored: Any, known: Part) -> Any:
 
 
 def _check_none_relocated(before: list[_Record], after: list[_Record]) -> None:
-    """Refuse an update in which an object with unknown fields has gone from one place, and one
-    like it has appeared in another."""
+    """Refuse an update that seems to move an object with unknown fields to another place in the
+    data."""
     change = Counter((record.likeness, bool(record.unknown)) for record in after)
     change.subtract((record.likeness, bool(record.unknown)) for record in before)
     for likeness, unknown in before:
@@ -144,7 +144,7 @@ def _merged(new: Part, stored: Any, known: Part, path: str) -> Any:
     if type(content) is list:
         return new.tagged(_merged_items(new, content, known, path))
     merged = _merged_fields(new, content, known, path)
-    # A class that sees no union here must not drop the tag of one that does.
+    # Another version of the class may have a union here, so its tag must be kept.
     keeps_tag = type(new.data) is not Tagged and is_record(type(new.value))
     return Part(stored).tagged(merged) if keeps_tag else new.tagged(merged)
 
@@ -257,15 +257,18 @@ def _covers(stored: Any, known: Any) -> bool:
 def _origins(
     new: list[Part], known: list[Part], stored: list[Any], unknown: dict[int, str]
 ) -> list[int | None]:
-    """Return the position of the known item that each new item continues: an equal item, or else
-    the item with the same identity. ``unknown`` has an unknown field of each item that has any."""
+    """For each new item, return the position of the corresponding known item.
+
+    That is an equal item, or else the item with the same identity. ``unknown`` has the path of one
+    unknown field for each item that has any.
+    """
     equal: dict[str, deque[int]] = {}
     for position, item in enumerate(known):
         equal.setdefault(_item_text(item), deque()).append(position)
     twins = {text: [*group] for text, group in equal.items()}
     origins = [group.popleft() if (group := equal.get(_item_text(item))) else None for item in new]
     left = {position: None for group in equal.values() for position in group}
-    for text, positions in twins.items():  # which of several equal items has gone?
+    for text, positions in twins.items():  # it is unclear which of several equal items was removed
         is_partly_kept = 0 < len(equal[text]) < len(positions)
         if is_partly_kept and any(stored[twin] != stored[positions[0]] for twin in positions):
             for twin in filter(unknown.__contains__, positions):
@@ -289,7 +292,8 @@ def _origins(
 
 
 def _by_identity(items: list[Part], field: str) -> dict[str, int]:
-    """Return the positions of the items by this field, or nothing unless it tells them apart."""
+    """Map each item's value of this field to its position. The result is empty unless the values
+    are unique."""
     positions = [
         (_text(item.content[field]), position)
         for position, item in enumerate(items)

@@ -1,9 +1,10 @@
 """Decides how the replicas of ``Cluster.form`` end a lost quorum.
 
 The survivor with the most recent log becomes the only voter, as with ``force_new_cluster``. Its new
-epoch is the :func:`~pyswarm.raft.disaster.successor_epoch` of the old one. Every replica of the old
-epoch that hears of it, now or after years, therefore knows that it was left out: it sets its disk
-aside and joins as a new node, even if it has a leader again.
+epoch is the :func:`~pyswarm.raft.disaster.successor_epoch` of the old one. A replica of the old
+epoch that sees the new epoch, however much later, can therefore tell that the swarm was recovered
+without it. It sets its disk aside and joins as a new node, even if the old epoch has a leader
+again.
 
 A replica whose disk is refused or cannot be written reports no log. It is never chosen, and it does
 not count towards a quorum.
@@ -21,12 +22,12 @@ class QuorumExists(FailedPrecondition):
 
 
 def was_left_out(swarm_id: str, epoch: int, peer: PeerState) -> bool:
-    """Return whether ``peer`` has gone on from a recovery of this swarm and epoch."""
+    """Return whether ``peer`` is in the epoch that a recovery of this swarm and epoch created."""
     return peer.swarm_id == swarm_id and succeeds(peer.epoch, epoch)
 
 
 def members_of(swarm_id: str, survey: Survey) -> dict[str, PeerState]:
-    """Return the replicas of a swarm that answered, by one address each."""
+    """Return the swarm's replicas that answered, keyed by one address for each replica."""
     states = states_of(survey).items()
     return dict({one.run: (addr, one) for addr, one in states if one.swarm_id == swarm_id}.values())
 
@@ -56,13 +57,15 @@ def choose_survivor(members: dict[str, PeerState]) -> str:
             "no running replica has a usable copy of the state",
             hint="repair the replicas' disks, or restore a backup",
         )
-    # This is Raft's order of logs. The node id makes concurrent recoveries choose alike.
+    # Compare the logs as Raft does. The node id breaks ties, so that concurrent recoveries choose
+    # the same replica.
     addr, best = max(
         candidates.items(), key=lambda one: (one[1].log_term, one[1].log_index, one[1].node_id)
     )
     running = {peer.node_id for peer in candidates.values() if peer.epoch == best.epoch}
     count = len(running.intersection(best.voters))
-    # A swarm that has lost its backup to another one accepts writes again only after a recovery.
+    # If another swarm has taken over the backup location, this swarm accepts writes again only
+    # after a recovery.
     if 2 * count > len(best.voters) and not best.is_superseded:
         raise QuorumExists(
             f"{count} of {len(best.voters)} voters are running, so the swarm has a quorum",

@@ -1,7 +1,7 @@
 """Keeps a rotated secret or config in use when a deployment names an earlier version.
 
-A rotation replaces ``key`` by ``key_v2``, but controllers, scripts and stack files go on saying
-``key``. The new version therefore records its predecessors, and their names lead to it.
+A rotation replaces ``key`` by ``key_v2``, but controllers, scripts and stack files still refer to
+``key``. The new version therefore records its predecessors, so that their names resolve to it.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ def predecessors_of(replaced: Sequence[Payload]) -> Predecessors:
 
 
 def rotated_versions(view: Reader, kind: str, name: str) -> list[Any]:
-    """Return the versions that rotations have made of the one called ``name``, latest first."""
+    """Return the rotated versions of the secret or config called ``name``, latest first."""
     base, number = version_of(name.lower())
     later = [
         version
@@ -57,7 +57,7 @@ def _number(version: Payload) -> int:
 
 def current_version(view: Reader, kind: str, versions: Sequence[Payload]) -> Payload | None:
     """Return the latest of ``versions`` (latest first) that is in use, or else the latest. A
-    version whose rollout was rolled back is not in use, and so does not spread."""
+    version whose rollout was rolled back is not in use, so other services do not get it."""
     used = (version for version in versions if view.services_using(kind, version.id))
     return next(used, versions[0] if versions else None)
 
@@ -75,7 +75,8 @@ def with_current_versions(
     view: Reader, spec: ServiceSpec, current: ServiceSpec | None
 ) -> ServiceSpec:
     """Return ``spec`` with the current version of each secret and config that it refers to only by
-    name. A service keeps the version that it has in ``current``: only a rotation moves it on."""
+    name. A service keeps the version that it has in ``current``, because only a rotation may change
+    it."""
     named = {(parts.kind, parts.name) for parts in map(reference_parts, references(spec.task))}
 
     def change(reference: Reference) -> Any:
@@ -108,7 +109,8 @@ def without_reverted_rotations(
 def _mounted(
     spec: ServiceSpec | None, reference: Reference, versions: Sequence[Payload]
 ) -> Payload | None:
-    """Return the one of ``versions`` that ``spec`` has as the file of ``reference``."""
+    """Return the version that ``spec`` mounts at the target of ``reference``, if it is in
+    ``versions``."""
     kind, _, _, file = reference_parts(reference)
     mounted = map(reference_parts, references(spec.task)) if spec is not None else ()
     ids = [parts.id for parts in mounted if (parts.kind, parts.file) == (kind, file)]

@@ -1,5 +1,4 @@
-"""Remembers the spec that a service was rolled back from, so that a controller cannot start it
-again at once.
+"""Keeps a controller from reapplying a spec immediately after it was rolled back.
 
 A rollback changes the service, which calls its controller, which applies the failed spec again.
 Each round stops a healthy replica, so the rounds need a back-off.
@@ -27,8 +26,8 @@ _IN_PROGRESS = (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
 
 
 def _digest(view: Reader, spec: ServiceSpec) -> str:
-    """Identify the parts of a spec whose change replaces tasks. A rotation of its secrets and
-    configs does not make it another spec."""
+    """Identify the parts of a spec whose change replaces tasks. Rotating its secrets or configs
+    does not change the digest."""
 
     def unrotated(reference: Reference) -> Any:
         kind, id, name, file = reference_parts(reference)

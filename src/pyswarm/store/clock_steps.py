@@ -2,8 +2,8 @@
 
 Durations are differences between cluster time and a stored time. A correction would cut them short
 or prolong them, so every manager moves the recent times by the same amount as the clock when it
-applies the entry. Older times are records of the past, and change only if they would otherwise lie
-ahead of the recent ones. The order of all times is kept, and no object gets a new version.
+applies the entry. Older times are records of the past, and change only if they would otherwise be
+later than the recent times. The order of all times is kept, and no object gets a new version.
 """
 
 from __future__ import annotations

@@ -1,11 +1,12 @@
-"""Proves that the tasks of a few lost nodes find room, by following ``spread`` in every order.
+"""Proves that the tasks of a few lost nodes can be placed again, in every order of events.
 
-The terms *fixed* and *demand* are defined in :mod:`~pyswarm.testing.placement.bounds`. Counting
-proves little in a nearly full fleet, and a preview is too slow for thousands of cases. But as long
-as every task finds a node at once, nothing is preempted or reserved, and only two kinds of events
-place tasks: a node is found to be down, or the restart delay ends for a replacement that went to a
-node which was lost too. So this proof tries every order and combination of these events. It takes
-the filters' verdicts and the ranking from the scheduler, and adds only what the events change.
+The terms *fixed* and *demand* are defined in :mod:`~pyswarm.testing.placement.bounds`. Comparing
+total capacity with total demand proves little in a nearly full fleet, and a preview is too slow for
+thousands of cases. But as long as every task finds a node at once, nothing is preempted or
+reserved, and only two kinds of events place tasks: a node is found to be down, or the restart delay
+ends for a replacement that went to a node which was lost too. So this proof tries every order and
+combination of these events. It takes the filters' verdicts and the ranking from the scheduler, and
+adds only what the events change.
 
 It gives up as soon as a task finds no node, so it never reports a failure.
 """
@@ -79,7 +80,7 @@ class _State(NamedTuple):
 
 
 class FewLosses:
-    """Decides losses from the swarm that ``bounds`` describes."""
+    """Checks whether the swarm that ``bounds`` describes survives the loss of given nodes."""
 
     def __init__(self, bounds: Bounds) -> None:
         self.placements: int = 0
@@ -115,7 +116,8 @@ class FewLosses:
         return True
 
     def _slots_on(self, node_id: str) -> list[_Slot] | None:
-        """Return the slots that the loss of a node displaces; None if one has other rules."""
+        """Return the slots that the loss of a node displaces, or None if this proof does not cover
+        one of them."""
         if node_id not in self._slots:
             bounds, slots = self._bounds, list[_Slot]()
             self._slots[node_id] = None

@@ -86,8 +86,9 @@ class Rescuer:
         )
 
     async def carry_out(self, plan: Recovery) -> None:
-        """Have the survivor begin, and wait until this replica follows the new leader. Repeating
-        the call does no harm, since the survivor acts only in the plan's epoch."""
+        """Ask the survivor to start the recovery, and wait until this replica follows the new
+        leader. Repeating the call does no harm, since the survivor acts only in the plan's epoch.
+        """
         with trio.move_on_after(RECOVER_S):
             while not self._has_recovered(plan.epoch):
                 peer = await ask_peer(plan.addr, self._keys, recover_epoch=plan.epoch)
@@ -119,7 +120,8 @@ class Rescuer:
         node.driver.act(RefuseDisk(RECOVERING))
 
     def follow(self, peer: PeerState) -> bool:
-        """Give up this replica's disk, and return True, if ``peer`` has recovered without it."""
+        """If ``peer`` has recovered the swarm without this replica, set this replica's disk aside
+        and return True."""
         node = self._node()
         manager, swarm_id = node.machine.manager, node.machine.identity.swarm_id
         if manager is None or not was_left_out(swarm_id, manager.replica.epoch, peer):
@@ -132,7 +134,8 @@ class Rescuer:
 async def complete_recovery(
     disk: Disk, recovered: RecoveredState, peers: PeerList, own: PeerState
 ) -> RecoveredState:
-    """Make a survivor that has begun a recovery the only voter. Return any other state unchanged.
+    """If the state records the start of a recovery, make this node the only voter. Otherwise,
+    return the state unchanged.
 
     If the survivor crashed in between, the swarm may have gone on without it. Its disk then stays
     refused.

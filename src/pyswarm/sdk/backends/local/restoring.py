@@ -55,7 +55,8 @@ def restore(
     location, from which replicas without state start. The source is never changed.
 
     Raises ``AlreadyExists`` for a target that is in use, ``NotFound`` if there is no state for that
-    time, ``WrongSecret``, ``Locked``, ``Unavailable``, and ``FailedPrecondition`` for damage.
+    time, ``WrongSecret``, ``Locked``, ``Unavailable``, and ``DamagedBackup`` or ``NotABackup`` for
+    a source that cannot be restored.
     """
     job = partial(
         restore_any, source, target, secret, at, resuming(unlock_key).unlock_key, advertise_addr
