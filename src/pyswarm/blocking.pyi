@@ -498,7 +498,7 @@ class Cluster(Block[Cluster]):
 
         If the swarm's managers were locked when this node last ran, ``unlock_key`` must be the key
         that was valid then. ``force_new_cluster`` recovers from the permanent loss of a quorum:
-        this node becomes the only manager, with the state on its disk; see docs/how-to/operate.md.
+        this node becomes the only manager, with the state on its disk; see docs/how-to/backups.md.
 
         The block begins as soon as the node runs: ``await cluster.wait_ready()`` waits until the
         swarm has a leader again. Raises ``Locked``, and ``FailedPrecondition`` if the directory has
@@ -678,7 +678,7 @@ class Cluster(Block[Cluster]):
         The running replica with the most recent log becomes the only voter. The others set their
         state aside and join it as new nodes, and so do missing replicas that return. Writes that
         only the missing replicas have are lost, so call this only if they will not return.
-        ``dry_run`` changes nothing, and returns what would be done. See docs/how-to/operate.md.
+        ``dry_run`` changes nothing, and returns what would be done. See docs/how-to/backups.md.
 
         Raises ``FailedPrecondition`` while a quorum exists, and for a swarm without replicas.
         """
