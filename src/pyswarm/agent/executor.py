@@ -88,9 +88,11 @@ class TaskContext:
     registry_auth: str = attrs.field(default="", repr=False)
     """The credentials for the image's registry, in the form of Docker's ``X-Registry-Auth``."""
     host_env: Mapping[str, str] = attrs.field(factory=dict, repr=False)
-    """Replaces variables for a task that shares the host's network: see :meth:`on_host`."""
+    """Overrides for ``env``, which apply if the task shares the host's network. See
+    :meth:`on_host`."""
     names_env: Callable[[], Mapping[str, str]] = attrs.field(default=dict, repr=False, eq=False)
-    """Returns variables by which the task finds others by name, and begins to serve the names."""
+    """Starts name resolution for the task, and returns the variables with which it finds other
+    tasks by name."""
     progress: Callable[[str], None] = attrs.field(default=drop_line, repr=False, eq=False)
     """Reports the progress of ``prepare`` or ``start``; the task's message shows it. Each call
     writes to the swarm's log, so call it every few seconds at most."""
@@ -175,7 +177,7 @@ class Exited:
     code: int
     reason: str = ""
     note: str = attrs.field(default="", eq=False)
-    """A plain description of the cause, where ``reason`` has Docker's wording."""
+    """A plain description of the cause, for cases in which ``reason`` has Docker's wording."""
 
 
 @exported_by("pyswarm.executors")

@@ -131,7 +131,8 @@ class ServiceOptions(TypedDict, total=False):
     args: Annotated[Sequence[str | PathLike[str]], in_container("args")]
     """Further arguments. They replace the image's command."""
     env: Annotated[Environment, in_container("env", environment)]
-    """Environment variables: a mapping or ``KEY=VALUE`` strings. None takes the node's value."""
+    """Environment variables: a mapping or ``KEY=VALUE`` strings. A variable whose value is None is
+    copied from the node's environment."""
     workdir: Annotated[str | PathLike[str], in_container("dir")]
     """docker-py's name for ``dir``."""
     dir: Annotated[str | PathLike[str], in_container("dir")]
@@ -184,8 +185,8 @@ class ServiceOptions(TypedDict, total=False):
     hosts: Annotated[Sequence[str], in_container("hosts", each("hosts", parse_host))]
     """Additional entries of ``/etc/hosts``: ``"ADDRESS NAME"`` or ``"NAME:ADDRESS"``."""
     cap_add: Annotated[Sequence[str], CAPABILITIES]
-    """Linux capabilities to add. An update keeps those that were added before, unless the list is
-    empty, and no longer drops these."""
+    """Linux capabilities to add. An update adds them to the current list and removes them from
+    ``cap_drop``. An empty list clears the current list."""
     cap_drop: Annotated[Sequence[str], CAPABILITIES]
     """Linux capabilities to drop. An update merges them like ``cap_add``."""
     sysctls: Annotated[Mapping[str, str], in_container("sysctls")]
@@ -220,9 +221,9 @@ class ServiceOptions(TypedDict, total=False):
     ]
     """The platforms that tasks may run on, such as ``"linux/amd64"``."""
     cpu: Annotated[float | str, in_resources("nano_cpus", parse_cpus, "limits", "reservations")]
-    """Sets both ``limit_cpu`` and ``reserve_cpu``. One of them can override it."""
+    """Sets both ``limit_cpu`` and ``reserve_cpu``. You can override one of the two."""
     memory: Annotated[Size, in_resources("memory_bytes", parse_bytes, "limits", "reservations")]
-    """Sets both ``limit_memory`` and ``reserve_memory``. One of them can override it."""
+    """Sets both ``limit_memory`` and ``reserve_memory``. You can override one of the two."""
     reserve_cpu: Annotated[float | str, in_resources("nano_cpus", parse_cpus, "reservations")]
     """The number of CPUs that a node must have free for each task."""
     reserve_memory: Annotated[Size, in_resources("memory_bytes", parse_bytes, "reservations")]
@@ -250,7 +251,7 @@ class ServiceOptions(TypedDict, total=False):
     restart_delay: Annotated[Duration, RESTART]
     """The time before the replacement starts. The default is 5 seconds."""
     restart_max_attempts: Annotated[int, RESTART]
-    """How often a task is replaced at most. The default, 0, sets no limit."""
+    """The maximum number of times that a task is replaced. The default, 0, sets no limit."""
     restart_window: Annotated[Duration, RESTART]
     """The period in which attempts are counted. The default, 0, counts all of them."""
     update: Annotated[UpdateConfig | Mapping[str, object], UPDATE]
@@ -303,7 +304,7 @@ class ServiceOptions(TypedDict, total=False):
     tolerations: Annotated[
         Sequence[str] | None, label(policies.TOLERATIONS, policies.tolerations_label)
     ]
-    """The taints of nodes that the tasks may be placed on."""
+    """The node taints that the tasks tolerate."""
     affinities: Annotated[
         Mapping[str, int] | None, label(policies.AFFINITIES, policies.affinities_label)
     ]

@@ -397,7 +397,7 @@ def _arguments(option: ListOption, content: Any) -> list[Any]:
 def _removed_entries(
     spec: ServiceSpec, option: ListOption, removals: list[tuple[str, list[Any]]]
 ) -> dict[Any, None]:
-    """Return the entries to remove, after checking that each removal names some."""
+    """Return the entries to remove, after checking that each removal matches at least one."""
     described: set[str] = set()
     for description, entries in removals:
         if not entries:
@@ -430,7 +430,7 @@ def _apply_option(
 def _check_added(
     option: ListOption, kept: list[Any], removed: dict[Any, None], added: list[Any]
 ) -> None:
-    """Refuse entries that contradict each other, or the removals."""
+    """Refuse added entries that contradict each other or a removal."""
     removed_keys = dict.fromkeys(map(option.key, removed))
     seen: list[Any] = []
     for item in added:

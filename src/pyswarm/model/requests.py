@@ -67,6 +67,7 @@ __all__ = [
     "AcquireLock",
     "RenewLock",
     "ReleaseLock",
+    "Step",
     "Together",
     "RegisterNode",
     "RecordStatuses",
@@ -74,6 +75,9 @@ __all__ = [
     "AssignSubnets",
     "SubnetsReleased",
     "SetAttachments",
+    "UserBody",
+    "InternalBody",
+    "Body",
     "Fence",
     "RequestScope",
     "Request",
@@ -460,6 +464,7 @@ Step = (
     | UpdateObject
     | RemoveObject
 )
+"""A request that can be part of :class:`Together`."""
 
 
 @value
@@ -581,10 +586,13 @@ UserBody = (
     | RenewLock
     | ReleaseLock
 )
+"""A request that a client or a joining node may send."""
 InternalBody = (
     RegisterNode | RecordStatuses | SetNodeStates | AssignSubnets | SubnetsReleased | SetAttachments
 )
+"""A request that only the leader itself makes."""
 Body = UserBody | InternalBody
+"""The body of any :class:`Request`."""
 
 
 @value

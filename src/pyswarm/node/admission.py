@@ -176,7 +176,8 @@ class _ObjectAdmission(Generic[T]):
         codec, stored = ObjectCodec(self.cls), StoredForm(spec.payload, spec.class_version)
         decode = partial(codec.decode, spec.payload, request.name, spec.class_version)
         result = _result(self.function(decode(), request), self.cls)
-        # The function may have changed its argument, so that cannot serve for the comparison.
+        # The function may have modified its argument, so the argument cannot be used for the
+        # comparison.
         if result is None or result == decode():
             return spec
         payload, version = codec.write(result, stored, request.name)

@@ -48,7 +48,7 @@ class Failed(Variant):
     tasks: tuple[Task, ...] = attrs.field(default=(), repr=counted("task"))
     """The tasks that failed."""
     last_lines: tuple[str, ...] = attrs.field(default=(), metadata=since(3))
-    """The last output of the first of ``tasks``, if its node can be reached."""
+    """The last lines that the first failed task wrote, if its node can be reached."""
 
 
 @exported_by("pyswarm")

@@ -181,7 +181,7 @@ class WhatIf(Serializable):
     unfinished_updates: Mapping[str, str] = attrs.field(default=FrozenDict(), metadata=since(3))
     """Where each update that would not complete is stuck or paused, by service name."""
     unfinished_drains: Mapping[str, str] = attrs.field(default=FrozenDict(), metadata=since(5))
-    """Why each service that would keep tasks on a drained node does so, by name."""
+    """For each service that would keep tasks on a drained node, the reason, by service name."""
 
     @property
     def unmet(self) -> tuple[PendingTask, ...]:
@@ -190,7 +190,7 @@ class WhatIf(Serializable):
 
     @property
     def stopped(self) -> tuple[Task, ...]:
-        """The tasks that would be shut down, at once or later, as they are now."""
+        """The current values of the tasks that would be shut down, immediately or later."""
         leaving = {task.id: None for task in self.leaving}
         return self.leaving + tuple(
             change.old

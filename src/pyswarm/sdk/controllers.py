@@ -73,8 +73,8 @@ FINALIZER_WAIT_S = 2.0
 """How long entering the block waits for a leader to register the finalizer."""
 
 FINALIZER_GRACE_S = 60.0
-"""How long a controller without ``finalize`` is active before it concludes that the replicas with
-one have not merely restarted, and tells the swarm that it has none."""
+"""How long an active controller without ``finalize`` waits before it tells the swarm that it has no
+finalizer. Replicas that have one may only be restarting."""
 
 
 @exported_by("pyswarm")
@@ -305,7 +305,8 @@ class _ActiveController(Generic[S]):
         if options.finalize is not None or self._backend.peer_format < core.RELEASES_FORMAT:
             return
         if await self._requests._finalizer_version(options.objects.kind) >= options.version:
-            raise FailedPrecondition(  # the object's `error` and the health show no hint
+            # The advice is in the message, because `error` and health checks omit hints.
+            raise FailedPrecondition(
                 "the active controller lacks the finalizer of another release; run that release, "
                 "or pass a `finalize` function to this one"
             )

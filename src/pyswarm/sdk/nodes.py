@@ -117,8 +117,8 @@ class NodeHandle(Handle[Node], target="node"):
         The tasks of a service with ``max_unavailable`` leave only as fast as that budget allows.
         With ``graceful``, every other service is paced by its update parallelism, and an order from
         an earlier drain no longer applies. The tasks of global services then stop last, when all
-        replicated tasks have ended. ``force`` ignores all budgets, also for a drain that is waiting
-        already.
+        replicated tasks have ended. ``force`` ignores all budgets, and also applies to a drain that
+        is already in progress.
 
         ``wait`` waits until the node is empty. It raises ``FailedPrecondition`` if a task stays
         because no node can take its successor, and ``DeadlineExceeded`` after ``timeout`` seconds;
@@ -148,9 +148,9 @@ class NodeHandle(Handle[Node], target="node"):
         """Empty the node gracefully for a block: ``async with node.maintenance(timeout="10m"):``.
 
         The block begins when the node is empty; see :meth:`drain` with ``graceful=True``, which
-        also describes the errors. ``timeout`` limits that wait, not the block. Afterwards the node
-        has its former availability, even if the block has failed or could not begin. Only if the
-        swarm has no leader by then, ``Unavailable`` is raised and the node stays drained.
+        also describes the errors. ``timeout`` limits that wait, not the block. Afterwards, the
+        node's former availability is restored, even if the block has failed or could not begin. If
+        the swarm has no leader at that point, ``Unavailable`` is raised and the node stays drained.
         """
         seconds = parse_duration(timeout) if isinstance(timeout, str) else timeout
         block = self._maintenance(None if seconds is None else checked_timeout(seconds))
@@ -216,7 +216,8 @@ class NodeHandle(Handle[Node], target="node"):
 
     @writes
     async def label(self, **labels: str | None) -> None:
-        """Set labels; None removes one. For names like ``a.b``: ``label(**{"a.b": "1"})``."""
+        """Set labels, or remove those whose value is None. Pass a key that is not an identifier as
+        ``label(**{"a.b": "1"})``."""
         await self._update_spec(lambda spec: {"labels": _merged(spec, labels)})
 
     @writes
@@ -255,9 +256,8 @@ class NodeHandle(Handle[Node], target="node"):
 
     @writes
     async def remove(self, *, force: bool = False) -> None:
-        """Remove a worker that is down (with ``force``: any worker) from the swarm. Managers refuse
-        it from then on. Raises ``FailedPrecondition``.
-        """
+        """Remove a worker that is down from the swarm. With ``force``, it need not be down.
+        Managers refuse it from then on. Raises ``FailedPrecondition``."""
         await self._store_backend.request(core.RemoveNode(self.id, force))
 
     @reads
@@ -277,7 +277,7 @@ def _merged(spec: NodeSpec, labels: Mapping[str, str | None]) -> dict[str, str]:
 
 @exported_by("pyswarm")
 class Nodes(Collection[NodeHandle], target="nodes"):
-    """``cluster.nodes``. Nodes are not created here: they join (``Cluster.join``)."""
+    """The swarm's nodes, available as ``cluster.nodes``. A node is added by ``Cluster.join``."""
 
     handle: ClassVar[type[NodeHandle]] = NodeHandle
 
@@ -312,7 +312,7 @@ class DrainWatcher:
         if node is None:
             raise NotFound(f"node {self._name} was removed")
         if node.version < self._version:
-            return None  # this member does not know of the drain yet
+            return None  # this manager has not applied the drain yet
         if node.spec.availability is not Availability.DRAIN:
             raise FailedPrecondition(f"node {self._name} is {node.spec.availability}, not drained")
         is_down = node.state is NodeState.DOWN
