@@ -1248,8 +1248,8 @@ class NodeHandle(Handle[Node]):
         The tasks of a service with ``max_unavailable`` leave only as fast as that budget allows.
         With ``graceful``, every other service is paced by its update parallelism, and an order from
         an earlier drain no longer applies. The tasks of global services then stop last, when all
-        replicated tasks have ended. ``force`` ignores all budgets, also for a drain that is waiting
-        already.
+        replicated tasks have ended. ``force`` ignores all budgets, and also applies to a drain that
+        is already in progress.
 
         ``wait`` waits until the node is empty. It raises ``FailedPrecondition`` if a task stays
         because no node can take its successor, and ``DeadlineExceeded`` after ``timeout`` seconds;
@@ -1259,9 +1259,9 @@ class NodeHandle(Handle[Node]):
         """Empty the node gracefully for a block: ``async with node.maintenance(timeout="10m"):``.
 
         The block begins when the node is empty; see :meth:`drain` with ``graceful=True``, which
-        also describes the errors. ``timeout`` limits that wait, not the block. Afterwards the node
-        has its former availability, even if the block has failed or could not begin. Only if the
-        swarm has no leader by then, ``Unavailable`` is raised and the node stays drained.
+        also describes the errors. ``timeout`` limits that wait, not the block. Afterwards, the
+        node's former availability is restored, even if the block has failed or could not begin. If
+        the swarm has no leader at that point, ``Unavailable`` is raised and the node stays drained.
         """
     def pause(self) -> None:
         """Give the node no new tasks; it keeps its current tasks."""
@@ -1272,7 +1272,9 @@ class NodeHandle(Handle[Node]):
     def demote(self) -> None:
         """Make the node a worker. Raises ``FailedPrecondition`` for the last manager."""
     def label(self, **labels: str | None) -> None:
-        """Set labels; None removes one. For names like ``a.b``: ``label(**{"a.b": "1"})``."""
+        """Set labels, or remove those whose value is None. Pass a key that is not an identifier as
+        ``label(**{"a.b": "1"})``.
+        """
     def taint(self, name: str) -> None:
         """Keep new tasks off this node unless their service lists ``name`` in ``tolerations``.
 
@@ -1286,8 +1288,8 @@ class NodeHandle(Handle[Node]):
         ``InvalidArgument``, ``FailedPrecondition``.
         """
     def remove(self, *, force: bool = False) -> None:
-        """Remove a worker that is down (with ``force``: any worker) from the swarm. Managers refuse
-        it from then on. Raises ``FailedPrecondition``.
+        """Remove a worker that is down from the swarm. With ``force``, it need not be down.
+        Managers refuse it from then on. Raises ``FailedPrecondition``.
         """
     def tasks(
         self,
@@ -1298,7 +1300,7 @@ class NodeHandle(Handle[Node]):
         """Return the node's tasks, ended ones included; filters as in ``tasks.list``."""
 
 class Nodes(Collection[NodeHandle]):
-    """``cluster.nodes``. Nodes are not created here: they join (``Cluster.join``)."""
+    """The swarm's nodes, available as ``cluster.nodes``. A node is added by ``Cluster.join``."""
     def list(
         self,
         *,
