@@ -53,11 +53,11 @@ def assert_placed(
     *,
     on: Where | None = None,
 ) -> None:
-    """Assert that tasks of ``service`` are placed: exactly ``tasks`` of them, or by default all.
+    """Assert that all tasks of ``service`` are placed or, if ``tasks`` is given, exactly that many.
     This fails if an update of the service does not complete.
 
-    ``on`` says where: a node's name, names, or labels (``{"rack": 3}``, ``{"rack": [1, 2]}``).
-    Every task must then be on those nodes or, if ``tasks`` is given, exactly that number of tasks.
+    ``on`` says where: a node's name, names, or labels (``{"rack": 3}``, ``{"rack": [1, 2]}``). All
+    tasks must then be on those nodes. If ``tasks`` is given too, exactly that many must be on them.
     """
     __tracebackhide__ = True
     where = on if on is None or isinstance(on, str | Mapping) else list(on)
@@ -156,7 +156,7 @@ def assert_spread(
 
     Only the nodes that the service may use, and their label values, are compared. Such a node is
     ready and active, is large enough for one task, and passes the constraints and all other
-    filters. A node that is merely full does count.
+    filters. A node that is only too full at the moment is still compared.
     """
     __tracebackhide__ = True
 

@@ -74,14 +74,16 @@ class FleetOptions(TypedDict, total=False):
 
 
 class Fleet:
-    """Nodes, services, and the tasks that run already. Each change returns a new fleet.
+    """An immutable description of a swarm: its nodes, its services and its running tasks. Each
+    change returns a new fleet.
 
     Changes take effect in the order of the calls, and the swarm comes to rest after each. Nothing
     runs in a new fleet except ``existing``, so call :meth:`settled` before a change that should
     affect running tasks, such as an update or the loss of a node.
 
-    :attr:`plan` shows the result if tasks start and stop at once. Assertions must also pass if
-    tasks start and stop in any other order, unless the fleet comes from :meth:`ignoring_timing`.
+    :attr:`plan` shows the result if tasks start and stop at once. An assertion also checks every
+    other order in which tasks can start and stop, unless the fleet comes from
+    :meth:`ignoring_timing`.
     """
 
     def __init__(
@@ -130,8 +132,8 @@ class Fleet:
         return Step(requests.initial_store(nodes, self._given, self.networks), actions, start)
 
     def _creations(self, specs: Sequence[ServiceSpec]) -> Iterator[Action]:
-        """Yield the requests that create these services in order. Services share a turn, which is
-        quicker, where nothing but their order decides the result."""
+        """Yield the requests that create these services in order. Services whose placement depends
+        only on their order are created in one turn, which is quicker."""
         has_plugins = self.admission or self.filters or self.strategy not in STRATEGIES.values()
         # Ordinary services preempt those with a negative priority, and then wait for them to stop.
         may_share = not has_plugins and not any(
@@ -212,7 +214,7 @@ class Fleet:
 
     @property
     def unfinished_drains(self) -> Mapping[str, str]:
-        """Why each service that keeps tasks on a drained node does so, by name."""
+        """For each service that keeps tasks on a drained node, the reason, by service name."""
         return unfinished_drains(self._preview.store, self._preview.store.nodes())
 
     def settled(self) -> Fleet:
@@ -223,8 +225,8 @@ class Fleet:
         return settled
 
     def ignoring_timing(self) -> Fleet:
-        """Return the fleet with assertions that check only the order of :attr:`plan`, in which
-        everything happens at once. A swarm may then fail although the test passes.
+        """Return a fleet whose assertions check only :attr:`plan`, in which tasks start and stop
+        instantly. A test may then pass although a real swarm can fail.
 
         This also applies to :meth:`capacity`, :meth:`weakest_point` and all later changes.
         """
@@ -462,10 +464,10 @@ class Fleet:
         """Assert that ``node.maintenance()`` can empty any node, or all nodes with any one value of
         the label ``any_of``, such as ``"zone"``.
 
-        Replicas may wait for the nodes' return, but no more than their service's budget allows, or
-        else its update parallelism. Each case begins with the fleet as it is, and must pass in
-        every order of events. The cases must also pass one after another, as in a rolling reboot;
-        that is checked only in the order of :attr:`plan`.
+        Some replicas may stay pending until the nodes return. Their number must not exceed the
+        service's budget or, if it has none, its update parallelism. Each case begins with the fleet
+        as it is, and must pass in every order of events. The cases must also pass one after
+        another, as in a rolling reboot; that is checked only in the order of :attr:`plan`.
         """
         __tracebackhide__ = True
         start = rolling = self.settled()
@@ -510,12 +512,14 @@ class Fleet:
             raise AssertionError("\n\n".join([head, *details, str(self.plan)]))
 
     def weakest_point(self, name: str) -> tuple[str, ...]:
-        """Return the names of a smallest set of nodes whose loss leaves a service short of tasks,
-        for lack of room or of a quorum, in some order of events. It is empty if the service may be
-        short already.
+        """Return the names of a smallest set of nodes whose loss can leave a service short of
+        tasks.
 
-        If there are too many sets or orders to try, this warns, and returns a set that has no
-        needless node.
+        The cause is a lack of room or of a quorum, in at least one order of events. The result is
+        empty if the service can lack tasks even without a loss.
+
+        If there are too many sets or orders to try, this method warns. It then returns a set from
+        which no node can be left out, although a smaller set may exist.
         """
         mode = self._service(name).mode
         if not isinstance(mode, Replicated) or not mode.replicas:

@@ -256,7 +256,8 @@ class Losses:
         return bool(missing_tasks(store, filter(None, map(store.service, self.services))))
 
     def _minimal_failing_set(self, order: Sequence[str]) -> list[str]:
-        """Return a failing set without needless nodes, from the shortest failing prefix."""
+        """Find the shortest prefix of the nodes whose loss fails, and remove each node that the
+        failure does not need."""
         size = bisect_left(range(len(order)), True, key=lambda n: self._is_short(order[:n]))
         kept = list(order[:size])
         for id in order[:size]:
