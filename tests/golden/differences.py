@@ -1,7 +1,7 @@
 """Where we answer a recorded request of the Engine API otherwise than Docker did, and why.
 
 Each entry names recorded cases (of errors.jsonl; a pattern is matched in full), what is answered
-here (status, and the text where it is a refusal), and the reason. docs/docker.md
+here (status, and the text where it is a refusal), and the reason. docs/reference/docker.md
 describes them for users.
 """
 

@@ -2,7 +2,7 @@
 
 Systematic differences are removed before two outputs are compared (:data:`EVERYWHERE`); single
 calls that differ are listed by number, with the reason. If users can notice a difference, also
-describe it in ``docs/docker.md``.
+describe it in ``docs/reference/docker.md``.
 """
 
 from __future__ import annotations

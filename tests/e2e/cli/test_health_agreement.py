@@ -2,7 +2,7 @@
 
 Real daemons run on separate hosts with default settings. The monitors are ``pyswarm status
 --check``, the rows that the dashboard sends to browsers, and the metrics. The times are those in
-``docs/monitoring.md``.
+``docs/reference/health.md``.
 """
 
 from __future__ import annotations

@@ -94,7 +94,8 @@ async def test_broken_log_stream_resumes_where_it_stopped(
 async def test_a_long_line_comes_back_as_it_was_written(
     an_engine: EngineProcess, tty: bool
 ) -> None:
-    long = "€" * 20_000 if an_engine.name == "podman" else "x" * 60_000  # see docs/docker.md
+    # The engines split long lines differently; see docs/reference/docker.md.
+    long = "€" * 20_000 if an_engine.name == "podman" else "x" * 60_000
     container = ContainerSpec(IMAGE, command=("sh", "-c", "echo a; echo $0; echo b", long), tty=tty)
     task = Task("t1", "s1", TaskSpec(container), service_name="long", slot=1)
     async with ContainerExecutor(an_engine.address) as executor:
