@@ -139,6 +139,7 @@ STDLIB_EXCEPTIONS = {
     ("scheduler", "inspect"): "whether a plug-in is a coroutine function",
     ("scheduler", "numbers.Real"): "whether a score is a number",
     ("_util", "inspect"): "the signatures of functions",
+    ("store", "pickle"): "compresses the watch history, which never leaves the process",
     ("model", "linecache"): "the source of generated functions, for tracebacks",
     ("model", "os.PathLike"): "a path is accepted in place of a string",
     ("env", "os"): "system_entropy, for parts used alone",

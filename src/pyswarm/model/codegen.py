@@ -56,3 +56,15 @@ def _make_copier(cls: type) -> Callable[[Any], Any]:
 
 copier_of: Callable[[type], Callable[[Any], Any]] = cache(_make_copier)
 """Return a function that copies a value of the class to a twin, which is still mutable."""
+
+
+def _make_builder(cls: type) -> Callable[..., Any]:
+    names = [field.name for field in attrs.fields(cls)]
+    assignments = [f"_new.{name} = {name}" for name in names]
+    body = ["_new = Twin()", *assignments, "set_class(_new, Class)", "return _new"]
+    scope = {"Twin": twin_of(cls), "Class": cls, "set_class": set_class}
+    return compile_function(cls, "build", names, body, scope)
+
+
+builder_of: Callable[[type], Callable[..., Any]] = cache(_make_builder)
+"""Return a function that makes a value of the class from all its fields, without checks."""

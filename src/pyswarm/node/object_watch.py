@@ -2,8 +2,8 @@
 
 An :class:`ObjectCursor` runs next to a store. It turns the store's history into *updates*, and
 reports its position, from which another cursor can continue after a reconnect or a restart. If the
-history no longer reaches back that far, the cursor lists the objects as they were at the start of
-the history, and continues from there.
+history no longer reaches back that far, the cursor lists the objects as they were before the
+recent changes, and continues from there.
 
 An :class:`ObjectMirror` runs next to the application, possibly in another process. It remembers
 what the application has seen, and turns updates into changes, so that after a new listing the
@@ -87,7 +87,7 @@ class ObjectCursor:
         change in ``store``. A cursor does report it, even if nothing else happens."""
         log = _log_of(store, epoch)
         is_known = log == self._log and self._reported <= store.version
-        version = max(self._reported if is_known else 0, store.compacted)
+        version = max(self._reported if is_known else 0, store.recent)
         with closing(store.watch(version, (self._table,))) as watch:
             for commit in _drain(watch):
                 if any(map(self._is_about_kind, commit.changes)):
@@ -115,7 +115,7 @@ class ObjectCursor:
         if store.version < after:
             return []
         if after < store.compacted:
-            return self._list(store, store.compacted)
+            return self._list(store, store.recent)
         self._open(store, after)
         return self._follow(store)
 
@@ -128,10 +128,11 @@ class ObjectCursor:
     def _follow(self, store: Store) -> list[Update]:
         watch = self._watch
         assert watch is not None
-        changes = (change for commit in _drain(watch) for change in commit.changes)
+        # A long backlog is taken in parts. Each part is long enough for a bookmark to be due.
+        changes = (change for commit in watch.take() for change in commit.changes)
         updates = [update for change in changes for update in self._updates(store, change)]
         is_due = watch.version >= self._reported + BOOKMARK_EVERY
-        if updates or is_due or self._reported < store.compacted:
+        if updates or is_due or self._reported < store.recent:
             updates.append(self._bookmark(watch.version))
         return updates
 

@@ -210,7 +210,7 @@ class Store(Reader):
     def replaced(self, kind: str, id: str, version: int) -> Any:
         """Return the object that had this ``version`` before it was changed or deleted, or None if
         the history no longer has it."""
-        for commit in self._history.after(version):
+        for commit in self._history.after(version, frozenset([kind])):
             for changed_kind, old, _, _ in commit.changes:
                 if changed_kind == kind and old is not None and old.id == id:
                     return old if old.version == version else None
@@ -226,10 +226,10 @@ class Store(Reader):
         None if the history does not reach back so far."""
         if (rows := self.rows_at(version)) is None:
             return None
-        past, later = Store(), self._history.after(version)
+        past, later = Store(), next(self._history.after(version), None)
         for kind, objects in rows.items():
             past.add_restored(kind, objects.values())
-        past.restored(version, later[0].stamp if later else self.stamp)
+        past.restored(version, self.stamp if later is None else later.stamp)
         return past
 
     def rows_at(self, version: int) -> dict[str, dict[str, Any]] | None:
@@ -237,7 +237,7 @@ class Store(Reader):
         if version < self.compacted:
             return None
         rows = {kind: dict(rows) for kind, rows in self._rows().items() if kind != "request"}
-        for commit in reversed(self._history.after(version)):
+        for commit in reversed([*self._history.after(version)]):
             for change in commit.changes:
                 if change.kind == "request":
                     continue
@@ -268,6 +268,11 @@ class Store(Reader):
     def compacted(self) -> int:
         """The oldest version from which a watch can resume."""
         return self._history.compacted
+
+    @property
+    def recent(self) -> int:
+        """The oldest version from which a watch reads without decompressing, which takes time."""
+        return max(self._history.compacted, self._history.packed)
 
 
 class SnapshotReader:

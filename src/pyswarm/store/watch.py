@@ -4,25 +4,42 @@ There are no queues. The store keeps one bounded history of its last commits, an
 position in it. So a thousand watches need no more memory than one, and the changes of an entry
 arrive together. A watch that falls behind the start of the history raises
 :class:`~pyswarm.errors.Compacted`; its owner then lists the objects and watches again.
+
+Older commits are compressed in runs, and a watch that reads them gets equal copies of their
+objects. They lose the changes of request records, which only matter as long as they are recent.
 """
 
 from __future__ import annotations
 
+from array import array
 from bisect import bisect_right
-from collections import deque
-from collections.abc import Callable, Collection
-from operator import attrgetter
+from collections.abc import Callable, Collection, Iterator
+from math import inf
 
 from pyswarm.errors import Compacted, ResourceExhausted
 from pyswarm.store.change import Change, Commit
+from pyswarm.store.packing import PackedCommits, pack
 from pyswarm.store.sizes import retained_size
 
 HISTORY_CHANGES_MAX = 100_000
-"""The most changes that the history keeps. They take about 10 MB beyond the objects themselves."""
+"""The most changes that the history keeps."""
 
 HISTORY_BYTES_MAX = 16 * 1024 * 1024
 """The most bytes of replaced and removed objects that the history keeps in memory, not counting its
 newest commit."""
+
+RECENT_CHANGES = 1000  # these are never compressed, so that a watch that keeps up decodes nothing
+
+RUN_CHANGES, RUN_BYTES = 500, 128 * 1024
+"""A run of commits is compressed once it has this many changes, or replaced this many bytes."""
+
+RUN_CHANGES_MAX = 2000  # a run with a very large commit would take too long to compress
+
+PACK_EVERY_S = 0.5
+"""At most one run is compressed in this time. That keeps up with a small application, and limits
+the cost for a busy swarm to about 1 % of a core."""
+
+CHANGE_MEMORY_BYTES = 200  # the least that an uncompressed change takes, with its old object
 
 WATCHES_MAX = 10_000
 """The maximum number of open watches. Each commit wakes all of them, so this limits the duration of
@@ -35,23 +52,31 @@ class CommitHistory:
     def __init__(self, compacted: int, changes_max: int = HISTORY_CHANGES_MAX) -> None:
         self.compacted: int = compacted  # the version of the newest commit that was dropped
         self.changes_max: int = changes_max
-        self._commits: list[Commit] = []
+        # These four have an item for each commit. A compressed commit is represented by its run.
+        self._commits: list[Commit | PackedCommits | None] = []
+        self._versions, self._changes_of, self._bytes_of = array("q"), array("q"), array("q")
         self._first = 0  # the index of the oldest commit kept; older ones are removed in bulk
         self._dropped = 0  # commits removed so far: index + dropped is a watch's cursor
         self._size = 0
         self._bytes = 0  # the size of all commits except the newest
-        self._bytes_of: deque[int] = deque()  # the size of each commit that is kept
+        self._unpacked = 0  # the cursor of the first commit that has not been offered for packing
+        self._packed_at = -inf  # the cluster time of the last attempt
+        self.packed: int = 0  # the version of the newest commit that was compressed
         self._watches: dict[Watch, None] = {}
 
     def append(self, commit: Commit) -> None:
-        """Add a commit, drop old ones and wake the watches."""
-        self._commits.append(commit)
-        self._size += len(commit.changes)
-        if self._bytes_of:
+        """Add a commit, drop or compress old ones and wake the watches."""
+        if self._first < len(self._commits):
             self._bytes += self._bytes_of[-1]
+        self._commits.append(commit)
+        self._versions.append(commit.version)
+        self._changes_of.append(len(commit.changes))
         self._bytes_of.append(retained_size(commit.changes))
+        self._size += len(commit.changes)
         if self._size > self.changes_max or self._bytes > HISTORY_BYTES_MAX:
             self._trim()
+        if self._size > RECENT_CHANGES and abs(commit.stamp - self._packed_at) >= PACK_EVERY_S:
+            self._pack(commit.stamp)
         for watch in tuple(self._watches):
             if watch.wake is not None:
                 watch.wake()
@@ -59,17 +84,54 @@ class CommitHistory:
     def _trim(self) -> None:
         commits = self._commits
         while self._size > self.changes_max or self._bytes > HISTORY_BYTES_MAX:
-            oldest = commits[self._first]
-            commits[self._first] = oldest._replace(changes=())  # frees its objects at once
-            size = self._bytes_of.popleft()
-            self._bytes -= size if self._bytes_of else 0
-            self._size -= len(oldest.changes)
-            self.compacted = oldest.version
-            self._first += 1
+            oldest, self._first = self._first, self._first + 1
+            commits[oldest] = None  # frees its objects at once
+            self._bytes -= self._bytes_of[oldest] if self._first < len(commits) else 0
+            self._size -= self._changes_of[oldest]
+            self.compacted = self._versions[oldest]
         if self._first > len(commits) // 2:
-            del commits[: self._first]
+            for column in commits, self._versions, self._changes_of, self._bytes_of:
+                del column[: self._first]
             self._dropped += self._first
             self._first = 0
+
+    def _pack(self, now: float) -> None:
+        """Compress the oldest run of commits that is not recent, if that saves memory."""
+        self._packed_at = now
+        recent, changes = len(self._commits), 0
+        while changes < RECENT_CHANGES:
+            recent -= 1
+            changes += self._changes_of[recent]
+        start = end = max(self._unpacked - self._dropped, self._first)
+        changes = size = 0
+        while changes < RUN_CHANGES and size < RUN_BYTES:
+            if end >= recent:
+                return
+            changes, size = changes + self._changes_of[end], size + self._bytes_of[end]
+            end += 1
+        self._unpacked = self._dropped + end
+        if changes > RUN_CHANGES_MAX:
+            return
+        run = [_without_records(commit) for commit in self._read(start, end)]
+        if (packed := pack(run, size + changes * CHANGE_MEMORY_BYTES)) is not None:
+            self._commits[start:end] = [packed] * len(run)
+            self.packed = run[-1].version
+
+    def _read(self, start: int, end: int, kinds: frozenset[str] | None = None) -> Iterator[Commit]:
+        """Yield the commits between two indexes. A compressed commit is left empty if it cannot
+        have a change of ``kinds``."""
+        unpacked: dict[int, Commit] = {}
+        for index in range(start, min(end, len(self._commits))):
+            item, version = self._commits[index], self._versions[index]
+            if not isinstance(item, PackedCommits):
+                assert item is not None
+                yield item
+            elif kinds is not None and kinds.isdisjoint(item.kinds):
+                yield Commit(version, 0.0, ())
+            else:
+                if version not in unpacked:
+                    unpacked = item.unpack()
+                yield unpacked[version]
 
     def open(self, watch: Watch, after: int | None, version: int) -> int:
         """Register a watch and return its cursor; see :meth:`Store.watch`."""
@@ -80,22 +142,24 @@ class CommitHistory:
         if after < self.compacted:
             raise self.compacted_error(after)
         self._watches[watch] = None
-        return self._dropped + bisect_right(self._commits, after, key=attrgetter("version"))
+        return self._dropped + bisect_right(self._versions, after)
 
     def close(self, watch: Watch) -> None:
         self._watches.pop(watch, None)
 
-    def since(self, cursor: int, count: int) -> list[Commit] | None:
-        """Return at most ``count`` commits from ``cursor`` on; None if some were dropped."""
+    def since(self, cursor: int, count: int, kinds: frozenset[str] | None) -> list[Commit] | None:
+        """Return at most ``count`` commits from ``cursor`` on; None if some were dropped. Changes
+        that are not of ``kinds`` may be left out."""
         position = cursor - self._dropped
         if position < self._first:
             return None
-        return self._commits[position : position + count]
+        return list(self._read(position, position + count, kinds))
 
-    def after(self, version: int) -> list[Commit]:
-        """Return the commits after ``version`` that are still kept, oldest first."""
-        first = bisect_right(self._commits, version, self._first, key=attrgetter("version"))
-        return self._commits[first:]
+    def after(self, version: int, kinds: frozenset[str] | None = None) -> Iterator[Commit]:
+        """Yield the commits after ``version`` that are still kept, oldest first. Changes that are
+        not of ``kinds`` may be left out."""
+        first = bisect_right(self._versions, version, self._first)
+        return self._read(first, len(self._commits), kinds)
 
     def compacted_error(self, after: int) -> Compacted:
         """Return the error for a watch that starts at a version before the history."""
@@ -104,6 +168,10 @@ class CommitHistory:
             hint="list the objects and watch from the version of that list",
             details={"after": after, "compacted": self.compacted},
         )
+
+
+def _without_records(commit: Commit) -> Commit:
+    return commit._replace(changes=tuple(one for one in commit.changes if one.kind != "request"))
 
 
 class Watch:
@@ -140,7 +208,7 @@ class Watch:
         far behind.
         """
         while True:
-            commits = None if self._ended else self._history.since(self._cursor, count)
+            commits = None if self._ended else self._history.since(self._cursor, count, self.kinds)
             if commits is None:
                 self.close()
                 raise self._history.compacted_error(self.version)
