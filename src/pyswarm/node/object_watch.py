@@ -132,7 +132,7 @@ class ObjectCursor:
         changes = (change for commit in watch.take() for change in commit.changes)
         updates = [update for change in changes for update in self._updates(store, change)]
         is_due = watch.version >= self._reported + BOOKMARK_EVERY
-        if updates or is_due or self._reported < store.recent:
+        if updates or is_due or self._reported < min(store.recent, watch.version):
             updates.append(self._bookmark(watch.version))
         return updates
 
