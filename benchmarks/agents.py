@@ -3,12 +3,14 @@
 The manager runs in this process, over mutual TLS. Other processes run real agents, each with its
 own certificate, connection and session, but without an executor. The agents join, idle at the
 default heartbeat period of 5 s, and then get one task each, which they report as running at once.
-CPU time and memory are those of the manager alone.
+To start sooner, agents share the connections on which they ask for their certificates. CPU time and
+memory are those of the manager alone.
 """
 
 from __future__ import annotations
 
 import os
+import ssl
 import subprocess
 import sys
 import time
@@ -34,23 +36,35 @@ from pyswarm.agent import (
 )
 from pyswarm.ca import JoinToken
 from pyswarm.env import Rng
-from pyswarm.errors import Unavailable
 from pyswarm.executors import CallableExecutor
 from pyswarm.model import NodeDescription, NodeState, Platform, Resources, TaskState
 from pyswarm.model.session import ManagerAddress, ToAgent
-from pyswarm.node.messages import JoinRequest
+from pyswarm.node.messages import JoinReply, JoinRequest
 from pyswarm.runtime import TlsNetwork
 from pyswarm.runtime.tls import joining
+from pyswarm.runtime.tls.credentials import Credentials, joining_context
 
-AGENTS_A_PROCESS = 250
-JOINING_AT_ONCE = 2  # per process; in total fewer than a manager accepts at once
+PROCESSES = 4
+JOINS_A_CONNECTION = 50
 RESOURCES = Resources(nano_cpus=4_000_000_000, memory_bytes=8 << 30)
 ADDR = "127.0.0.2:24477"
 LOOK_S = 0.2
 GIVE_UP_S = 300.0
+UNUSED_CONTEXT = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
 
 
 # -- the agents' processes
+
+
+class OneContext(Credentials):
+    """Credentials that load only the TLS context that an agent uses here, which saves most of the
+    time that it takes to start."""
+
+    def server_context(self) -> ssl.SSLContext:
+        return UNUSED_CONTEXT
+
+    def client_context(self, *, for_traffic: bool = False) -> ssl.SSLContext:
+        return UNUSED_CONTEXT if for_traffic else super().client_context()
 
 
 class Player:
@@ -63,14 +77,19 @@ class Player:
         )
         self.has_session = False
 
-    async def run(self, root: bytes, token: str, limit: trio.CapacityLimiter) -> None:
-        network = TlsNetwork().for_node("127.0.0.3:0", None)
+    async def join(self, manager: joining.ManagerConnection, token: str) -> None:
+        self._network = TlsNetwork().for_node("127.0.0.3:0", None)
         key, csr = joining.new_key_and_csr()
-        wanted = JoinRequest(
-            f"agent {os.getpid()} {self.number}", token, network.advertised, self.description, csr
+        id, addr = f"agent {os.getpid()} {self.number}", self._network.advertised
+        given = await manager.ask(JoinRequest(id, token, addr, self.description, csr), JoinReply)
+        assert given.error is None, given.error
+        self._given = given
+        self._network.credentials = OneContext(
+            key, given.chain, given.root, given.coming, given.as_of
         )
-        async with limit:
-            given, network.credentials = await insist(root, wanted, key)
+
+    async def run(self) -> None:
+        given, network = self._given, self._network
         self._agent = Agent(given.node_id, self.description, Rng(self.number))
         self._news = trio.Event()
         self._door = network.attach(None, lambda: None, self._hear)
@@ -103,22 +122,16 @@ class Player:
         self._news.set()
 
 
-async def insist(root: bytes, wanted: JoinRequest, key: bytes) -> tuple[Any, Any]:
-    """Join the swarm, retrying while the manager is busy."""
-    while True:
-        try:
-            return await joining.join([ADDR], root, wanted, key)
-        except Unavailable:
-            pass
-
-
 async def play(first: int, count: int) -> None:
     token = sys.stdin.readline().strip()
     root, _ = await joining.pinned_root([ADDR], JoinToken.parse(token))
-    limit = trio.CapacityLimiter(JOINING_AT_ONCE)
+    players = [Player(number) for number in range(first, first + count)]
     async with trio.open_nursery() as nursery:
-        for number in range(first, first + count):
-            nursery.start_soon(Player(number).run, root, token, limit)
+        for start in range(0, count, JOINS_A_CONNECTION):
+            async with joining.connect_to_manager(ADDR, joining_context(root)) as manager:
+                for player in players[start : start + JOINS_A_CONNECTION]:
+                    await player.join(manager, token)
+                    nursery.start_soon(player.run)
         await trio.to_thread.run_sync(sys.stdin.readline, abandon_on_cancel=True)
         nursery.cancel_scope.cancel()
 
@@ -141,14 +154,15 @@ async def measure(agents: int = 1000, seconds: float = 30.0) -> list[Row]:
     async with Cluster.init(listen_addr=ADDR, executor=CallableExecutor({})) as cluster:
         _, alone = used()
         token = await cluster.join_token("worker")
+        share = -(-agents // PROCESSES)
         players = [
             subprocess.Popen(  # noqa: ASYNC220 - it takes a moment, before anything is measured
                 command(play, first, count),
                 stdin=subprocess.PIPE,
                 text=True,
             )
-            for first in range(0, agents, AGENTS_A_PROCESS)
-            if (count := min(AGENTS_A_PROCESS, agents - first))
+            for first in range(0, agents, share)
+            if (count := min(share, agents - first))
         ]
         try:
             began, cpu = time.monotonic(), used()[0]
@@ -161,7 +175,7 @@ async def measure(agents: int = 1000, seconds: float = 30.0) -> list[Row]:
                 lambda: sum(node.state is NodeState.READY for node in store.nodes()) == agents + 1
             )
             took = time.monotonic() - began
-            work = f"{agents} agents, TLS, eight at once; sessions beat meanwhile"
+            work = f"{agents} agents, TLS, {PROCESSES} at once; sessions beat meanwhile"
             add("join, all agents", took, "s", work)
             add("CPU of the manager, join", (used()[0] - cpu) / agents * 1e3, "ms/agent", work)
 

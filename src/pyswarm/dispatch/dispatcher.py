@@ -58,6 +58,10 @@ event loop that gets enough CPU time is late by only a few milliseconds."""
 PERIOD_JITTER = 0.1
 """Each answer varies the period by up to this fraction, so that agents do not synchronise (Swarm: 5
 s ± 0.5 s)."""
+GROUPED_FROM_SESSIONS = 200
+GROUPS_PER_PERIOD = 25
+"""With many sessions, the periods are chosen so that heartbeats arrive in groups. Waking up for a
+single heartbeat costs the leader more than answering it."""
 RATE_WINDOW_S = 8.0
 RATE_COUNT = 3
 """After the first registration, a node may register this many times more within the window."""
@@ -141,7 +145,7 @@ class Dispatcher:
     ) -> None:
         """Begin the session of a registered node and send it all its assignments."""
         old = self._sessions.get(node.id)
-        period = self._next_period()
+        period = self._next_period(now)
         session = Session(
             new_id(self._rng),
             node.id,
@@ -176,7 +180,7 @@ class Dispatcher:
             return
         if (attempts := self._attempts.get(node_id)) is not None:
             attempts.has_worked = True
-        session.period = self._next_period()
+        session.period = self._next_period(now)
         session.deadline = now + GRACE_PERIODS * session.period
         self._set_deadline(node_id, session.deadline)
         answer = HeartbeatAnswer(session.id, session.period, session.sent, session.changes)
@@ -424,9 +428,15 @@ class Dispatcher:
         downgraded = within(message, session.format)
         self.out.append(ToNode(session.node_id, session.addr, downgraded))
 
-    def _next_period(self) -> float:
+    def _next_period(self, now: float) -> float:
         jitter = self._period * PERIOD_JITTER
-        return self._rng.uniform(self._period - jitter, self._period + jitter)
+        shortest = self._period - jitter
+        period = self._rng.uniform(shortest, self._period + jitter)
+        if len(self._sessions) < GROUPED_FROM_SESSIONS:
+            return period
+        step = self._period / GROUPS_PER_PERIOD
+        period -= (now + period) % step
+        return period if period >= shortest else period + step
 
     def _set_deadline(self, node_id: str, deadline: float) -> None:
         self._deadline_of[node_id] = deadline, self._overslept_s

@@ -1,15 +1,15 @@
 """One TLS connection between two nodes, used in both directions.
 
-A connection runs three tasks. The writer sends fragments from the queue, the reader delivers
-complete messages, and the keepalive task finds connections that are *half open*: the other host
-disappeared without closing them. Any error ends the connection, and the endpoint opens a new
+A connection runs two tasks. The writer sends fragments from the queue, and the reader delivers
+complete messages. One further task for all connections finds those that are *half open*: the other
+host disappeared without closing them. Any error ends the connection, and the endpoint opens a new
 connection.
 """
 
 from __future__ import annotations
 
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 import trio
@@ -18,6 +18,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from pyswarm.ca.certificate import load_bundle
 from pyswarm.errors import InvalidArgument
 from pyswarm.ioutil.channel import Channel
+from pyswarm.ioutil.clock import wall_time
 from pyswarm.ioutil.concurrency import BurstHint
 from pyswarm.model import Identity
 from pyswarm.runtime.tls import wire
@@ -28,8 +29,13 @@ from pyswarm.runtime.tls.frames import FRAGMENT_BYTES_MAX, FrameReader, SendQueu
 HANDSHAKE_S = 5.0
 """The timeout of the TLS handshake and one message each way, which take a few milliseconds."""
 
-KEEPALIVE_S = 3.0  # the time without a message after which this side sends a ping
-SILENT_S = 10.0  # the time after which a silent peer is considered gone: three pings are missing
+KEEPALIVE_S = 6.0
+"""The time without a message after which this side sends a ping. It exceeds the default period of
+an agent's heartbeats, so that a session needs no pings. Earlier releases end a connection after 10
+seconds of silence."""
+
+CHECKS_PER_KEEPALIVE = 6
+SILENT_S = 12.0  # the time after which a silent peer is considered gone
 STALL_S = 20.0  # the connection ends if the peer takes longer than this to read 64 KiB
 IDLE_S = 300.0
 """A connection that carried no message for this long is closed; the next message opens a new
@@ -174,20 +180,17 @@ class PeerConnection:
 
     # -- lifecycle
 
-    async def run(
-        self, on_message: Callable[[PeerConnection, bytes], None], wall: Callable[[], float]
-    ) -> None:
-        """Run until either side ends the connection. Raises no errors.
+    async def run(self, on_message: Callable[[PeerConnection, bytes], None]) -> None:
+        """Run until either side ends the connection. Raises no errors. The caller also has to run
+        :func:`keep_alive`.
 
         ``on_message`` receives every message; it raises ``PeerRefused`` or ``InvalidArgument`` to
         end the connection.
         """
         with self._scope:
             async with trio.open_nursery() as nursery:
-                for task in (self._read, self._write):
-                    nursery.start_soon(self._until_broken, task, on_message)
-                await self._keep_alive(wall)
-                nursery.cancel_scope.cancel()
+                nursery.start_soon(self._until_broken, self._write, on_message)
+                await self._until_broken(self._read, on_message)
 
     async def _until_broken(self, task: Any, on_message: Any) -> None:
         try:
@@ -218,19 +221,17 @@ class PeerConnection:
                 await trio.sleep(RETIRE_S)
                 return
 
-    async def _keep_alive(self, wall: Callable[[], float]) -> None:
-        """Send pings, and end a connection whose peer is silent."""
-        while True:
-            await trio.sleep(KEEPALIVE_S / 2)
-            now = trio.current_time()
-            if now - self.last_received_at > SILENT_S or now - self.last_message_at > IDLE_S:
-                return
-            if self.identity is None and now - self.opened_at > ANONYMOUS_S:
-                return
-            if wall() > self.valid_until:
-                return
-            if now - self.last_sent_at >= KEEPALIVE_S and not self.queue:
-                self.put(Ping())
+    def check(self, now: float, wall: float) -> None:
+        """End the connection if it is silent, unused or expired. Otherwise send a ping if due."""
+        if (
+            now - self.last_received_at > SILENT_S
+            or now - self.last_message_at > IDLE_S
+            or (self.identity is None and now - self.opened_at > ANONYMOUS_S)
+            or wall > self.valid_until
+        ):
+            self.cancel()
+        elif now - self.last_sent_at >= KEEPALIVE_S and not self.queue:
+            self.put(Ping())
 
     def retire(self) -> None:
         """Finish sending the current message and then close, because this connection has been
@@ -256,3 +257,17 @@ class PeerConnection:
         """Close the socket."""
         self._is_idle = False
         self.channel.close()
+
+
+async def keep_alive(connections: Callable[[], Iterable[PeerConnection]]) -> None:
+    """Check running connections until cancelled. A timer for each would cost a manager with many
+    agents more than their heartbeats do."""
+    interval = KEEPALIVE_S / CHECKS_PER_KEEPALIVE
+    while True:
+        due = trio.current_time() + interval
+        await trio.sleep_until(due)
+        if trio.current_time() > due + interval:
+            await trio.sleep(interval)  # this process was stalled, and first reads what has arrived
+        now, wall = trio.current_time(), wall_time()
+        for connection in connections():
+            connection.check(now, wall)

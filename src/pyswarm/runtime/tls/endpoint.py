@@ -38,7 +38,12 @@ from pyswarm.node.join import REMOVED_CODE
 from pyswarm.node.messages import RaftPacket
 from pyswarm.runtime.network import OnBroken, Receive
 from pyswarm.runtime.tls import wire
-from pyswarm.runtime.tls.connection import CONNECTION_ERRORS, PeerConnection, PeerRefused
+from pyswarm.runtime.tls.connection import (
+    CONNECTION_ERRORS,
+    PeerConnection,
+    PeerRefused,
+    keep_alive,
+)
 from pyswarm.runtime.tls.credentials import Credentials
 from pyswarm.runtime.tls.exchange import (
     FormChallenge,
@@ -66,10 +71,10 @@ normal handshakes are short."""
 ANONYMOUS_PEERS_MAX = 64
 """The limit of concurrent callers without a certificate. Beyond it the oldest caller is dropped."""
 
-MEMBERS_MAX = 4096
-"""The limit of connections to members: twice what a thousand agents and their managers need."""
+MEMBERS_MAX = 16_384
+"""The limit of connections to members: enough for 5,000 agents that all replace theirs at once."""
 
-LINKS_MAX = 4096  # links to peers; beyond that, idle links are dropped
+LINKS_MAX = 16_384  # links to peers; beyond that, idle links are dropped
 ANONYMOUS = "stranger:"  # the prefix of the placeholder addresses of callers without a certificate
 
 CONNECT_ERRORS = (*CONNECTION_ERRORS, PeerRefused, InvalidArgument, ValueError)
@@ -139,6 +144,7 @@ class TlsEndpoint:
         self._anonymous_peers: dict[str, PeerConnection] = {}
         self._handshakes: dict[PeerConnection, trio.CancelScope] = {}
         self._members: dict[PeerConnection, None] = {}
+        self._managers: dict[PeerConnection, None] = {}  # those of the members that are managers
         self._next_anonymous = 0
         self._rng = Rng(int.from_bytes(system_entropy(16), "big"))
         self._nursery: trio.Nursery | None = None
@@ -234,6 +240,7 @@ class TlsEndpoint:
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             nursery.start_soon(self._listen, nursery)
+            nursery.start_soon(keep_alive, self._connections)
             try:
                 yield
                 await self._drain()
@@ -244,8 +251,11 @@ class TlsEndpoint:
     async def _drain(self) -> None:
         """Send the last messages of a stopping node."""
         async with trio.open_nursery() as nursery:
-            for connection in [*self._members, *self._anonymous_peers.values()]:
+            for connection in self._connections():
                 nursery.start_soon(connection.drain)
+
+    def _connections(self) -> list[PeerConnection]:
+        return [*self._members, *self._anonymous_peers.values()]
 
     # -- links
 
@@ -276,9 +286,9 @@ class TlsEndpoint:
         link = self._by_addr.get(addr)
         if link is not None:
             return link
-        for connection in self._members:
+        for connection in self._managers:
             peer = connection.identity
-            if peer is not None and peer.is_manager and connection.hello.addr == addr:
+            if peer is not None and connection.hello.addr == addr:
                 return self._by_node.get(peer.node_id)
         return None
 
@@ -409,10 +419,13 @@ class TlsEndpoint:
     async def _run_connection(self, link: PeerLink | None, connection: PeerConnection) -> None:
         """Run a connection from its handshake to its end."""
         self._members[connection] = None
+        if connection.identity is not None and connection.identity.is_manager:
+            self._managers[connection] = None
         try:
-            await connection.run(self._on_message, wall_time)
+            await connection.run(self._on_message)
         finally:
             self._members.pop(connection, None)
+            self._managers.pop(connection, None)
             if link is not None and link.connection is connection:
                 link.connection = None
                 link.queue = SendQueue()
@@ -487,7 +500,7 @@ class TlsEndpoint:
         """
         peer = connection.identity
         assert peer is not None
-        for other in list(self._members):
+        for other in list(self._members if peer.is_manager else self._managers):
             if other.hello.addr != connection.hello.addr or other.identity is None:
                 continue
             if other.identity.node_id == peer.node_id:
@@ -506,7 +519,7 @@ class TlsEndpoint:
         connection.addr = f"{ANONYMOUS}{self._next_anonymous}"
         self._anonymous_peers[connection.addr] = connection
         try:
-            await connection.run(self._on_message, wall_time)
+            await connection.run(self._on_message)
         finally:
             self._anonymous_peers.pop(connection.addr, None)
             connection.close()

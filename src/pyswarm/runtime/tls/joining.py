@@ -36,7 +36,12 @@ from pyswarm.node.manager import MANAGER_COUNT_KEY
 from pyswarm.node.messages import JoinReply, JoinRequest
 from pyswarm.runtime.tls import wire
 from pyswarm.runtime.tls.clocks import check_clock
-from pyswarm.runtime.tls.connection import CONNECTION_ERRORS, PeerConnection, PeerRefused
+from pyswarm.runtime.tls.connection import (
+    CONNECTION_ERRORS,
+    PeerConnection,
+    PeerRefused,
+    keep_alive,
+)
 from pyswarm.runtime.tls.credentials import Credentials, joining_context
 from pyswarm.runtime.tls.endpoint import describe_failure
 from pyswarm.runtime.tls.exchange import Hello, RootRequest, RootResponse
@@ -115,11 +120,12 @@ async def connect_to_manager(
 
     async def run() -> None:
         async with send:
-            await connection.run(on_message, wall_time)
+            await connection.run(on_message)
 
     refusal: SwarmError | None = None
     async with trio.open_nursery() as nursery:
         nursery.start_soon(run)
+        nursery.start_soon(keep_alive, lambda: [connection])
         try:
             yield ManagerConnection(connection, receive)
         except SwarmError as error:
