@@ -9,6 +9,9 @@ Each row has the resident memory, the number of objects that the garbage collect
 files, threads, the size of the state directory and the share of one core that was used. The last
 row compares the peak in the last third of the run with the peak before. Memory rises until the
 watch history is full, and the log adds a sawtooth, since it is compacted every 10,000 entries.
+
+The payloads are random, so the history cannot compress them. ``--callers 10`` accelerates the run:
+that many cycles run at once without pauses, and each still counts as ``--period`` seconds.
 """
 
 from __future__ import annotations
@@ -19,9 +22,8 @@ import os
 import tempfile
 import threading
 from collections.abc import Iterator
-from itertools import count
 from pathlib import Path
-from time import monotonic, process_time
+from time import process_time
 from typing import Any
 
 import harness
@@ -30,10 +32,11 @@ from harness import Row, row
 from harness.processes import Child, answer, free_ports, memory_bytes
 
 from pyswarm import CallableExecutor, Cluster, Converged, TaskContext
+from pyswarm.store import records
 
 MANAGER, WORKER = "127.0.4.1", "127.0.4.2"
 TIMEOUT_S = 120.0
-PAYLOAD_BYTES = 20 * 1024  # removed payloads fill the watch history within 400 cycles
+REQUESTS_A_CYCLE = 12
 
 
 async def idle(task: TaskContext) -> None:
@@ -49,10 +52,10 @@ async def converge(service: Any) -> None:
     assert isinstance(outcome, Converged), outcome
 
 
-async def cycle(cluster: Cluster, name: str, port: int) -> None:
+async def cycle(cluster: Cluster, name: str, port: int, size: int) -> None:
     network = await cluster.networks.create(name)
-    secret = await cluster.secrets.create(name, os.urandom(PAYLOAD_BYTES))
-    config = await cluster.configs.create(name, os.urandom(PAYLOAD_BYTES))
+    secret = await cluster.secrets.create(name, os.urandom(size))
+    config = await cluster.configs.create(name, os.urandom(size))
     uses = {"networks": [name], "secrets": [name], "configs": [name], "ports": [f"{port}:80"]}
     web = await cluster.services.create(name, image="idle", replicas=2, update_monitor=0.01, **uses)
     await converge(web)
@@ -81,10 +84,12 @@ def sample(state_dir: Path) -> dict[str, float]:
     }
 
 
-async def churn(state_dir: str, period: float, every_s: float) -> None:
+async def churn(state_dir: str, period: float, every_s: float, size: int, callers: int) -> None:
     """Run cycles until the process is killed, and report a sample every ``every_s`` seconds."""
     logging.disable(logging.WARNING)
-    images, (port,) = {"idle": idle, "finish": finish}, free_ports(1)
+    images, ports = {"idle": idle, "finish": finish}, free_ports(callers or 1)
+    if callers:  # records expire by the clock, so keep only as many as the ordinary pace would
+        records.REQUESTS_MAX = int(REQUESTS_A_CYCLE * records.REQUEST_SECONDS / period)
     async with Cluster.init(
         state_dir=state_dir, listen_addr=f"{MANAGER}:0", executor=CallableExecutor(images)
     ) as cluster:
@@ -92,23 +97,34 @@ async def churn(state_dir: str, period: float, every_s: float) -> None:
         async with Cluster.join(
             cluster.addr, token, listen_addr=f"{WORKER}:0", executor=CallableExecutor(images)
         ):
-            began, cpu, samples = monotonic(), process_time(), 1
-            for number in count(1):
-                next_cycle = trio.current_time() + period
-                await cycle(cluster, f"churn-{number}", port)
-                if (elapsed := monotonic() - began) >= samples * every_s:
+            cpu, samples, cycles = process_time(), 1, 0
+            while True:
+                next_cycle = trio.current_time() + (0 if callers else period)
+                async with trio.open_nursery() as nursery:
+                    for port in ports:
+                        cycles += 1
+                        nursery.start_soon(cycle, cluster, f"churn-{cycles}", port, size)
+                if (elapsed := cycles * period) >= samples * every_s:
                     share = (process_time() - cpu) / elapsed
-                    answer({**sample(Path(state_dir)), "cycles": number, "core_share": share})
+                    is_full = cluster._store_backend.store.compacted > 0
+                    figures = {"cycles": cycles, "core_share": share, "is_history_full": is_full}
+                    answer(sample(Path(state_dir)) | figures)
                     samples += 1
                 await trio.sleep_until(next_cycle)
 
 
-def measure(minutes: float = 60.0, period: float = 4.0, samples: int = 30) -> Iterator[Row]:
+def measure(
+    minutes: float = 120.0,
+    period: float = 4.0,
+    samples: int = 30,
+    payload_kib: int = 1,
+    callers: int = 0,
+) -> Iterator[Row]:
     every, memory = minutes / samples, []
-    workload = f"one cycle every {period:g} s"
+    workload = f"one cycle every {period:g} s, payloads of {payload_kib} KiB"
     with (
         tempfile.TemporaryDirectory(prefix="pyswarm-churn-") as state_dir,
-        Child(churn, state_dir, period, every * 60) as nodes,
+        Child(churn, state_dir, period, every * 60, payload_kib * 1024, callers) as nodes,
     ):
         for number in range(1, samples + 1):
             found = nodes.read(every * 60 + period + TIMEOUT_S)
