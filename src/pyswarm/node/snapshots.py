@@ -107,6 +107,8 @@ class Snapshots:
             is_new = applied != self._checked_index
             if is_new and self._saving is None and self._is_due(store, applied, now):
                 self._taker, self.is_taking = SnapshotTaker(store, applied), True
+        elif self._replica.entry(taker.index) is None:  # the leader's snapshot has just arrived
+            self._taker, self.is_taking = None, False
         elif taker.step():
             self._taker, self.is_taking = None, False
             self._saving = self._replica.snapshot_at(taker.index, taker.chunks)

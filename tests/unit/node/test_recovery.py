@@ -257,3 +257,19 @@ def test_a_long_log_is_applied_over_several_steps(
     assert len(counts) > 5
     cluster.settle()
     cluster.check()
+
+
+def test_a_snapshot_in_progress_is_dropped_when_the_leaders_snapshot_arrives() -> None:
+    cluster = SteppedCluster.formed(3, spec=small_log())
+    cluster.cut_off("m3")
+    create(cluster, *numbered(0, 20))
+    follower = cluster["m3"].node.manager
+    follower.snapshots.require_at(follower.replica.applied_index)
+    follower.snapshots.index = 0
+    follower.work(cluster.now)
+    assert follower.snapshots.is_taking
+    # Raft replaces its log on the last chunk, one step before the manager learns of it.
+    follower.replica._s.log.restore(cluster["m1"].node.manager.replica._s.snapshot)
+    count = follower.snapshots.count
+    follower.work(cluster.now)
+    assert not follower.snapshots.is_taking and follower.snapshots.count == count
