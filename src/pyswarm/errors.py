@@ -1,4 +1,4 @@
-"""Every public exception of pyswarm. All errors derive from :class:`SwarmError`.
+"""Every public exception of pyswarm. The errors that callers get derive from :class:`SwarmError`.
 
 Each class is one kind of failure. It has a ``code`` (as in gRPC), which APIs map to their own
 status codes, and can have a ``hint``: what the user can do next. Handle errors by class or code,
@@ -92,6 +92,7 @@ __all__ = [
     "PortsExhausted",
     "VxlanIdsExhausted",
     "TemplateError",
+    "TemplateFailure",
     "UnprovedWarning",
     "CODES",
     "WriteOutcome",
@@ -812,6 +813,11 @@ class TemplateError(InvalidArgument):
         return TemplateError(
             f"{what}: {self.message}", line=self.line, column=self.column, hint=self.hint
         )
+
+
+class TemplateFailure(Exception):
+    """Raise this from a template's function or look-up. The caller gets a :class:`TemplateError`
+    with its message and its position in the template."""
 
 
 # -- Placement tests -------------------------------------------------------------------------------

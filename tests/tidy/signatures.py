@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import inspect
+import re
 import sys
 import typing
 from collections.abc import Iterator
@@ -15,10 +16,11 @@ import attrs
 
 from pyswarm._util.exports import defining_module
 from tidy import import_rules
+from tidy.source import ROOT
 
 PUBLIC_MODULES = import_rules.PUBLIC_PACKAGES | {
     *("pyswarm.errors", "pyswarm.model.requests", "pyswarm.model.session"),
-    "pyswarm.testing.executors",
+    *("pyswarm.testing.behaviours", "pyswarm.testing.executors"),
 }
 """``pyswarm.blocking`` is derived from these, so its signatures are theirs."""
 
@@ -39,6 +41,12 @@ INTERNAL_MEMBERS = {
     *("ClusterState.shape", "ClusterState.is_cached", "Scheduler.reason"),
     *("MemoryNetwork.detach", "TaskGroup.__init__"),
 }
+
+
+def reference_modules() -> list[str]:
+    """Return the modules that the API reference documents."""
+    pages = "".join(page.read_text(encoding="utf-8") for page in ROOT.glob("docs/api/*.rst"))
+    return sorted({"pyswarm", *re.findall(r"automodule:: (\S+)", pages)})
 
 
 def public_names(module: str) -> dict[str, Any]:

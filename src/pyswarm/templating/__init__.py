@@ -7,7 +7,7 @@ service). :func:`expand` can be used alone. Importing this package does not load
 """
 
 from pyswarm._util.exports import export_classes
-from pyswarm.errors import TemplateError
+from pyswarm.errors import TemplateError, TemplateFailure
 
 from .engine import STEPS_MAX, Lookup, check, expand
 from .formats import OUTPUT_MAX
@@ -20,7 +20,9 @@ from .task import (
     expand_task,
     task_context,
 )
-from .values import Failure, Struct
+from .values import Struct
+
+Failure = TemplateFailure  # the released name
 
 __all__ = [
     "DRIVER", "Failure", "Lookup", "OUTPUT_MAX", "STEPS_MAX", "Struct", "TemplateError", "check",

@@ -15,12 +15,12 @@ from typing import TYPE_CHECKING, NoReturn
 
 import attrs
 
-from pyswarm.errors import TemplateError
+from pyswarm.errors import TemplateError, TemplateFailure
 from pyswarm.templating.errors import line_and_column
 from pyswarm.templating.formats import OUTPUT_MAX
 from pyswarm.templating.functions import BUILTINS, LAZY, MANY, text_of
 from pyswarm.templating.lexer import Lexer
-from pyswarm.templating.values import Failure, field_of, show
+from pyswarm.templating.values import field_of, show
 
 if TYPE_CHECKING:
     from jinja2 import Environment, Template
@@ -33,7 +33,7 @@ CACHED_TEXT_MAX = 4096
 CACHE_MAX = 512  # the most cached templates; services reuse the same few templates
 NAME = "expansion"  # the name of every template in Swarm's error messages
 Lookup = Callable[[str], str]
-"""A custom function from string to string. It reports errors as :class:`Failure`."""
+"""A custom function from string to string. It reports errors as :class:`TemplateFailure`."""
 
 
 @attrs.frozen(eq=False)
@@ -167,7 +167,7 @@ class _Run:
             self._spend()
             try:
                 value = field_of(value, name)
-            except Failure as failure:
+            except TemplateFailure as failure:
                 self.fail(site, str(failure))
         return value
 
@@ -182,7 +182,7 @@ class _Run:
         self._spend(sum(len(arg) for arg in args if isinstance(arg, str)))
         try:
             value = function(*args)
-        except Failure as failure:
+        except TemplateFailure as failure:
             self.fail(whole, f"error calling {name}: {failure}")
         self._spend(len(value) if isinstance(value, str) else 0)
         return value

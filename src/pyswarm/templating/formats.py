@@ -10,8 +10,9 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 
+from pyswarm.errors import TemplateFailure
 from pyswarm.templating.lexer import go_quote, unicode_name
-from pyswarm.templating.values import Failure, show_nested, type_of
+from pyswarm.templating.values import show_nested, type_of
 
 WIDTH_MAX = 10_000  # Go allows a million; host names and variables need far less
 OUTPUT_MAX = 1 << 20
@@ -22,7 +23,7 @@ _DIRECTIVE = re.compile(r"%([-+# 0]*)(\d+|\*)?(?:\.(\d+|\*)?)?(.)?", re.DOTALL)
 
 
 def sprintf(form: str, values: Sequence[object]) -> str:
-    """Format ``values`` by ``form``. Raises :class:`Failure` if the output is too long."""
+    """Format ``values`` by ``form``. Raises :class:`TemplateFailure` if the output is too long."""
     parts: list[str] = []
     used_count = end = size = 0
     for match in _DIRECTIVE.finditer(form):
@@ -32,7 +33,7 @@ def sprintf(form: str, values: Sequence[object]) -> str:
         parts.append(text)
         size += len(text)
         if size > OUTPUT_MAX:
-            raise Failure("too much output")
+            raise TemplateFailure("too much output")
     parts.append(form[end:])
     if used_count < len(values):
         extra = ", ".join(

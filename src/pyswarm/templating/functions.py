@@ -1,8 +1,8 @@
 """The functions that a template can call: Go's own, and Swarm's ``join``, ``upper`` and ``lower``.
 
-Each function takes plain data and returns plain data, or raises :class:`Failure`; the engine adds
-the position in the template. ``and`` and ``or`` do not evaluate all of their arguments, so
-``translate`` implements them.
+Each function takes plain data and returns plain data, or raises :class:`TemplateFailure`; the
+engine adds the position in the template. ``and`` and ``or`` do not evaluate all of their arguments,
+so ``translate`` implements them.
 """
 
 from __future__ import annotations
@@ -10,8 +10,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from urllib.parse import quote_plus
 
+from pyswarm.errors import TemplateFailure
 from pyswarm.templating.formats import sprintf
-from pyswarm.templating.values import Failure, is_true, show_nested, type_of
+from pyswarm.templating.values import is_true, show_nested, type_of
 
 Function = Callable[..., object]
 
@@ -20,15 +21,15 @@ MANY = 1 << 30  # for functions without an upper limit of arguments
 
 def text_of(value: object) -> str:
     if not isinstance(value, str):
-        raise Failure(f"wrong type for value; expected string; got {type_of(value)}")
+        raise TemplateFailure(f"wrong type for value; expected string; got {type_of(value)}")
     return value
 
 
 def number_of(value: object) -> int:
     if isinstance(value, bool) or not isinstance(value, int):
         if value is None:
-            raise Failure("cannot index slice/array with nil")
-        raise Failure(f"cannot index slice/array with type {type_of(value)}")
+            raise TemplateFailure("cannot index slice/array with nil")
+        raise TemplateFailure(f"cannot index slice/array with type {type_of(value)}")
     return value
 
 
@@ -46,7 +47,9 @@ def length(value: object) -> int:
         return len(octets(value))
     if isinstance(value, (Mapping, Sequence)):
         return len(value)
-    raise Failure("len of nil pointer" if value is None else f"len of type {type_of(value)}")
+    raise TemplateFailure(
+        "len of nil pointer" if value is None else f"len of type {type_of(value)}"
+    )
 
 
 def index(value: object, *keys: object) -> object:
@@ -58,37 +61,37 @@ def index(value: object, *keys: object) -> object:
 
 def _indexed(value: object, key: object) -> object:
     if value is None:
-        raise Failure("index of untyped nil")
+        raise TemplateFailure("index of untyped nil")
     if isinstance(value, Mapping):
         if not isinstance(key, str):
-            raise Failure(f"value has type {type_of(key)}; should be string")
+            raise TemplateFailure(f"value has type {type_of(key)}; should be string")
         return value.get(key, "" if type_of(value) == "map[string]string" else None)
     if isinstance(value, (str, Sequence)):
         row: Sequence[object] = octets(value) if isinstance(value, str) else value
         position = number_of(key)
         if not 0 <= position < len(row):
-            raise Failure(f"index out of range: {position}")
+            raise TemplateFailure(f"index out of range: {position}")
         return row[position]
-    raise Failure(f"can't index item of type {type_of(value)}")
+    raise TemplateFailure(f"can't index item of type {type_of(value)}")
 
 
 def slice_value(value: object, *bounds: object) -> object:
     """Return x[1:2] for ``slice x 1 2``."""
     if value is None:
-        raise Failure("slice of untyped nil")
+        raise TemplateFailure("slice of untyped nil")
     if not isinstance(value, (str, Sequence)):
-        raise Failure(f"can't slice item of type {type_of(value)}")
+        raise TemplateFailure(f"can't slice item of type {type_of(value)}")
     if len(bounds) > 3 - isinstance(value, str):
         what = "cannot 3-index slice a string" if isinstance(value, str) else "too many slice"
-        raise Failure(what if isinstance(value, str) else f"{what} indexes: {len(bounds)}")
+        raise TemplateFailure(what if isinstance(value, str) else f"{what} indexes: {len(bounds)}")
     row: Sequence[object] = octets(value) if isinstance(value, str) else value
     numbers = [number_of(bound) for bound in bounds]
     for number in numbers:
         if not 0 <= number <= len(row):
-            raise Failure(f"index out of range: {number}")
+            raise TemplateFailure(f"index out of range: {number}")
     start, end = (*numbers, *(0, len(row))[len(numbers) :])[:2] if len(numbers) < 2 else numbers[:2]
     if start > end:
-        raise Failure(f"invalid slice index: {start} > {end}")
+        raise TemplateFailure(f"invalid slice index: {start} > {end}")
     part = row[start:end]
     return text_from(part) if isinstance(part, bytes) else part
 
@@ -96,19 +99,19 @@ def slice_value(value: object, *bounds: object) -> object:
 def _comparable_type(value: object) -> str:
     kind = type_of(value)
     if kind not in ("bool", "int", "float64", "string"):
-        raise Failure("invalid type for comparison")
+        raise TemplateFailure("invalid type for comparison")
     return kind
 
 
 def equal(first: object, *others: object) -> bool:
     if not others:
-        raise Failure("missing argument for comparison")
+        raise TemplateFailure("missing argument for comparison")
     if first is None or None in others:
         return any(first is other for other in others)
     kind = _comparable_type(first)
     for other in others:
         if _comparable_type(other) != kind:
-            raise Failure("incompatible types for comparison")
+            raise TemplateFailure("incompatible types for comparison")
         if first == other:
             return True
     return False
@@ -117,9 +120,9 @@ def equal(first: object, *others: object) -> bool:
 def less(first: object, second: object) -> bool:
     kind = _comparable_type(first)
     if kind != _comparable_type(second):
-        raise Failure("incompatible types for comparison")
+        raise TemplateFailure("incompatible types for comparison")
     if kind == "bool":
-        raise Failure("invalid type for comparison")
+        raise TemplateFailure("invalid type for comparison")
     return bool(first < second)  # type: ignore[operator]
 
 

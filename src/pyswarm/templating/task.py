@@ -17,13 +17,13 @@ from typing import Any
 
 import attrs
 
-from pyswarm.errors import TemplateError
+from pyswarm.errors import TemplateError, TemplateFailure
 from pyswarm.model import ContainerSpec, Mount, Task, replace
 from pyswarm.model.labels import Labels
 from pyswarm.model.objects import NodeDescription
 from pyswarm.templating.engine import Lookup, check, expand
 from pyswarm.templating.lexer import go_quote
-from pyswarm.templating.values import Failure, Struct
+from pyswarm.templating.values import Struct
 
 DRIVER = "golang"
 """The name of the only template driver."""
@@ -204,7 +204,7 @@ def expand_payload(
     def payload(kind: str, known: Mapping[str, bytes]) -> Lookup:
         def find(target: str) -> str:
             if target not in known:
-                raise Failure(f"{kind} target {target} not found")
+                raise TemplateFailure(f"{kind} target {target} not found")
             return _text(known[target])
 
         return find

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from pyswarm.errors import TemplateFailure
 from pyswarm.templating.lexer import go_quote
 
 
@@ -23,10 +24,6 @@ class Struct:
 
     def __repr__(self) -> str:
         return f"<{self.type_name}>"
-
-
-class Failure(Exception):
-    """A function or look-up failed; the engine adds the position in the template."""
 
 
 def type_of(value: object) -> str:
@@ -50,7 +47,7 @@ def type_of(value: object) -> str:
         case Sequence():
             plain = all(isinstance(item, str) for item in value)
             return "[]string" if plain else "[]interface {}"
-    raise Failure(f"templates do not support values of type {type(value).__name__}")
+    raise TemplateFailure(f"templates do not support values of type {type(value).__name__}")
 
 
 def field_of(value: object, name: str) -> object:
@@ -62,10 +59,10 @@ def field_of(value: object, name: str) -> object:
         case Mapping():
             if name in value:
                 return value[name]
-            raise Failure(f"map has no entry for key {go_quote(name)}")
+            raise TemplateFailure(f"map has no entry for key {go_quote(name)}")
         case None:
-            raise Failure(f"nil data; no entry for key {go_quote(name)}")
-    raise Failure(f"can't evaluate field {name} in type {type_of(value)}")
+            raise TemplateFailure(f"nil data; no entry for key {go_quote(name)}")
+    raise TemplateFailure(f"can't evaluate field {name} in type {type_of(value)}")
 
 
 def is_true(value: object) -> bool:
@@ -98,7 +95,7 @@ def show_nested(value: object) -> str:
             return "map[" + " ".join(entries) + "]"
         case Sequence():
             return "[" + " ".join(map(show_nested, value)) + "]"
-    raise Failure(f"can't print a value of type {type(value).__name__}")
+    raise TemplateFailure(f"can't print a value of type {type(value).__name__}")
 
 
 def show_float(value: float) -> str:

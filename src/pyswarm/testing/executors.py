@@ -40,14 +40,13 @@ from pyswarm.agent import (
 from pyswarm.model.objects import Task
 from pyswarm.model.specs import ContainerSpec, Mount, TaskSpec, VolumeOptions
 from pyswarm.model.states import MountType, TaskState
-from pyswarm.testing.behaviours import (
-    Behaviours as Behaviours,
-    CallableBehaviours as CallableBehaviours,
-    ShellBehaviours as ShellBehaviours,
-)
+from pyswarm.testing.behaviours import Behaviours, CallableBehaviours, ShellBehaviours
 
 __all__ = [
     "CHECK_SECONDS_MAX",
+    "Behaviours",
+    "CallableBehaviours",
+    "ShellBehaviours",
     "MakeExecutor",
     "Bench",
     "Check",
