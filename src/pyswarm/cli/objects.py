@@ -26,7 +26,8 @@ from pyswarm.machine import Caller
 
 @attrs.frozen
 class _AnySpec:
-    """Stands in for an application's class; ``to_dict`` returns the stored spec regardless."""
+    """A placeholder for the application's class. ``to_dict`` does not need the real class to return
+    the stored spec."""
 
 
 @click.command()

@@ -149,7 +149,7 @@ def _key_or_entry(option: ListOption, item: Any, present: Present) -> Removals:
     for entry in option.parse(item):
         same_key = present.by_key.get(key := option.key(entry), [])
         matches = [other for other in same_key if other == entry]
-        # The value is not shown, because that of a variable may be a password.
+        # The value is not shown, because an environment variable may hold a password.
         yield describe_key(key) + (" with that value" if same_key and not matches else ""), matches
 
 
@@ -160,7 +160,7 @@ def removed_constraints(option: ListOption, item: Any, present: Present) -> Remo
 
 
 def removed_hosts(option: ListOption, item: Any, present: Present) -> Removals:
-    """Select a host entry, or all entries that are for one name alone."""
+    """Select a host entry, or all entries whose only name is the given one."""
     (text,) = text_entries(item)
     of_name = (same for line, same in present.by_key.items() if line.split()[1:] == [text])
     yield text, present.by_key.get(host_key(text)) or [entry for same in of_name for entry in same]
@@ -180,7 +180,7 @@ def removed_mounts(option: ListOption, item: Any, present: Present) -> Removals:
 
 
 def removed_ports(option: ListOption, item: Any, present: Present) -> Removals:
-    """Select the ports that have everything the argument states.
+    """Select the ports that match every field that the argument specifies.
 
     As in Docker, a target port alone selects all its published ports, and ingress is the default
     mode. If the argument has no mode and matches no ingress port, it selects host ports.
@@ -282,7 +282,8 @@ class ListOption:
             raise InvalidArgument(f"invalid {self.what}: {type(item).__name__}") from None
 
     def removal_key(self, item: Any) -> Any:
-        """Return the key that an argument of the remove option is, or has."""
+        """Return the key for an argument of the remove option, which is either a key or an
+        entry."""
         try:
             return self.key(self.entries(item)[0])
         except InvalidArgument:

@@ -36,7 +36,7 @@ from pyswarm.storage.files import SystemFiles
 
 T = TypeVar("T")
 
-THREADS_MAX = 16  # requests in flight, including those that were given up but still hang
+THREADS_MAX = 16  # requests in flight, including those that timed out but still block
 REQUEST_TIMEOUT_S = 60.0
 ERROR_CHARACTERS_MAX = 400
 

@@ -45,7 +45,8 @@ ADVICE: Mapping[str, str] = {
     "service": "`pyswarm explain` shows the details",
     "object-stuck": "see its controller's log; `pyswarm object rm --force` skips a finalizer",
 }
-"""What to do about each kind of problem. The faults that are missing here include their advice."""
+"""What to do about each kind of problem. A fault that is not listed here has its advice in its own
+message."""
 
 NOT_SERVING = frozenset({"stopped", "disk", "superseded"})
 """The faults with which a manager cannot answer requests, even if the swarm has a leader."""
@@ -110,7 +111,8 @@ def stored_contents(backend: StoreBackend) -> Contents | None:
 
 
 async def listed_contents(cluster: Source, status: Status) -> Contents | None:
-    """Return the contents as any kind of connection can list them; None on a worker."""
+    """Fetch the contents with ``list`` calls, which every kind of connection supports. Return None
+    on a worker."""
     if not status.managers:
         return None
     nodes, services, tasks = [

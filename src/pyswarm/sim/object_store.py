@@ -87,7 +87,7 @@ class SimulatedObjectStore:
         done: Done,
         is_wanted: Callable[[], bool],
     ) -> None:
-        """Run a procedure on a host, in virtual time, for as long as it ``is_wanted``."""
+        """Run a procedure on a host in virtual time, for as long as ``is_wanted`` returns True."""
 
         def resume(result: Any = None, error: SwarmError | None = None) -> None:
             if not is_wanted():

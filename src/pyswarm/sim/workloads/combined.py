@@ -58,7 +58,7 @@ class _Rotations(RotationWorkload):
 
     def __init__(self, world: World, rng: Rng, *, every_s: float) -> None:
         super().__init__(world, rng, every_s=every_s)
-        self.certificates.uses_host_clocks = False  # certificates are known to need true clocks
+        self.certificates.uses_host_clocks = False  # certificates require correct wall clocks
 
     def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
         return (*[self._begin_rotation] * 3, self._cancel_rotation)
