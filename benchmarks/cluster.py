@@ -40,6 +40,7 @@ from pyswarm import CallableExecutor, Cluster
 
 PAYLOAD = bytes(256)
 SYSTEMS = ("etcd", "asyncio", "trio")
+OPERATIONS = ("write", "read")
 FIRST = "first"
 
 Operations = dict[str, Callable[[], Awaitable[object]]]
@@ -70,10 +71,10 @@ async def load(operation: Callable[[], Awaitable[object]], inflight: int, second
 
 
 async def serve(operations: Operations) -> None:
-    """Run the loads that the parent process asks for."""
+    """Run the loads that the parent process asks for, until it sends None."""
     in_thread = trio.to_thread.run_sync if trio.lowlevel.in_trio_task() else asyncio.to_thread
-    while line := await in_thread(sys.stdin.readline):
-        name, inflight, seconds = json.loads(line)
+    while job := json.loads(await in_thread(sys.stdin.readline) or "null"):
+        name, inflight, seconds = job
         began = perf_counter()
         answer([await load(operations[name], inflight, seconds), perf_counter() - began])
 
@@ -185,14 +186,15 @@ def measure(
     inflight: tuple[int, ...] = (1, 64),
     seconds: float = 0.5,
     rounds: int = 5,
+    operations: tuple[str, ...] = OPERATIONS,
 ) -> Iterator[Row]:
     programs = {"etcd": etcd_client, "asyncio": asyncio_manager, "trio": manager}
     with ExitStack() as stack:
         started = {name: stack.enter_context(running(name, programs[name])) for name in systems}
-        for callers, operation in product(inflight, ("write", "read")):
+        for callers, operation in product(inflight, operations):
             workload = f"{operation}s, {callers} in flight"
             yield from compare(started, workload, (operation, callers, seconds), rounds)
 
 
 if __name__ == "__main__":
-    harness.main(measure, systems=SYSTEMS)
+    harness.main(measure, systems=SYSTEMS, operations=OPERATIONS)

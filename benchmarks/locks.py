@@ -137,12 +137,13 @@ def measure(
     rounds: int = 5,
     ttl: float = 5.0,
     moves: int = 3,
+    operations: tuple[str, ...] = tuple(OPERATIONS),
 ) -> Iterator[Row]:
     programs = {"etcd": etcd_client, "asyncio": asyncio_manager, "trio": manager}
     with ExitStack() as stack:
         started = {name: stack.enter_context(running(name, programs[name])) for name in systems}
-        for operation, workload in OPERATIONS.items():
-            yield from compare(started, workload, (operation, 1, seconds), rounds)
+        for operation in operations:
+            yield from compare(started, OPERATIONS[operation], (operation, 1, seconds), rounds)
     for how, is_killed in (("a clean stop", False), ("SIGKILL", True)):
         if took := [move(ttl, is_killed) for _ in range(moves)]:
             workload = f"ttl {ttl:g} s, the slowest of {moves}"
@@ -150,4 +151,4 @@ def measure(
 
 
 if __name__ == "__main__":
-    harness.main(measure, systems=SYSTEMS)
+    harness.main(measure, systems=SYSTEMS, operations=OPERATIONS)
