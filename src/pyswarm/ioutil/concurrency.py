@@ -23,11 +23,18 @@ class ConcurrencyHint:
         self._last_seen_at = self._last_overlap_at = float("-inf")
 
     def has(self, caller: object, now: float) -> bool:
-        """Record a call of ``caller``; return whether there are other callers at this time."""
+        """Record a call of ``caller``; return whether there are other callers at this time.
+
+        Callers that are answered together also return together, however long their batch took. The
+        first call after an overlap therefore counts as concurrent too.
+        """
+        follows_overlap = self._last_caller is not None and (
+            self._last_overlap_at == self._last_seen_at
+        )
         if caller != self._last_caller and now < self._last_seen_at + RECENT_S:
             self._last_overlap_at = now
         self._last_caller, self._last_seen_at = caller, now
-        return now < self._last_overlap_at + RECENT_S
+        return follows_overlap or now < self._last_overlap_at + RECENT_S
 
 
 class BurstHint:

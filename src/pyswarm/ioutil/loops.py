@@ -430,7 +430,6 @@ class AsyncioLoop(Loop):
         super().__init__()
         self._loop = loop
         self._tasks: set[asyncio.Task[None]] = set()  # asyncio itself holds weak references
-        self._waiting = 0
         self._pending_flush: Loop | None = None  # the loop that this one is about to wake
 
     @property
@@ -475,12 +474,9 @@ class AsyncioLoop(Loop):
 
         self._expect(call, wake)
         send()
-        if not self._waiting:
-            target._flush()
-        elif self._pending_flush is not target:  # other tasks may make calls in this round too
+        if self._pending_flush is not target:  # other tasks may make calls in this round too
             self._pending_flush = target
             self._loop.call_soon(self._flush_target, target)
-        self._waiting += 1
         try:
             await future
         except asyncio.CancelledError:
@@ -491,8 +487,6 @@ class AsyncioLoop(Loop):
                     await future
             call.error = None
             raise
-        finally:
-            self._waiting -= 1
 
     def _flush_target(self, target: Loop) -> None:
         self._pending_flush = None

@@ -31,6 +31,10 @@ def test_concurrency_hint_expires_after_a_short_time() -> None:
     assert told(*visits) == [False, True, True, True, False, False]
 
 
+def test_the_first_call_after_an_overlap_is_concurrent_however_late_it_comes() -> None:
+    assert told(("a", 0), ("b", SOON), ("b", LATER), ("b", LATER)) == [False, True, True, False]
+
+
 def test_a_message_is_alone_unless_there_was_a_burst_recently() -> None:
     hint = BurstHint()
     times = (1.0, 1.001, 1.00101, 1.01, 2.0)
