@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Sequence
-from functools import lru_cache, partial
+from functools import partial
 
 import attrs
 
@@ -106,9 +106,6 @@ NOT_TRUSTED = "The swarm no longer trusts this node's certificate, so the node h
 
 INIT_UNFINISHED = "This node stopped before its swarm was created."
 INIT_AGAIN_HINT = "initialise the swarm again in a new state directory"
-
-# Cached, because every message needs an address.
-_address_of = lru_cache(maxsize=4096)(ManagerAddress)
 
 
 class NodeMachine:
@@ -294,7 +291,7 @@ class NodeMachine:
         if identity is None or identity.swarm_id != self.identity.swarm_id:
             self._out.observe("peer.refused", "warning", addr=addr)
             return
-        peer = _address_of(identity.node_id, addr)
+        peer = ManagerAddress(identity.node_id, addr)
         match message:
             case RaftPacket():
                 if identity.role is Role.MANAGER:

@@ -30,10 +30,6 @@ BATCH_MAX_S = 0.01
 """The time after which the driver yields to other tasks, even within a batch of inputs. While the
 machine does long work in slices, such as encoding a snapshot, every input also runs one slice."""
 
-EFFECTS_AT_ONCE = 32
-"""If a step finishes in time and has at most this many effects, the driver performs them without
-reading the clock in between."""
-
 STEP_S = 1e-4
 """With a simulated clock, the minimum time until a machine is woken again. It stands for the time
 that a real step takes. Without it, a deadline that stays due after a step would stop the clock
@@ -190,13 +186,8 @@ class Driver:
 
     def _step(self, input: Any, until: float) -> None:
         """Step the machine, and perform as many of its effects as there is time for."""
-        effects = self._machine.step(self._clock.monotonic(), input)
-        if len(effects) <= EFFECTS_AT_ONCE and self._clock.monotonic() <= until:
-            for effect in effects:
-                self._perform(effect)
-        else:
-            self._effects.extend(effects)
-            self._perform_until(until)
+        self._effects.extend(self._machine.step(self._clock.monotonic(), input))
+        self._perform_until(until)
 
     def _perform_until(self, until: float) -> None:
         while self._effects and self._clock.monotonic() <= until:

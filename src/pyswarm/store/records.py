@@ -42,9 +42,6 @@ def expire_requests(tx: Transaction, now: float) -> int:
     One call deletes at most :data:`EXPIRED_PER_TURN_MAX` and reads one record more.
     """
     surplus = tx.count("request") - REQUESTS_MAX
-    oldest = tx.oldest_committed_request()
-    if surplus <= 0 and oldest is not None and now - _kept_since(tx, oldest) < REQUEST_SECONDS:
-        return 0
     expired: list[str] = []
     for record in tx.oldest_requests():
         is_due = len(expired) < surplus or now - _kept_since(tx, record) >= REQUEST_SECONDS

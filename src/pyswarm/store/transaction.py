@@ -423,9 +423,8 @@ class Transaction(Reader):
         ids, rows = table.index(index).ids(key), table.rows
         if not overlay:
             objects = [rows[id] for id in ids] if ids else []
-        elif (moved := self._delta(kind, index).moves.get(key)) is None:
-            objects = [rows[id] if (c := overlay.get(id)) is None else c[2] for id in ids]
         else:
+            moved = self._delta(kind, index).moves.get(key, {})
             objects = self._select_with_delta(ids, moved, rows, overlay)
         if self.hides is None or kind != "task":
             return objects
