@@ -1121,13 +1121,13 @@ class Objects(SyncProxy, Generic[S]):
         self,
         *,
         label: LabelFilter = (),
-        timeout: float | None = None,
+        timeout: float | str | None = None,
     ) -> Startable[ObjectCache[S]]:
         """Keep the specs in this process during the block, as a mapping that a watch keeps current.
 
         Reading it needs no ``await`` and no quorum. ``label`` (as in :meth:`list`) limits it to the
         matching objects. Entering waits for a leader and fills the cache, or raises
-        ``DeadlineExceeded`` after ``timeout`` seconds.
+        ``DeadlineExceeded`` after ``timeout``, in seconds or such as ``"5s"``.
         """
 
 class ObjectWrites(SyncProxy, Generic[S]):
@@ -1713,7 +1713,7 @@ class ObjectCache(CachedSpecs[S_], Block[ObjectCache[S_]], Generic[S_]):
     that loses writes: the cache then follows the swarm to its new state, in one step.
 
     Lookups ignore case. All readers share the specs. A change to one is not stored, and remains
-    visible in this cache until the object is next written, so prefer frozen classes.
+    visible in this cache until the stored spec changes, so prefer frozen classes.
 
     An object that does not fit the class is left out, and looking it up raises
     ``UndecodableObject``. After its block, the cache keeps its last contents.
@@ -1727,9 +1727,9 @@ class ObjectCache(CachedSpecs[S_], Block[ObjectCache[S_]], Generic[S_]):
     @property
     def undecodable(self) -> Mapping[str, UndecodableObject]:
         """The objects that are left out because they do not fit the class: their errors by name."""
-    def sync(self, *, timeout: float | None = None) -> None:
+    def sync(self, *, timeout: float | str | None = None) -> None:
         """Wait until the cache has every change that was acknowledged before this call.
 
         Like any linearizable read, it raises ``Unavailable`` without a quorum. It raises
-        ``DeadlineExceeded`` after ``timeout`` seconds.
+        ``DeadlineExceeded`` after ``timeout``, in seconds or such as ``"5s"``.
         """

@@ -12,7 +12,6 @@ from __future__ import annotations
 import sys
 import threading
 from collections.abc import ItemsView, Iterator, KeysView, Mapping, ValuesView
-from types import MappingProxyType
 from typing import Generic, TypeVar, cast, overload
 
 from pyswarm.errors import UndecodableObject
@@ -21,14 +20,58 @@ S = TypeVar("S")
 D = TypeVar("D")
 
 
+class Snapshot(Mapping[str, S]):
+    """Specs by name, with the lookup rules of a cache."""
+
+    def __init__(
+        self, specs: dict[str, S], errors: dict[str, UndecodableObject], names: dict[str, str]
+    ) -> None:
+        self._specs, self._errors = specs, errors
+        self._names = names  # from each name in lower case to its spelling
+
+    def __getitem__(self, name: str) -> S:
+        if (spec := self._find(name)) is None:
+            raise KeyError(name)
+        return spec
+
+    def _find(self, name: object) -> S | None:
+        if not isinstance(name, str) or (spelling := self._names.get(name.lower())) is None:
+            return None
+        if (error := self._errors.get(spelling)) is None:
+            return self._specs[spelling]
+        # Raising the stored error would lengthen its traceback with each read.
+        raise UndecodableObject(
+            error.message, hint=error.hint, details=error.details
+        ) from error.__cause__
+
+    def __contains__(self, name: object) -> bool:
+        return isinstance(name, str) and self._names.get(name.lower()) in self._specs
+
+    def __len__(self) -> int:
+        return len(self._specs)
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._specs)
+
+    def values(self) -> ValuesView[S]:
+        return self._specs.values()
+
+    def items(self) -> ItemsView[str, S]:
+        return self._specs.items()
+
+    def __repr__(self) -> str:
+        return repr(self._specs)
+
+
 class Contents(Generic[S]):
     """The specs by name, and the errors of the objects that could not be decoded."""
 
     def __init__(self) -> None:
         self._specs: dict[str, S] = {}
         self._errors: dict[str, UndecodableObject] = {}
-        self._names: dict[str, str] = {}  # from each name in lower case to its spelling
-        self._snapshot: Mapping[str, S] | None = None
+        self._names: dict[str, str] = {}
+        self._current = Snapshot(self._specs, self._errors, self._names)  # read under the lock
+        self._snapshot: Snapshot[S] | None = None
         self._lock = threading.RLock()  # a signal handler may read during another read
         self.unlocked: dict[str, S] = self._specs
         """The specs that may be looked up without the lock."""
@@ -62,17 +105,8 @@ class Contents(Generic[S]):
 
     def find(self, name: object) -> S | None:
         """Return a spec by any spelling of its name, or None. Raises ``UndecodableObject``."""
-        if not isinstance(name, str):
-            return None
         with self._lock:
-            if (spelling := self._names.get(name.lower())) is None:
-                return None
-            if (error := self._errors.get(spelling)) is None:
-                return self._specs[spelling]
-        # Raising the stored error would lengthen its traceback with each read.
-        raise UndecodableObject(
-            error.message, hint=error.hint, details=error.details
-        ) from error.__cause__
+            return self._current._find(name)
 
     def count(self) -> int:
         """Return the number of specs."""
@@ -83,7 +117,7 @@ class Contents(Generic[S]):
         """Return a read-only copy of the specs."""
         with self._lock:
             if self._snapshot is None:
-                self._snapshot = MappingProxyType(self._specs.copy())
+                self._snapshot = Snapshot(self._specs.copy(), self.errors(), self._names.copy())
             return self._snapshot
 
     def errors(self) -> dict[str, UndecodableObject]:
@@ -141,7 +175,7 @@ class CachedSpecs(Mapping[str, S]):
 
     def snapshot(self) -> Mapping[str, S]:
         """Return a read-only copy that never changes, in order to read several objects as of one
-        moment. Its keys are the names as they were written."""
+        moment. Lookups in it follow the same rules as in the cache."""
         return self._contents.snapshot()
 
     def keys(self) -> KeysView[str]:
@@ -177,7 +211,7 @@ class _Keys(KeysView[str], Generic[S]):
         return iter(self._snapshot)
 
     def __repr__(self) -> str:
-        return repr(self._snapshot.keys())
+        return f"KeysView({[*self._snapshot]})"
 
 
 def _calling_instruction() -> object:

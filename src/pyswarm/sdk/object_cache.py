@@ -7,7 +7,7 @@ which detects a lost quorum, a lagging replica and a silent connection alike.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, closing, suppress
 from typing import Generic, TypeVar
 
@@ -23,10 +23,12 @@ from pyswarm.errors import (
 )
 from pyswarm.ioutil.clock import SystemClock, lease_clock
 from pyswarm.ioutil.errorgroups import run_alongside
+from pyswarm.ioutil.observe import log_event
 from pyswarm.ioutil.startable import Closeable
 from pyswarm.model import Resource, ResourceSpec
 from pyswarm.model.labels import Labels
 from pyswarm.model.object_codec import ObjectCodec
+from pyswarm.model.parse import parse_duration
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import Backend, with_timeout
 from pyswarm.sdk.cached_specs import CachedSpecs, Contents
@@ -53,7 +55,7 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
     that loses writes: the cache then follows the swarm to its new state, in one step.
 
     Lookups ignore case. All readers share the specs. A change to one is not stored, and remains
-    visible in this cache until the object is next written, so prefer frozen classes.
+    visible in this cache until the stored spec changes, so prefer frozen classes.
 
     An object that does not fit the class is left out, and looking it up raises
     ``UndecodableObject``. After its block, the cache keeps its last contents.
@@ -87,25 +89,23 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
         return self._contents.errors()
 
     @local
-    async def sync(self, *, timeout: float | None = None) -> None:
+    async def sync(self, *, timeout: float | str | None = None) -> None:
         """Wait until the cache has every change that was acknowledged before this call.
 
         Like any linearizable read, it raises ``Unavailable`` without a quorum. It raises
-        ``DeadlineExceeded`` after ``timeout`` seconds.
+        ``DeadlineExceeded`` after ``timeout``, in seconds or such as ``"5s"``.
         """
-        await with_timeout(self._sync, timeout, lambda: self._timeout_error(timeout))
+        await self._within(timeout, self._sync)
 
     def __repr__(self) -> str:
         stale = "" if self.stale_since is None else ", stale"
         return f"<ObjectCache {self._kind}: {len(self)} objects{stale}>"
 
     @asynccontextmanager
-    async def _running(self, timeout: float | None) -> AsyncIterator[None]:
+    async def _running(self, timeout: float | str | None) -> AsyncIterator[None]:
         """Fill the cache, and keep it current during the block."""
         with closing(ObjectUpdates(self._backend, self._kind)) as updates:
-            await with_timeout(
-                lambda: self._fill(updates), timeout, lambda: self._timeout_error(timeout)
-            )
+            await self._within(timeout, lambda: self._fill(updates))
             try:
                 async with (
                     run_alongside(lambda: self._follow(updates)),
@@ -118,11 +118,18 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
                 )
                 self._advanced.set()
 
-    def _timeout_error(self, timeout: float | None) -> SwarmError:
-        return DeadlineExceeded(
-            f"the cache of {self._kind} was not up to date within {timeout:g} s",
-            hint="cluster.health() shows whether the swarm has a leader",
-        )
+    async def _within(
+        self, timeout: float | str | None, wait: Callable[[], Awaitable[None]]
+    ) -> None:
+        seconds = parse_duration(timeout) if isinstance(timeout, str) else timeout
+
+        def timeout_error() -> SwarmError:
+            return DeadlineExceeded(
+                f"the cache of {self._kind} was not up to date within {seconds:g} s",
+                hint="cluster.health() shows whether the swarm has a leader",
+            )
+
+        await with_timeout(wait, seconds, timeout_error)
 
     # -- following the watch
 
@@ -148,6 +155,9 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
         """Apply the next batch of updates, which consists of whole transactions."""
         if (batch := await updates.take()) is None:
             raise Unavailable("this node has stopped")
+        if self._position[0] and any(action == "list" for action, _ in batch):
+            fields = {"kind": self._kind}
+            log_event(self._backend.node_id, "watch.resynchronized", "warning", fields)
         changes: dict[str, tuple[str, S | UndecodableObject] | None] = {}
         for number, (key, resource) in enumerate(self._net_changes(batch).items(), 1):
             known = self._stored.get(key)

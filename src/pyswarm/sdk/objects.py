@@ -407,22 +407,22 @@ class Objects(ApiObject, Generic[S]):
         return Stream(self._backend.loop, changes, opens_on_entry=True)
 
     def cache(
-        self, *, label: LabelFilter = (), timeout: float | None = None
+        self, *, label: LabelFilter = (), timeout: float | str | None = None
     ) -> Startable[ObjectCache[S]]:
         """Keep the specs in this process during the block, as a mapping that a watch keeps current.
 
         Reading it needs no ``await`` and no quorum. ``label`` (as in :meth:`list`) limits it to the
         matching objects. Entering waits for a leader and fills the cache, or raises
-        ``DeadlineExceeded`` after ``timeout`` seconds.
+        ``DeadlineExceeded`` after ``timeout``, in seconds or such as ``"5s"``.
         """
         if self._backend.peer_format < core.RELEASES_FORMAT:
             raise FailedPrecondition("this daemon cannot serve a cache", hint="upgrade the daemon")
         block = self._cache(_label_filters(label)[1], timeout)
-        return Startable("ObjectCache", block, self._backend.loop)
+        return Startable("Cache", block, self._backend.loop)
 
     @asynccontextmanager
     async def _cache(
-        self, selects: Callable[[Labels], bool], timeout: float | None
+        self, selects: Callable[[Labels], bool], timeout: float | str | None
     ) -> AsyncIterator[ObjectCache[S]]:
         cache = ObjectCache(self._backend, self.kind, self._codec, selects)
         async with cache._running(timeout):

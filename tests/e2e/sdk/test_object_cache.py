@@ -1,6 +1,7 @@
 """``objects.cache()``: a mapping that a watch keeps current."""
 
 import asyncio
+import copy
 import sys
 import threading
 from collections.abc import Mapping
@@ -67,7 +68,9 @@ async def test_a_cache_is_filled_on_entry_and_follows_every_kind_of_change():
                 flags["held"]
             await swarm.advance(10)
             assert flags.stale_since is None
-            assert before == {"Dark-Mode": Flag(1)}
+            assert before == copy.deepcopy(before) == {"Dark-Mode": Flag(1)}
+            assert before["DARK-MODE"] == Flag(1)
+            assert "DARK-MODE" in flags.keys()  # noqa: SIM118
         assert flags == {"dark-mode": Flag(2)}
         assert flags.stale_since is not None
         with pytest.raises(FailedPrecondition, match="is closed"):
@@ -108,7 +111,7 @@ async def test_an_undecodable_object_affects_only_its_own_key():
             assert new == {"a": NewFlag("1"), "b": NewFlag("x")}
             assert (dict(old), len(old), "b" in old) == ({"a": Flag(1)}, 1, False)
             assert list(old.undecodable) == ["b"]
-            for read in old.__getitem__, old.get:
+            for read in old.__getitem__, old.get, old.snapshot().get:
                 with pytest.raises(UndecodableObject, match="stored as version 2"):
                     read("b")
             await (await upgraded.get("b")).remove()
@@ -117,7 +120,7 @@ async def test_an_undecodable_object_affects_only_its_own_key():
             assert (old["b"], old.undecodable) == (Flag(2), {})
 
 
-async def test_a_cache_that_falls_behind_the_history_lists_again():
+async def test_a_cache_that_falls_behind_the_history_lists_again(caplog):
     async with virtual() as (_, cluster, objects):
         gone = await objects.create("gone", Flag())
         await objects.create("kept", Flag())
@@ -130,6 +133,7 @@ async def test_a_cache_that_falls_behind_the_history_lists_again():
             await flags.sync(timeout=0.5)
             assert flags == {"kept": Flag(), "new": Flag(1)}
             assert flags["kept"] is kept
+            assert "watch.resynchronized" in caplog.text
 
 
 async def test_a_cache_follows_a_new_leader_and_serves_without_a_quorum():
@@ -153,7 +157,7 @@ async def test_a_cache_follows_a_new_leader_and_serves_without_a_quorum():
             with pytest.raises(Unavailable):
                 await flags.sync()
             with pytest.raises(DeadlineExceeded, match="not up to date within 1 s"):
-                await objects.cache(timeout=1).__aenter__()
+                await objects.cache(timeout="1s").__aenter__()
 
             await swarm.restart(crashed)
             await swarm.advance(5)
@@ -184,11 +188,11 @@ def test_threads_see_whole_transactions_and_never_an_earlier_state():
     copies = [dict, lambda flags: {**flags}, lambda flags: dict(flags.items())]
     problems, finished = [], threading.Event()
 
-    def read(copy):
+    def read(make_copy):
         last = 0
         while not finished.wait(0.0001):
             try:
-                seen = copy(flags)
+                seen = make_copy(flags)
                 (value,) = {flag.value for flag in seen.values()}
                 assert seen.keys() == {*"abcdefgh", f"only-{value}"}
                 assert last <= value <= flags["a"].value <= (last := flags["h"].value)
@@ -201,7 +205,7 @@ def test_threads_see_whole_transactions_and_never_an_earlier_state():
         for name in *"abcdefgh", "only-0":
             objects.create(name, Flag(0))
         flags = objects.cache().start()
-        threads = [threading.Thread(target=read, args=[copy]) for copy in copies]
+        threads = [threading.Thread(target=read, args=[one]) for one in copies]
         sys.setswitchinterval(1e-5)
         try:
             for thread in threads:
