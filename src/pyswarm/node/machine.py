@@ -76,7 +76,7 @@ from pyswarm.node.inputs import (
     Wake,
 )
 from pyswarm.node.join import JOINED_AND_REMOVED, REMOVED_CODE, RemovalDetector, join_request
-from pyswarm.node.manager import Manager
+from pyswarm.node.manager import RECOVERING, Manager
 from pyswarm.node.messages import (
     AttachmentRequest,
     ForwardReply,
@@ -689,7 +689,9 @@ class NodeMachine:
             self.manager.close()
         self._forwarder.close()
         self.halted = True
-        if error is not None:
+        if self.disk_refusal == RECOVERING:
+            self._out.observe("node.recovering", "warning")
+        elif error is not None:
             self._out.observe("node.failed", "error", error=str(error))
         self._out.add(Halted(reason, error))
 

@@ -115,7 +115,7 @@ async def write(group, name):
         assert name in await notes(one)
 
 
-async def test_a_client_recovers_diskless_replicas_and_keeps_its_connection():
+async def test_a_client_recovers_diskless_replicas_and_keeps_its_connection(caplog):
     async with replicas(None, 3) as group, Cluster.connect(group.url, secret=SECRET) as client:
         await write(group, "kept")
         with pytest.raises(FailedPrecondition, match="has a leader"):
@@ -125,6 +125,7 @@ async def test_a_client_recovers_diskless_replicas_and_keeps_its_connection():
         assert (plan.survivor, plan.followers, plan.missing) == ("r2", (), ("r0", "r1"))
         assert not (await client.health()).is_ready
         assert (await client.recover()).survivor == "r2"
+        assert "node.recovering" in caplog.text and "node.failed" not in caplog.text
         assert await notes(client) == await notes(group.running[2]) == {"kept"}
         assert [one.code for one in (await client.health()).problems] == ["few-voters"]
         await group.start(0, 1)
