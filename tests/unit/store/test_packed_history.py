@@ -107,3 +107,14 @@ def test_commits_stay_as_they_are_if_compressing_would_copy_live_data():
         tx.update(replace(store.get("resource", "large"), error=str(version)), WHY)
         store.install(tx)
     assert store.recent == 0
+
+
+def test_a_cursor_moves_on_to_a_store_that_a_later_snapshot_has_replaced():
+    behind, ahead, cursor = Store(), Store(), ObjectCursor("Note")
+    churn(behind, 5)
+    churn(ahead, 5)
+    churn(ahead, 5)
+    cursor.take(behind)
+    restored = Store.restore(ahead.snapshot().chunks())
+    assert cursor.take(restored)[-1][1][1] == restored.version
+    assert cursor.take(restored) == []
