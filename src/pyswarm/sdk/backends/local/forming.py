@@ -146,6 +146,7 @@ class ReplicaStartup:
         self._swarm = attrs.evolve(swarm, is_forming=self._policy.bootstrap_expect > 1)
         self._timeout = math.inf if timeout is None else checked_timeout(timeout)
         self._deadline = self._report_at = math.inf
+        self._repeat_at: dict[str, float] = {}
         self._reason: SwarmError = PeerUnreachable("waiting for the peers to answer")
         self._own_state = PeerState("")
         self._is_new = False
@@ -438,9 +439,10 @@ class ReplicaStartup:
                 return joining or Wait(in_use_error(backup, found))
         if self._may_found:
             return FoundSwarm()
+        where = "" if backup is None else f" in {backup.policy.location}"
         return Wait(
             PeerUnreachable(
-                "waiting for a swarm to join or a backup to restore: none was found, and "
+                f"waiting for a swarm to join or a backup to restore: none was found{where}, and "
                 "bootstrap_expect=0 forbids founding an empty swarm",
                 hint="check the peers and the backup location; for the very first start, leave "
                 "out bootstrap_expect",
@@ -690,9 +692,10 @@ class ReplicaStartup:
     # -- reporting
 
     def _note_waiting(self, reason: SwarmError) -> None:
-        self._reason = reason
-        if trio.current_time() >= self._report_at:
-            self._report_at = trio.current_time() + REPORT_EVERY_S
+        """Log why the replica waits. Each kind of reason is repeated at most twice a minute."""
+        self._reason, now, kind = reason, trio.current_time(), reason.message.partition(":")[0]
+        if now >= max(self._report_at, self._repeat_at.get(kind, now)):
+            self._report_at, self._repeat_at[kind] = now + REPORT_AFTER_S, now + REPORT_EVERY_S
             peers = reason.details.get("peers", [])
             self._observe("form.waiting", "warning", peers=peers, reason=reason.message)
 
