@@ -23,7 +23,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from functools import lru_cache
-from operator import itemgetter
 from typing import Any, NamedTuple
 
 import msgpack
@@ -48,9 +47,6 @@ Overlays = Mapping[str, Mapping[str, Change]]
 because queries read them on top of the committed rows."""
 Get = Callable[[str, str], Any]  # ``get(kind, id)`` returns an object, or None
 
-has_changes: Callable[[tuple[Any, Any]], Any] = itemgetter(1)
-"""Selects the items of :data:`Overlays` that are not empty; most turns write few kinds."""
-
 
 class DecodedEntry(NamedTuple):
     """A decoded entry."""
@@ -62,16 +58,14 @@ class DecodedEntry(NamedTuple):
 # -- writing
 
 
-def encode_entry(
-    overlays: Overlays, stamp: float, get: Get, encoded: Mapping[int, Fields] | None = None
-) -> bytes:
-    """Encode net changes. ``get`` reads the state after them, and ``encoded`` caches the fields of
-    the changes that were already encoded to measure their size (see
-    :class:`~pyswarm.store.sizes.EntrySize`)."""
+def encode_entry(overlays: Overlays, stamp: float, get: Get) -> bytes:
+    """Encode net changes. ``get`` reads the state after them."""
     specs: list[Fields] = []
     reasons = _Reasons()
     groups = []
-    for kind, overlay in filter(has_changes, overlays.items()):
+    for kind, overlay in overlays.items():
+        if not overlay:
+            continue
         if kind == "task":
             writer = TaskWriter(lambda id: get("service", id))
             items = [
@@ -81,7 +75,7 @@ def encode_entry(
             ]
             specs = writer.specs
         else:
-            items = _items(overlay.values(), reasons, encoded or {})
+            items = _items(overlay.values(), reasons)
         if items:
             groups.append([kind, items])
     body = [stamp, reasons.listed, specs, groups]
@@ -111,15 +105,13 @@ class _Reasons:
         return number
 
 
-def _items(
-    changes: Iterable[Change], reasons: _Reasons, encoded: Mapping[int, Fields]
-) -> list[list[Any]]:
+def _items(changes: Iterable[Change], reasons: _Reasons) -> list[list[Any]]:
     items: list[list[Any]] = []
     for change in changes:
         _, old, new, reason = change
         if new is not None:
             number = reasons.number(reason)
-            fields = encoded.get(id(change)) or written_fields(old, new)
+            fields = written_fields(old, new)
             items.append([number, fields] if old is None else [number, new.id, fields])
         elif old is not None:
             items.append([reasons.number(reason), old.id])

@@ -26,15 +26,12 @@ CHANGE_BYTES = 64
 class EntrySize:
     """Estimates how many bytes each write of a transaction adds to its log entry."""
 
-    __slots__ = ("_services", "_writer", "encoded")
+    __slots__ = ("_services", "_writer")
 
     def __init__(self) -> None:
         # The writer must not refer to the transaction: that cycle would outlive the turn.
         self._services: dict[str, Service | None] = {}
         self._writer: TaskWriter | None = None
-        self.encoded: dict[int, Fields] = {}
-        """The fields that were encoded to measure them, by ``id()`` of the change. Encoding the log
-        entry reuses them."""
 
     def of(self, change: Change, view: Reader) -> int:
         """Return the size of a write. Raises ``UnicodeEncodeError`` for an invalid string."""
@@ -44,8 +41,7 @@ class EntrySize:
         if kind == "request" and new.error is None:
             return CHANGE_BYTES + len(new.call_id)
         if kind != "task":
-            fields = self.encoded[id(change)] = written_fields(old, new)
-            return CHANGE_BYTES + len(pack(fields))
+            return CHANGE_BYTES + len(pack(written_fields(old, new)))
         if _is_ordinary(old, new, view):
             return CHANGE_BYTES + len(new.err) + len(new.message)
         self._services[new.service_id] = view.service(new.service_id)

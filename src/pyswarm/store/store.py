@@ -19,7 +19,7 @@ from pyswarm.model.objects import KINDS, RequestRecord, Swarm
 from pyswarm.model.wire import decoder_of
 from pyswarm.store.change import Change, Commit
 from pyswarm.store.clock_steps import step_times
-from pyswarm.store.entry import check_header, decode_entry, encode_entry, has_changes
+from pyswarm.store.entry import check_header, decode_entry, encode_entry
 from pyswarm.store.reader import Reader
 from pyswarm.store.snapshot import (
     FORMAT as SNAPSHOT_FORMAT,
@@ -93,7 +93,9 @@ class Store(Reader):
     ) -> Commit:
         changes: list[Change] = []
         before = self._swarm
-        for kind, overlay in filter(has_changes, overlays.items()):
+        for kind, overlay in overlays.items():
+            if not overlay:
+                continue
             self._tables[kind].install(overlay, changes)
             if kind == "swarm":
                 self._find_swarm()
@@ -119,7 +121,7 @@ class Store(Reader):
 
     def encode(self, tx: Transaction) -> bytes:
         """Encode a transaction as a log entry, for :meth:`apply`."""
-        return encode_entry(tx.overlays, tx.now, tx.get, tx.encoded)
+        return encode_entry(tx.overlays, tx.now, tx.get)
 
     def apply(self, version: int, data: bytes) -> Commit:
         """Install a committed entry from the log, which must have been decided on this very state.

@@ -22,7 +22,7 @@ from pyswarm.model.replace import stamped, unchanged
 from pyswarm.store.change import Change
 from pyswarm.store.indexes import NAMED_KINDS, Keys
 from pyswarm.store.reader import Reader
-from pyswarm.store.sizes import EntrySize, Fields
+from pyswarm.store.sizes import EntrySize
 from pyswarm.store.table import Table
 
 T = TypeVar("T")
@@ -349,11 +349,6 @@ class Transaction(Reader):
             size += sizer.of(change, self)
             sizes.append(size)
         return size
-
-    @property
-    def encoded(self) -> Mapping[int, Fields]:
-        """The fields that :attr:`size` has encoded, by ``id`` of the change."""
-        return {} if self._sizer is None else self._sizer.encoded
 
     @property
     def is_empty(self) -> bool:
