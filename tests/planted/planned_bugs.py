@@ -7,7 +7,7 @@ from pyswarm.orchestrator.rollout import Rollout
 from pyswarm.scheduler import Scheduler
 
 
-@planted("planned", seed=3, finds="was stopped (update-old-task)")
+@planted("planned", seed=7, finds="was stopped (update-old-task)")
 def updates_without_asking_the_budget(patch: Patch) -> None:
     """An update looks only at its own parallelism."""
     patch.setattr(Rollout, "_first_within_budget", lambda self, first, reader: first)
