@@ -77,7 +77,7 @@ class CommitNotices:
 
 class _HeldReply(NamedTuple):
     follower: int
-    index: int
+    version: int
     due_at: float
     send: Callable[[], None]
 
@@ -127,8 +127,8 @@ class HeldReplies:
     def release(self, now: float) -> None:
         """Drop the replies whose entry the follower has, and send those that are due by ``now``."""
         while self._held:
-            follower, index, due_at, send = self._held[0]
-            if self._replica.match_index(follower) < index:
+            follower, version, due_at, send = self._held[0]
+            if self._replica.match_index(follower) < version:
                 if now < due_at:
                     return
                 send()
