@@ -67,7 +67,7 @@ class Member(NodeBackend):
         self, node: RunningNode, loop: TrioLoop, nursery: trio.Nursery, disk: Disk
     ) -> None:
         self._pid = os.getpid()
-        self.node = node
+        self.node: RunningNode = node
         self.loop = loop
         self.nursery = nursery
         self.log_broker: LogBroker = LogBroker(node, nursery)
@@ -96,7 +96,8 @@ class Member(NodeBackend):
         successor.node.drivers.inherit(self.node.drivers)
         self.node, self._disk = successor.node, successor._disk
         self.log_broker, self.usage_broker = successor.log_broker, successor.usage_broker
-        replaced, self.replaced = self.replaced, trio.Event()
+        replaced = self.replaced
+        self.replaced: trio.Event | None = trio.Event()
         assert replaced is not None
         replaced.set()
 
