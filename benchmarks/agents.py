@@ -15,6 +15,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 import harness
@@ -36,6 +37,7 @@ from pyswarm.agent import (
 )
 from pyswarm.ca import JoinToken
 from pyswarm.env import Rng
+from pyswarm.errors import Unavailable
 from pyswarm.executors import CallableExecutor
 from pyswarm.model import NodeDescription, NodeState, Platform, Resources, TaskState
 from pyswarm.model.session import ManagerAddress, ToAgent
@@ -75,14 +77,15 @@ class Player:
         self.description = NodeDescription(
             hostname=f"agent-{number}", platform=Platform("linux", "x86_64"), resources=RESOURCES
         )
-        self.has_session = False
+        self._network = TlsNetwork().for_node("127.0.0.3:0", None)
+        self._key_and_csr = joining.new_key_and_csr()
 
     async def join(self, manager: joining.ManagerConnection, token: str) -> None:
-        self._network = TlsNetwork().for_node("127.0.0.3:0", None)
-        key, csr = joining.new_key_and_csr()
+        key, csr = self._key_and_csr
         id, addr = f"agent {os.getpid()} {self.number}", self._network.advertised
         given = await manager.ask(JoinRequest(id, token, addr, self.description, csr), JoinReply)
-        assert given.error is None, given.error
+        if given.error is not None:
+            raise given.error
         self._given = given
         self._network.credentials = OneContext(
             key, given.chain, given.root, given.coming, given.as_of
@@ -127,11 +130,12 @@ async def play(first: int, count: int) -> None:
     root, _ = await joining.pinned_root([ADDR], JoinToken.parse(token))
     players = [Player(number) for number in range(first, first + count)]
     async with trio.open_nursery() as nursery:
-        for start in range(0, count, JOINS_A_CONNECTION):
-            async with joining.connect_to_manager(ADDR, joining_context(root)) as manager:
-                for player in players[start : start + JOINS_A_CONNECTION]:
-                    await player.join(manager, token)
-                    nursery.start_soon(player.run)
+        while players:
+            with suppress(Unavailable):  # the manager is busy, and a retry has the same id
+                async with joining.connect_to_manager(ADDR, joining_context(root)) as manager:
+                    for player in players[:JOINS_A_CONNECTION]:
+                        await player.join(manager, token)
+                        nursery.start_soon(players.pop(0).run)
         await trio.to_thread.run_sync(sys.stdin.readline, abandon_on_cancel=True)
         nursery.cancel_scope.cancel()
 
