@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from planted.table import Patch, planted
+from pyswarm.model import replace
 from pyswarm.orchestrator.rollout import Rollout
 from pyswarm.scheduler import Scheduler
 
@@ -19,10 +20,20 @@ def drains_without_asking_the_budget(patch: Patch) -> None:
     patch.setattr("pyswarm.orchestrator.moves._Pace.may_stop", lambda self, task, node: True)
 
 
-@planted("planned", seed=74, finds="update parallelism")
-def passes_over_a_slot_that_the_update_emptied(patch: Patch) -> None:
-    """An update continues whenever its new task finds no node."""
-    patch.setattr("pyswarm.orchestrator.rollout._lost_its_node", lambda task, *_: bool(task.err))
+@planted("planned", seed=6, finds="has emptied the slots")
+def updates_one_slot_too_many(patch: Patch) -> None:
+    """An update treats its parallelism as one higher than it is."""
+    next_slot = Rollout.next_slot
+
+    def hasty(self: Rollout, *args: object) -> object:
+        settings = self.settings
+        self.settings = replace(settings, parallelism=settings.parallelism + 1)
+        try:
+            return next_slot(self, *args)
+        finally:
+            self.settings = settings
+
+    patch.setattr(Rollout, "next_slot", hasty)
 
 
 @planted("planned", seed=3, finds="limits per label")

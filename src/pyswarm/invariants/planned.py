@@ -27,14 +27,17 @@ def check_planned_work(view: Reader, commit: Commit) -> Iterator[Violation]:
         service = view.service(task.service_id) if task is not None else None
         if task is None or service is None or not isinstance(service.spec.mode, Replicated):
             continue
+        is_gang = policy_of(service.spec).is_gang
+        if _is_stop(change) and not is_gang:
+            yield from _check_parallelism(view, service, change)
         if service.id in changed and _has_new_spec(commit, service):
             continue
         was_waiting = change.old is None or change.old.state < TaskState.ASSIGNED
         if was_waiting and task.state is TaskState.ASSIGNED:
             yield from _check_limits(view, commit, service, task)
         elif _is_stop(change):
-            is_gang = policy_of(service.spec).is_gang
-            yield from (_check_gang if is_gang else _check_parallelism)(view, service, change)
+            if is_gang:
+                yield from _check_gang(view, service, change)
             if change.old.takes_traffic:
                 yield from _check_budget(view, commit, service, change)
 
