@@ -18,6 +18,7 @@ from pyswarm.ipam.cidr import parse_address
 from pyswarm.machine import Effect
 from pyswarm.model import Availability, Global, NodeState, Replicated, Service, Task, TaskState
 from pyswarm.model.draining import is_graceful
+from pyswarm.model.policies import policy_of
 from pyswarm.model.resources import UNIT
 from pyswarm.model.serializable import Serializable
 from pyswarm.model.states import PublishMode
@@ -362,13 +363,18 @@ def unconverged_services(store: Store) -> list[str]:
 
 
 def waits_for_room(view: Reader, service: Service) -> bool:
-    """Return whether an update is in progress and no node can take one of its new tasks."""
+    """Return whether an update is in progress and no node can take one of its new tasks, or of the
+    old tasks with which it restores a gang."""
     status = service.update_status
-    return (status is not None and status.state.is_under_way) and any(
-        is_unplaceable(task)
-        for task in view.tasks_of_service(service.id)
-        if task.desired_state <= TaskState.RUNNING
-        and (task.spec_version == service.spec_version or task.spec == service.spec.task)
+    if status is None or not status.state.is_under_way:
+        return False
+    is_gang = policy_of(service.spec).is_gang
+    return any(
+        task.spec_version == service.spec_version
+        or task.spec == service.spec.task
+        or (is_gang and task.created_at > status.started_at)
+        for task in wanted_tasks(view, service)
+        if is_unplaceable(task)
     )
 
 
