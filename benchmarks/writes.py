@@ -7,6 +7,10 @@ For the digests, two swarms take turns at 64 writes in flight, and one of them n
 managers' states. Comparisons are at least 30 s apart, so ``--digest-seconds`` should be longer than
 that, and the figures are totals rather than medians. The ratio of the two swarms is only as exact
 as the machine is quiet, so the CPU time that the managers spend on digests is also reported.
+
+That time comes in bursts: a comparison hashes the whole state in slices, and is followed by a pause
+of one second for each slice. The share in the long run is therefore that of one slice per second
+and manager, whereas the share in the run depends on how much of a burst the run includes.
 """
 
 from __future__ import annotations
@@ -17,6 +21,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import ExitStack
 from itertools import count
+from statistics import mean
 from time import perf_counter, thread_time
 from typing import Any
 
@@ -34,14 +39,14 @@ DIGEST_TURN_S = 0.25
 
 
 async def manager(has_digests: bool, state_dir: str, *join: str) -> None:
-    """Serve writes, and then report the CPU seconds that were spent on digests."""
-    spent_s, work = 0.0, divergence.OwnDigest.work
+    """Serve writes, and then report the CPU seconds of each slice of a digest."""
+    slices: list[float] = []
+    work = divergence.OwnDigest.work
 
     def timed(digest: divergence.OwnDigest, store: Store) -> None:
-        nonlocal spent_s
         began = thread_time()
         work(digest, store)
-        spent_s += thread_time() - began
+        slices.append(thread_time() - began)
 
     divergence.OwnDigest.work = timed
     if not has_digests:
@@ -50,7 +55,7 @@ async def manager(has_digests: bool, state_dir: str, *join: str) -> None:
         names = (f"config-{os.getpid()}-{number}" for number in count())
         answer([node.addr, await node.join_token("manager")])
         await cluster.serve({"write": lambda: node.configs.create(next(names), cluster.PAYLOAD)})
-        answer(spent_s)
+        answer(slices)
 
 
 def asyncio_manager(*args: Any) -> None:
@@ -74,12 +79,17 @@ def digest_rows(seconds: float) -> Iterator[Row]:
                 writes[which] += done
                 took[which] += elapsed
         cpu_s = sum(cpu_seconds(member.pid) for member in swarms[0]) - cpu_before
-        digest_s = sum(member.ask(None) for member in swarms[0])
+        slices = [spent_s for member in swarms[0] for spent_s in member.ask(None)]
     on, off = (done / elapsed for done, elapsed in zip(writes, took, strict=True))
     workload = f"state digests, {DIGEST_INFLIGHT} writes in flight for {seconds:g} s"
     yield row("writes without digests", off, "1/s", workload)
     yield row("writes with digests", on, "1/s", workload, ratio=on / off)
-    yield row("digests' share of the managers' CPU time", 100 * digest_s / cpu_s, "%", workload)
+    yield row(
+        "digests' share of the CPU time in this run", 100 * sum(slices) / cpu_s, "%", workload
+    )
+    if slices:
+        share = len(swarms[0]) * mean(slices) / (cpu_s / took[0])
+        yield row("digests' share of the CPU time in the long run", 100 * share, "%", workload)
 
 
 def measure(
