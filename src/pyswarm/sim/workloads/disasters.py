@@ -28,6 +28,7 @@ from pyswarm.node.timekeeping import TOLERANCE_S
 from pyswarm.node.voters import REPLACE_AFTER_S
 from pyswarm.raft.message import VoteReply, VoteRequest
 from pyswarm.sim.certificates import first_root, newest_store
+from pyswarm.sim.faults import Faults
 from pyswarm.sim.replica_set import is_ready
 from pyswarm.sim.steps import Steps, pause, run_steps, until
 from pyswarm.sim.workloads.replicas import POLL_S, ReplicaWorkload
@@ -64,7 +65,7 @@ class DisasterWorkload(ReplicaWorkload):
     def stop(self) -> None:
         """Also set all wall clocks right."""
         super().stop()
-        self.faults = attrs.evolve(self.faults, clock_skew_max_s=0.0, wrong_year=0.0)
+        self.faults: Faults = attrs.evolve(self.faults, clock_skew_max_s=0.0, wrong_year=0.0)
         for host in self._world.hosts.values():
             host.clock_skew_s = 0.0
 
