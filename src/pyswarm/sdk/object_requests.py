@@ -70,15 +70,17 @@ class ObjectRequests(ApiObject, target="objects"):
 
     @reads
     async def _find(self, kind: str, name: str, stale: bool = False) -> Resource | None:
-        check_not_worker(self._member, "objects")
-        return await self._member.read(
+        check_not_worker(self._store_backend, "objects")
+        return await self._store_backend.read(
             lambda store: core.find_object(store, kind, name), stale=stale
         )
 
     @reads
     async def _list(self, kind: str, labels: Sequence[str], stale: bool) -> list[Resource]:
-        check_not_worker(self._member, "objects")
-        objects = await self._member.read(lambda store: core.objects_of(store, kind), stale=stale)
+        check_not_worker(self._store_backend, "objects")
+        objects = await self._store_backend.read(
+            lambda store: core.objects_of(store, kind), stale=stale
+        )
         if not labels:
             return objects
         return [
@@ -90,7 +92,9 @@ class ObjectRequests(ApiObject, target="objects"):
     @reads
     async def _list_all(self, stale: bool = False) -> list[Resource]:
         """Return the objects of every kind, except the kinds that pyswarm itself stores."""
-        objects = await self._member.read(lambda store: list(store.all("resource")), stale=stale)
+        objects = await self._store_backend.read(
+            lambda store: list(store.all("resource")), stale=stale
+        )
         return [
             resource
             for resource in objects
@@ -110,8 +114,8 @@ class ObjectRequests(ApiObject, target="objects"):
         return await self._write(UpdateObject(id, generation, payload, labels, version))
 
     async def _write(self, body: CreateObject | UpdateObject) -> Resource:
-        check_not_worker(self._member, "objects")
-        written: Resource | None = await self._member.request(body)
+        check_not_worker(self._store_backend, "objects")
+        written: Resource | None = await self._store_backend.request(body)
         if written is None:  # an older leader answers a retry with the current object
             raise Unavailable(
                 "the object was written, but another writer has removed it since", outcome="unknown"
@@ -120,18 +124,18 @@ class ObjectRequests(ApiObject, target="objects"):
 
     @writes
     async def _remove(self, id: str, force: bool) -> None:
-        await self._member.request(RemoveObject(id, force=force))
+        await self._store_backend.request(RemoveObject(id, force=force))
 
     @writes
     async def _set_finalizer(self, kind: str, enabled: bool, version: int = 1) -> None:
-        version = version if has_format(self._member, core.RELEASES_FORMAT) else 1
-        await self._member.request(SetFinalizer(kind, enabled, version))
+        version = version if has_format(self._store_backend, core.RELEASES_FORMAT) else 1
+        await self._store_backend.request(SetFinalizer(kind, enabled, version))
 
     @reads
     async def _finalizer_version(self, kind: str) -> int:
         """Return the version of the class whose controller has registered a finalizer, or 0."""
-        check_not_worker(self._member, "objects")
-        extension = await self._member.read(lambda store: store.by_name("extension", kind))
+        check_not_worker(self._store_backend, "objects")
+        extension = await self._store_backend.read(lambda store: store.by_name("extension", kind))
         return extension.finalizer_version if extension and extension.has_finalizer else 0
 
     @reads
@@ -144,40 +148,40 @@ class ObjectRequests(ApiObject, target="objects"):
                 return False
             return not resource.owner or store.get("resource", resource.owner) is not None
 
-        return await self._member.read(read)
+        return await self._store_backend.read(read)
 
     @reads
     async def _problems(self, stale: bool = False) -> list[str]:
-        member = self._member
+        member = self._store_backend
         return await member.read(
             lambda store: stuck_objects(store.all("resource"), member.cluster_time()), stale=stale
         )
 
     @writes
     async def _record(self, outcomes: Sequence[tuple[str, int, bytes, str]]) -> None:
-        await self._member.request(RecordOutcomes(tuple(outcomes)))
+        await self._store_backend.request(RecordOutcomes(tuple(outcomes)))
 
     @writes
     async def _record_running(self, calls: Sequence[tuple[str, float]]) -> None:
-        await self._member.request(RecordOutcomes(running=tuple(calls)))
+        await self._store_backend.request(RecordOutcomes(running=tuple(calls)))
 
     @reads
     async def _last_change(self, kind: str, after: core.Bookmark) -> core.Bookmark:
-        check_not_worker(self._member, "objects")
-        store = await self._member.barrier()
-        return core.ObjectCursor(kind, after=after).last_change(store, self._member.epoch)
+        check_not_worker(self._store_backend, "objects")
+        store = await self._store_backend.barrier()
+        return core.ObjectCursor(kind, after=after).last_change(store, self._store_backend.epoch)
 
     @streams
     def _updates(self, kind: str, owned: bool, after: core.Bookmark | None = None) -> Stream[Any]:
         cursor = core.ObjectCursor(kind, owned=owned, after=after)
-        return Stream(self._member.loop, _StoreUpdates(self._member, cursor))
+        return Stream(self._store_backend.loop, _StoreUpdates(self._store_backend, cursor))
 
     @streams
     def _builtin_updates(self, kind: str, after: core.Bookmark | None = None) -> Stream[Any]:
         if kind not in ("node", "service"):
             raise InvalidArgument(f"only nodes and services can be watched, not {shown(kind)}")
         cursor = core.ObjectCursor(kind, after=after, is_builtin=True)
-        return Stream(self._member.loop, _StoreUpdates(self._member, cursor))
+        return Stream(self._store_backend.loop, _StoreUpdates(self._store_backend, cursor))
 
 
 def stuck_objects(resources: Iterable[Resource], now: float) -> list[str]:
@@ -206,22 +210,22 @@ class _StoreUpdates:
     """The updates of one kind in this node's store."""
 
     def __init__(self, member: StoreBackend, cursor: core.ObjectCursor) -> None:
-        self._member = member
+        self._store_backend = member
         self._cursor = cursor
         self._origin: object = None
 
     async def open(self) -> None:
-        check_not_worker(self._member, "objects")
-        await self._member.barrier()
+        check_not_worker(self._store_backend, "objects")
+        await self._store_backend.barrier()
         self._origin = self._current_origin()
 
     def _current_origin(self) -> object:
         """Return a value that changes when the replica joins again or the swarm is recovered. The
         new store may then lack changes that the cursor has reported, and reuse their versions."""
-        return self._member.replaced, self._member.epoch
+        return self._store_backend.replaced, self._store_backend.epoch
 
     async def take(self) -> list[core.Update] | None:
-        member = self._member
+        member = self._store_backend
         while not member.has_stopped:
             member.check_manager()
             if self._origin != self._current_origin():

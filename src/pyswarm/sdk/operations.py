@@ -72,8 +72,6 @@ class ApiObject:
         assert has_store(backend), "code that runs in a client must use _backend"
         return backend
 
-    _member = _store_backend  # the former name, until its last users are renamed
-
     def __init_subclass__(cls, target: str = "", **options: Any) -> None:
         super().__init_subclass__(**options)
         if target:
