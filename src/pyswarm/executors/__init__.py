@@ -75,10 +75,10 @@ if not TYPE_CHECKING:  # type checkers would accept every misspelt name
     """,
             "pyswarm.agent.context": "task_context",
             "pyswarm.agent.executor": """
-        Attachment Executor Exited LogLine Started TaskContext TaskFailed TaskGone TaskRejected
-        TemporaryFailure Usage
+        Attachment Executor Exited LogLine Started TaskContext Usage
     """,
             "pyswarm.docker.client.addresses": "EngineAddress",
+            "pyswarm.errors": "TaskFailed TaskGone TaskRejected TemporaryFailure",
             "pyswarm.executors.bridge": "ExecutorBridge open_bridge",
             "pyswarm.executors.container.executor": "ContainerExecutor",
             "pyswarm.executors.field_support": "Support",
