@@ -67,6 +67,23 @@ def _never(seconds: float | None) -> bool:
     return False
 
 
+class _Contents(dict[str, bytes]):
+    """Contents by name. Looking up a name that was rotated finds its latest version."""
+
+    def __missing__(self, name: str) -> bytes:
+        numbers = (key.removeprefix(f"{name}_v") for key in self if key.startswith(f"{name}_v"))
+        latest = max((number for number in numbers if number.isdecimal()), key=int, default="")
+        if not latest:
+            raise KeyError(name)
+        return self[f"{name}_v{latest}"]
+
+    def get(self, name: str, default: object = None, /) -> object:  # type: ignore[override]
+        try:
+            return self[name]
+        except KeyError:
+            return default
+
+
 @exported_by("pyswarm.executors")
 @attrs.frozen
 class TaskContext:
@@ -144,13 +161,17 @@ class TaskContext:
 
     @property
     def secrets(self) -> dict[str, bytes]:
-        """The contents of the task's secrets, by name."""
-        return {file.name: file.data for file in self.files.values() if file.kind == "secret"}
+        """The contents of the task's secrets, by name. ``secrets["key"]`` also finds a version
+        that a rotation has put in its place, such as ``key_v2``."""
+        return self._contents("secret")
 
     @property
     def configs(self) -> dict[str, bytes]:
-        """The contents of the task's configs, by name."""
-        return {file.name: file.data for file in self.files.values() if file.kind == "config"}
+        """The contents of the task's configs, by name, in the same way as :attr:`secrets`."""
+        return self._contents("config")
+
+    def _contents(self, kind: str) -> dict[str, bytes]:
+        return _Contents({f.name: f.data for f in self.files.values() if f.kind == kind})
 
     @property
     def stop_grace_seconds(self) -> float:

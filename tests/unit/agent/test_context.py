@@ -56,6 +56,14 @@ def test_environment_entries_are_parsed(entries: tuple[str, ...], env: dict[str,
     assert parse_environment(entries) == env
 
 
+def test_a_rotated_secret_is_found_by_its_first_name() -> None:
+    files = {"/run/secrets/key": TaskFile("secret", "key_v2", "/run/secrets/key", b"new")}
+    secrets = task_context(make_task(), hostname="h", files=files).secrets
+    assert secrets["key"] == secrets.get("key") == b"new"
+    assert secrets == {"key_v2": b"new"}
+    assert secrets.get("ke") is None
+
+
 def test_secrets_and_configs_are_available_by_name() -> None:
     files = {
         "/run/secrets/a": TaskFile("secret", "a", "/run/secrets/a", b"hunter2"),
