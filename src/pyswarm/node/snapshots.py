@@ -24,7 +24,7 @@ STEP_BYTES = 32 * 1024
 """Small slices share a step, up to this size. They are common, because each kind of object has its
 own slices."""
 
-LOG_BYTES_MAX = 24 * 1024 * 1024
+LOG_BYTES_MAX = 4 * 1024 * 1024
 """A snapshot is also due after this many bytes of entries, since the log is held in memory. If the
 last snapshot was larger, its size is the threshold instead, so that writing snapshots costs no more
 than writing the log."""
@@ -143,7 +143,9 @@ class Snapshots:
             self._out.observe("snapshot.failed", "error", index=index, error=error)
             return
         keep = self._keep_entries
-        while self._replica.log_size(index - keep, index) > KEPT_BYTES_MAX:
+        # A follower that lags by more than the size of a small state gets that sooner.
+        kept_bytes = min(KEPT_BYTES_MAX, max(LOG_BYTES_MAX // 4, snapshot.size))
+        while self._replica.log_size(index - keep, index) > kept_bytes:
             keep //= 2
         self._replica.compact(snapshot, keep)
         self._size = snapshot.size
