@@ -132,6 +132,7 @@ HARMLESS = {
 # fmt: on
 TABLES_OF_NAMES = {"pyswarm.sdk"}  # may name anything, since they import it only on first use
 STDLIB_EXCEPTIONS = {
+    ("blocking", "pyswarm"): "the public classes, of which it makes blocking versions",
     ("node", "pyswarm"): "for an annotation that must not load the scheduler in a client",
     ("sdk", "pyswarm.Cluster"): "for annotations only: a lease gives access to a cluster",
     ("_util", "importlib.import_module"): "names that are imported when first used",
