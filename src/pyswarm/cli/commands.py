@@ -34,6 +34,7 @@ from pyswarm.cli.simulation import simulate
 from pyswarm.cli.stack_commands import stack
 from pyswarm.cli.status import logs, ls, ps, status
 from pyswarm.cli.swarm import swarm
+from pyswarm.cli.waiting import waiting_for
 from pyswarm.errors import FailedPrecondition, InvalidArgument, SwarmError, Unavailable
 from pyswarm.ioutil.addresses import is_swarm_url
 from pyswarm.model.strings import printable
@@ -291,6 +292,7 @@ def backup(source: str, target: Path, stale: bool, as_json: bool) -> None:
     """
     if is_swarm_url(source):
         with connected(source) as cluster:
+            waiting_for("the backup", needs_leader=not stale)
             written = cluster.backup(target, stale=stale)
     else:
         written = _back_up(Path(source), target, stale)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -12,7 +13,7 @@ import click
 
 from pyswarm.cli.address import CONTROL, ON, connected, connected_daemon
 from pyswarm.cli.options import WAITING, check_detach, with_options
-from pyswarm.cli.output import JSON, format_time, print_result
+from pyswarm.cli.output import JSON, print_result
 from pyswarm.cli.waiting import waiting_for
 from pyswarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument
 
@@ -230,15 +231,16 @@ def recover(dry_run: bool, control: str, as_json: bool) -> None:
     Use it with `--on pyswarm://…`, and only if the missing replicas will not return.
     """
     with connected(control, write=not dry_run) as cluster:
-        waiting_for("the replicas")
+        waiting_for("the replicas", needs_leader=False)
         recovery = cluster.recover(dry_run=dry_run)
+    current_at = datetime.fromtimestamp(recovery.current_at, UTC)
     verb = "Would recover" if dry_run else "Recovered"
     print_result(
         recovery.to_dict(),
         f"{verb} from {recovery.survivor} ({recovery.addr}) at version {recovery.version}.",
         f"Joining it: {', '.join(recovery.followers) or 'no other running replica'}",
         f"Missing: {', '.join(recovery.missing) or 'none'}",
-        f"Writes after {format_time(recovery.current_at)} may be lost.",
+        f"Writes after {current_at.isoformat(timespec='seconds')} may be lost.",
     )
 
 

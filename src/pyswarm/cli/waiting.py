@@ -37,6 +37,7 @@ class WaitNotices:
         self.subject = subject
         """What the command waits for. It is empty while the command prints its own progress."""
         self.cluster: Cluster | None = None
+        self.needs_leader = True
         self._as_json = wants_json()
         self._is_done = threading.Event()
         self._printed: set[str] = set()
@@ -56,8 +57,9 @@ class WaitNotices:
         while not self._is_done.wait(NOTICE_S):
             # This comes first, because a daemon that hangs does not answer the question below.
             self._print(self.subject)
+            cluster = self.cluster if self.needs_leader else None
             with suppress(SwarmError):
-                if self.cluster is not None and lacks_leader(self.cluster.status()):
+                if cluster is not None and lacks_leader(cluster.status()):
                     self._print("a leader: the swarm needs a majority of its managers")
 
     def _print(self, subject: str) -> None:
@@ -70,9 +72,10 @@ class WaitNotices:
             print_line(f"Waiting for {subject}.", err=True)
 
 
-def waiting_for(subject: str) -> None:
+def waiting_for(subject: str, *, needs_leader: bool = True) -> None:
     """Set what the running command waits for from now on. An empty string turns the notices off,
     for a command that prints its own progress."""
     ctx = click.get_current_context(silent=True)
     if ctx is not None and NOTICES in ctx.meta:
-        ctx.meta[NOTICES].subject = subject
+        notices = ctx.meta[NOTICES]
+        notices.subject, notices.needs_leader = subject, needs_leader

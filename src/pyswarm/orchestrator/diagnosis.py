@@ -8,6 +8,7 @@ missing task is tolerated during an update, but only until its start is overdue.
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from math import inf
 from types import MappingProxyType
@@ -182,15 +183,25 @@ def service_state(service: Service, summary: ServiceSummary) -> str:
     return "incomplete" if is_short else "running"
 
 
-def node_problem(node: Node, *, is_unreachable: bool = False) -> str:
-    """Describe what is wrong with a node; "" if nothing is wrong.
+def distinct_names(nodes: Iterable[Node]) -> dict[str, str]:
+    """Return a name for each node by id: its hostname, with its address if others share that."""
+    named = [(node, node.hostname or node.id) for node in nodes]
+    counts = Counter(name for _, name in named)
+    return {
+        node.id: name if counts[name] == 1 else f"{name} ({node.addr or node.id})"
+        for node, name in named
+    }
+
+
+def node_problem(node: Node, *, is_unreachable: bool = False, name: str = "") -> str:
+    """Describe what is wrong with a node, under its hostname or ``name``; "" if nothing is wrong.
 
     ``is_unreachable`` means that the node is a manager that does not respond. Two cases are not
     problems. A drained worker is under maintenance, so it may be in any state. A stopped elastic
     replica without a vote may have left permanently, which happens after every deployment and
     every recovery.
     """
-    name, policy = node.hostname or node.id, replica_policy(node.description)
+    name, policy = name or node.hostname or node.id, replica_policy(node.description)
     is_voter = node.manager is not None and node.manager.is_voter
     if not is_voter and policy is not None and policy.is_elastic and has_stopped(node):
         return ""

@@ -21,6 +21,7 @@ from pyswarm.orchestrator.diagnosis import (
     UNHEALTHY_STATES,
     ServiceSummary,
     describe_activity,
+    distinct_names,
     node_problem,
     service_state,
     summarize,
@@ -169,8 +170,9 @@ def _leader_problems(status: Status) -> Iterator[Problem]:
 
 def _node_problems(status: Status, nodes: Sequence[Node]) -> Iterator[Problem]:
     unreachable = {one.node_id for one in status.managers if one.reachability == "unreachable"}
+    names = distinct_names(nodes)
     for node in nodes:
-        text = node_problem(node, is_unreachable=node.id in unreachable)
+        text = node_problem(node, is_unreachable=node.id in unreachable, name=names[node.id])
         if not text:
             continue
         faults = reported_faults(node.description)

@@ -19,6 +19,7 @@ from pyswarm.node.inputs import RefuseDisk
 from pyswarm.node.leadership import is_superseded
 from pyswarm.node.manager import LEFT_OUT, RECOVERING
 from pyswarm.node.rescue import QuorumExists, choose_survivor, members_of, was_left_out
+from pyswarm.orchestrator.diagnosis import distinct_names
 from pyswarm.raft.disaster import succeeds, successor_epoch
 from pyswarm.runtime.node import RunningNode
 from pyswarm.runtime.node_disk import Disk, RecoveredState
@@ -70,7 +71,7 @@ class Rescuer:
 
     def _describe(self, addr: str, members: dict[str, PeerState]) -> Recovery:
         survivor, store = members[addr], self._node().store
-        names = {node.id: node.hostname or node.id for node in store.nodes() if node.manager}
+        names = distinct_names(node for node in store.nodes() if node.manager)
         running = {peer.node_id for peer in members.values()}
         # After a restart without a quorum, the store may not have the latest members yet.
         names = {peer.node_id: peer.name for peer in members.values() if peer.name} | names
