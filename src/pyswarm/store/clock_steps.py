@@ -21,7 +21,7 @@ RECENT_S = 900.0
 the longest back-off, and the wait before a dead replica is removed."""
 
 _TIME_SUFFIXES = ("_at", "_after", "_since")
-_OTHER_TIMES = ("at", "crash_counts_until", "last_execution")
+_OTHER_TIMES = ("at", "crash_counts_until", "finalizer_until", "last_execution")
 _PARTS_WITH_TIMES = ("update_status", "job_status", "failures")
 
 
