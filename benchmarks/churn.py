@@ -8,7 +8,7 @@ All names are new in every cycle, so whatever a node keeps for a removed object 
 Each row has the resident memory, the number of objects that the garbage collector tracks, open
 files, threads, the size of the state directory and the share of one core that was used. The last
 row compares the peak in the last third of the run with the peak before. Memory rises until the
-watch history is full, and the log adds a sawtooth, since it is compacted every 10,000 entries.
+watch history is full, and the log adds a sawtooth, since each snapshot compacts it.
 
 The payloads are random, so the history cannot compress them. ``--callers 10`` accelerates the run:
 that many cycles run at once without pauses, and each still counts as ``--period`` seconds.
