@@ -29,7 +29,7 @@ def starts_although_its_claim_lost(patch: Patch) -> None:
     patch.setattr(founding, "create_exclusively", hopeful)
 
 
-@planted("backup", seed=2, finds="prefix")
+@planted("backup", seed=11, finds="prefix")
 def forgets_the_entries_after_a_slow_snapshot(patch: Patch) -> None:
     """A snapshot replaces all records, also those that were written during its upload."""
     with_snapshot = Writer._with_snapshot
@@ -44,7 +44,7 @@ def stops_without_a_flush(patch: Patch) -> None:
     patch.setattr(Writer, "flush", lambda self: (request for request in ()))
 
 
-@planted("backup", seed=8, finds="tokens")
+@planted("backup", seed=49, finds="tokens")
 def trusts_the_new_hosts_clock_for_tokens(patch: Patch) -> None:
     """A restored swarm continues with the tokens of the last upload."""
     patch.setattr(founding, "TOKEN_MARGIN_S", 0.0)

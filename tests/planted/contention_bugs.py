@@ -13,7 +13,7 @@ from pyswarm.scheduler.backfill import Backfill
 from pyswarm.scheduler.reservations import Reservations, reservation_for
 
 
-@planted("contention", seed=1, finds="queue order")
+@planted("contention", seed=7, finds="queue order")
 def serves_services_by_their_random_ids(patch: Patch) -> None:
     """The age of a waiting task counts for nothing."""
     enqueue = Scheduler._enqueue
@@ -34,7 +34,7 @@ def frees_the_room_of_a_slot_that_is_updated(patch: Patch) -> None:
     patch.setattr("pyswarm.orchestrator.update.resources_to_keep", lambda view, tasks: None)
 
 
-@planted("contention", seed=1, finds="another slot keeps")
+@planted("contention", seed=3, finds="another slot keeps")
 def gives_kept_room_to_others(patch: Patch) -> None:
     """Kept room is recorded in the task, but not set aside on the node."""
     patch.setattr(Reservations, "restore_kept", lambda self, task_id: None)
@@ -46,7 +46,7 @@ def lets_later_work_overtake_for_ever(patch: Patch) -> None:
     patch.setattr(Scheduler, "_may_backfill", lambda self, groups: False)
 
 
-@planted("contention", seed=1, finds="took the room of")
+@planted("contention", seed=3, finds="took the room of")
 def ignores_reservations(patch: Patch) -> None:
     """A reservation is recorded in the task, but not set aside on the node."""
 
@@ -56,7 +56,7 @@ def ignores_reservations(patch: Patch) -> None:
     patch.setattr(Reservations, "reserve", record)
 
 
-@planted("contention", seed=5, finds="too small")
+@planted("contention", seed=3, finds="too small")
 def reserves_for_a_task_that_never_fits(patch: Patch) -> None:
     """A waiting task reserves any node."""
 
@@ -79,7 +79,7 @@ def returns_to_a_failing_node(patch: Patch) -> None:
     patch.setattr("pyswarm.scheduler.failures.Failures._update_penalty", lambda *_: None)
 
 
-@planted("contention", seed=9, finds="local volumes")
+@planted("contention", seed=7, finds="local volumes")
 def moves_a_task_away_from_its_volume(patch: Patch) -> None:
     """A rebalance does not look at mounts."""
     patch.setattr("pyswarm.scheduler.rebalance.has_local_data", lambda task: False)

@@ -28,7 +28,7 @@ def forgets_that_its_disk_was_refused(patch: Patch) -> None:
     patch.setattr(starts, "announce_to", lambda s, peer, **_: announce(s, peer, may_advance=True))
 
 
-@planted("combined", finds="different states are noticed")
+@planted("combined", seed=23, finds="different states are noticed")
 def never_compares_states(patch: Patch) -> None:
     """The leader reaches no verdict on the digests."""
     patch.setattr(divergence, "verdict_of", lambda digests, configuration, is_final: "")
@@ -40,7 +40,7 @@ def looks_at_its_peers_only_while_it_starts(patch: Patch) -> None:
     patch.setattr(peer_watch.PeerWatch, "note", lambda self, own, peer, now: None)
 
 
-@planted("combined", seed=4, finds="data never yields")
+@planted("combined", seed=5, finds="data never yields")
 def gives_up_a_swarm_with_data(patch: Patch) -> None:
     """The smaller swarm yields, whatever it has stored."""
 
@@ -50,7 +50,7 @@ def gives_up_a_swarm_with_data(patch: Patch) -> None:
     patch.setattr(PeerState, "outranks", is_larger)
 
 
-@planted("combined", seed=11, finds="calls apply once")
+@planted("combined", seed=22, finds="calls apply once")
 def jumps_to_the_wall_clock_of_a_new_leader(patch: Patch) -> None:
     """Every stored deadline passes at once if the new leader's clock is ahead."""
     lead = ClusterClock.lead
@@ -68,7 +68,7 @@ def counts_a_full_disk_as_working(patch: Patch) -> None:
     patch.setattr(StallDetector, "stalled", lambda self, status, now: [])
 
 
-@planted("combined", seed=6, finds="leases expire")
+@planted("combined", seed=9, finds="leases expire")
 def restarts_every_lease_with_its_manager(patch: Patch) -> None:
     """A leader that has been restarted gives each lease a full ``ttl`` from its own start."""
     sync = LockTimers.sync_with_store

@@ -43,7 +43,7 @@ def forgets_its_vote(patch: Patch) -> None:
     patch.setattr(StoredLog, "write", careless)
 
 
-@planted("raft", seed=74)
+@planted("raft")
 def acknowledges_before_the_sync(patch: Patch) -> None:
     """Votes and acknowledgements leave at once, though a crash may still undo them."""
     promise = State.promise
@@ -57,7 +57,7 @@ def acknowledges_before_the_sync(patch: Patch) -> None:
     patch.setattr(State, "promise", careless)
 
 
-@planted("raft", seed=3)
+@planted("raft")
 def elects_a_member_that_lacks_entries(patch: Patch) -> None:
     """A vote does not depend on the candidate's log (3.6.1)."""
     patch.setattr(RaftLog, "is_up_to_date", lambda *_: True)
@@ -76,7 +76,7 @@ def grants_every_vote(patch: Patch) -> None:
     patch.setattr(State, "promise", careless)
 
 
-@planted("raft")
+@planted("raft", seed=5)
 def answers_reads_without_proof(patch: Patch) -> None:
     """A leader answers reads without asking whether another one leads by now (6.4)."""
 
@@ -87,7 +87,7 @@ def answers_reads_without_proof(patch: Patch) -> None:
     patch.setattr(reads, "register", register)
 
 
-@planted("raft", seed=38)
+@planted("raft", seed=7)
 def keeps_its_lease_in_a_handover(patch: Patch) -> None:
     """A leader answers reads by its lease after it has asked another member to lead (6.4.1)."""
 
@@ -144,7 +144,7 @@ def listens_to_a_removed_member(patch: Patch) -> None:
     patch.setattr(leadership, "notify_removed", lambda *_: None)
 
 
-@planted("raft", seed=329)
+@planted("raft", seed=156)
 def goes_on_with_an_older_disk(patch: Patch) -> None:
     """A member whose disk was put back to an older copy is not told what it has forgotten."""
     patch.setattr(starts, "refuse_disk", lambda *_: None)

@@ -140,7 +140,7 @@ def obeys_a_former_manager(patch: Patch) -> None:
     patch.setattr(Leadership, "is_manager", lambda *_: True)
 
 
-@planted("mixed", seed=12)
+@planted("mixed", seed=2)
 def applies_a_request_twice(patch: Patch) -> None:
     """A request that comes again under its id is carried out again."""
 
@@ -238,7 +238,7 @@ def writes_what_old_managers_cannot_read(patch: Patch) -> None:
     patch.setattr(transaction, "within", lambda value, format: value)
 
 
-@planted("capacity", seed=5, finds="stuck update")
+@planted("capacity", seed=8, finds="stuck update")
 def waits_for_a_slot_without_a_place(patch: Patch) -> None:
     """A slot that cannot be placed takes its turn in an update, and never ends it."""
     phase = Rollout.phase
@@ -275,7 +275,7 @@ def ignores_taints(patch: Patch) -> None:
     patch.setattr("pyswarm.scheduler.shape.untolerated", lambda labels, tolerations: [])
 
 
-@planted("policies", seed=1, finds="gangs")
+@planted("policies", seed=3, finds="gangs")
 def places_part_of_a_gang(patch: Patch) -> None:
     """The tasks of a gang are placed like any others."""
 
@@ -288,7 +288,7 @@ def places_part_of_a_gang(patch: Patch) -> None:
     patch.setattr(Scheduler, "_try_gang", place_some)
 
 
-@planted("policies", seed=1, finds="priorities")
+@planted("policies", seed=3, finds="priorities")
 def preempts_its_equals(patch: Patch) -> None:
     """Every running task counts as being of the lowest priority."""
     patch.setattr(
@@ -305,7 +305,7 @@ def forgets_where_slots_were(patch: Patch) -> None:
     patch.setattr(Scheduler, "set_policy", lambda self, id, one, _: set_policy(self, id, one, ()))
 
 
-@planted("policies", seed=3, finds="affinities")
+@planted("policies", seed=14, finds="affinities")
 def ignores_affinities(patch: Patch) -> None:
     """All nodes have the same affinity."""
     patch.setattr("pyswarm.scheduler.placement.affinity", lambda info, group: 0)
