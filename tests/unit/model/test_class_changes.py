@@ -1,5 +1,6 @@
 """Two releases of a class share an object: nothing is moved, misread or dropped."""
 
+import inspect
 import json
 from dataclasses import dataclass, field, make_dataclass, replace
 from datetime import date, datetime
@@ -155,6 +156,13 @@ class WithChoices(BaseModel):
     zone: str = "a"
 
 
+overrides_extra = pytest.mark.skipif(
+    "extra" not in inspect.signature(BaseModel.model_validate).parameters,
+    reason="a model that forbids extra fields reads added ones from Pydantic 2.12 on",
+)
+
+
+@overrides_extra
 @pytest.mark.parametrize("new", [Aliased, WithChoices])
 def test_a_field_with_its_former_name_as_an_alias_has_one_value(new):
     assert read(Before, store(new(replicas=5))).replicas == 5
@@ -162,6 +170,7 @@ def test_a_field_with_its_former_name_as_an_alias_has_one_value(new):
     assert read(new, store(new(replicas=5), Before(replicas=7))) == new(replicas=7)
 
 
+@overrides_extra
 def test_a_model_that_forbids_extra_fields_keeps_those_of_a_later_release():
     stored = store(WithChoices(size=2, zone="b"), Before(replicas=3))
     assert read(WithChoices, stored) == WithChoices(size=3, zone="b")
