@@ -26,6 +26,7 @@ from typing import Any, ClassVar, TypeVar, cast, overload
 
 import attrs
 
+from pyswarm._util.exports import defining_module
 from pyswarm._util.keywords import check_keywords
 from pyswarm.ioutil.loops import TrioLoop
 from pyswarm.ioutil.outcomes import TrackedWrites
@@ -100,7 +101,10 @@ def target_class(name: str) -> type[ApiObject] | None:
             import_module(f"pyswarm.sdk.{module}")
             if name in TARGETS:
                 break
-    return TARGETS.get(name)
+    if (cls := TARGETS.get(name)) is not None:
+        # Another thread may have defined the class, and still be running the rest of its module.
+        import_module(defining_module(cls))
+    return cls
 
 
 def all_targets() -> dict[str, type[ApiObject]]:
