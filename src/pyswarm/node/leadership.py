@@ -137,8 +137,10 @@ class Leadership:
         clock: ClusterClock,
         times: Timings,
         lock_timers: LockTimers | None = None,
+        former_leader: tuple[int, float] = (0, 0.0),
     ) -> None:
         self.term: int = replica.term
+        self._former_leader = former_leader  # its member id, and its seconds of silence until now
         self._times = times
         self.clock: ClusterClock = clock
         self._config = config
@@ -639,6 +641,7 @@ class Leadership:
             tick_s=tick_s,
             stalls=self._stalls,
             resumed_at=store.swarm.resumed_at,
+            former_leader=self._former_leader,
         )
         if proposed := self._vote_changes.propose_first(voters.vote_changes(states, cluster_now)):
             change, self._membership_index = proposed

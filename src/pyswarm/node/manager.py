@@ -100,6 +100,7 @@ class Manager:
         on_applied: Callable[[Store, Commit], None],
     ) -> None:
         self._on_applied = on_applied
+        self._followed = 0  # the member id of the last leader that this member followed
         self.config = config
         self.out = out
         self.leadership: Leadership | None = None
@@ -191,7 +192,7 @@ class Manager:
         if self.replica.leader in (message.from_, self.replica.id):
             self.confirmed_at = self._now + self._wall_offset
         if self.replica.leader == message.from_:
-            self._leader_heard_at = self._now
+            self._leader_heard_at, self._followed = self._now, message.from_
         if type(message) is Started:
             self.checks.check_now(self._now)
 
@@ -507,6 +508,7 @@ class Manager:
             is_timed = False
         elif is_timed:
             clock.lead(store, term, self._now)
+        heard_at = self._last_heard_at.get(self._followed, self._now)
         self.leadership = Leadership(
             self.config,
             self.replica,
@@ -517,6 +519,7 @@ class Manager:
             clock=clock,
             times=self.times,
             lock_timers=self._lock_timers,
+            former_leader=(self._followed, self._now - heard_at),
         )
         if is_timed:
             self.leadership.shorten_leases(self._now)

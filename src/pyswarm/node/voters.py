@@ -32,9 +32,9 @@ from pyswarm.raft import DemoteMember, PromoteMember, Replica, Status
 
 REPLICAS_FORMAT = 4  # the first format in which a leader lets replicas stay without a vote
 
-REPLACE_AFTER_S = 5.0
+REPLACE_AFTER_S = 4.0
 """A voter that is silent or stores nothing for this long has failed. A restart or a pause is
-usually shorter."""
+usually shorter, and a spare still has the vote within the 5 s that the manual promises."""
 
 HAND_OVER_VOTE_S = 4.0
 """How long a stopping replica waits to hand over its vote; container platforms allow a process at
@@ -124,9 +124,11 @@ def member_states(
     tick_s: float,
     stalls: StallDetector | None = None,
     resumed_at: float = 0.0,
+    former_leader: tuple[int, float] = (0, 0.0),
 ) -> list[MemberState]:
     """Return the states of the members whose ``nodes`` are given by member id, as seen at the
-    cluster time ``now`` by a leader that has led for ``led_s`` seconds."""
+    cluster time ``now`` by a leader that has led for ``led_s`` seconds. ``former_leader`` is the
+    member that it followed last, and for how long that member had been silent at the election."""
     status, active = replica.status(), replica.active_members()
     followers = {follower.id: follower for follower in status.followers}
     latest = max((node.version for node in nodes.values()), default=0)
@@ -142,6 +144,8 @@ def member_states(
         is_responsive = ticks is not None and ticks <= replica.config.heartbeat_ticks + 1
         is_stalled = id in stalled and id in active
         silent_s = _unheard_s(node, now, led_s, resumed_at) if ticks is None else ticks * tick_s
+        if ticks is None and id == former_leader[0]:
+            silent_s = max(silent_s, former_leader[1] + led_s)
         states.append(
             MemberState(
                 id,

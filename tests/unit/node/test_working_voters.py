@@ -82,3 +82,11 @@ def test_a_second_election_does_not_delay_the_replacement_of_a_crashed_leader(wi
     cluster.new_leader(besides=leader.name)
     cluster.wait(2.5)
     assert voters(cluster) == ["m2", "m3", "m4"]
+
+
+@pytest.mark.parametrize("first", ["m1", "m2"])
+def test_a_spare_has_the_vote_within_five_seconds_of_a_crash(with_spare, first) -> None:
+    cluster = with_spare
+    cluster.crash(first)
+    cluster.wait(4.5)
+    assert voters(cluster) == sorted({"m1", "m2", "m3", "m4"} - {first})
