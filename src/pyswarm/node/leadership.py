@@ -376,7 +376,11 @@ class Leadership:
         is_revoked = any(revoked.node_id == identity.node_id for revoked in swarm.revoked)
         if policy is None or not identity.is_manager or is_revoked:
             return None
-        token = swarm.root_ca.manager_token
+        # Its removal may have completed a root rotation, while its connection stayed open.
+        root, tls = swarm.root_ca, body.description.tls
+        if tls and tls.issuer_public_key and root.rotation is None and not root.has_signed(tls):
+            return None
+        token = root.manager_token
         return JoinNode(token, identity.node_id, body.addr, body.description, policy.availability)
 
     def is_manager(self, node_id: str) -> bool:
