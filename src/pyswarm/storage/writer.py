@@ -148,6 +148,7 @@ class DiskThread:
         self._held: tuple[Writer, Any, Done | None] | None = None
         self._thread: threading.Thread | None = None
         self._closed = False
+        self._closing = threading.Lock()  # a crash and the end of the block close it at once
         self._loop_waits: RunQueueWait | None = None
         # The items submitted by the loop, and finished by the thread.
         self._submitted = self._finished = 0
@@ -214,12 +215,13 @@ class DiskThread:
     def close(self) -> None:
         """Finish the queued writes and end the thread. This blocks."""
         self._closed = True
-        if self._thread is not None:
-            self._queue.put(None)
-            self._thread.join()
-            self._thread = None
-        if self._loop_waits is not None:
-            self._loop_waits.close()
+        with self._closing:
+            if self._thread is not None:
+                self._queue.put(None)
+                self._thread.join()
+                self._thread = None
+            if self._loop_waits is not None:
+                self._loop_waits.close()
 
     async def aclose(self) -> None:
         """Close as :meth:`close` does, without blocking the loop; pending answers are delivered."""
