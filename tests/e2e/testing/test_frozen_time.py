@@ -2,11 +2,13 @@
 
 import subprocess
 import sys
+from importlib.util import find_spec
 
 import pytest
 
-pytest.importorskip("freezegun")
-pytest.importorskip("time_machine")
+# Importing them here would make pyswarm replace trio's clock in all other tests.
+if not (find_spec("freezegun") and find_spec("time_machine")):
+    pytest.skip("needs freezegun and time-machine", allow_module_level=True)
 
 # Each program has a process of its own, because it imports pyswarm while time is frozen.
 FREEZERS = {
