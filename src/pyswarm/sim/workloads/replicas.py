@@ -25,7 +25,6 @@ from pyswarm.machine import Effect
 from pyswarm.model import (
     ConfigSpec,
     ContainerSpec,
-    NodeState,
     Replicated,
     Role,
     Sealed,
@@ -78,9 +77,6 @@ class ReplicaWorkload(Workload):
         self._replicas_max = REPLICAS_MAX
         self._stopped_at: dict[str, float] = {}
         """The time of each node's clean stop, by node id, until it starts again."""
-        self._unannounced: dict[str, bool] = {}
-        """By node id, whether a new leader has taken over without the node's announcement of a
-        stop. When most voters stop together, the last ones have no quorum to announce it to."""
         self._protected = ""  # the id of a node that must keep its vote now
         self._acknowledged: list[str] = []
         self._seen = 0
@@ -325,13 +321,7 @@ class ReplicaWorkload(Workload):
             return
         self._seen = commit.version
         for kind, old, new, _ in commit.changes:
-            if kind == "node" and old is not None and new is not None and old.state != new.state:
-                was_ready = old.state is NodeState.READY
-                self._unannounced[new.id] = was_ready and new.state is NodeState.UNKNOWN
-        for kind, old, new, _ in commit.changes:
             if kind != "task" or new is None or new.state is not TaskState.ASSIGNED:
-                continue
-            if self._unannounced.get(new.node_id):
                 continue
             is_new = old is None or old.state is not TaskState.ASSIGNED
             if is_new and self._world.now > self._stopped_at.get(new.node_id, inf) + POLL_S:
