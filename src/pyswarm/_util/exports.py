@@ -78,7 +78,8 @@ def on_first_use(module: str, names_by_module: Mapping[str, str]) -> Callable[[s
             return released_names(module)(name)
         try:
             source = import_module(home)
-        except AttributeError as error:  # Python would report it as the lack of this name
+        # An AttributeError from __getattr__ would look as if `name` did not exist.
+        except AttributeError as error:
             raise ImportError(f"importing {home} failed: {error}") from error
         # As in an import statement, a name that the package lacks is one of its submodules.
         if home == module or not hasattr(source, name):

@@ -226,8 +226,8 @@ class OutlivesNodes(Protocol):
     """Runs tasks that can outlive their node's process, as containers do."""
 
     async def take_up(self, node_id: str, tasks: Collection[str], *, is_lasting: bool) -> None:
-        """Take over the tasks of earlier runs of the node. Those in ``tasks`` continue, and the
-        others are removed.
+        """Take over the tasks of earlier runs of the node. Those in ``tasks`` continue. The others
+        are removed, unless the executor reports them in :attr:`RestoresTasks.adopted`.
 
         This is called before any other operation, and when the node leaves its swarm.
         ``is_lasting`` means that the node may start again, so ended tasks and their logs are kept

@@ -31,7 +31,8 @@ CHECK_FORMS = ("CMD", "CMD-SHELL")
 
 # Terminal control sequences, such as colours.
 TERMINAL_CODES = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]")
-LINE_MAX = 200  # characters of a probe's output that are kept, in each copy of the swarm's state
+# The maximum characters kept of a probe's output, which is replicated to every manager.
+LINE_MAX = 200
 TIMEOUT_EXIT_CODE = -1  # the exit code of a probe that did not end in time, in an engine's log
 
 
@@ -87,8 +88,8 @@ def probe_failure(code: int, output: str) -> str:
 
 
 def health_note(state: HealthState, failures: int, retries: int, why: str) -> str:
-    """Describe what failed probes mean for a task. ``why`` is the :func:`probe_failure` of the
-    last."""
+    """Describe what failed probes mean for a task. ``why`` is the :func:`probe_failure` text of the
+    last probe."""
     if state is HealthState.UNHEALTHY:
         note = f"its health check failed {'once' if failures == 1 else f'{failures} times'}"
     else:  # failures within the start period do not count

@@ -52,8 +52,11 @@ PERIOD_MIN_SECONDS = 0.1
 HEARTBEAT_TIMEOUT_PERIODS = 3
 """Timeout for the answer to a heartbeat; the leader waits as long for a heartbeat."""
 ROUND_PERIODS = 1.5
-"""Duration of a round in which nobody answers. The rest of one round, a wait and a whole round take
-4 of the leader's 6 periods; the timeout of a heartbeat just sent, a wait and a round take 5.6."""
+"""The duration, in heartbeat periods, of a round in which no manager answers.
+
+An agent must reach a new leader within 6 periods. Finishing the current round, backing off and
+running another round takes at most 4. Waiting for a heartbeat to time out, backing off and running
+a round takes at most 5.6."""
 
 
 class Phase(Enum):
@@ -208,7 +211,8 @@ class AgentSession:
         self._answer_deadline = None
         self._period = max(PERIOD_MIN_SECONDS, message.period)
         self._heartbeat_at = now + message.period
-        # The answer may overtake the messages it counts: only being behind twice means a loss.
+        # The answer may arrive before the messages that it counts, so they are considered lost only
+        # if the agent is behind at two consecutive answers.
         behind = self._assigned is not None and message.sequence > self._assigned
         behind = behind or message.changes > self._changes
         if behind and self._was_behind:

@@ -301,7 +301,7 @@ class Worker:
 
     @staticmethod
     def _known_to_executor(local: LocalTask) -> bool:
-        """Return whether the executor may have something of this task to stop."""
+        """Return whether the executor may have begun work on this task, and so must stop it."""
         return local.operation is not None or local.status.state >= TaskState.PREPARING
 
     def _request(

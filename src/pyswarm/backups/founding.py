@@ -41,8 +41,9 @@ SILENCE_S = 20.0
 heartbeat and an election."""
 
 TOKEN_MARGIN_S = 3600.0
-"""A restore moves fencing tokens this far beyond those at the time of the head. They then exceed
-the tokens of the lost last writes, even if the new host's clock is behind."""
+"""A restore advances the fencing token clock this far beyond its value in the newest record. New
+tokens then exceed those that were granted but never backed up, even if the new host's clock is
+behind."""
 
 
 class Silence:
@@ -80,9 +81,9 @@ class Restored:
     ) -> tuple[NodeRecord, RecoveredLog]:
         """Return the disk contents of the swarm's only manager.
 
-        It takes the place of the manager that wrote the state, so that workers recognize it. If
-        that was a replica of ``Cluster.form``, it is a new node instead, because the replica may
-        return, and the former replicas are removed.
+        The manager reuses the node id of the backup's writer, so that workers recognize it. If the
+        writer was a replica of ``Cluster.form``, it may come back. In that case the manager gets a
+        new node id, and the former replicas are removed.
         """
         state, store = self.state, self.store
         before = latest_configuration(state.snapshot, state.entries)
@@ -189,7 +190,8 @@ class Founder:
                 owner,
                 addrs=(addr,) if addr else (),
                 is_closed=False,
-                # The new owner may grant fencing tokens and then die.
+                # The claim includes the margin, because the new owner may grant fencing tokens and
+                # crash before it writes another record.
                 token_time=head.token_time + TOKEN_MARGIN_S,
             )
             if (yield from create_exclusively(reader.codec, claim, key)):

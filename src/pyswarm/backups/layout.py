@@ -44,7 +44,8 @@ PART_BYTES = 4 * 1024 * 1024
 """The size of a snapshot's parts. A part is encrypted in the node's loop, in about 5 ms."""
 
 FORMER_OWNERS_MAX = 256
-"""How many earlier owners a record remembers. An older one cannot tell that it was replaced."""
+"""The maximum number of former owners that a record lists. An owner that has been dropped from the
+list cannot detect that it was replaced."""
 
 _SEQUENCE_MAX = 16**12 - 1
 _RECORD_NAME = re.compile(rf"{LOG}/([0-9a-f]{{12}})")
@@ -123,7 +124,7 @@ class Record:
         return [number for first, last in self.segments for number in range(first, last + 1)]
 
     def successor(self, owner: str, **changes: Any) -> Record:
-        """Return the next record, in which ``owner`` has the location."""
+        """Return the next record, with ``owner`` as the owner of the location."""
         former = self.former_owners
         if self.owner not in ("", owner):
             former = (*former, self.owner)[-FORMER_OWNERS_MAX:]
@@ -133,7 +134,8 @@ class Record:
 
 
 def owner_name(swarm_id: str, epoch: int) -> str:
-    """Return the name of one history of a swarm. A restore or a forced recovery begins another."""
+    """Return the name under which a swarm owns a backup location. It includes the Raft epoch, so it
+    changes with each restore or forced recovery."""
     return f"{swarm_id}/{epoch:x}"
 
 

@@ -43,19 +43,21 @@ from pyswarm.node.snapshots import LOG_BYTES_MAX, SnapshotTaker
 from pyswarm.raft import Entry, Snapshot, latest_configuration
 
 BUFFER_BYTES_MAX = 64 * 1024 * 1024
-"""The entries that wait for a slow store. Beyond this, the oldest are dropped, and the backup
-continues with a snapshot."""
+"""The maximum total size of the entries that wait to be uploaded. Beyond this, the oldest are
+dropped, and the backup continues with a snapshot."""
 ENTRY_OVERHEAD_BYTES = 200
 
-SEGMENT_BYTES_MAX = 2 * layout.PART_BYTES  # the entries in one record
+SEGMENT_BYTES_MAX = 2 * layout.PART_BYTES  # the size limit for the entries in one record
 
 SEGMENTS_MIN, REQUEST_COST_BYTES = 600, 32 * 1024
 """A snapshot is due once a restore would read this many records, and these requests would take
 longer than downloading the snapshot."""
 
 LIST_EVERY_S = 60.0
-"""How often a writer lists the location, with two requests. Someone may have deleted objects. And
-after a long pause, the name of its next record may be free again because it has expired."""
+"""How often a writer lists the location, which takes two requests.
+
+The listing detects deleted objects. It also detects an outdated head after a long pause: another
+writer's record may have expired by then, so creating a record with its name would not conflict."""
 
 PRUNE_EVERY_S = 3600.0
 DELETE_BATCH = 1000  # the most that S3 deletes in one request
@@ -64,7 +66,8 @@ POLL_S = 0.02
 
 
 class Superseded(FailedPrecondition):
-    """The backup has moved on without this swarm, which must not accept further writes."""
+    """Another swarm has taken over the backup, or the backup has writes that this swarm lacks. This
+    swarm must not accept further writes."""
 
 
 class AwaitsSilence(Unavailable):
@@ -72,7 +75,8 @@ class AwaitsSilence(Unavailable):
 
 
 class _Deposed(Unavailable):
-    """The head may be the work of a later leader."""
+    """This manager could not confirm its leadership, so a later leader may have written the
+    head."""
 
 
 @attrs.frozen
@@ -85,8 +89,8 @@ class _Upload:
 
 
 def may_write(manager: Manager) -> bool:
-    """Return whether a manager's state is fit for the backup. A disk that is refused as outdated,
-    diverged or stray is not."""
+    """Return whether a manager's state may be written to the backup. It must not be written if the
+    manager's disk was refused as outdated, diverged or stray."""
     is_sound = not manager.replica.disk_refusal and not manager.is_restoring
     return is_sound and manager.store.has_swarm and not was_replaced(manager)
 
@@ -125,12 +129,14 @@ class Writer:
         self._reader = Reader(codec, self._key)
         self._silence = Silence()
         self.head: Record | None = None
-        """The last head that this writer may continue; its sequence is 0 at an empty location."""
+        """The newest record that this writer may append to. Its sequence number is 0 if the
+        location is empty."""
         self._is_head_known = False
         self._listed_at = self._written_at = -inf
         self._listed_sequence = 0  # the head at the last listing
-        self._broken: StoredSnapshot | None = None  # it, or a record after it, is missing
-        self._is_history_lost = False  # no state before that snapshot is left either
+        # A snapshot that cannot be restored, because one of its parts or a later record is missing.
+        self._broken: StoredSnapshot | None = None
+        self._is_history_lost = False  # whether the states before that snapshot are lost too
         self._age_offset = 0.0  # the backup's age minus the monotonic clock
         self._buffer: deque[Entry] = deque()
         self._buffer_bytes = 0
@@ -249,7 +255,7 @@ class Writer:
         if (has_news or is_silent) and not (yield from self._append(is_closed=False)):
             return
         if not self._continues():
-            yield Pause(POLL_S)  # for the snapshot
+            yield Pause(POLL_S)  # wait for the snapshot to be uploaded
         elif self._buffer_bytes < SEGMENT_BYTES_MAX:
             wake_at = min(began + self._policy.interval, self._written_at + HEARTBEAT_S)
             yield Pause(max(wake_at - self._now(), 0.0))
@@ -308,7 +314,8 @@ class Writer:
         elif self._owner in head.former_owners:
             raise Superseded("another swarm has taken over the backup")
         elif head.sequence:
-            # The location has never known this epoch, so an operator has recovered or restored it.
+            # This epoch has never owned the location. If the swarm is the same, an operator has
+            # recovered or restored it.
             is_same_swarm = head.swarm_id == self._manager.store.swarm.id
             if head.has_data and not is_same_swarm:
                 raise FailedPrecondition(
@@ -498,7 +505,9 @@ class Writer:
             except SwarmError as error:
                 if not self.errors:
                     self._failing_since = self._now()
-                if type(self.errors.get(name)) is not type(error):  # a report needs a stable text
+                # Keep the earlier error if its type is the same, so that the reported message does
+                # not change with each retry.
+                if type(self.errors.get(name)) is not type(error):
                     self.errors[name] = error.with_traceback(None)
                 self.failures += 1
             else:

@@ -166,7 +166,8 @@ def connected(address: str, *, write: bool = False) -> Iterator[Cluster]:
         try:
             cluster = stack.enter_context(Cluster.connect(url, write=write, secret=secret))
         except InvalidArgument as error:
-            if "/" not in address and address != "docker":  # it was taken for a docker context
+            # Such an address was interpreted as the name of a docker context.
+            if "/" not in address and address != "docker":
                 error.hint = f"{address} is not a daemon's state directory either; check --on"
             raise
         notices.cluster = cluster

@@ -227,8 +227,8 @@ def daemon(**options: Any) -> None:
         if TYPED_ADDRESS in click.get_current_context().meta:
             raise click.UsageError("a daemon takes --state-dir DIR, not --on")
         options["state_dir"] = default_state_dir()
-    # The daemon must survive these while it starts and stops, too. Unlike SIG_IGN, a handler is not
-    # inherited by the programs that it runs.
+    # These signals must not kill the daemon, even while it starts or stops. A no-op handler is used
+    # because child programs would inherit SIG_IGN.
     for number in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
         signal.signal(number, lambda *_: None)
 

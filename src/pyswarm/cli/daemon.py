@@ -179,7 +179,8 @@ def run(options: dict[str, Any]) -> None:
     cert, key = options["web_cert"], options["web_key"]
     if (cert is None) != (key is None):
         raise click.UsageError("--web-cert and --web-key must be given together")
-    control = options["control"] or options["state_dir"] / CONTROL  # a link may keep it short
+    # Use the path as it was given: resolving symbolic links could make it too long for a socket.
+    control = options["control"] or options["state_dir"] / CONTROL
     config = DaemonConfig(
         host=host,
         addresses=options["host"],

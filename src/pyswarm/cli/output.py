@@ -35,7 +35,8 @@ if TYPE_CHECKING:
 LINE_MAX = 1_000_000  # a long string in YAML is not wrapped
 
 USER_MAPPINGS = ("labels", "options", "sysctls")
-"""The endings of fields whose keys the user chooses, so that an empty value has a meaning."""
+"""The name suffixes of mappings with user-defined keys. Their empty values are meaningful, so
+pretty output keeps them."""
 
 AS_JSON = "pyswarm.json"
 """The ``Context.meta`` key that stores whether the command was given ``--json``."""

@@ -52,7 +52,8 @@ RENAMED = {
 }
 SHORT = {"env": "-e", "label": "-l", "publish": "-p", "tty": "-t", "user": "-u", "workdir": "-w"}
 WITHOUT_FLAG = ("dir", "force_update", "registry_auth")
-"""Their flags are ``--workdir``, ``--force`` and ``--with-registry-auth``."""
+"""Keywords that get no flag of their own, because ``--workdir``, ``--force`` and
+``--with-registry-auth`` cover them."""
 HEALTH_FIELDS = tuple(name for name in attrs.fields_dict(Healthcheck) if name != "test")
 
 SYNTAX: dict[str, Callable[[str], object]] = {

@@ -140,7 +140,8 @@ def simulate(
 def run_histories(plan: Plan, seeds: range, processes: int, log: Path | None) -> Iterator[History]:
     """Yield the histories of these seeds: the histories in ``log`` come first, and are not run
     again."""
-    from concurrent.futures import ProcessPoolExecutor  # it would slow the start of every command
+    # Imported here, because a top-level import would slow the start of every command.
+    from concurrent.futures import ProcessPoolExecutor
 
     logged = read_log(log, plan) if log is not None else {}
     yield from (logged[seed] for seed in seeds if seed in logged)

@@ -126,7 +126,7 @@ def read_stack(
 
 
 def production_of(files: tuple[str, ...]) -> Production:
-    """Return the stack of these files for the simulator, with the labels under ``x-nodes``."""
+    """Load stack files as a simulator workload, with the node labels listed under ``x-nodes``."""
     from pyswarm.compose.files import REPLACING
     from pyswarm.document import read_documents
     from pyswarm.sim.workloads import Production

@@ -146,7 +146,7 @@ def _print_status(cluster: Cluster) -> Health:
 
 
 def _explained(fields: Mapping[str, Any], health: Health) -> list[dict[str, Any]]:
-    """Return the services whose pending tasks have an explanation that no problem includes."""
+    """Return the services whose reason for pending tasks is not already in ``health.problems``."""
     return [
         row
         for row in fields.get("behind", ())

@@ -18,8 +18,8 @@ from pyswarm.errors import InvalidArgument
 
 NESTING_MAX = 20  # levels of defaults within defaults; real files have at most two
 VALUES_MAX = 16 * 1024 * 1024
-"""The limit for the characters of all replaced values together: otherwise, a few lines that double
-each other would fill the memory."""
+"""The maximum total length of all substituted values. Without it, a few variables that each repeat
+the previous one twice would expand exponentially and fill the memory."""
 
 _name = r"[A-Za-z_][A-Za-z0-9_]*"
 _dollar = re.compile(rf"\$(?:(?P<escaped>\$)|(?P<name>{_name})|\{{(?P<braced>{_name}))?")

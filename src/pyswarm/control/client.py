@@ -170,9 +170,10 @@ class Connection:
             await frames.aclose()
 
     async def run_on_demand(self, path: str) -> None:
-        """Connect, and connect again for the first call after each loss of the socket.
+        """Connect, and after each disconnection reconnect when the next call is made.
 
-        Raises ``Unavailable`` if nothing answers the first time. Later, only the calls do.
+        Raises ``Unavailable`` if the first connection fails. If a reconnection fails, the waiting
+        calls raise ``Unavailable`` and this method keeps running.
         """
         await self.run_at(path)
         while True:
@@ -256,8 +257,9 @@ class Connection:
                 pending.answered.set()
 
     def _repeated_writes(self) -> list[Any]:
-        """Return the end of the greeting: the number and age of each write that is sent again.
-        By this list, even an empty one, the server also recognizes a client that reconnects."""
+        """Return the optional last field of the handshake: the call number and age of each write
+        that is sent again. The field's presence, even if empty, tells the server that the client is
+        reconnecting."""
         if not self._repeats_calls or not self.established.is_set():
             return []
         now = boot_time()

@@ -102,8 +102,8 @@ class Failover:
     async def run(self, connection: Connection) -> None:
         """Keep ``connection`` connected until cancelled.
 
-        Raises ``WrongSecret`` or ``PeerUnreachable`` if the first connection fails. Later, only the
-        calls fail.
+        Raises ``WrongSecret`` or ``PeerUnreachable`` if the first connection fails. If a
+        reconnection fails, the waiting calls fail and this method keeps running.
         """
         deadline = trio.current_time() + FIRST_CONNECTION_S
         pauses = backoffs(RETRY_FIRST_S, RETRY_MAX_S)
@@ -169,7 +169,9 @@ class Failover:
                 other.channel.close()
             if trio.current_time() - healthy_at > ELECTION_S:
                 connection.deliver_deferred_errors()
-            await trio.sleep(PULSE_S / 2)  # if this process was paused, it now reads what arrived
+            # If this process was paused, it must read the pending frames before it concludes that
+            # the replica is silent.
+            await trio.sleep(PULSE_S / 2)
             if silence() > DISCONNECT_AFTER_S:
                 return
 

@@ -322,7 +322,7 @@ class _ClientSession:
         if either is unknown, and the reason if this node cannot answer for the swarm."""
         host_target = None if self._host_methods is None else self._host_methods._target
         if (target, name, host_target) == ("cluster", "leave", "daemon"):
-            target = "daemon"  # the host leaves, as it also wipes the disk
+            target = "daemon"  # the daemon's `leave` also wipes its state directory
         if target in ("daemon", "process") and target != host_target:
             raise InvalidArgument(f"this socket belongs to an application's node, not a {target}")
         cls: Any = target_class(target)

@@ -174,7 +174,8 @@ class NodeProcess:
                     "live_restore=True needs a node that can restart, but its state is temporary",
                     hint="pass a state_dir, for example with Cluster.open_or_init",
                 )
-            arguments["state_dir"] = self._directory / "state"  # memory would not survive a restart
+            # Keep the state on disk, so that it survives a restart of this process.
+            arguments["state_dir"] = self._directory / "state"
         if launch.is_restart:
             return constructors.restart(name, arguments, launch.unlock_key)
         return constructors.plan(name, arguments)

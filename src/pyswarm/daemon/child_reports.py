@@ -44,7 +44,7 @@ class Reports(logging.Handler):
         )
 
     def show(self, level: int) -> None:
-        """Collect records from ``level`` on, and at least from INFO, which any client may want."""
+        """Set the log level to ``level``, but never above INFO, which other clients may need."""
         root = logging.getLogger()
         if root.level != (wanted := min(level, logging.INFO)):
             root.setLevel(wanted)
@@ -55,7 +55,8 @@ class Reports(logging.Handler):
             fields["msg"] = record.getMessage()
             if record.exc_info:
                 text = logging.Formatter().formatException(record.exc_info)
-                fields["exc_text"] = text[-TEXT_CHARACTERS_MAX:]  # its end names the error
+                # Keep the end of the traceback, which names the exception.
+                fields["exc_text"] = text[-TEXT_CHARACTERS_MAX:]
             self._add("log", fields)
         except Exception:
             self.handleError(record)

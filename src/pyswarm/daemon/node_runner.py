@@ -76,8 +76,8 @@ class NodeRunner:
                 self.reason, self.error = halted.reason, halted.error
 
     async def _cancel_on_halt(self, member: Member, scope: trio.CancelScope) -> None:
-        """Cancel ``scope`` when the node halts, except after a leave: the host must still empty its
-        disk, and then ends it."""
+        """Cancel ``scope`` when the node halts, unless the node has left its swarm. In that case
+        ``Host.leave`` is still cleaning up, and ends the runner itself."""
         if (await member.node.wait_halted()).reason != LEFT:
             scope.cancel()
 

@@ -50,9 +50,10 @@ class SharedNode:
 
     settings: sdk.Settings
     first: tuple[sdk.Prepare, sdk.Wait]
-    """The steps of a process whose block has not begun yet."""
+    """The steps for a process that is still entering its ``with`` block."""
     takeover: tuple[sdk.Prepare, sdk.Wait]
-    """The steps of a process whose block has already begun. They must not time out."""
+    """The steps for a process that takes over the node while it is inside its ``with`` block. They
+    must not time out."""
     make_cluster: MakeCluster
     directory: Path = attrs.field(init=False)
 
@@ -87,7 +88,8 @@ class SharedNode:
                 with lock, plain_errors():
                     await self._serve(path, is_takeover)
             except Exception as error:
-                # Giving up would leave a process in service with a cluster that never works again.
+                # A failed takeover is retried where possible. Otherwise the application would keep
+                # running with a permanently broken `Cluster`.
                 if not is_takeover or not (is_unattended.get() or isinstance(error, Unavailable)):
                     raise
                 fields = {"error": str(error), "retry_s": (pause := next(pauses)), "exc": error}

@@ -135,7 +135,7 @@ class HostsFiles:
         self._directory = TemporaryDirectory(temporary_place(state_dir), is_shared=True)
         self._tables: dict[Asker, HostsTable] = {}
         self._askers: dict[str, set[Asker]] = {}  # by the id of each of their networks
-        self._files: dict[Asker, dict[str, _HostsFile]] = {}  # the second key is the head
+        self._files: dict[Asker, dict[str, _HostsFile]] = {}  # by asker, then by `head`
         self._by_task: dict[str, tuple[Asker, _HostsFile]] = {}
         self._own: set[str] = set()  # the tasks that have a file to themselves
         self._stale: set[Asker] = set()
@@ -388,7 +388,8 @@ class TaskNames:
         return ""
 
     def _add_entry(self, task: TaskContext, asker: Asker) -> _TaskEntry:
-        is_set = HOSTS in parse_environment(task.container.env)  # then it is the user's file
+        # If the service sets the variable, it names the user's file, which must not be overwritten.
+        is_set = HOSTS in parse_environment(task.container.env)
         former = "" if is_set else self._former.get(task.id, {}).get(HOSTS, "")
         entry = _TaskEntry(task, asker, self._hosts.add(task, asker, former))
         self._entries[task.id] = entry

@@ -14,7 +14,7 @@ from typing import Any
 
 BLANKS = (" ", "\t")
 LINE_ENDS = "\0\r\n\x85\u2028\u2029"
-SURROGATE = re.compile("[\ud800-\udfff]")  # half of a pair, which no encoding can write
+SURROGATE = re.compile("[\ud800-\udfff]")  # a lone surrogate, which cannot be encoded
 
 
 @cache

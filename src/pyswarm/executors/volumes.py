@@ -68,7 +68,8 @@ class Volumes:
         if options.driver_options:
             metadata["options"] = dict(options.driver_options)
         with open(data.parent / "volume.json", "w", encoding="utf-8") as file:
-            os.chmod(file.fileno(), 0o600)  # before the options are in it
+            # Restrict access before writing, because the options may contain a password.
+            os.chmod(file.fileno(), 0o600)
             file.write(json.dumps(metadata))
             file.flush()
             os.fsync(file.fileno())  # a crash must not leave a volume without its options

@@ -28,7 +28,8 @@ from pyswarm.raft.snapshot import Snapshot
 EPOCH_BITS = 63  # the epoch stays positive when stored as a signed 64-bit number
 RANDOM_BITS = 32  # the part of a successor's epoch that tells concurrent recoveries apart
 GENERATIONS = 1 << (EPOCH_BITS - RANDOM_BITS)
-GENERATIONS_APART_MAX = 64  # an unrelated epoch is this close once in 30 million times
+# A random epoch falls within this distance with a probability of about 1 in 30 million.
+GENERATIONS_APART_MAX = 64
 
 
 @attrs.frozen
@@ -51,8 +52,8 @@ def new_epoch(old: int, entropy: Entropy) -> int:
 
 
 def successor_epoch(old: int, entropy: Entropy) -> int:
-    """Return an epoch that :func:`succeeds` ``old``: its upper bits count on from those of
-    ``old``, and its lower bits are random."""
+    """Return an epoch that :func:`succeeds` ``old``. Its upper bits are a generation counter, one
+    higher than in ``old``, and its lower bits are random."""
     generation = ((old >> RANDOM_BITS) + 1) % GENERATIONS
     return generation << RANDOM_BITS | int.from_bytes(entropy(RANDOM_BITS // 8), "big")
 

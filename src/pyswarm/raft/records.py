@@ -301,7 +301,7 @@ class RecordCodec:
         """
         records: list[Record] = []
         offset = end = HEADER_BYTES
-        group = kept_count = 0  # the latter counts the records before ``end``
+        group = kept_count = 0  # ``kept_count`` is the number of records before ``end``
         complete = True
         while (record := self.read(data, offset)) is not None:
             expected = group + 1 if complete else group
@@ -320,12 +320,13 @@ class RecordCodec:
         return Scan(records, end, "" if blank and complete else "an incomplete group of records")
 
     def check_length(self, data: bytes, scan: Scan, name: str) -> None:
-        """Raise ``DamagedRecords`` if the file is shorter than it was written."""
+        """Raise ``DamagedRecords`` if the file was truncated and has lost synced records."""
         if len(data) >= self.header.reserved:
             return
         closed_at = scan.end + TRAILER_BYTES
         has_trailer = data[scan.end : closed_at] == bytes(TRAILER_BYTES)
-        if not has_trailer or (len(data) > closed_at and not scan.torn):  # records became zeros
+        # Extra zeros after the trailer mean that records were overwritten with zeros.
+        if not has_trailer or (len(data) > closed_at and not scan.torn):
             raise cut_short(name, scan.end)
 
     def has_later_group(self, data: bytes, offset: int, group: int) -> bool:

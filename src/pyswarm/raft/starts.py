@@ -149,8 +149,8 @@ def on_start_reply(s: State, m: StartReply) -> None:
 
 
 def commits_without_sole_voter(s: State, m: Message) -> bool:
-    """Return whether this member's log makes it the only voter, although the message shows that
-    later entries were committed. Every commit would have needed its disk."""
+    """Return whether this member is the only voter, yet ``m`` has a commit index beyond its log.
+    Nothing can be committed without the only voter, so its disk must have lost entries."""
     is_later = isinstance(m, AppendEntries | Heartbeat) and m.commit > s.log.last_index
     return is_later and s.configuration.voters == (s.id,)
 

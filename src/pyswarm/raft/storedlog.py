@@ -1,4 +1,4 @@
-"""An in-memory model of a member's disk, used by simulated disks.
+"""An in-memory model of a member's disk, used by ``MemoryStorage`` and by simulated disks.
 
 It applies writes as :mod:`~pyswarm.raft.ready` requires of real storage: new entries overwrite the
 log from their first index on, and a snapshot replaces the entries that it covers.

@@ -715,7 +715,7 @@ async def _driven(node: RaftNode) -> AsyncIterator[None]:
         failure = node.failure
         if failure is not None:
             others = group.split(lambda error: error is failure or error.__cause__ is failure)[1]
-            if others is None:  # only the failure and its effects
+            if others is None:  # the group holds only the failure and errors that it caused
                 if isinstance(failure, MachineFailed):
                     raise failure.group() from None
                 raise failure from None

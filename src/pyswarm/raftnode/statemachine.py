@@ -24,8 +24,8 @@ else:
     R_co = TypeVar("R_co", covariant=True)
 
 SLICED = b"pyswarm: slices, format 1"
-"""The marker that is the whole first chunk of a sliced snapshot. No other snapshot starts with it,
-because its first chunk is either full or the whole state."""
+"""The first chunk of a sliced snapshot. An unsliced snapshot has the same first chunk only if its
+entire state is exactly these bytes, since all chunks but the last are full."""
 
 
 class StateMachine(Protocol[R_co]):

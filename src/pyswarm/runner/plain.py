@@ -42,7 +42,8 @@ def _is_plain(function: Callable[..., Any], name: str, value: object) -> bool:
     try:
         if isinstance(function, BuiltinFunctionType):
             return _matches(value, object)
-        if not isinstance(function, FunctionType) or vars(function):  # it may wrap another one
+        # A function with attributes may be a decorator's wrapper around another function.
+        if not isinstance(function, FunctionType) or vars(function):
             return False
         hint = function.__annotations__.get(name, object)
         return _matches(value, eval(hint, function.__globals__) if type(hint) is str else hint)

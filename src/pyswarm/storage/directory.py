@@ -138,7 +138,7 @@ class FileDirectory:
         try:
             _warn_if_writable_by_others(path)
             if (path / _SETTING_ASIDE).exists():
-                _set_aside(path, files)  # a crash has interrupted it
+                _set_aside(path, files)  # finish a move that a crash interrupted
             with read_errors():
                 ring = open_ring(path, files, unlock_key, entropy, unlock_key_version)
                 return cls(path, lock, ring, files, deliver)
@@ -310,8 +310,8 @@ class FileDirectory:
 
 
 def _set_aside(path: Path, files: Files) -> Path:
-    """Gather the state under a temporary name, by which the next start recognizes that it has to
-    finish the work, and then give it its final name."""
+    """Move the state into a temporary subdirectory, then rename that to ``set-aside-N``. After a
+    crash, the next start finds the temporary subdirectory and finishes the move."""
     with disk_errors("the state directory"):
         gathered = path / _SETTING_ASIDE
         files.make_directory(gathered)

@@ -148,7 +148,8 @@ class DiskThread:
         self._held: tuple[Writer, Any, Done | None] | None = None
         self._thread: threading.Thread | None = None
         self._closed = False
-        self._closing = threading.Lock()  # a crash and the end of the block close it at once
+        # A node's crash and the exit of its `with` block may call `close` concurrently.
+        self._closing = threading.Lock()
         self._loop_waits: RunQueueWait | None = None
         # The items submitted by the loop, and finished by the thread.
         self._submitted = self._finished = 0

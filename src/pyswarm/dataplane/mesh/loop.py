@@ -91,7 +91,8 @@ class PollLoop:
     def post(self, function: Callable[..., None], *args: Any) -> None:
         """Call ``function(*args)`` in the thread."""
         self._inbox.append(lambda: function(*args))
-        with suppress(OSError):  # full: the thread wakes up anyway; closed: it has ended
+        # If the pipe is full, the thread wakes up anyway. If it is closed, the thread has ended.
+        with suppress(OSError):
             os.write(self._write_fd, b"\0")
 
     def stop(self) -> None:

@@ -254,8 +254,8 @@ class Mesh:
         await self._flush(self._loop)
 
     async def open_for(self, task: Task) -> None:
-        """Open the ports that were held back for a task that has started, if it listens elsewhere.
-        So they accept clients by the time that the task is reported as running."""
+        """Open the published ports that were left free for a starting task, unless the task has
+        bound them itself. They then accept clients by the time the task is reported as running."""
         executor, ports = self._executor, _same_number_ports(task)
         if ports and self.shares_host and isinstance(executor, ReachesTasks):
             for port in ports:

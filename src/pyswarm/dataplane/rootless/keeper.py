@@ -130,7 +130,8 @@ if __name__ == "__main__":
     # The node's program may ignore or block SIGCHLD, which would hide the failure of a script.
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_SETMASK, ())
-    for number in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):  # meant for the daemon
+    # Operators send these signals to the daemon, and they must not kill this helper.
+    for number in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
         signal.signal(number, signal.SIG_IGN)
     if sys.argv[1:]:
         enter(int(sys.argv[1]))

@@ -295,7 +295,8 @@ def top(request: HttpRequest, reference: str) -> Conversation:
 
 
 PID_TITLE_PATTERN = re.compile(r"\S*=\s*PID\S*")
-"""Another column with the title PID would show the wrong processes."""
+"""Matches ``ps`` arguments that rename a column to PID. They are refused, because the task's
+processes are selected by the column with that title."""
 
 
 def usage(request: HttpRequest, reference: str) -> Conversation:

@@ -167,8 +167,9 @@ def _find_version(
 ) -> Generator[Any, Any, Secret | Config | None]:
     """Find the version of a stack's secret or config that equals ``spec`` except for its name.
 
-    ``cluster.stacks`` creates a version for each new content. The docker CLI knows only one name,
-    so the version with the content that it sends gets this name, and the CLI continues with it.
+    ``cluster.stacks`` creates a new version whenever the content changes, but the docker CLI knows
+    only the base name. The caller therefore gives that name to the version whose content the CLI
+    has sent.
     """
     stack = spec.labels.get(NAMESPACE, "")
     if not stack or payload is None:

@@ -267,7 +267,8 @@ def _is_rollback(request: HttpRequest) -> bool:
 def _with_credentials(
     request: HttpRequest, spec: ServiceSpec, current: Service
 ) -> Generator[Any, Any, Prepared]:
-    """Add the credentials of the request, or those of the spec that they belong to."""
+    """Add the request's registry credentials to ``spec``. If the request has none, copy them from
+    the current or the previous spec, as ``registryAuthFrom`` selects."""
     if request.headers.get(AUTH_HEADER, "") or spec.task.container is None:
         return (yield from _prepare_spec(request, spec, current))
     word = request.param("registryAuthFrom")

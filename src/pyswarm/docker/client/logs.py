@@ -136,7 +136,7 @@ class _LogCursor:
                 data = b""
                 with trio.CancelScope() as scope:
                     async with run_alongside(partial(_cancel_at_end, scope, may_continue)):
-                        # Even the head of the answer waits for the first line.
+                        # Podman sends no response headers until there is a first line.
                         reply = reply or await stack.enter_async_context(self._open(follow=True))
                         data = await _receive_batch(reply)
         try:
@@ -146,14 +146,15 @@ class _LogCursor:
         except NoSuchObject:
             if reply is None:
                 raise
-            yield self.lines.feed(data)  # the log was removed, so nothing better is left
+            # The log was removed and cannot be read again, so use the last data from the stream.
+            yield self.lines.feed(data)
 
     async def read_tail(self, count: int, *, is_final: bool = False) -> Iterable[LogLine]:
         """Return the last lines; with ``is_final``, an unfinished one counts too.
 
         An engine's ``tail`` counts frames, and a long line has several, so more frames are
-        requested until they hold one line more than is needed. The lines are then read from that
-        line's time on, since a position is counted from there.
+        requested until they hold one extra line. The log is then read again from that line's
+        timestamp, because the cursor's position is a timestamp plus a frame count.
         """
         frames, previous_bytes = count + 1, 0
         while True:
@@ -178,7 +179,8 @@ class _LogCursor:
 
 
 async def _receive_batch(reply: HttpReply) -> bytes:
-    """Return the next data with what follows it at once; b"" at the end."""
+    """Wait for data, and batch it with whatever arrives within ``BATCH_S``. Return b"" at the end
+    of the stream."""
     data = bytearray(await reply.receive())
     with trio.move_on_after(BATCH_S):
         while data and len(data) < BATCH_BYTES and (part := await reply.receive()):

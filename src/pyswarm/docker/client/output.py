@@ -52,7 +52,7 @@ class LineAssembler:
         self.resume()
 
     def resume(self) -> None:
-        """Expect a new stream, which begins with the first frame of the time ``last``."""
+        """Prepare for a reopened stream, which repeats the frames with the timestamp ``last``."""
         self._frames = FrameSplitter(is_raw=self._is_raw)
         self._raw = b""
         self._repeated = self._count

@@ -83,7 +83,8 @@ class CommitFeed:
         store = member.node.store
         if self._watch is None:
             if self._since is None and member.is_catching_up:
-                self._since = self._opened_at  # it is about to apply older commits too
+                # The node is about to replay old commits, which must not appear as new events.
+                self._since = self._opened_at
             after = store.version if self._since is None else store.compacted
             self._store, self._watch = store, store.watch(after, self._operation.kinds)
         elif store is not self._store:

@@ -71,7 +71,8 @@ class EngineRelay:
 
     def _is_for_engine(self, target: str) -> bool:
         kind = (subject(target) or [""])[0]
-        if kind == "distribution" and self._client.is_podman:  # it cannot ask for a digest
+        # Podman cannot look up an image's digest in a registry.
+        if kind == "distribution" and self._client.is_podman:
             return False
         return kind not in ("", *SWARM_RESOURCES, *MERGED_RESOURCES)
 

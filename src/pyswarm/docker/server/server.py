@@ -210,7 +210,8 @@ class Engine:
         )
 
     async def _submit(self, operation: operations.Submit) -> Any:
-        return await self.host.member().node.request(operation.body)  # a daemon has no other loop
+        # The node runs in this event loop, so it can be called directly.
+        return await self.host.member().node.request(operation.body)
 
     async def _seal(self, operation: operations.SealPayload) -> Any:
         # A manager that knows its swarm has the key.

@@ -24,8 +24,8 @@ SHIELD_S = 60.0  # how long to wait for the response to a mutating request, even
 
 @contextmanager
 def shield_request() -> Iterator[None]:
-    """Run the block to its end despite cancellation, within :data:`SHIELD_S`: an engine that
-    still handles a request would otherwise start what has just been stopped."""
+    """Shield the block from cancellation for up to :data:`SHIELD_S`. The engine would continue with
+    a cancelled request, and could start a container after its task was stopped."""
     with trio.move_on_after(SHIELD_S, shield=True) as scope:
         yield
     if scope.cancelled_caught:

@@ -89,7 +89,7 @@ class Holders:
             **settings,
             "Image": REPOSITORY,
             "Entrypoint": [f"/{PROGRAM}"],
-            # it ignores other signals, and a restarting engine would wait for it
+            # The holder ignores other signals, so a restarting engine would have to wait for it.
             "StopSignal": "SIGKILL",
             "Labels": {HOLDER_LABEL: token, **labels},
             "HostConfig": {
@@ -97,7 +97,7 @@ class Holders:
                 "NetworkMode": "none",
                 "ReadonlyRootfs": True,
                 "CapDrop": ["ALL"],
-                "Init": False,  # the engine's default may be otherwise
+                "Init": False,  # the engine may be configured to add an init process
                 "LogConfig": {"Type": "none"},
             },
         }

@@ -52,7 +52,8 @@ class TaskFiles:
         return paths
 
     def name_after_container(self, task_id: str, container_id: str, file: TaskFile) -> None:
-        """Replace a written file by a link to a path with the container's id, as Docker's own have.
+        """Replace a written file by a symbolic link to a path that contains the container's id,
+        like the paths of the files that Docker mounts.
 
         Programs find their container by that path in ``/proc/self/mountinfo``. The id is known only
         after the mounts are fixed, but a link is followed when the container starts.

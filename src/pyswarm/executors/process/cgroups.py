@@ -114,8 +114,9 @@ class Cgroups:
                 if (above / "cgroup.controllers").exists():
                     _write(above / "cgroup.subtree_control", wanted)
         for _ in range(ATTEMPTS):
-            # The root may have processes. Elsewhere the kernel would accept "cpu" and "pids" in a
-            # group with processes, but make it a threaded one, whose children cannot take any.
+            # Only the root cgroup may keep its processes. In any other cgroup with processes,
+            # enabling "cpu" and "pids" succeeds but makes the cgroup a threaded domain, whose child
+            # cgroups then cannot hold processes.
             if (own_group / "cgroup.type").exists() and _read_words(own_group, "procs"):
                 make_directory(own_group / LEAF, 0o755)
                 _move_processes(own_group, own_group / LEAF)

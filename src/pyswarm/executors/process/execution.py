@@ -134,7 +134,7 @@ class Execution:
         return tuple(self._child_fds)
 
     def close_theirs(self) -> None:
-        """Close the supervisor's descriptors after sending them, or instead of it."""
+        """Close the descriptors meant for the supervisor, whether or not they were sent."""
         while self._child_fds:
             os.close(self._child_fds.pop())
 

@@ -2,10 +2,11 @@
 
 Each task runs under a small supervisor process (:mod:`pyswarm.executors.process.supervisor`), which
 ensures that no process outlives its task, and that no task outlives its node, except under live
-restore (:mod:`pyswarm.executors.process.survivors`). A task shares the host's file tree, network
-and process table. Fields that need namespaces (mounts, a read-only root, its own address) are
-refused where ignoring them would be wrong, and ignored where they only restrict the task.
-``docs/reference/executors.md`` lists both.
+restore (:mod:`pyswarm.executors.process.survivors`).
+
+A task uses the host's file tree and process table. Where the node's privileges allow it, a task
+gets namespaces for its mounts, a read-only root or its own address (:mod:`.sandbox_plan`).
+``docs/reference/executors.md`` lists which fields are supported, ignored and rejected.
 
 Blocking work (starting processes, files, the user database) runs in threads that live as long
 as the executor; ``aclose()`` ends them and every process.
@@ -309,7 +310,7 @@ class ProcessExecutor(Recreatable):
             argv = command_line(image, task)
             try:
                 python = find_interpreter(self.python)
-            except FailedPrecondition as error:  # another node may have one
+            except FailedPrecondition as error:  # another node may have an interpreter
                 raise TaskRejected(f"{error.message}; {error.hint}") from None
             if argv[: len(RUNNER)] == RUNNER:
                 task, argv = as_function(task, python, argv[len(RUNNER) :])

@@ -33,7 +33,8 @@ def abi() -> int:
 
 
 def deny(hidden: "list[str]", visible: "list[str]") -> None:
-    """Deny this process to read or connect to anything in ``hidden`` that is not in ``visible``."""
+    """Prevent this process from reading or connecting to anything in ``hidden``, except for the
+    paths in ``visible``."""
     access = READ_FILE | (RESOLVE_UNIX if abi() >= ABI_RESOLVE_UNIX else 0)
     ruleset = create(access | REFER, 0)
     allow(ruleset, "/", REFER)  # the kernel still refuses a move or link that would gain access

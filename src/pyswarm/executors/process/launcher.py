@@ -181,7 +181,8 @@ class Launcher:
             except ZygoteGone:
                 self._zygote.close()
                 self._zygote = None
-        run_helper(find_interpreter(self._python), "print('yes')")  # it raises if that is the cause
+        # If the interpreter itself is broken, this raises a more specific error.
+        run_helper(find_interpreter(self._python), "print('yes')")
         raise TaskFailed("starting container failed: its supervisor was killed")
 
 

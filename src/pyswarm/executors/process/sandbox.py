@@ -56,7 +56,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    # The zygote defines these here.
+    # At run time, the zygote injects these names into this module's globals.
     from pyswarm.executors.process.landlock import deny, hide_other_processes
 
 libc: ctypes.CDLL = ctypes.CDLL(None, use_errno=True)
@@ -119,8 +119,8 @@ class _Tree:
         info = os.stat(directory)
         mode = stat.S_IMODE(info.st_mode)
         new = self.stage(f"mode={mode:o},uid={info.st_uid},gid={info.st_gid},size=64m")
-        # The entry that contains the new directory comes first: it is bound while that is still
-        # empty.
+        # Bind the entry that contains `new` first, while `new` is still empty, so that the mounts
+        # of the other entries are not duplicated below it.
         for name in sorted(entries, key=lambda name: not is_inside(new, f"{directory}/{name}")):
             source, target = os.path.join(directory, name), f"{new}/{name}"
             try:
@@ -299,7 +299,7 @@ def save_mount(path: str) -> "int | str":
 
 
 def restore_mount(path: str, saved: "int | str") -> None:
-    """Put what :func:`save_mount` has returned at its path again."""
+    """Recreate a mount or symbolic link at ``path`` from the result of :func:`save_mount`."""
     os.makedirs(os.path.dirname(path), exist_ok=True)
     if isinstance(saved, str):
         os.symlink(saved, path)

@@ -41,9 +41,9 @@ UNSTARTED = re.compile(r"(\w+) (\d+) (.*)")
 """The supervisor's message about a step that failed before a program started."""
 
 TASK_TOKEN_VARIABLE = "PYSWARM_MARK"
-"""A variable with a random value for each task, by which its processes are found if their
-supervisor was killed. The task's id would not do: a spec may set it, and a program may repeat
-it."""
+"""An environment variable with a random value for each task, which identifies the task's processes
+if their supervisor was killed. ``PYSWARM_TASK_ID`` is unsuitable, because a spec can override it
+and an application can reuse a task id."""
 
 NO_PROCESS = -1  # the pid of a supervisor that is gone, or no longer belongs to the task
 

@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
 
-    # The zygote defines these here.
+    # At run time, the zygote injects these names into this module's globals.
     from pyswarm.executors.process.handover import Handover
     from pyswarm.executors.process.logwriter import Log
 
@@ -380,7 +380,7 @@ class Supervisor:
         except OSError:
             data, descriptors = b"", []
         for fd in descriptors:
-            os.set_inheritable(fd, False)  # Python 3.11 forgets the flag that would do so
+            os.set_inheritable(fd, False)  # recv_fds ignores MSG_CMSG_CLOEXEC
         self.received += descriptors
         if not data:
             self.disconnect()

@@ -121,11 +121,14 @@ def main(parent: int) -> None:
     reset_inherited_settings()
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
-    if parent not in (os.getppid(), 1):  # PID 1 starts it below a reaper, and ends it by ending
+    # Exit if the node died before the parent-death signal was set. A node that is PID 1 starts the
+    # zygote through a reaper process, and needs no check: its exit kills the whole PID namespace.
+    if parent not in (os.getppid(), 1):
         os._exit(1)
     zygote = Zygote(socket.socket(fileno=0))
     gc.collect()
-    gc.freeze()  # so that no collection touches, and thereby copies, what is shared
+    # Garbage collection in a forked child would write to shared pages and trigger copy-on-write.
+    gc.freeze()
     zygote.serve()
 
 

@@ -173,7 +173,8 @@ def _file_of(kind: str, file: GoStruct | None, id_and_name: str) -> dict[str, An
 
 
 def _refuse_reference(text: str) -> NoReturn:
-    """Raise the error of Docker's managers. pyswarm's would default to the reference's name."""
+    """Refuse a reference without a target file, as Docker's managers do. The check is made here
+    because pyswarm's managers would use the reference's name as the target."""
     raise Refused(400, f"rpc error: code = InvalidArgument desc = {text}")
 
 

@@ -60,7 +60,8 @@ class Exchange:
         return filters_of(HttpRequest(self.method, "", MAX_VERSION, query), None)
 
     def json(self) -> dict[str, Any]:
-        """Return the body; empty if it is not an object, which the side that gets it reports."""
+        """Return the JSON body, or an empty dict if it is not an object. The engine or the swarm's
+        handler reports that error when it gets the request."""
         try:
             return dict(fields(json.loads(self.body)))
         except (ValueError, RecursionError):
@@ -206,7 +207,8 @@ class CombinedRoutes:
         return json_response([*swarm, *engine_networks, *gateway])
 
     def _as_swarm_network(self, engine_network: dict[str, Any]) -> dict[str, Any]:
-        """Show the engine's network for a node-local network of the swarm as that network."""
+        """If an engine network implements a node-local network of the swarm, return it with the
+        swarm network's id, scope and labels. Return any other network unchanged."""
         network = self.standalone.wiring.swarm_network(engine_network["Name"])
         if (
             network is None

@@ -44,10 +44,12 @@ EVENTS = {
     "event": ["start", "die", "died", "destroy", "remove", "rename", "connect", "disconnect"],
 }
 
-CHECK_S = 3.0  # the interval between comparisons without an event, which also retry failures
+# The interval between reconciliations when no event arrives. Each one also retries failures.
+CHECK_S = 3.0
 RELEASE_S = 10.0  # how long a request waits for ended containers to release their networks
 
-Create = Callable[[dict[str, Any]], Awaitable[dict[str, Any]]]  # has the engine create a container
+# Sends a container's create request to the engine, and returns the response.
+Create = Callable[[dict[str, Any]], Awaitable[dict[str, Any]]]
 
 
 class StandaloneContainers:
@@ -105,7 +107,9 @@ class StandaloneContainers:
         self, record: ContainerRecord, body: dict[str, Any], create: Create
     ) -> dict[str, Any]:
         try:
-            if self._client.is_podman:  # it needs the holder now, and does not take its host name
+            # Podman requires the holder to exist when the container is created, and does not give
+            # the container the holder's host name.
+            if self._client.is_podman:
                 await self.wiring.create_holder(record, {}, {})
                 body["Hostname"] = record.config.get("Hostname", "")
             created = await create(body)
@@ -124,7 +128,8 @@ class StandaloneContainers:
         """Provide a container with its networks while the engine starts it within the block."""
         details = await self._inspect(reference) if self.records.all else None
         if details is not None:
-            await self.release_ended(but=details["Id"])  # it may need their ports or addresses
+            # This container may need the ports or addresses of containers that have just ended.
+            await self.release_ended(but=details["Id"])
         if details is None or (record := self.records.all.get(details["Id"])) is None:
             yield
             return
@@ -283,7 +288,8 @@ class StandaloneContainers:
         async with self._locks.setdefault(container_id, trio.Lock()):
             if self._reconciled_states.get(container_id) == state():
                 return
-            # An event that arrives meanwhile removes this.
+            # An event during the reconciliation deletes this placeholder, so that the container is
+            # reconciled again.
             self._reconciled_states[container_id] = None
             is_done = await self._reconcile_logged(container_id)
             if container_id not in self.records.all:
