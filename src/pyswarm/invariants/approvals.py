@@ -45,7 +45,8 @@ def _needs_approval(service: Service) -> bool:
 
 
 def _is_created_by_update(task: Task, service: Service) -> bool:
-    """Return whether the service's current update created a task that is still kept."""
+    """Return whether the service's current update created this task, and the task is not marked for
+    removal."""
     status = service.update_status
     assert status is not None
     return (

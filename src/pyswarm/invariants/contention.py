@@ -115,7 +115,8 @@ class _Decisions:
         if is_returning or task.takes_over or not _cpus([task]):
             return
         turn = self._queue_position(task)
-        if self._policy(task).is_gang:  # it is placed as a whole, at the turn of its oldest slot
+        # A gang is placed as a whole, at the queue position of its oldest slot.
+        if self._policy(task).is_gang:
             siblings = map(self._previous, self._view.tasks_of_service(task.service_id))
             turn = min(
                 [
@@ -220,7 +221,8 @@ class _Decisions:
         """Check that a preempted task really had to make room."""
         evicted = [c.new for c in self._commit.changes if c.because.code == "evicted"]
         if any(other.err != task.err for other in evicted if other is not None):
-            # An earlier task in the queue chose its victims without knowing of the later task.
+            # The commit evicted tasks for several reasons. An earlier task in the queue chooses its
+            # victims without knowing about later tasks, so a victim may look unnecessary.
             return
         kept = {task.kept_room.task_id for task in self._waiting if task.kept_room is not None}
         staying = [

@@ -35,7 +35,9 @@ class LockHistory:
                 granted.append(new)
         for lock in sorted(granted, key=lambda lock: lock.token):
             yield from self._check_grant(lock)
-        held += self._held()  # a write may precede the release or follow the grant within a turn
+        # Within one commit, a write may precede a release or follow a grant, so the holders both
+        # before and after the commit are valid.
+        held += self._held()
         for kind, old, new, _ in commit.changes:
             labels = new.spec.labels if kind == "resource" and old is None else {}
             if LOCK_LABEL in labels and (labels[LOCK_LABEL], int(labels[TOKEN_LABEL])) not in held:

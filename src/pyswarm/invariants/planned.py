@@ -1,6 +1,6 @@
-"""The invariants of planned work, which hold after every commit.
+"""Checks the invariants of planned disruptions, such as updates and drains, after every commit.
 
-They count from the tasks by themselves, and not with the code that they check.
+The checks count the tasks themselves instead of relying on the counts of the code under test.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ def _check_limits(
 
 
 def _check_gang(view: Reader, service: Service, change: Change) -> Iterator[Violation]:
-    """Check that the loss of a member leaves no gang whose other members run without it."""
+    """Check that a gang stops if one of its members loses its node and is not replaced."""
     wanted = _wanted(view, service)
     is_replaced = any(task.slot == change.new.slot for task in wanted)
     if change.because.code == "node-lost" and not is_replaced and any(t.node_id for t in wanted):
@@ -101,7 +101,9 @@ def _check_budget(
     serving = {task.slot: None for task in wanted if task.takes_traffic}
     if limit is None or change.new.slot in serving:
         return
-    for other in commit.changes:  # unplanned losses in the same turn may have come later
+    # An unplanned loss in the same commit may have happened after this stop, so its slot still
+    # counts as available.
+    for other in commit.changes:
         if other.kind == "task" and other.new and other.new.service_id == service.id:
             lost_on = view.node(other.new.node_id)
             is_lost = is_invalid_node(lost_on) and not (lost_on and paces(lost_on, service))
@@ -115,8 +117,8 @@ def _check_budget(
 
 
 def _check_parallelism(view: Reader, service: Service, change: Change) -> Iterator[Violation]:
-    """Check that an update empties a slot only while it has emptied fewer slots than its
-    parallelism. A slot does not count if it would be empty without the update too."""
+    """Check that an update leaves at most ``parallelism`` slots without a running task. Slots that
+    would be empty even without the update do not count."""
     status, update = service.update_status, service.spec.update
     if change.because.code != "update-old-task" or not update or not update.parallelism:
         return

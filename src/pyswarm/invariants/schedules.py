@@ -12,7 +12,7 @@ from pyswarm.model import Service, TaskState
 from pyswarm.store import Commit, Reader, Store
 
 LABEL = "pyswarm.schedule"
-OVERDUE_S = 5.0  # a run that is due begins with the next turn, or is counted as missed
+OVERDUE_S = 5.0  # the time within which a due run must start or be counted as missed
 
 
 # The reasons with which the leader processes a due minute: it starts a run, or counts it as missed.

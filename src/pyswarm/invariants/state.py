@@ -223,7 +223,7 @@ def _check_reservations(view: Reader) -> Iterator[Violation]:
 
 
 def _check_units(view: Reader) -> Iterator[Violation]:
-    """Check that the tasks that hold a unit of a generic resource hold at most all of it."""
+    """Check that no unit of a generic resource is over-committed."""
     promised: dict[tuple[str, str, str], int] = {}
     for task in view.tasks():
         for held in task.assigned_generic if _is_alive(task) else ():
@@ -276,8 +276,9 @@ def _check_one_per_node(view: Reader, service: Service) -> Iterator[Violation]:
 
 
 def _check_lost_nodes(view: Reader) -> Iterator[Violation]:
-    """Check that no task should run on a node that is down or drained, unless it stays on a drained
-    node because its successor cannot be placed, or as a global task beside such a task."""
+    """Check that every task on a down or drained node has been told to stop. There are two
+    exceptions on a drained node: a task whose successor cannot be placed, and a global service's
+    task that waits for the replicated tasks to leave in a graceful drain."""
     for node in view.nodes():
         if node.state is NodeState.DOWN or node.spec.availability is Availability.DRAIN:
             for task in view.tasks_of_node(node.id):
@@ -363,8 +364,8 @@ def unconverged_services(store: Store) -> list[str]:
 
 
 def waits_for_room(view: Reader, service: Service) -> bool:
-    """Return whether an update is in progress and no node can take one of its new tasks, or of the
-    old tasks with which it restores a gang."""
+    """Return whether an update in progress has a task that cannot be placed. That is either a task
+    of the new spec, or a task of the old spec that replaces a lost member of a gang."""
     status = service.update_status
     if status is None or not status.state.is_under_way:
         return False

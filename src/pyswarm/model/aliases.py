@@ -13,8 +13,8 @@ from pyswarm.model.round_trip import is_model
 def model_keys(cls: Any) -> dict[str, tuple[str, ...]]:
     """Return the keys that a model reads for each of its fields, with the preferred key first.
 
-    An alias that is another word is usually the field's former name, which earlier versions of the
-    class read, so it is preferred. An alias that only changes the spelling of the name is not
+    An alias is usually the field's former name. It is preferred because earlier versions of the
+    class read that key. An alias that differs from the name only in case or punctuation is not
     preferred.
     """
 

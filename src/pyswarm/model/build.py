@@ -249,7 +249,8 @@ class ServiceOptions(TypedDict, total=False):
     restart_condition: Annotated[RestartCondition | str, RESTART]
     """When an ended task is replaced: ``"any"`` (the default), ``"on-failure"`` or ``"none"``."""
     restart_delay: Annotated[Duration, RESTART]
-    """The time before the replacement starts. The default is 5 seconds."""
+    """The time before the replacement starts. By default it is 5 seconds, and grows to 5 minutes
+    with consecutive failures."""
     restart_max_attempts: Annotated[int, RESTART]
     """The maximum number of times that a task is replaced. The default, 0, sets no limit."""
     restart_window: Annotated[Duration, RESTART]

@@ -389,7 +389,8 @@ class _Mapping:
 
     @cached_property
     def _factory(self) -> type | None:
-        """The factory of a defaultdict whose tag names none: the class of its values."""
+        """The ``default_factory`` for a defaultdict whose tag does not name one. It is the class
+        that the type hint declares for the values."""
         cls = get_origin(self._hints[1]) or self._hints[1]
         return cls if isinstance(cls, type) and cls not in (Any, types.UnionType) else None
 
@@ -458,9 +459,10 @@ class _Field:
 
 
 _MEMBER_TAG = " not "
-"""Joins the class of a union's value and its other classes, as in ``Tape not Archive Disk``. A
-reader that lacks ``Tape`` then does not take it for an ``Archive``, but still reads a class that
-was merely renamed."""
+"""The separator in the tag of a union's value, such as ``Tape not Archive Disk``. The tag names the
+value's class, and then the union's other classes. A reader whose union lacks ``Tape`` therefore
+does not mistake the value for an ``Archive``, but can still read it if ``Tape`` was only
+renamed."""
 
 
 def _check_member(cls: type, data: Any) -> None:
@@ -672,7 +674,8 @@ class _Untyped:
             )
         data = converter.write(value)
         if _BUILT_IN.get(cls.__name__) is not cls:
-            return _plain(data)  # enough if the field has a converter of its own
+            # Plain data can be read back if the field has its own converter.
+            return _plain(data)
         return _tagged_unless(type(data), value, data)
 
     def read(self, data: Any) -> Any:
@@ -706,7 +709,8 @@ class _Union:
 
     @cached_property
     def _generic_members(self) -> dict[str, _Converter]:
-        """The members by names such as ``list[Disk]``, for values whose class fits several."""
+        """The converters of the union's generic members, by names such as ``list[Disk]``. They are
+        needed when a value's class, such as ``list``, matches several members."""
         generic = filter(get_args, self._hints)
         return {_name_of(hint): _converter(hint, self._format) for hint in generic}
 
@@ -738,8 +742,8 @@ class _Union:
         raise self._error(errors, value)
 
     def _with_member_tag(self, value: Any, data: Any) -> Tagged | None:
-        """Tag a stored value of one of several classes with fields. Its fields alone would not
-        identify it to another version of those classes."""
+        """Tag a value with its class if the union has several record classes (see ``is_record``).
+        Another version of the application could not tell the class from the fields alone."""
         if self._format != "json" or not is_record(type(value)):
             return None
         name = type(value).__name__

@@ -24,7 +24,8 @@ DRAIN_PACE = "pyswarm.drain.pace"
 GRACEFUL = "graceful"  # services without a budget are paced by their update parallelism
 FORCED = "forced"  # budgets are ignored
 MAINTENANCE = "pyswarm.drain.maintenance."
-"""The prefix of one label for each open ``maintenance()`` block, with the former availability."""
+"""Each open ``maintenance()`` block sets a node label with this prefix. The label's value is the
+node's former availability."""
 
 MOVES_FORMAT = 2
 """The format that introduced ``Task.takes_over``: an older manager would keep both tasks."""

@@ -1,7 +1,8 @@
 """The engine labels in which a node reports its own faults, each under a code such as ``disk``.
 
-Labels reach managers of every version. A leader copies the outage, or else the sum of all other
-faults, to the node's ``message``.
+Labels are used because managers of every version accept them. The leader sets the node's
+``message`` to the executor's outage if there is one, and otherwise to the joined messages of all
+other faults.
 """
 
 from __future__ import annotations

@@ -107,7 +107,8 @@ def label(name: str, convert: Convert = str) -> Rule:
 
     def compute(spec: ServiceSpec, options: Options, key: str) -> object:
         text = optional(convert)(options[key])
-        # The current value is no contradiction: callers often pass on the labels that they read.
+        # A label with its current value does not conflict with the keyword, because callers often
+        # pass back the labels that they read.
         if options.get("labels", {}).get(name) not in (None, text, spec.labels.get(name)):
             raise contradiction(key, f"the label {name}")
         return text

@@ -67,7 +67,8 @@ class ObjectCodec(Generic[T]):
         self.written_version: int = self.kind.version - (self.kind.downgrade is not None)
 
     def encode(self, spec: T, stored: bytes = b"") -> bytes:
-        """Do what :meth:`write` does, for JSON of ``written_version``."""
+        """Like :meth:`write`, but take and return JSON bytes. ``stored`` is assumed to have the
+        version ``written_version``."""
         return self.write(
             spec, StoredForm(stored, self.written_version) if stored else None
         ).payload
@@ -150,7 +151,9 @@ class ObjectCodec(Generic[T]):
             return current, own
         previous = self._downgraded(current)
         if problem := self._read_back_problem(spec, previous, own - 1):
-            if stored and version == own:  # the previous release cannot read it now either
+            # The object already has the current version, so keeping that version takes nothing away
+            # from the previous release.
+            if stored and version == own:
                 return current, own
             raise InvalidArgument(
                 f"this {self.cls.__name__} cannot be stored as version {own - 1}, because "
@@ -179,8 +182,9 @@ class ObjectCodec(Generic[T]):
         return _converted("the downgrade", self.kind.downgrade, data)
 
     def _merged(self, spec: T, old: T | None, stored: Any) -> Any:
-        """Return the data of ``spec`` with the unknown fields of ``stored``, which is read as
-        ``old``, unless they would change what the data means."""
+        """Return the data of ``spec``, merged with the unknown fields of ``stored``. Those fields
+        are dropped if the result would not be read back as ``spec``. ``old`` is the decoded form of
+        ``stored``."""
         new = Part(to_data(spec, self.cls, "json"), spec)
         candidates = [with_preferred_keys(new)]
         known = None
@@ -228,7 +232,8 @@ def _converted(step: str, function: Callable[[Any], Any], data: Any) -> Any:
 
 
 def _note_originals(plain: Any, tagged: Any, originals: dict[int, tuple[Any, Any]]) -> None:
-    """Record the tagged form of each part by its identity, since the function may move it."""
+    """Record the tagged form of each nested value by its ``id()``, because an upgrade or downgrade
+    function may move the value to another field."""
     content = untag(tagged)[1]
     if type(plain) in (dict, list) or (type(plain) is str and type(tagged) is Tagged):
         originals[id(plain)] = plain, tagged
@@ -239,7 +244,9 @@ def _note_originals(plain: Any, tagged: Any, originals: dict[int, tuple[Any, Any
 
 
 def _with_tags(plain: Any, before: Any, originals: dict[int, tuple[Any, Any]]) -> Any:
-    """Return ``plain`` with the tags that it had, or else those of what was in its place."""
+    """Return ``plain`` with its type tags restored. A value that is in ``originals`` gets its own
+    tags back. Any other value may inherit the tags of ``before``, the previous value at the same
+    position."""
     before = originals.get(id(plain), (None, before))[1]
     tag, content = untag(before)
     if type(plain) is dict and all(type(key) is str for key in plain):

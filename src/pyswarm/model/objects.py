@@ -561,7 +561,7 @@ class Network(Serializable):
 @value
 @attrs.frozen(weakref_slot=False)
 class Predecessors:
-    """The earlier versions that rotations have replaced by a secret or config."""
+    """The earlier versions of a secret or config, which rotations have replaced."""
 
     first_name: str
     """The name of the first version."""
@@ -589,8 +589,8 @@ class Secret(Serializable):
     internal: bool = False
     """Docker's flag for a secret that the swarm created for itself."""
     version_of: str = attrs.field(default="", metadata=since(2))
-    """If this is one of several versions of a stack's secret: the name that stack files use for it,
-    which another version has at present."""
+    """If this is one of several versions of a stack's secret, the name that stack files use for
+    that secret. Another version currently has that name."""
     owner: str = attrs.field(default="", metadata=since(3))
     """The id of the object whose controller created this object. Removing the owner removes it."""
     predecessors: Predecessors | None = attrs.field(default=None, metadata=since(5))
@@ -615,8 +615,8 @@ class Config(Serializable):
     updated_at: float = 0.0
     """When it last changed, in seconds since the epoch."""
     version_of: str = attrs.field(default="", metadata=since(2))
-    """If this is one of several versions of a stack's config: the name that stack files use for it,
-    which another version has at present."""
+    """If this is one of several versions of a stack's config, the name that stack files use for
+    that config. Another version currently has that name."""
     owner: str = attrs.field(default="", metadata=since(3))
     """The id of the object whose controller created this object. Removing the owner removes it."""
     predecessors: Predecessors | None = attrs.field(default=None, metadata=since(5))
@@ -674,18 +674,21 @@ class Swarm(Serializable):
     subnet_releases: tuple[tuple[str, str], ...] = attrs.field(default=(), metadata=since(3))
     """The id and IPAM driver of each removed network whose subnets are still to be released."""
     is_forming: bool = attrs.field(default=False, metadata=since(4))
-    """Whether too few replicas hold this new swarm yet, so that the leader refuses writes."""
+    """Whether this new swarm is still stored on too few replicas. The leader refuses writes
+    meanwhile."""
     resumed_at: float = attrs.field(default=0.0, metadata=since(5))
-    """When the swarm's time was last set from wall clocks. Leases and the memory of answered calls
-    count from no earlier than this, because those clocks may have been wrong."""
+    """When cluster time was last set from wall clocks. Those clocks may have been wrong, so the age
+    of a lease or request record is measured from this time at the earliest."""
     clock_steps: float = attrs.field(default=0.0, metadata=since(5))
     """The sum of all corrections of the swarm's time while it ran, in seconds."""
     clock_rewound: float = attrs.field(default=0.0, metadata=since(5))
-    """The seconds by which the swarm's time was set back in all. Fencing tokens include them."""
+    """The total seconds by which cluster time was set back. :meth:`token_time` adds them, so that
+    fencing tokens keep increasing."""
     superseded_epoch: int | None = attrs.field(default=None, metadata=since(5))
     """The epoch that accepts no more writes, because another swarm has taken over its backup."""
     token_floor: float = attrs.field(default=0.0, metadata=since(5))
-    """The least :meth:`token_time`. A recovery or a restore sets it beyond the lost history."""
+    """The lower bound of :meth:`token_time`. A recovery or a restore raises it, so that new fencing
+    tokens exceed any that were granted in lost commits."""
 
     def token_time(self, now: float) -> float:
         """Return the time from which fencing tokens are made when the swarm's time is ``now``.
@@ -739,7 +742,8 @@ class Extension(Serializable):
     is_finalizer_added: bool = attrs.field(default=False, metadata=since(5))
     """Whether a controller of that version ran without a finalizer before it was registered."""
     finalizer_until: float = attrs.field(default=0.0, metadata=since(5))
-    """When an older release took over. Objects created later need no finalizer; 0 means all do."""
+    """When an older release's controller, which has no finalizer, took over. Objects created after
+    this time are removed without a finalizer. 0 means that all objects need the finalizer."""
 
 
 @value
@@ -766,7 +770,8 @@ class Resource(Serializable):
     running_since: float = attrs.field(default=0.0, metadata=since(4))
     """When the controller's present call began, if that call is taking long; otherwise 0."""
     unsettled_since: float = attrs.field(default=0.0, metadata=since(5))
-    """When its removal began, or else since when its controller has been failing; otherwise 0."""
+    """When the object's removal began or, if it is not being removed, when its controller began to
+    fail. It is 0 if neither applies."""
     edited_at: float = attrs.field(default=0.0, metadata=since(5))
     """When its spec or labels were last written; 0 if an earlier release wrote them."""
     edited_by: Caller | None = attrs.field(default=None, metadata=since(5))
@@ -801,7 +806,8 @@ class Lock(Serializable):
     limit: int = attrs.field(default=1, metadata=since(4))
     """The maximum number of holders, itself included, with which this caller shares the lock."""
     rank: int = attrs.field(default=0, metadata=since(5))
-    """How new the caller is, if it is a controller. It yields to a waiter of a higher rank."""
+    """The precedence of a controller's claim, which is higher for a newer version of its class. A
+    controller releases the lock when a waiter has a higher rank."""
 
     @property
     def is_held(self) -> bool:

@@ -148,8 +148,8 @@ class CreateSecret:
     payload: Sealed | None = None
     id: str = ""
     version_of: str = attrs.field(default="", metadata=since(2))
-    """If this is a new version of a stack's secret: the name that stack files use for it, which
-    another version has at present."""
+    """If this is a new version of a stack's secret, the name that stack files use for that secret.
+    Another version currently has that name."""
     replaces: tuple[str, ...] = attrs.field(default=(), metadata=since(5))
     """In a rotation, the ids of the versions that it replaces, oldest first."""
 
@@ -157,8 +157,8 @@ class CreateSecret:
 @value
 @attrs.frozen(weakref_slot=False)
 class UpdateSecret:
-    """Change a secret's labels. Its name can only become its ``version_of``; another secret that
-    has that name then gets this secret's old name in exchange."""
+    """Change a secret's labels or name. The only new name allowed is the secret's ``version_of``.
+    If another secret has that name, the two secrets swap names."""
 
     id: str
     version: int
@@ -518,7 +518,7 @@ class SetNodeStates:
 
     states: tuple[tuple[str, NodeState, str], ...] = ()
     stopping_tasks: tuple[str, ...] = attrs.field(default=(), metadata=since(5))
-    """The ids of the tasks that a node which announces its stop has yet to end."""
+    """When a node announces that it is stopping, the ids of the tasks that it still has to stop."""
 
 
 @value

@@ -65,7 +65,8 @@ class RestartPolicy(Spec):
     condition: RestartCondition = RestartCondition.ANY
     """After which kinds of ending a task is replaced."""
     delay: float | None = None
-    """The seconds before the replacement starts. None means 5."""
+    """The seconds before the replacement starts. None means 5, growing to 300 with consecutive
+    failures."""
     max_attempts: int = attrs.field(default=0, metadata=at_least(0))
     """How often a slot's task is replaced at most. 0 means no limit."""
     window: float = 0.0
@@ -140,7 +141,7 @@ class TaskSpec(Spec):
     resources: ResourceRequirements = ResourceRequirements()
     """What each task reserves, and how much it may use."""
     restart: RestartPolicy | None = None
-    """When ended tasks are replaced. None means always, after 5 seconds."""
+    """When ended tasks are replaced. None means always, after the default delay."""
     placement: Placement = Placement()
     """Where tasks may run."""
     log_driver: LogDriver | None = None
@@ -496,7 +497,7 @@ class ResourceSpec(Spec):
     """The version of the application's class that describes ``payload``."""
 
 
-# Possible entries of ``TaskSpec.given``: parts that a request had without content.
+# Possible entries of ``TaskSpec.given``: sections that were present in a request, but empty.
 RESOURCES, LIMITS, RESERVATIONS = "Resources", "Resources.Limits", "Resources.Reservations"
 PLACEMENT, WINDOW = "Placement", "RestartPolicy.Window"
 EMPTY_DRIVER = "Mounts.VolumeOptions.DriverConfig"  # followed by a space and the mount's target

@@ -63,8 +63,9 @@ _FACTORIES_BY_NAME = {"None": None} | {factory.__name__: factory for factory in 
 
 
 def with_detail_tag(value: object, data: Any) -> Any:
-    """Tag ``data`` with what it lacks of ``value``: a named time zone, a fold, the bound of a
-    deque, or the built-in factory of a defaultdict. Other data is returned unchanged."""
+    """Tag ``data`` with a detail of ``value`` that plain data cannot hold: a named time zone, the
+    ``fold`` of a time, the ``maxlen`` of a deque, or the built-in factory of a defaultdict. Other
+    data is returned unchanged."""
     tag = ""
     if isinstance(value, datetime | time):
         name = "time" if isinstance(value, time) else "datetime"
@@ -80,7 +81,7 @@ def with_detail_tag(value: object, data: Any) -> Any:
 
 
 def with_detail(value: Any, tag: str) -> Any:
-    """Give a value that was just read the detail that :func:`with_detail_tag` recorded."""
+    """Return ``value`` with the detail restored that :func:`with_detail_tag` recorded."""
     match tag.split(" "), value:
         case ["datetime", "in", zone], datetime():
             return value.astimezone(ZoneInfo(zone))

@@ -82,7 +82,8 @@ class _Record(NamedTuple):
 
 
 def with_preferred_keys(new: Part) -> Any:
-    """Return the data of a part that replaces nothing."""
+    """Return the data of ``new`` with each field under its preferred key. This is used when there
+    is no stored data to merge with."""
     if type(new.content) is dict:
         fields = new.fields().items()
         return new.tagged({new.keys_of(key)[0]: with_preferred_keys(part) for key, part in fields})
@@ -173,7 +174,8 @@ def _merged_fields(new: Part, stored: dict[Any, Any], known: Part, path: str) ->
         present = [key for key in keys if key in stored]
         if present and field in known_fields:
             old = known_fields[field]
-            # If several keys are stored and disagree, one of them has what the class has read.
+            # A field may be stored under several aliases with different values. Use the key whose
+            # value the class has read.
             source = max(
                 present, key=lambda key: len(present) == 1 or _covers(stored[key], old.data)
             )

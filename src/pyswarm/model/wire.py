@@ -61,7 +61,7 @@ def packed(value: Any) -> bytes:
 
 
 PACKER_BYTES_MAX = 256 * 1024
-"""A packer that produced more is not used again, because it would keep its enlarged buffer."""
+"""A packer is not reused after a larger output, because it would keep its enlarged buffer."""
 
 _idle_packers: list[Any] = []  # a thread takes one out while it uses it
 

@@ -29,11 +29,12 @@ def current_budget(view: Reader, service: Service, *, is_graceful: bool = False)
 
 
 def about_to_stop(view: Reader, service: Service, *, only_with_room: bool = False) -> list[Task]:
-    """Return the members of a gang that stop as soon as their successors are certain of their room.
+    """Return the members of a gang that stop once their successors have a node or a reservation.
 
-    They still serve, but no other replacement may begin on their share of the budget. The waiting
-    tasks of a gang are placed all at once, so one stop that the budget then refused would block
-    all of them. ``only_with_room`` leaves out the members whose successors have found no room.
+    These members still take traffic, but must already count against the budget. A gang's waiting
+    tasks are placed all at once, so all of them would be blocked if another replacement used up the
+    budget and one member could not stop. ``only_with_room`` leaves out the members whose successors
+    have found no room.
     """
     if not policy_of(service.spec).is_gang:
         return []
@@ -54,7 +55,8 @@ def _budget(
     replicas = spec.mode.replicas if isinstance(spec.mode, Replicated) else len(live)
     if (limit := max_unavailable(spec, replicas)) is not None:
         return budget_of(limit, replicas, tasks, node_of)
-    # Parallelism only sets a pace, so it does not wait for slots that will never be restarted.
+    # Parallelism only limits the rate of a drain, so slots that will never be restarted do not
+    # count as unavailable.
     parallelism = (spec.update or _DEFAULT).parallelism if is_graceful else 0
     return budget_of(parallelism, len(live), tasks, node_of) if parallelism else None
 

@@ -1,8 +1,9 @@
-"""Keeps a gang whole or absent in the cases that the scheduler cannot see.
+"""Ensures that all tasks of a gang run or none does, in the cases that the scheduler cannot detect.
 
-The scheduler stops a gang whose waiting tasks find no room. Two cases need the store. A member that
-gets no successor leaves no waiting task. And a member that is lost during an update that fits
-nowhere must come back with the spec that it had, or else the gang would stop for good.
+The scheduler stops a gang whose waiting tasks cannot be placed. This module handles two other
+cases. First, if a lost member gets no successor, the scheduler sees no waiting task, so the other
+members are stopped here. Second, if a member is lost during an update whose new spec fits on no
+node, its successor gets the old spec. Otherwise the gang would stop permanently.
 """
 
 from __future__ import annotations

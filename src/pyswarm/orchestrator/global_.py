@@ -14,7 +14,7 @@ that was shut down because its node no longer fitted does not occupy the node: w
 again, it gets a new task.
 
 In a graceful drain, a running task stays until the node's replicated tasks have ended, because they
-may need it to the last, as they need a log shipper or a proxy.
+may depend on it until they exit, for example if it is a log shipper or a proxy.
 
 A node that was paused during a rolling update comes back with an outdated task. As the update is
 over by then, that task is replaced at once.

@@ -8,10 +8,11 @@ All state is in the tasks, so a new leader continues where the previous leader s
 successor names the task that it ``takes_over`` from, and both tasks run in the meantime. When the
 successor is observed running (and healthy, if it has a health check), the old task is shut down.
 
-A *paced* drain, which is graceful or concerns a service with a budget, takes only as many tasks at
-once as the budget allows (:mod:`~pyswarm.orchestrator.budget`). If its order is stop-first, each
-task is restarted when its turn comes. A member of a gang with a budget first gets a successor that
-is certain of its room, because otherwise the whole gang would stop.
+A drain is *paced* if it is graceful or the service has a disruption budget. It then moves only as
+many tasks at once as the budget allows (:mod:`~pyswarm.orchestrator.budget`). If its order is
+stop-first, each task is restarted as soon as the budget allows. A member of a gang with a budget
+stops only once its successor has a node or a reservation, because a successor that cannot be placed
+would stop the whole gang.
 
 A rebalance moves as many tasks of a service at once as the ``parallelism`` of its updates and its
 budget allow, and none during an update. If a successor fails, or its node has no room any more, all

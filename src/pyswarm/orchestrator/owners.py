@@ -3,8 +3,9 @@
 Services and application objects are removed at once. A secret, config or network stays for as long
 as a service or task uses it, and its removal is retried whenever a service or task changes.
 
-A finalizer may need anything that its object's parent has provided. Owned objects that have a
-finalizer therefore go first, at any depth, and the parent's other possessions wait for them.
+An object's finalizer may need the other objects of the same owner. So objects with a finalizer are
+removed first, at any depth of ownership, and the owner's other objects stay until those finalizers
+have run.
 
 If an object has to stay, its ``owner`` field is set to the name of its former owner, ``Kind/name``.
 A new object with that name becomes its owner. Without this rule, the new owner's controller would
@@ -105,8 +106,8 @@ class OwnedObjects:
 
     def _record_ownerless(self, tx: Transaction, owner: Resource | Lock) -> None:
         name = owner.spec.name if isinstance(owner, Resource) else ""
-        # If the owner goes because its parent has, and leaves finalizers to run, its possessions
-        # join the parent's, so that all of them wait.
+        # In a cascading removal, this owner's objects may still have finalizers to run. They are
+        # then recorded under the owner's parent, so that the parent's other objects wait too.
         parent = ""
         is_cascade = isinstance(owner, Resource) and ("resource", owner.id) in self._ownerless
         if is_cascade and _needs_finalizer(tx, tx.select("resource", "owner", owner.id)):
@@ -115,11 +116,13 @@ class OwnedObjects:
         for kind in OWNABLE_KINDS:
             for obj in tx.select(kind, "owner", owner.id):
                 self._ownerless[kind, obj.id] = self._ownerless.get((kind, obj.id)) or name
-                if parent and not name:  # a lock has no name under which they could be recorded
+                # A parent that is a lock has no name, so the object must refer to it by id.
+                if parent and not name:
                     tx.change(obj, because("owner-removed", owner.id), owner=parent)
 
     def _finalizing_owners(self, view: Reader) -> set[str]:
-        """Return the former owners, by name or else by id, that have left finalizers to run."""
+        """Return the removed owners whose objects still have finalizers to run. Each owner is
+        identified by its name if that is known, and otherwise by its id."""
         return {
             name or resource.owner
             for (kind, id), name in self._ownerless.items()
@@ -182,8 +185,8 @@ def _new_owner(view: Reader, name: str) -> Resource | None:
 
 
 def _is_removable(view: Reader, kind: str, obj: Any, is_early: bool) -> bool:
-    """Return whether an ownerless object can be removed. ``is_early`` means that other possessions
-    of its owner still have finalizers to run."""
+    """Return whether an ownerless object can be removed. ``is_early`` means that objects of the
+    same owner still have finalizers to run."""
     if kind == "resource":
         return not obj.pending_delete and (not is_early or _needs_finalizer(view, [obj]))
     if is_early or kind == "service":

@@ -33,7 +33,7 @@ from pyswarm.orchestrator.task import (
 from pyswarm.scheduler.shape import levels_of
 from pyswarm.store import Change, Changes, Reader, Transaction
 
-WRITES_PER_TASK = 3  # writes that one new task costs its turn: it is created, addressed and placed
+WRITES_PER_TASK = 3  # a new task is written when it is created, gets addresses, and is placed
 
 
 class Replicated:
@@ -201,7 +201,7 @@ def victim_slots(
             paths[slot] = (placed[0].node_id,)
     kept = list(paths)
     for depth in range(max(map(len, paths.values()), default=0), 0, -1):
-        # The first slot of every branch comes before the second slot of any, and so on.
+        # Order the slots round-robin across the branches, so that the remaining slots are balanced.
         counts: dict[tuple[str, ...], int] = {}
         rank: dict[int, int] = {}
         for slot in kept:

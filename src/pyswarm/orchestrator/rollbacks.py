@@ -1,7 +1,7 @@
 """Keeps a controller from reapplying a spec immediately after it was rolled back.
 
-A rollback changes the service, which calls its controller, which applies the failed spec again.
-Each round stops a healthy replica, so the rounds need a back-off.
+A rollback changes the service. That change triggers the service's controller, which applies the
+failed spec again. Each iteration of this loop stops a healthy replica, so it needs a back-off.
 """
 
 from __future__ import annotations

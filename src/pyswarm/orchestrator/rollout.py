@@ -21,7 +21,7 @@ would have stopped its task anyway, and no old task is left, the slot becomes UN
 
 A stop-first update also draws on the service's budget (:mod:`~pyswarm.orchestrator.budget`), and
 shares its parallelism with graceful drains. When the budget is used up, the update starts only
-slots that serve nobody.
+slots whose tasks take no traffic.
 
 All of this is read from the tasks, so a new leader continues where the previous leader stopped,
 with the same deadlines. A task that this update created has the origin UPDATED, the service's spec
@@ -75,8 +75,8 @@ FINAL_SLACK = 1.0
 
 Key = tuple[int, str]
 Order = tuple[str, Key]
-"""The position of a slot in an update. The slots of a global service go by the host names of their
-nodes, because node ids are random, and the order can decide which task gets freed room."""
+"""The sort key of a slot in an update. The order can decide which task gets freed resources, so the
+slots of a global service are sorted by host name and not by their random node ids."""
 _FAILURES = (TaskState.COMPLETE, TaskState.FAILED, TaskState.REJECTED)
 _DEFAULT = UpdateConfig()
 

@@ -152,8 +152,8 @@ class Updates:
             self._due[task.service_id] = None
 
     def _on_deletion(self, tx: Transaction, deleted: Task) -> None:
-        """Compare the service again if an older task, of another spec, now represents the slot of
-        the deleted task."""
+        """Queue the service for a full check if deleting a task has left an ended, outdated task as
+        the slot's current task."""
         service = tx.service(deleted.service_id)
         if service is None or is_job(service) or service.update_status is not None:
             return
@@ -275,9 +275,9 @@ class Updates:
 
 
 def _represents_slot(reader: Reader, task: Task, service: Service) -> bool:
-    """Return whether a task may be the one by which its slot is judged to be outdated. That is true
-    of a task that should run, and of an ended task that is not restarted. It is true of any task of
-    a global service, because an ended task counts again if its node now fits."""
+    """Return whether this task can determine whether its slot is outdated. That is true of a task
+    that should run, and of an ended task that is not restarted. It is true of any task of a global
+    service, because an ended task counts again if its node now fits."""
     if is_wanted(task) or is_global(service):
         return True
     return task in live_tasks(reader.tasks_of_slot(service.id, *slot_key(task)), service, reader)

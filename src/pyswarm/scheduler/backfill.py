@@ -127,7 +127,7 @@ class Backfill:
         def is_own(task: Task) -> bool:
             return is_reservation(task) and task.replaces in group.tasks
 
-        # The group's reservations that were not lifted must not change the order.
+        # Rank each node without the group's own reservations, so that they do not affect the order.
         ranks = dict(answers.catch_up(self._state, evaluate))
         for info in map(self._state.node_at, list(ranks) if self._may_have_reservations else ()):
             if any(map(is_own, info.tasks.values())):

@@ -41,9 +41,10 @@ class Contention(GroupPlacement):
         self._has_freed_room = False  # whether the queue must be served again from its start
         self._has_stopped_tasks = False  # whether it must be served again once its end is reached
         self._has_rewritten = False  # whether a task may be in more than one decision
-        self._last_reserved: Turn | None = None  # no owner of a reservation has a later turn
+        # An upper bound for the queue position of any task that has a reservation.
+        self._last_reserved: Turn | None = None
         self._first_jobs: dict[Hashable, str] = {}
-        """By shape and priority, the id of the one waiting task of a job that has a reservation."""
+        """For each shape and priority, the id of the only waiting job task with a reservation."""
         self._refused: dict[tuple[Shape, int], tuple[int, float]] = {}
         """The shapes and priorities for which neither a node nor a reservation was found. Each
         value is the end position of the change log ``freed`` at that moment, and the time at which
@@ -360,7 +361,8 @@ class Contention(GroupPlacement):
         return {id: node_id for id, node_id in node_ids.items() if node_id in self.by_id}
 
     def _running_predecessor(self, task: Task) -> Task | None:
-        """Return the task that a gang's update stops as soon as ``task`` is certain of its room."""
+        """Return the task that ``task`` replaces, unless it has been told to stop. A gang's update
+        stops it only once ``task`` has a node or a reservation."""
         old = self.tasks.get(task.replaces)
         return old if old is not None and old.desired_state <= TaskState.COMPLETE else None
 
@@ -407,7 +409,8 @@ class Contention(GroupPlacement):
             search = Backfill(self, group.policy.priority, since, group.service_id, own)
             search.search(tasks, extended.values())
             extended = extended | search.reservations
-            # Equal tasks that wait only for jobs never look for a better node.
+            # If the tasks are equally old and wait only for jobs to end, they keep their
+            # reservations instead of searching for better nodes.
             group.keeps_reservations = (
                 not (placeholders or own or search.awaits_services or group.has_limits)
                 and group.oldest == len(group.tasks)

@@ -20,7 +20,8 @@ from pyswarm.scheduler.constraint import parse_all
 from pyswarm.scheduler.node import NodeInfo
 
 SIGNIFICANT_BITS = 3  # an average is off by at most an eighth
-PRESSURE_SCALE = 1 << 32  # pressures are integers, so that their sums are exact
+# The fixed-point scale of the demand per unit. Integers keep the sums exact.
+PRESSURE_SCALE = 1 << 32
 
 Typical = tuple[int, int, int]
 """An amount of a generic resource in thousandths of a unit, followed by the nano-CPUs and the bytes

@@ -411,7 +411,8 @@ class GroupPlacement(Rankings):
         new.status_at = self.now
         new.kept_room = None
         new.reserved_on = ""
-        if self.version is not None:  # as the store would set it, which saves it a copy
+        # Set the same values as the store would, so that the store need not copy the task again.
+        if self.version is not None:
             new.version = self.version
             new.updated_at = self.now
         generic = shape.needs.generic

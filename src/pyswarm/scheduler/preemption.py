@@ -184,8 +184,9 @@ class Preemption:
                 offer(index, self._room(state.node_at(index), group))
 
     def _rooms(self, group: TaskGroup, node_id: str, tasks: int) -> dict[int, Room | None]:
-        """Return the rooms, by node index, that may be best for any of ``tasks`` waiting tasks. For
-        a task that was created for a node, only that node, ``node_id``, is considered."""
+        """Return the candidate :class:`Room` of each node that may be best for one of the waiting
+        tasks, by node index. ``tasks`` is the number of those tasks. For a preassigned task, only
+        its node, ``node_id``, is considered."""
         state = self._state
         if node_id or state.filters:  # the answers of custom filters cannot be shared
             infos = [state.by_id[node_id]] if node_id else state.by_id.values()
@@ -211,7 +212,9 @@ class Preemption:
             }
             victims = (victim for room in rooms.values() if room for victim in room.victims)
             if any(state.policy(victim.tasks[0].service_id).budget for victim in victims):
-                rooms |= cached  # each such victim may make the other rooms worse
+                # Preempting these victims uses up their budget, which can change the ranking, so
+                # all nodes remain candidates.
+                rooms |= cached
             rooms |= {index: cached.get(index) for index in self._counts}
         return rooms | {index: self._room(state.node_at(index), group) for index in self._changed}
 

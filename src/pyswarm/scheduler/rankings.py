@@ -22,12 +22,16 @@ from pyswarm.scheduler.tree import Tree
 
 POOL_ENTRIES_MIN = 1 << 18  # the smallest budget for the entries of all pools (10 MB)
 POOL_ENTRIES_PER_NODE = 8  # the budget is also at least this many entries for each node
-POOLS_WANTED = 256  # shapes in use on a busy cluster; rebuilding a pool visits all nodes
+# The budget should hold a pool for each shape of a busy cluster, because rebuilding a pool visits
+# all nodes.
+POOLS_WANTED = 256
 POOLS_WANTED_ENTRIES_MAX = 1 << 21  # the largest budget for that many pools (80 MB)
 SHAPES_MAX = 4096  # kilobytes of cached shapes; most take 1 KB, and all are cheap to recompute
-NODES_PER_CLASS_MIN = 4  # below this average, looking at classes first saves nothing
+# With fewer nodes per class on average, filtering by class first saves no time.
+NODES_PER_CLASS_MIN = 4
 CLASSES_SLACK = 1024  # verdicts on deleted classes that a shape may keep
-RANKINGS_PER_SKIP = 8  # one more check of the memory budget is skipped for this many rankings
+# After each check of the memory budget, the next `rankings // RANKINGS_PER_SKIP` are skipped.
+RANKINGS_PER_SKIP = 8
 EXCLUSIONS_MAX = 64  # kinds of services whose custom filters' answers are kept
 FILTERED_SHAPES_MAX = 256  # for each of these kinds
 
@@ -54,7 +58,8 @@ class Rankings(ClusterState):
         self.views: dict[GroupKey, ServicePool | Tree] = {}
         """The rankings of the groups that cannot use the shared pool of their shape."""
         self.scored: dict[tuple[Shape, bool, Hashable], ScoredPool] = {}
-        """By shape, whether the pool scores every node, and the demand that it is for."""
+        """The pools of strategies that score nodes. The key is (shape, whether the pool scores
+        every node, the demand for generic resources on which the scores depend)."""
         self.equivalents: EquivalentNodes = EquivalentNodes()
         self._exclusions: dict[Hashable, Exclusions] = {}
         self._nodes_changed = ChangeLog()
@@ -168,7 +173,8 @@ class Rankings(ClusterState):
         if self._trims_to_skip > 0:
             self._trims_to_skip -= 1
             return
-        # Measuring takes time in proportion to the number of rankings, so many are measured rarely.
+        # The cost of this check grows with the number of rankings, so it runs less often when there
+        # are many.
         rankings = len(self.pools) + len(self.scored) + len(self.views)
         self._trims_to_skip = rankings // RANKINGS_PER_SKIP
         wanted = min(POOLS_WANTED * len(self.by_id), POOLS_WANTED_ENTRIES_MAX)

@@ -199,7 +199,8 @@ class Reservations:
         if keeper is None:
             return True
         reservation = self._placeholders.get(RESERVED + keeper.id)
-        # The reservation holds the room instead.
+        # If the successor has a reservation on the same node, that reservation holds the room, and
+        # this task no longer needs to.
         return reservation is not None and reservation.node_id == task.node_id
 
     def lift_kept(self, task_id: str) -> bool:

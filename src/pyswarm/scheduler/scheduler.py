@@ -206,7 +206,8 @@ class Scheduler(Contention):
     def _wake_pending(self, is_repeated: bool) -> Sequence[NodeInfo]:
         """Queue the pending groups that may get room; return the nodes with newly freed room."""
         freed, freed_end = self._freed_nodes(), self.freed.end
-        # Without freed room no node can begin to pass, and the verdicts are updated afterwards.
+        # A rejected node can pass the filters only after room was freed. Otherwise this loop is
+        # skipped, and `_write_reasons` updates the verdicts later.
         for pending in self.pending.values() if freed or is_repeated or self.fewer_tasks else ():
             verdicts = pending.verdicts
             if verdicts.catch_up(self.nodes, self.altered, freed_end):
@@ -222,7 +223,9 @@ class Scheduler(Contention):
             verdicts.newly_fits, pending.freed = False, self.freed.end
             for key, group in pending.groups.items():
                 nodes = self.fewer_tasks.get(key[0], []) if group.max_replicas else []
-                if group.policy.is_gang:  # it also waits while some nodes pass
+                # A gang can be pending even though some nodes pass the filters, so any freed room
+                # may help it.
+                if group.policy.is_gang:
                     nodes = [*nodes, *(info.index for info in freed)]
                 if newly_fits or is_repeated or any(map(verdicts.can_take, nodes)):
                     self.make_due(group)
@@ -412,7 +415,8 @@ class Scheduler(Contention):
             changed = verdicts.catch_up(self.nodes, self.altered, freed_end)
             newly_fits, verdicts.newly_fits = verdicts.newly_fits, False
             if newly_fits and verdicts.passing and self.on_neighbours:
-                # A task placed just now may let them fit. A gang also waits if some nodes pass.
+                # A task that was just placed may satisfy these groups' constraints on neighbours.
+                # Gangs are left out, because they can be pending even if some nodes pass.
                 others = [g for g in pending.groups.values() if not g.policy.is_gang]
                 for group in others:
                     self.make_due(group)

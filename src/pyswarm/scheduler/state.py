@@ -39,7 +39,7 @@ NEIGHBOURS_SLACK = 32  # unused constraints on neighbours that are tolerated
 
 
 def _kilobytes(needs: Needs) -> int:
-    """Estimate the memory of a shape, which has its constraints as strings and parsed."""
+    """Estimate the memory of a shape, which stores its constraints as text and in parsed form."""
     items = (needs.constraints, needs.platforms, needs.plugins, needs.generic, needs.ports)
     return 1 + (3 * sum(map(len, needs.constraints)) + 128 * sum(map(len, items))) // 1024
 
@@ -102,7 +102,7 @@ class ClusterState:
         self.global_jobs: dict[str, None] = {}
         self.by_task: bool = False  # whether every task is a group of its own
         self.reservations: Reservations = Reservations(self.by_id, self.tasks, self._touch_reserved)
-        self.stopping: dict[str, None] = {}  # the tasks on nodes that are being shut down
+        self.stopping: dict[str, None] = {}  # the placed tasks that are being shut down
         self.jobs: dict[str, None] = {}  # the tasks of jobs that hold resources or host ports
         self.ended_jobs: list[str] = []
         """The service of each task in ``jobs`` that has left its node since the last decision."""
@@ -209,9 +209,9 @@ class ClusterState:
     def note_full_labels(self, group: TaskGroup, planned: Iterable[Task] = ()) -> None:
         """Bring ``group.full`` up to date. ``planned`` has further placeholders of the service.
 
-        The limits count slots, and not the slot of the group's only task, so that a successor may
-        start beside its predecessor. A slot counts wherever it has a task, even one that is
-        stopping, and wherever room is set aside for it.
+        The limits count slots, not tasks. The slot that is being placed is excluded, so that a
+        successor may start beside its predecessor. A slot counts wherever it has a task, even one
+        that is stopping, and wherever room is set aside for it.
         """
         if not (limits := group.policy.max_replicas_per):
             return
@@ -612,7 +612,8 @@ class ClusterState:
         else:
             group.put(task)
         self.waiting[task.id] = self.due[key] = group
-        if not self.fresh or self.fresh[-1] is not group:  # make_due(), once for a run of tasks
+        # This inlines make_due(), and adds the group only once for consecutive tasks.
+        if not self.fresh or self.fresh[-1] is not group:
             self.fresh.append(group)
 
     def key_of(self, task: Task) -> GroupKey:

@@ -255,7 +255,8 @@ class ScoredPool:
             info = node_at(index)
             if (
                 info is not None
-                # The first two tests repeat the last two, and reject most nodes without a call.
+                # The next two tests are inlined parts of `admits` and `fits`. They reject most
+                # nodes without the cost of those calls.
                 and classes.get(info.class_id, FITS) == FITS
                 and (cpus <= info.nano_cpus or not cpus)
                 and shape.fits(info)

@@ -17,8 +17,9 @@ from itertools import islice
 from pyswarm.model.resources import UNIT, GenericResource, Resources
 
 NUMBERED_MAX = 256
-"""A node that counts more units offers an amount, such as bandwidth, rather than devices. Listing
-the whole units that each task holds would only fill the log."""
+"""The most units of a counted resource that are tracked individually. A larger count usually stands
+for an amount, such as bandwidth, rather than devices, and listing each task's units would only
+enlarge the Raft log."""
 
 Free = int | tuple[str, ...]
 """The units of a generic resource that no task uses: a number, or their names in order."""

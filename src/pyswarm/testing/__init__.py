@@ -31,7 +31,8 @@ __all__ = [
     "check_storage", "check_transport",
 ]  # fmt: skip
 
-if not TYPE_CHECKING:  # type checkers would accept every misspelt name
+# If type checkers saw `__getattr__`, they would accept every misspelt name.
+if not TYPE_CHECKING:
     __getattr__ = on_first_use(
         __name__,
         {

@@ -139,7 +139,7 @@ async def check_transport(transport: Transport) -> None:
 
 
 async def check_external_ca(sign: SigningFunction, root_cert: bytes) -> None:
-    """Check that an external CA issues a node's certificate that leads to ``root_cert`` (PEM)."""
+    """Check that an external CA issues a node certificate that chains to ``root_cert`` (PEM)."""
     await _run(lambda: probe(sign, root_cert, "check", wall_time()))
 
 

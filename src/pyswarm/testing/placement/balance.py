@@ -6,7 +6,7 @@ The proof rests on two properties of the scheduler:
 * A *branch* is the set of nodes that share a value of the service's first placement preference.
   Without preferences, the strategy ``spread`` treats each node as a branch. As long as no branch is
   full, each task goes to a branch with the fewest tasks of the service. So in any order, the
-  branches fill up level by level, like connected vessels.
+  branches fill up level by level, starting with the emptiest.
 * A *cap* is an upper bound for the number of a service's tasks on one node. Even if some nodes
   become full, ``spread`` exceeds the cap on a node only if all nodes below the cap are full.
 
@@ -17,9 +17,10 @@ assumptions, by dropping the branches or raising the cap. The remaining assumpti
 induction over the placements: if they are true before a task is placed, they are true after it.
 
 This also proves that tasks find room where the counting argument of
-:mod:`~pyswarm.testing.placement.headroom` cannot, because that lets the other tasks gather on any
-nodes, and ``spread`` does not. If counting cannot show that a branch or a node stays free after the
-loss of several nodes, the slower proof of :mod:`~pyswarm.testing.placement.packing` is tried.
+:mod:`~pyswarm.testing.placement.headroom` cannot, because that argument assumes that the other
+tasks can be concentrated on any nodes, which ``spread`` prevents. If counting cannot show that a
+branch or a node stays free after the loss of several nodes, the slower proof of
+:mod:`~pyswarm.testing.placement.packing` is tried.
 """
 
 from __future__ import annotations

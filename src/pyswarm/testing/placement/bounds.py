@@ -413,7 +413,7 @@ class Bounds:
         valid only then, since they assume that no task stays on a drained node.
 
         A drain is stuck if pending tasks have used up the budget while a further task waits to
-        leave. More tasks than the budget allows then lack room.
+        leave. That can happen only if the number of tasks without room exceeds the budget.
         """
         for id, service in self.services.items() if self._drained else ():
             assert self.before is not None
@@ -580,7 +580,7 @@ class Bounds:
             by_node, blockers = self._blockers[demand]
             for node_id in lost:
                 blockers -= by_node.get(node_id, 0)
-            # Fewer competing tasks than it takes to block every node cannot keep a task pending.
+            # A task can stay pending only if there are enough competing tasks to block every node.
             is_limited = bool(demand.group.policy.max_replicas_per)
             may_be_blocked = (blockers < total or is_limited) and not demand.group.task.node_id
             if (

@@ -27,7 +27,8 @@ T = TypeVar("T")
 
 NODES_MAX = 3
 TASKS_MAX = 200  # few enough that one turn replaces them all
-PLACEMENTS_MAX = 5_000  # for one case, about as long as a preview takes
+# The limit for one set of lost nodes. Reaching it takes about as long as a preview.
+PLACEMENTS_MAX = 5_000
 
 Branch = tuple[str, ...]
 
@@ -36,7 +37,8 @@ class _Candidate(NamedTuple):
     """A node that has room for a task before the loss."""
 
     score: Score
-    """The scheduler's score, which ends with the service's tasks, all tasks, and the index."""
+    """The scheduler's score. Its last three elements are the number of the service's tasks on the
+    node, the number of all tasks there, and the node's index."""
     id: str
     spare: tuple[tuple[Resource, int], ...]
 

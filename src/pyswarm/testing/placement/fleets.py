@@ -62,7 +62,7 @@ from pyswarm.testing.placement.survival import Losses, failure_domains
 from pyswarm.testing.placement.timing import NodeChanges, Outcome, TooManyOrders, in_order
 from pyswarm.testing.unproved import warn_unproved
 
-BATCH_TASKS_MAX = 500  # the tasks created in one turn, few enough for it to place them too
+BATCH_TASKS_MAX = 500  # small enough that one turn can both create and place the tasks
 
 
 class FleetOptions(TypedDict, total=False):
@@ -324,7 +324,8 @@ class Fleet:
             raise InvalidArgument("which nodes?", hint='name them, or give a label: rack="1"')
         old = self._select(names, labels)
         new = {id: change(node) for id, node in old.items()}
-        # A loss that is undone before it was applied would stop none of the existing tasks.
+        # If existing tasks are on a down or drained node, the change must be a separate step.
+        # Editing the initial description could undo the loss before it has stopped those tasks.
         if self._description is not None and not any(
             is_invalid_node(old[task.node_id]) for task in self._given if task.node_id in old
         ):
@@ -431,7 +432,8 @@ class Fleet:
         preview = self._new_preview(admits=False)
         preview.scheduler.may_evict = False
         wanted = placed = sum(map(is_placed, preview.store.tasks_of_service(spec.name)))
-        while placed == wanted < limit:  # in steps, since each task that waits costs time too
+        # Scale up gradually, because pending tasks also take time to process.
+        while placed == wanted < limit:
             wanted = min(2 * wanted + 8, limit)
             larger = attrs.evolve(spec, mode=Replicated(wanted), labels=labels)
             preview.settle(partial(requests.deploy, larger))

@@ -79,7 +79,8 @@ class Room:
     capacity: int = 0
     """The most tasks of the demand that fit."""
     spare: tuple[tuple[Resource, int], ...] = ()
-    """For each resource that a task needs, the most that others may take so that it surely fits."""
+    """For each resource that a task needs, the largest amount that other tasks can take while the
+    task still fits."""
     free: tuple[tuple[Resource, int], ...] = ()
     """The free CPUs and memory, if a task needs them."""
 
@@ -164,8 +165,9 @@ class Headroom:
         limit = ("replicas", demand.group.service_id)
         for measure, own_measure in _measures(demand.size):
             costs, _ = self._costs(demand, self._prices(resources, demand.size, sizes, measure))
-            # The demand's own tasks must pay the part of the cost that the rivals cannot. That
-            # many of them are placed before every node is blocked.
+            # Subtract the measure of the competing tasks from the cost of blocking all nodes. Only
+            # the demand's own tasks can make up the rest, which gives a lower bound for how many of
+            # them are placed.
             cost = sum([costs[id] for id in nodes])
             cost -= sum([count * _amounts(size).get(measure, 0) for size, count in rivals])
             limits = []

@@ -1,10 +1,9 @@
 """The history of a fleet: immutable states, each computed incrementally from the previous state.
 
 A :class:`Step` is the swarm after one more request. It takes the running preview over from the step
-before it, instead of copying the swarm, and records the commits that follow. A step that is needed
-again after it has handed its preview on restores its store from these commits. So a series of
-changes never copies anything, and each further change to the same earlier fleet copies the swarm
-once.
+before it, instead of copying the swarm, and records the commits that follow. If an earlier step is
+needed again, it rebuilds its store from the recorded commits. So a series of changes never copies
+anything, and each further change to the same earlier fleet copies the swarm once.
 
 :class:`Wanted` has the nodes and specs as the test gave them, and passes its inventory to the next
 state in the same way.

@@ -10,8 +10,8 @@ This proof is stronger and slower than the counting argument of
   then some node is not blocked. Any weights give a valid proof, and good ones are found by
   repeatedly raising the weights of the demands that the lightest fillings overuse.
 * The *level* of a service in a leaf is its highest count on a node that got one of its floating
-  tasks. ``spread`` chose that node, so each other node of the leaf has at least one task less than
-  the level, or is blocked for the service. If no weights are found, the range of one level is split
+  tasks. ``spread`` chose that node, so each other node of the leaf has at least ``level - 1`` tasks
+  of the service, or is blocked for it. If no weights are found, the range of one level is split
   into two cases, each of which allows fewer fillings.
 
 The last point needs a blocked node to stay blocked. So the proof applies only as long as no task
@@ -141,7 +141,8 @@ class Packing:
         }
 
     def _smallest(self, node: Node, fillings: Fillings, case: Case) -> Fillings:
-        """Return the fillings that agree with the levels of a case, and have no needless task."""
+        """Return the fillings that are consistent with the levels of a case, and are minimal:
+        removing any one task does not give another such filling."""
         most = _most(node, case)
         fewest = [case[index, room.leaf][0] - 1 - room.fixed for index, room in enumerate(node)]
         possible = {
@@ -171,7 +172,8 @@ class Packing:
         if not all(choices.values()):
             return None
         lightest: dict[Node, Fillings] = {node: {} for node in nodes}
-        excess: Sequence[float] = ()  # of the mixture over the supply, relative to the supply
+        # How far the mixture exceeds the supply of each demand, relative to that supply.
+        excess: Sequence[float] = ()
         priorities = [1.0] * len(supply)
         for _ in range(WEIGHINGS_MAX):
             ratios = [each / (count + 1) for each, count in zip(priorities, supply, strict=True)]

@@ -47,16 +47,18 @@ from pyswarm.testing.unproved import warn_unproved
 CASES_MAX = 100_000
 PREVIEWS_MAX = 500
 SEARCH_WORK_MAX = 60_000
-"""The cases, the previews, and the work on other orders of events that the search for a weakest
-point may spend on showing that no smaller set exists. Each limit amounts to a few seconds."""
+"""These three limits bound the effort to show that a weakest point is a smallest set. They apply to
+the number of cases, the number of previews, and the work of searching other orders of events. Each
+limit amounts to a few seconds."""
 ASSERTION_WORK_MAX = 330_000
 """The limit for all cases of one assertion, in the unit of ``timing.WORK_MAX``. It is a count, so
 that the result does not depend on the machine."""
-PREVIEWS_WORK = 80_000  # the part of that limit that is left for cases that fail in their preview
+# The last part of that limit is reserved for previews, which can still find a failing case.
+PREVIEWS_WORK = 80_000
 FAILED_PROOF_WORK = 10
 PLACEMENTS_PER_WORK = 2
 BOUNDS_PER_PREVIEW = 4  # the cost of the bounds after a loss, compared with its preview
-QUICK_NODES_MAX = 3  # the orders in which so few nodes are lost are quickly tried
+QUICK_NODES_MAX = 3  # up to this many lost nodes, searching all orders of events is fast
 
 Runs = list[list[str]]
 """A class of nodes with equal properties and tasks, split into runs of nodes that are adjacent in
@@ -226,16 +228,16 @@ class Losses:
             raise TooManyOrders
         self._other_work += BOUNDS_PER_PREVIEW * work_of(store)
         after = bounds_of(store, self._scheduler, bounds) if bounds and ids else bounds
-        # The thorough proof may take a second, which is too long for a search that is quick, or for
-        # one of many cases.
+        # The proof by packing may take a second. Skip it if searching the orders is faster, or if
+        # this is one of many cases.
         is_quick = len(ids) <= QUICK_NODES_MAX or is_limited or self._is_undecided
         is_quick |= self._ignores_timing
         if after is not None and are_complete(after, self.services, is_quick=is_quick):
             return None, True
         if self._ignores_timing or step.is_certain:
             return None, False
-        # One search that reaches its limit takes long enough. Later cases get only the first run,
-        # which tries the order that is most likely to fail.
+        # A search that reaches its limit is slow, so that may happen only once. Later cases try
+        # only the order that is most likely to fail.
         work_max = 1 if self._is_undecided else work_left
         if is_limited:
             work_max = min(work_max, SEARCH_WORK_MAX - self._search_work)

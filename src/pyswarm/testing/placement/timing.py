@@ -48,10 +48,13 @@ count, so that the result does not depend on the machine."""
 
 SAMPLING_WORK_MAX = 40_000  # the limit of a search that only samples random orders
 TURN_WORK = 20  # the cost of one turn, and the fixed cost of a new preview
-EVENTS_MAX = 8  # with more events at once, the limit cannot suffice, and the search only samples
+# With more possible events than this, a full search would exceed WORK_MAX, so orders are sampled.
+EVENTS_MAX = 8
 ADVERSARIAL_STEPS = 64  # with more events at once, an adversarial run takes several in each turn
 EVENTS_SHOWN_MAX = 12
-NODE_GAP_S = 0.02  # before each node change, so that events fit between the delays that they start
+# The time that passes before each node change. It staggers the restart delays that the changes
+# start, so that other events can happen between the ends of those delays.
+NODE_GAP_S = 0.02
 
 
 class TooManyOrders(Exception):
@@ -127,7 +130,9 @@ class _Event:
     nodes: tuple[Node, ...] = ()
     tasks: tuple[Task, ...] = ()
     waits_until: float = 0.0
-    is_combinable: bool = True  # False if the same turn as other events equals the turn before them
+    # False if combining this event with others in one turn has the same result as applying it
+    # first.
+    is_combinable: bool = True
 
 
 @attrs.define
@@ -350,7 +355,7 @@ class OrderSearch:
 
 def _paced_services(preview: Preview, position: _Position) -> Collection[str]:
     """Return the services for which any start or stop of a task can affect a placement, because a
-    drain or a preemption may be waiting for their budget, or about to ask it."""
+    drain or a preemption may depend on how much of their disruption budget is left."""
     store, policies = preview.store, preview.scheduler.policies
     has_priorities = any(policy.priority for policy in policies.values())
     may_preempt = has_priorities and (position.nodes or preview.unplaced())
@@ -438,8 +443,9 @@ def state_of(store: Store) -> Hashable:
         for task in store.tasks()
         if _is_wanted(task) or _is_stopping(store, task)
     )
-    # Times differ between orders. So only the order of the queue is compared, and how many wanted
-    # tasks had been queued when each waiting task was created.
+    # Timestamps differ between orders of events, so the state has only relative positions: the
+    # order of the queue and, for each waiting task, the number of wanted tasks queued by its
+    # creation.
     times = sorted(queued_at(task) for task in store.tasks() if _is_wanted(task))
     queue = sorted(
         (queue_time(t), t.service_name, t.slot, t.node_id, bisect_right(times, t.created_at))

@@ -34,8 +34,8 @@ class OldCopies:
         del copies[:-COPIES_MAX]
 
     def draw(self, hosts: Sequence[RaftHost], rng: Rng) -> tuple[RaftHost, StoredLog] | None:
-        """Return a member and an older copy of its disk; None if no copy would have to be detected,
-        or if the others need the member for a quorum."""
+        """Choose a member and an older copy of its disk. Return None if there is no copy that the
+        other members are certain to detect as stale, or if they need the member for a quorum."""
         members = settled_members(hosts)
         if self.returned is not None or members is None:
             return None

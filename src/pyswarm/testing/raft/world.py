@@ -208,7 +208,7 @@ class RaftWorld:
             self.maybe_compact(host, replica)
 
     def elected(self, host: RaftHost) -> None:
-        """React to a new leader; the driver overrides this."""
+        """React to a new leader. ``Simulation`` overrides this to inject faults."""
 
     def enqueue(self, host: RaftHost, ready: Ready) -> None:
         """Hand a Ready to the disk, which writes its queue in order."""
@@ -285,7 +285,8 @@ class RaftWorld:
     # -- the network
 
     def transmit(self, message: Message) -> None:
-        """Send a message as bytes, through a network that may do anything but change it."""
+        """Send a message as bytes. The network may lose, delay or duplicate it, but never corrupts
+        it."""
         link = (message.from_, message.to)
         self.network.faults = self.mix.network
         delays = self.network.arrivals(str(message.from_), str(message.to), self.now / 1000)

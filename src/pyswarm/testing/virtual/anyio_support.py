@@ -1,7 +1,8 @@
-"""What a ``VirtualEventLoop`` has to know about anyio, on which Starlette and httpx are built.
+"""Detects anyio's cancel scopes and worker threads for a ``VirtualEventLoop``.
 
-anyio has no public way to show this. If a version changes its internals, its cancellation counts as
-a spinning task, and its threads are refused like any others.
+Starlette and httpx are built on anyio. It has no public API for this information, so this module
+inspects its internals. If those change, the loop treats anyio's repeated cancellation as a
+busy-waiting task, and refuses anyio's threads like any other unknown thread.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ def is_busy_worker(thread: threading.Thread, loop: asyncio.AbstractEventLoop) ->
 
 
 def busy_workers(loop: asyncio.AbstractEventLoop) -> list[threading.Thread]:
-    """Return the threads of that kind whose results are still wanted, the oldest first."""
+    """Return anyio's busy worker threads whose results are still wanted, the oldest first."""
     if "anyio" not in sys.modules:
         return []
     wanted = (thread for thread in threading.enumerate() if not getattr(thread, "stopping", True))

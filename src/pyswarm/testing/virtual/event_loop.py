@@ -271,7 +271,8 @@ class VirtualEventLoop(asyncio.BaseEventLoop, TrioHost):
         finally:
             guest.stop()
             cancellation = None
-            while guest.is_running:  # a thread has room for only one trio run, so it must end
+            # A thread can host only one trio run, so wait for its end even if cancelled.
+            while guest.is_running:
                 try:
                     await ended.wait()
                 except asyncio.CancelledError as error:

@@ -119,7 +119,8 @@ class FaultInjector:
             network.heal()
 
     async def _fill_disk(self, rng: Rng) -> None:
-        hosts = [host for host in self._world.hosts.values() if host.disk.last_index]  # managers
+        # Only managers have log entries on their disks.
+        hosts = [host for host in self._world.hosts.values() if host.disk.last_index]
         if not hosts or (host := rng.choice(hosts)).disk.is_full:
             return
         self._world.note(f"disk full {host.name}")
