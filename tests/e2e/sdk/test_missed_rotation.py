@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from e2e.sdk.test_forming import replicas, until_voters
+from e2e.sdk.test_forming import replicas, until_voters, voters_of
 from e2e.sdk.test_one_swarm import put_back
 from pyswarm.sdk.backends.local import forming
 from pyswarm.storage import FileDirectory
@@ -38,4 +38,8 @@ async def test_a_disk_from_before_a_rotation_is_set_aside(
         await until(lambda: (tmp_path / "2" / "set-aside-1").exists())
         assert not FileDirectory.is_blank(tmp_path / "2" / "set-aside-1")
         await until(lambda: group.running[2].is_manager)
-        assert group.running[2].node_id in await until_voters(first, 3)
+
+        async def all_vote() -> bool:
+            return await voters_of(first) == {one.node_id for one in group.running.values()}
+
+        await until(all_vote)

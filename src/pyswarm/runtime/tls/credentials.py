@@ -83,6 +83,12 @@ class Credentials:
         is_renewed = self.coming_pem and self.issuer == Issuer.of(load_bundle(self.coming_pem)[0])
         return (self.root_pem, self.coming_pem) if is_renewed else (self.root_pem,)
 
+    @property
+    def is_anchored(self) -> bool:
+        """Whether the certificate chains to a trusted root, whatever their validity periods are."""
+        chain = load_bundle(self.chain_pem)
+        return any(self.has_signed(link.public_bytes(Encoding.DER)) for link in chain)
+
     def trusting(self, trust: Trust) -> Credentials:
         """Return the same certificate with other trusted roots."""
         return attrs.evolve(self, root_pem=trust.root, coming_pem=trust.coming, as_of=trust.as_of)

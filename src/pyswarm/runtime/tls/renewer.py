@@ -166,7 +166,10 @@ class Renewer:
             credentials.root_pem,
             credentials.coming_pem,
         ):
-            await self._adopt(credentials.trusting(trust))
+            # A node that has missed a rotation keeps its old roots. Only by them can it tell that
+            # it must join again, and it could not restart with roots that reject its certificate.
+            if (updated := credentials.trusting(trust)).is_anchored:
+                await self._adopt(updated)
         if agent.description.tls != self._tls:
             description = attrs.evolve(agent.description, tls=self._tls)
             self._node.driver.post(FromExecutor(DescriptionChanged(description)))

@@ -157,3 +157,19 @@ async def test_roots_older_than_the_certificate_are_ignored() -> None:
         member.agent.trust = Trust(ROOT.cert_pem, RootCA.create(NOW).cert_pem, as_of=(20.0, 8))
         await member.renewer.follow_trust()
         assert member.door.credentials.trust == Trust(ROOT.cert_pem, as_of=(20.0, 9))
+
+
+@pytest.mark.parametrize("is_cross_signed", [False, True])
+async def test_roots_that_reject_the_own_certificate_are_not_adopted(is_cross_signed: bool) -> None:
+    """A node with an old disk can still connect in the moment after a rotation has ended."""
+    async with meeting() as (signer, member):
+        if is_cross_signed:
+            coming = RootCA.create(NOW)
+            member.agent.trust = Trust(ROOT.cert_pem, coming.cert_pem)
+            await member.renewer.follow_trust()
+            await renewed(signer, member, Role.MANAGER, coming=coming)
+        former = member.door.credentials
+        member.agent.description = NodeDescription(tls=former.tls)
+        member.agent.trust = Trust(RootCA.create(NOW).cert_pem, as_of=(20.0, 9))
+        await member.renewer.follow_trust()
+        assert member.door.credentials == member.store.load() == former
