@@ -29,6 +29,8 @@ from pyswarm.sdk.services import ServiceHandle
 
 AUTOSCALING_FORMAT = 5  # the format that introduced ``Service.is_autoscaled``
 
+FINISH_S = 5.0  # how long the end of the block waits for a change that has been sent
+
 
 class ScalingRequests(ApiObject, target="scaling"):
     """The requests of an autoscaler, in the node or in a daemon."""
@@ -61,6 +63,7 @@ class Autoscaler(ApiObject):
         self._limits = limits
         self._every = every
         self._changed_at = float("-inf")
+        self._scaling = trio.Lock()  # held while a change is in flight
         self._cpu: dict[str, tuple[float, float]] = {}
         """For each task, the time of its last measurement, and its CPU seconds then."""
         self._last_error = ""
@@ -100,9 +103,10 @@ class Autoscaler(ApiObject):
         if chosen is None:
             return
         count, reason = chosen
-        await self.service.scale(count, because=reason)
-        self._changed_at = trio.current_time()
-        self.last = f"scaled from {load.replicas} to {count} replicas: {reason}"
+        async with self._scaling:
+            await self.service.scale(count, because=reason)
+            self._changed_at = trio.current_time()
+            self.last = f"scaled from {load.replicas} to {count} replicas: {reason}"
 
     @local
     async def measure(self) -> core.Load:
@@ -168,3 +172,7 @@ async def autoscale(
     await scaler._mark_service()
     async with run_alongside(scaler.run):
         yield scaler
+        # Cancelling a change would not undo it, but `last` would not report it.
+        with trio.move_on_after(FINISH_S):
+            async with scaler._scaling:
+                pass

@@ -208,3 +208,19 @@ async def test_deployments_keep_autoscaled_replicas_unless_they_name_a_number(tm
             assert (await replicas("web"), await replicas("plain")) == (3, 1)
             await cluster.services.apply("web", image="better", replicas=1)
             assert await replicas("web") == 1
+
+
+async def test_an_autoscaler_reports_a_change_that_is_in_flight_when_its_block_ends():
+    async with LocalSwarm(3, 0, images={"good": good}, virtual_time=True) as swarm:
+        cluster, decided = await swarm.leader(), trio.Event()
+
+        async def rule(load):
+            decided.set()
+            return 4, "busy"
+
+        await cluster.services.create("web", image="good")
+        async with cluster.autoscale("web", rule, max=9) as scaler:
+            await decided.wait()
+            await trio.sleep(1e-6)  # less than a commit takes
+        assert scaler.last == "scaled from 1 to 4 replicas: busy"
+        assert (await spec_of(cluster)).mode.replicas == 4
