@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm.model import Role
+from pyswarm.model import NodeState, Role
 from pyswarm.model.replicas import REPLICA_LABEL, ReplicaPolicy
 from pyswarm.model.requests import AcquireLock, ReleaseLock, RenewLock
 from pyswarm.sim import Simulation
@@ -47,6 +47,26 @@ def test_a_spare_gets_a_lock_without_waiting_for_its_batch() -> None:
         world.request(leader, ReleaseLock(f"first-{number}"), ignore)
         world.run(0.05)
         assert spare.machine.store.get("lock", waiter.id).is_held
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_a_spare_announces_its_stop_while_most_voters_hand_over(seed: int) -> None:
+    world = World(seed)
+    hosts = [world.add_host(f"replica-{number}") for number in range(4)]
+    for host in hosts:
+        host.labels = {REPLICA_LABEL: ReplicaPolicy(3, 1, is_elastic=True).label}
+    world.found(hosts[0])
+    for host in hosts[1:]:
+        world.run(1.0)
+        world.join(host, Role.MANAGER, hosts[0])
+    world.run(2.0)
+    survivor = hosts.pop(2)
+    for host in hosts:
+        world.stop(host)
+        world.run(0.002 * seed)
+    world.run(3.0)
+    states = [survivor.machine.store.node(host.node_id).state for host in hosts]
+    assert states == [NodeState.DISCONNECTED] * 3
 
 
 def ignore(value: object, error: object) -> None:

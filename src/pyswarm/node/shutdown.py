@@ -19,7 +19,7 @@ from math import inf
 
 from pyswarm.errors import SwarmError
 from pyswarm.model import Node, NodeState, Request
-from pyswarm.model.replicas import has_stopped, replica_policy
+from pyswarm.model.replicas import has_stopped, is_replica, replica_policy
 from pyswarm.model.requests import SetNodeStates
 from pyswarm.model.session import ManagerAddress
 from pyswarm.model.stopping import STOPPED, STOPPING
@@ -156,11 +156,13 @@ def _is_only_member(manager: Manager) -> bool:
 
 
 def _has_quorum(manager: Manager) -> bool:
-    """Return whether enough voters seem to be running to commit the announcement."""
+    """Return whether enough voters seem to be running to commit the announcement. A replica that
+    has announced its own stop counts, because it keeps running until its vote has moved."""
     running = [
         id
         for id, node in _member_nodes(manager).items()
-        if not has_stopped(node) and (manager.leader is not None or manager.is_reachable(id))
+        if is_replica(node) or not has_stopped(node)
+        if manager.leader is not None or manager.is_reachable(id)
     ]
     return manager.replica.configuration.has_quorum([manager.replica.id, *running])
 
