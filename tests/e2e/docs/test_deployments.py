@@ -238,6 +238,7 @@ KUBERNETES += ("kubelet", "kubectl", "coredns", "containerd", "ctr", "runc", "bu
 
 
 @pytest.mark.long
+@pytest.mark.kubernetes
 @needs(*KUBERNETES, "weed")
 @pytest.mark.skipif(os.geteuid() != 0, reason="a kubelet needs root")
 @pytest.mark.skipif(not Path("/usr/lib/cni/ptp").exists(), reason="not installed: CNI plugins")
