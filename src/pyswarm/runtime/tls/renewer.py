@@ -162,14 +162,11 @@ class Renewer:
         leader."""
         agent, credentials = self._node.machine.agent, self._endpoint.credentials
         trust = credentials.trust.newer(agent.trust)
-        if trust.root and (trust.root, trust.coming) != (
-            credentials.root_pem,
-            credentials.coming_pem,
-        ):
-            # A node that has missed a rotation keeps its old roots. Only by them can it tell that
-            # it must join again, and it could not restart with roots that reject its certificate.
-            if (updated := credentials.trusting(trust)).is_anchored:
-                await self._adopt(updated)
+        is_changed = (trust.root, trust.coming) != (credentials.root_pem, credentials.coming_pem)
+        # A node that has missed a rotation keeps its old roots. They tell it that it must join
+        # again, and it could not restart with roots that reject its own certificate.
+        if trust.root and is_changed and (updated := credentials.trusting(trust)).is_anchored:
+            await self._adopt(updated)
         if agent.description.tls != self._tls:
             description = attrs.evolve(agent.description, tls=self._tls)
             self._node.driver.post(FromExecutor(DescriptionChanged(description)))
