@@ -183,9 +183,8 @@ class Certificates:
             return
         if holder.life != host.life:
             self._reschedule(host, holder)
-        trust = holder.trust.newer(machine.agent.trust)
-        if any(root and root in holder.certificate.roots for root in (trust.root, trust.coming)):
-            holder.trust = trust
+        if machine.agent.trust.root:
+            holder.trust = holder.trust.newer(machine.agent.trust)
         tls = self.certified(host)
         if machine.agent.description.tls != tls:
             described = attrs.evolve(machine.agent.description, tls=tls)
