@@ -51,7 +51,7 @@ JOINS_A_CONNECTION = 50
 RESOURCES = Resources(nano_cpus=4_000_000_000, memory_bytes=8 << 30)
 ADDR = "127.0.0.2:24477"
 LOOK_S = 0.2
-GIVE_UP_S = 300.0
+GIVE_UP_S = 900.0  # on two cores, 5,000 agents take minutes to join
 UNUSED_CONTEXT = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
 
 
