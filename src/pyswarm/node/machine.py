@@ -462,7 +462,6 @@ class NodeMachine:
         if manager is None:
             done(None, FailedPrecondition(NOT_A_MANAGER))
         elif manager.leadership is not None:
-            manager.notices.on_local_request(self._now, is_alone=manager.leadership.is_idle)
             manager.leadership.submit(request, done)
         elif (leader := manager.leader) is None or leader.node_id == self.node_id:
             done(None, manager.no_leader_error())
@@ -495,9 +494,6 @@ class NodeMachine:
         else:
             assert self.manager is not None
             follower = self.manager.member_id_of(identity.node_id)
-            self.manager.notices.on_forwarded_request(
-                self._now, follower, is_alone=leadership.is_idle
-            )
             self.manager.expedite(identity.node_id)
             answer = self.manager.replies.replier(self.manager.store, follower, request.id, answer)
             leadership.submit(request, answer)

@@ -25,12 +25,12 @@ from pyswarm.node.clock import ClusterClock, Timings
 from pyswarm.node.config import NodeConfig, RecoveredLog
 from pyswarm.node.divergence import DIVERGED, diverged_error
 from pyswarm.node.effects import PersistLog, Published, WrapKeys
+from pyswarm.node.held_replies import HeldReplies
 from pyswarm.node.inputs import KeysWrapped, Persisted, SnapshotSaved
 from pyswarm.node.leadership import Leadership
 from pyswarm.node.locks import LockTimers
 from pyswarm.node.membership import member_context, node_of_member
 from pyswarm.node.messages import ManagerCheck, ManagerReport, RaftPacket
-from pyswarm.node.notices import CommitNotices, HeldReplies
 from pyswarm.node.outbox import Outbox
 from pyswarm.node.snapshots import SnapshotRestorer, Snapshots, restore
 from pyswarm.raft import (
@@ -139,7 +139,6 @@ class Manager:
             self._raft_config = attrs.evolve(self._raft_config, batch_learners=True)
         self.replica: Replica = self._create_replica(log)
         self._pipeline = Pipeline(self.replica)
-        self.notices: CommitNotices = CommitNotices(self.replica)
         self.replies: HeldReplies = HeldReplies(self.replica, lambda: self._now)
         self.snapshots: Snapshots = Snapshots(
             self.replica, out, log.snapshot.index if log.snapshot else 0
@@ -252,7 +251,6 @@ class Manager:
         if self._pipeline.retry_at is not None:
             self._write(self._pipeline.due(now))
         if self.leadership is not None:
-            self.notices.release_if_due(now)
             self.replies.release(now)
 
     def _extend_timeouts(self, seconds: float) -> None:
@@ -285,8 +283,6 @@ class Manager:
         if leadership is not None:
             if (due := leadership.wake_at()) is not None and due < at:
                 at = due
-            if self.notices.due_at < at and self.replica.has_commit_notice:
-                at = self.notices.due_at
             at = min(at, self.replies.due_at)
         return at
 
@@ -451,7 +447,6 @@ class Manager:
             self.clock.follow(self.store, entry.term, self._now)
             self.out.add(Published(commit))
             leadership.on_commit(commit, self._now)
-            self.notices.on_commit(self._now)
             if self._raft_config.batch_learners:
                 for kind, _, new, _ in commit.changes:
                     if kind == "lock" and new is not None and new.is_held:

@@ -56,10 +56,7 @@ class _Member:
 
 def concerns_reconcilers(changes: Iterable[Change]) -> bool:
     """Return whether any change is of a kind that reconcilers read."""
-    for change in changes:  # noqa: SIM110 (runs in every turn; faster than any())
-        if change[0] not in UNWATCHED:
-            return True
-    return False
+    return any(change.kind not in UNWATCHED for change in changes)
 
 
 class Reconcilers:
@@ -144,8 +141,6 @@ class Reconcilers:
         due_at = self.wake_at()
         is_due = due_at is not None and due_at <= now
         changed = tx.changes_since(0)
-        if not is_due and not concerns_reconcilers(changed):
-            return
         kinds = {change[0] for change in changed}
         since, until = 0, len(changed)
         mark = until

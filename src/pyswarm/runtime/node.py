@@ -104,10 +104,6 @@ RECORD_RETENTION_MIN_S = 2.0
 """The time for which a request's record is certain to exist: no swarm handles enough requests in
 this time to evict it."""
 
-INLINE_CALLS_MAX_S = 0.005
-"""The longest time for which calls are answered inline before other tasks of the loop get to
-run."""
-
 GONE_REASONS, CRASHED = ("left", "removed"), "crashed"
 """Values of ``Halted.reason``. ``GONE_REASONS`` mean that the node has left the swarm permanently,
 and ``CRASHED`` means that it stopped as if it had been killed."""
@@ -165,7 +161,6 @@ class RunningNode:
         """The common prefix of this run's request ids; a number follows it."""
         self._next_request = 0
         self._concurrency = ConcurrencyHint()
-        self._yielded_at = float("-inf")
         self._change_listeners: dict[Callable[[], None], None] = {}
         self._sealer: tuple[Any, Sealer] | None = None
         self._bridge: ExecutorBridge | None = None
@@ -230,10 +225,6 @@ class RunningNode:
             is_concurrent = self._concurrency.has(id(trio.lowlevel.current_task()), now)
             submit = self.driver.post if is_concurrent else self.driver.act
             submit(Call(token, body, waiter.deadline))
-            if waiter.answered and now < self._yielded_at + INLINE_CALLS_MAX_S:
-                await trio.lowlevel.checkpoint_if_cancelled()
-                return waiter.unwrap()
-            self._yielded_at = now
             if self.machine.manager is not None:  # a manager enforces deadlines itself
                 return await waiter.wait()
             with trio.fail_after(timeout_s):

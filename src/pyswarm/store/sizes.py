@@ -38,8 +38,6 @@ class EntrySize:
         kind, old, new, _ = change
         if new is None:
             return CHANGE_BYTES
-        if kind == "request" and new.error is None:
-            return CHANGE_BYTES + len(new.call_id)
         if kind != "task":
             return CHANGE_BYTES + len(pack(written_fields(old, new)))
         if _is_ordinary(old, new, view):

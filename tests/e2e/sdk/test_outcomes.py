@@ -22,7 +22,7 @@ from pyswarm.errors import (
 )
 from pyswarm.ioutil import clock
 from pyswarm.model.requests import ReleaseLock
-from pyswarm.node import notices
+from pyswarm.node import held_replies
 from pyswarm.node.calls import RequestForwarder
 from pyswarm.node.messages import ForwardReply, ForwardRequest, JoinReply
 from pyswarm.store import records
@@ -38,7 +38,7 @@ class Text:
 def answers_are_messages(monkeypatch):
     """Keep followers from taking their results from the log, so that one lost reply leaves a call
     without an answer, as a broken connection does."""
-    monkeypatch.setattr(notices, "RESULTS_IN_LOG_FORMAT", inf)
+    monkeypatch.setattr(held_replies, "RESULTS_IN_LOG_FORMAT", inf)
     monkeypatch.setattr(RequestForwarder, "on_applied", lambda *_: None)
 
 

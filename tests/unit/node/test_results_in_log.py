@@ -9,7 +9,7 @@ import pytest
 from pyswarm.errors import AlreadyExists
 from pyswarm.model import Request, service_spec
 from pyswarm.model.requests import CreateService, RemoveService
-from pyswarm.node import FromPeer, Wake, notices
+from pyswarm.node import FromPeer, Wake, held_replies
 from pyswarm.node.inputs import take_next_input
 from pyswarm.node.messages import ForwardReply, ForwardRequest
 from unit.node.stepped_cluster import SteppedCluster
@@ -74,8 +74,8 @@ def test_a_follower_with_a_stalled_disk_is_answered_after_a_short_delay(cluster,
     token = cluster.send("m2", WEB)
     cluster.pump()
     assert token not in cluster["m2"].replies
-    assert cluster["m1"].node.wake_at() <= cluster.now + notices.REPLY_HOLD_S
-    cluster.now += notices.REPLY_HOLD_S
+    assert cluster["m1"].node.wake_at() <= cluster.now + held_replies.REPLY_HOLD_S
+    cluster.now += held_replies.REPLY_HOLD_S
     cluster.step("m1", Wake(cluster.wall(cluster["m1"])))
     cluster.pump()
     created, _ = cluster["m2"].replies[token]
@@ -96,7 +96,7 @@ def test_a_leader_that_resigns_sends_its_held_replies(cluster):
 
 
 def test_a_swarm_of_an_older_format_gets_every_reply(cluster, replies, monkeypatch):
-    monkeypatch.setattr(notices, "RESULTS_IN_LOG_FORMAT", cluster["m1"].store.swarm.format + 1)
+    monkeypatch.setattr(held_replies, "RESULTS_IN_LOG_FORMAT", cluster["m1"].store.swarm.format + 1)
     created = cluster.ask("m2", WEB)
     assert [reply.value for reply in replies] == [created]
 
