@@ -293,6 +293,8 @@ class Outdated:
         service = self.service
         if task.spec_version and task.spec_version == service.spec_version:
             return False
+        if task.endpoint is not None and task.endpoint.spec != self._endpoint:
+            return True
         difference = self._difference(task.spec)
         if difference == self.PLACEMENT:
             node = reader.node(task.node_id) if task.node_id else None
@@ -301,9 +303,7 @@ class Outdated:
                 node, service.spec.task.placement.constraints
             )
         has_image = TaskState.READY <= task.state <= TaskState.RUNNING
-        if difference == self.DIFFERENT or (difference == self.CREDENTIALS and not has_image):
-            return True
-        return task.endpoint is not None and task.endpoint.spec != self._endpoint
+        return difference == self.DIFFERENT or (difference == self.CREDENTIALS and not has_image)
 
     def _difference(self, spec: TaskSpec) -> int:
         for known, difference in self._known:

@@ -224,3 +224,12 @@ async def test_an_autoscaler_reports_a_change_that_is_in_flight_when_its_block_e
             await trio.sleep(1e-6)  # less than a commit takes
         assert scaler.last == "scaled from 1 to 4 replicas: busy"
         assert (await spec_of(cluster)).mode.replicas == 4
+
+
+async def test_new_ports_replace_a_task_that_meets_the_new_constraints():
+    async with one_node() as (swarm, cluster):
+        web = await cluster.services.create("web", image="good", ports=["18080:80@host"])
+        await swarm.advance(10)
+        await web.update(ports=["19090:80@host"], constraints=["node.labels.a!=b"])
+        (task,) = (await web.wait_converged(timeout=60)).tasks
+        assert [port.published_port for port in task.endpoint.ports] == [19090]
