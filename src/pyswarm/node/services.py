@@ -234,6 +234,8 @@ def _write_spec(
     reason: Reason,
     seen_version: int,
     context: Context,
+    *,
+    is_rollback: bool = False,
 ) -> Service:
     """Write ``spec``, and keep the current spec as the previous spec. ``seen_version`` is the
     version of the service that the caller read."""
@@ -245,7 +247,7 @@ def _write_spec(
         previous_spec=service.spec,
         previous_spec_version=service.spec_version,
         update_status=status,
-        job_status=_job_status(tx, service, spec, context),
+        job_status=_job_status(tx, service, spec, context, is_rollback=is_rollback),
         placement_format=placement_format(spec, service.spec),
     )
     written: Service = tx.update(changed, reason, expect=_expected_version(service, seen_version))
@@ -253,10 +255,11 @@ def _write_spec(
 
 
 def _job_status(
-    tx: Transaction, service: Service, spec: ServiceSpec, context: Context
+    tx: Transaction, service: Service, spec: ServiceSpec, context: Context, *, is_rollback: bool
 ) -> JobStatus | None:
     """Return a job's status after an update to ``spec``: every update runs a job again. A scheduled
-    job waits for its next scheduled run, unless the update is forced."""
+    job waits for its next scheduled run, unless the update is forced. A rollback restores the
+    former ``force_update`` count, which does not ask for a run."""
     status, schedule = service.job_status, schedule_of(spec)
     if status is None:
         return None
@@ -264,7 +267,7 @@ def _job_status(
         return JobStatus(status.iteration + 1, tx.now)
     if schedule != schedule_of(service.spec):
         status = attrs.evolve(status, scheduled_until=context.wall(tx.now), missed=0)
-    if spec.task.force_update != service.spec.task.force_update:
+    if not is_rollback and spec.task.force_update != service.spec.task.force_update:
         status = attrs.evolve(status, iteration=status.iteration + 1, last_execution=tx.now)
     return status
 
@@ -295,7 +298,9 @@ def _roll_back(tx: Transaction, service: Service, version: int, context: Context
         service = replace(service, rolled_back=rollback_record(tx, service, status.message))
     reason = Reason("roll-back-service", (service.spec.name,))
     spec_version = service.previous_spec_version if spec == previous else tx.version
-    return _write_spec(tx, service, spec, spec_version, status, reason, version, context)
+    return _write_spec(
+        tx, service, spec, spec_version, status, reason, version, context, is_rollback=True
+    )
 
 
 def admit_automatic_rollback(tx: Transaction, service: Service, context: Context) -> Service:

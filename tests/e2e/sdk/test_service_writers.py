@@ -233,3 +233,14 @@ async def test_new_ports_replace_a_task_that_meets_the_new_constraints():
         await web.update(ports=["19090:80@host"], constraints=["node.labels.a!=b"])
         (task,) = (await web.wait_converged(timeout=60)).tasks
         assert [port.published_port for port in task.endpoint.ports] == [19090]
+
+
+async def test_rolling_back_a_forced_update_does_not_run_a_scheduled_job():
+    async with one_node() as (_, cluster):
+        job = await cluster.services.create("report", image="good", schedule="@yearly")
+        before = job.job_status.iteration
+        for runs in (1, 2):
+            await job.update(force=True)
+            for _ in range(3):  # every second rollback restores the forced spec
+                await job.rollback()
+                assert job.job_status.iteration == before + runs
