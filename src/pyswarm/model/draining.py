@@ -25,7 +25,7 @@ GRACEFUL = "graceful"  # services without a budget are paced by their update par
 FORCED = "forced"  # budgets are ignored
 MAINTENANCE = "pyswarm.drain.maintenance."
 """Each open ``maintenance()`` block sets a node label with this prefix. The label's value is the
-node's former availability."""
+node's former settings, as ``AVAILABILITY[,ORDER[,PACE]]``, so that any block can restore them."""
 
 MOVES_FORMAT = 2
 """The format that introduced ``Task.takes_over``: an older manager would keep both tasks."""

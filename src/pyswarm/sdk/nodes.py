@@ -159,19 +159,20 @@ class NodeHandle(Handle[Node], target="node"):
     @asynccontextmanager
     async def _maintenance(self, timeout: float | None) -> AsyncIterator[NodeHandle]:
         await self.refresh()
-        before, own = self.spec, MAINTENANCE + uuid4().hex
-        former = next(iter(self._maintenances()), None)
+        own = MAINTENANCE + uuid4().hex
+        order, pace = self.labels.get(DRAIN_ORDER, ""), self.labels.get(DRAIN_PACE, "")
+        former = next(iter(self._maintenances()), f"{self.availability},{order},{pace}".rstrip(","))
         try:
             # A cancelled request could still take effect after the cleanup.
             with trio.CancelScope(shield=True):
-                await self.label(**{own: former or str(before.availability)})
+                await self.label(**{own: former})
                 await self.drain(graceful=True)
             await self.drain(graceful=True, wait=True, timeout=timeout)
             yield self
         finally:
             with trio.CancelScope(shield=True), suppress(NotFound):
                 try:
-                    await self._end_maintenance(own, before, former)
+                    await self._end_maintenance(own, former)
                 except Unavailable as error:
                     name = self.hostname or self.id
                     error.add_note(
@@ -179,19 +180,19 @@ class NodeHandle(Handle[Node], target="node"):
                     )
                     raise
 
-    async def _end_maintenance(self, label: str, before: NodeSpec, former: str | None) -> None:
+    async def _end_maintenance(self, label: str, former: str) -> None:
         """Remove a maintenance's label, and restore the node unless another one is going on."""
         await self.label(**{label: None})
         # Otherwise the drain never began, or somebody else has changed the node since.
         is_ours = DRAIN_PACE in self.labels and self.availability is Availability.DRAIN
         if is_ours and not self._maintenances():
-            await self.update(availability=former or before.availability)
-            if former is None:
-                keys = (DRAIN_ORDER, DRAIN_PACE)
-                await self.label(**{key: before.labels.get(key) for key in keys})
+            availability, _, labels = former.partition(",")
+            order, _, pace = labels.partition(",")
+            await self.update(availability=availability)
+            await self.label(**{DRAIN_ORDER: order or None, DRAIN_PACE: pace or None})
 
     def _maintenances(self) -> list[str]:
-        """Return the availability to restore for each maintenance of the node that is going on."""
+        """Return the settings to restore for each maintenance of the node that is going on."""
         return [text for key, text in self.labels.items() if key.startswith(MAINTENANCE)]
 
     @writes

@@ -251,9 +251,14 @@ async def test_a_slow_task_of_a_stopping_node_delays_only_its_own_replacement(ro
         assert started[2:] == ["quick", "slow"]
 
 
-async def test_the_last_of_overlapping_maintenances_restores_the_node():
+@pytest.mark.parametrize("is_drained", [False, True])
+@pytest.mark.parametrize("order", [None, "start-first"])
+async def test_the_last_of_overlapping_maintenances_restores_the_node(order, is_drained):
     async with running("a1") as world:
         node = world.nodes["a1"]
+        await node.label(**{"pyswarm.drain.order": order})
+        if is_drained:
+            await node.drain(force=True)
         before = node.spec
 
         async def maintain(after):
