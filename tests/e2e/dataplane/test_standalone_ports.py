@@ -125,3 +125,28 @@ async def test_a_thousand_services_have_a_port_each() -> None:
             (task,) = outcome.tasks
             _, port = await cluster.address(task, 80)
             assert await trio.to_thread.run_sync(greeting, port) == task.id
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs all of 127.0.0.0/8")
+@pytest.mark.parametrize("host", ['os.environ["PYSWARM_LISTEN_ADDR"]', '""'])
+async def test_a_virtual_ip_reaches_a_task_and_its_replacement(host: str) -> None:
+    (port,) = free_ports(1)
+    command = [word.replace('"127.0.0.1"', host) for word in server(port)]
+    async with Cluster.init() as cluster:
+        await cluster.networks.create("back")
+        db = await cluster.services.create(
+            "db", command=command, networks=["back"], update_order="stop-first", update_monitor=0.1
+        )
+
+        async def answers(address: str, task_id: str) -> bool:
+            with suppress(OSError, trio.BrokenResourceError):
+                async with await trio.open_tcp_stream(address, port) as stream:
+                    return await stream.receive_some() == task_id.encode()
+            return False
+
+        for is_replaced in (False, True):
+            await db.update(force=is_replaced)
+            (task,) = (await db.wait_converged(timeout=WAIT_S)).tasks
+            found = await cluster.resolve("db")
+            assert found.is_reachable
+            await until(partial(answers, found.address, task.id))

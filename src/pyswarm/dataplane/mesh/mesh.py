@@ -189,7 +189,7 @@ class Mesh:
 
     def follow(self, touched: Iterable[Subject]) -> None:
         """Apply the changes of these subjects in the networks of this node's tasks."""
-        if self.has_tunnels and HAS_LOOPBACK_NETWORK:
+        if self.is_on and HAS_LOOPBACK_NETWORK:
             zone = ROUTER_ZONE if self._networks.space is not None else ""
             self._loopback_proxies.follow(touched, self._post, zone)
 
