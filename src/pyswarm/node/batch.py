@@ -14,7 +14,15 @@ from pyswarm.errors import InvalidArgument, OutOfSequence, ResourceExhausted
 from pyswarm.model import ServiceSpec
 from pyswarm.model.limits import Limit
 from pyswarm.model.references import Reference, reference_parts, with_id_and_name, with_references
-from pyswarm.model.requests import CreateObject, RemoveObject, Step, UpdateObject
+from pyswarm.model.requests import (
+    CreateObject,
+    RemoveObject,
+    Step,
+    UpdateConfig_,
+    UpdateObject,
+    UpdateSecret,
+    UpdateService,
+)
 from pyswarm.node.objects import stored_name
 from pyswarm.node.rotations import by_name
 from pyswarm.raft.config import ENTRY_BYTES_MAX
@@ -54,6 +62,27 @@ def check_expected(view: Reader, expected: tuple[tuple[str, str, int], ...]) -> 
                 hint="read it again and repeat the transaction",
                 details={"kind": kind, "name": current.spec.name},
             )
+
+
+def check_not_repeated(view: Reader, step: Step, earlier: tuple[Step, ...]) -> None:
+    """Explain the version conflict of ``step`` if the batch itself has caused it. That is so if an
+    ``earlier`` step has succeeded with the same version of the same object."""
+    if (expected := _expectation(step)) is not None and expected in map(_expectation, earlier):
+        details = error_details(view, step)
+        raise OutOfSequence(
+            f"{details['name']} was already changed earlier in this transaction",
+            hint="a transaction can change each object once, so combine the changes",
+            details=details,
+        ) from None
+
+
+def _expectation(step: Step) -> tuple[str, int] | None:
+    """Return the id and the version or generation that a step expects, if any."""
+    if isinstance(step, UpdateObject | RemoveObject):
+        return step.id, step.generation
+    if isinstance(step, UpdateSecret | UpdateConfig_):
+        return step.id, step.version
+    return (step.service_id, step.version) if isinstance(step, UpdateService) else None
 
 
 def resolve_references(view: Reader, step: Step) -> Step:

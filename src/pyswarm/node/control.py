@@ -13,7 +13,7 @@ from typing import Any
 
 import attrs
 
-from pyswarm.errors import Internal, PermissionDenied, SwarmError
+from pyswarm.errors import Internal, OutOfSequence, PermissionDenied, SwarmError
 from pyswarm.model import Identity, Lock, Request, Role, replace, requests
 from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.limits import REQUEST_BYTES, STEPS, check_spec, size_of
@@ -30,7 +30,13 @@ from pyswarm.node import (
     settings,
     volumes,
 )
-from pyswarm.node.batch import check_expected, check_size, error_details, resolve_references
+from pyswarm.node.batch import (
+    check_expected,
+    check_not_repeated,
+    check_size,
+    error_details,
+    resolve_references,
+)
 from pyswarm.node.context import Context
 from pyswarm.node.stack_record import delete_unused_undo_plan, save_undo_plan
 from pyswarm.node.turn import kind_of
@@ -76,6 +82,8 @@ def run_batch_in_slices(
         try:
             run(tx, resolve_references(tx, step), context)
         except SwarmError as error:
+            if isinstance(error, OutOfSequence):
+                check_not_repeated(tx, step, request.steps[: number - 1])
             error.details |= error_details(tx, step)
             raise
         if not number % STEPS_PER_SLICE:

@@ -327,3 +327,27 @@ async def test_a_failed_transaction_changes_nothing() -> None:
                     tx.objects(Queue).create("first", Queue(1))
                     change(tx)
             assert await cluster.objects(Queue).list() == []
+
+
+async def test_a_transaction_that_changes_something_twice_says_so() -> None:
+    async with start() as cluster:
+        web = await cluster.services.create("web", image="idle", replicas=0)
+        config = await cluster.configs.create("settings", "text")
+        orders = await cluster.objects(Database).create("orders", Database("16"))
+        for change in [
+            lambda tx, labels: tx.objects(Database).update(orders, labels=labels),
+            lambda tx, labels: tx.services.update(web, labels=labels),
+            lambda tx, labels: tx.configs.update(config, labels=labels),
+        ]:
+            with pytest.raises(OutOfSequence, match="earlier in this transaction"):
+                async with cluster.transaction() as tx:
+                    change(tx, {"a": "1"})
+                    change(tx, {"a": "2"})
+        async with cluster.transaction() as tx:
+            tx.objects(Database).update(orders)  # only a check
+            tx.objects(Database).update(orders, Database("17"))
+        current = await cluster.objects(Database).get("orders")
+        with pytest.raises(OutOfSequence, match="another writer"):
+            async with cluster.transaction() as tx:
+                tx.objects(Database).update(current)
+                tx.objects(Database).remove(orders)
