@@ -245,7 +245,7 @@ class FunctionCaller(SyncProxy):
         self,
         *,
         timeout: float | None = None,
-        retries: int = 0,
+        retries: int | None = None,
         **options: Unpack[ServiceOptions],
     ) -> FunctionCaller:
         """Return a caller that uses these keywords of :meth:`Cluster.run`:

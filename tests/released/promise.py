@@ -87,6 +87,9 @@ def by_griffe(then: Any, now: Any) -> Iterator[str]:
                 continue  # an untyped **options whose keywords are now declared one by one
             if value.name == "format" and getattr(one.new_value, "default", "") == str(FORMAT):
                 continue  # the default still means "the format of this version"
+            is_retries = f"{one.obj.path}.{value.name}".endswith("FunctionCaller.options.retries")
+            if is_retries and getattr(one.new_value, "default", "") == "None":
+                continue  # the default still means "keep the caller's retries"
             place = f"({value.name})"
             if one.kind is griffe.BreakageKind.PARAMETER_CHANGED_DEFAULT:
                 change = f": {one.old_value.default} -> {one.new_value.default}"

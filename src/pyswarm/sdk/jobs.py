@@ -410,13 +410,18 @@ class FunctionCaller(ApiObject):
 
     @checks_keywords
     def options(
-        self, *, timeout: float | None = None, retries: int = 0, **options: Unpack[ServiceOptions]
+        self,
+        *,
+        timeout: float | None = None,
+        retries: int | None = None,
+        **options: Unpack[ServiceOptions],
     ) -> FunctionCaller:
         """Return a caller that uses these keywords of :meth:`Cluster.run`:
         ``await cluster.call.options(reserve_memory="4g")(function, 2026)``."""
         caller, current = FunctionCaller(self._cluster), self._job
         timeout = current.timeout if timeout is None else timeout
-        caller._job = Job((), {**current.options, **options}, timeout, retries or current.retries)
+        retries = current.retries if retries is None else retries
+        caller._job = Job((), {**current.options, **options}, timeout, retries)
         return caller
 
     @overload

@@ -283,6 +283,17 @@ def test_a_job_is_repeated_on_another_node_only_if_asked(retries) -> None:
     in_virtual_swarm(scenario)
 
 
+def test_later_options_can_turn_retries_off() -> None:
+    async def scenario(swarm, starts) -> None:
+        call = swarm["node-1"].call.options(retries=2, **ON_WORKERS).options(retries=0)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(crash_when_started, swarm, starts)
+            with pytest.raises(TaskLost):
+                await call("os:getpid")
+
+    in_virtual_swarm(scenario)
+
+
 def test_the_job_of_a_dead_caller_is_removed(monkeypatch) -> None:
     monkeypatch.setattr("pyswarm.sdk.jobs.LEASE_S", 2.0)
 
