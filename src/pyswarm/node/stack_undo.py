@@ -22,6 +22,7 @@ from pyswarm.model import Replicated, Service, ServiceSpec
 from pyswarm.model.references import (
     Reference,
     reference_parts,
+    references,
     with_id_and_name,
     with_networks,
     with_references,
@@ -146,7 +147,7 @@ def rollback_request(view: Reader, stack: str, *, is_own: bool = True) -> Togeth
     if steps or plan is None:
         request = Together(steps)
     else:
-        steps = rollback_steps(view, plan)
+        steps = _without_lost_payloads(stack, rollback_steps(view, plan), is_own=is_own)
         request = Together(steps, stack, inverse_steps(view, steps))
     if plan is not None and not steps:
         raise FailedPrecondition(f"stack {stack} has already been rolled back")
@@ -158,6 +159,31 @@ def rollback_request(view: Reader, stack: str, *, is_own: bool = True) -> Togeth
             hint="its services were created by the last deployment: deploy other files, or remove",
         )
     return request
+
+
+def _without_lost_payloads(
+    stack: str, steps: tuple[Step, ...], *, is_own: bool
+) -> tuple[Step, ...]:
+    """Leave out the secrets and configs whose payloads were too large for the record. Raises
+    ``FailedPrecondition`` if a restored service needs one."""
+    lost: dict[tuple[str, str], Step] = {}
+    needed: dict[tuple[str, str], None] = {}
+    for step in steps:
+        if isinstance(step, CreateConfig) and step.payload is None:
+            lost["config", step.spec.name] = step
+        elif isinstance(step, CreateSecret) and step.payload is None:
+            if is_own and step.spec.driver is None:  # other secrets never have a payload here
+                lost["secret", step.spec.name] = step
+        elif isinstance(step, CreateService | UpdateService) and step.spec is not None:
+            for parts in map(reference_parts, references(step.spec.task)):
+                needed[parts.kind, parts.name] = None
+    if missing := [f"{kind} {name}" for kind, name in lost if (kind, name) in needed]:
+        raise FailedPrecondition(
+            f"stack {stack} cannot be rolled back, because its last deployment was too large to "
+            f"keep what it removed: {', '.join(missing)}",
+            hint="deploy the earlier files, or create these again and repeat the rollback",
+        )
+    return tuple(step for step in steps if step not in lost.values())
 
 
 def remaining_network_removals(view: Reader, request: Together) -> Together:

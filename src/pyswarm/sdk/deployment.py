@@ -29,7 +29,7 @@ from pyswarm.model import ServiceSpec
 from pyswarm.model.differences import Difference
 from pyswarm.model.images import ImageReference
 from pyswarm.model.references import with_container
-from pyswarm.model.requests import Step, Together
+from pyswarm.model.requests import CreateConfig, CreateSecret, Step, Together
 from pyswarm.node.batch import PAYLOADS_BYTES_MAX
 from pyswarm.node.control import payload_size
 from pyswarm.node.rotations import by_name, current_version
@@ -131,9 +131,25 @@ class StackDraft:
         steps."""
         if not any(isinstance(step, SERVICE_STEPS) for step in self.steps):
             return Together(self.steps)
-        request = Together(self.steps, self.stack, self.undo_steps)
-        is_small = payload_size(request) <= PAYLOADS_BYTES_MAX
-        return request if is_small else Together(self.steps, self.stack)
+        return Together(self.steps, self.stack, self.undo_steps)
+
+    def within_limit(self) -> StackDraft:
+        """Return the draft, without the payloads of its undo steps and with a warning if they would
+        make the request too large."""
+        if payload_size(self.request) <= PAYLOADS_BYTES_MAX:
+            return self
+        undo_steps, names = list(self.undo_steps), []
+        for index, step in enumerate(self.undo_steps):
+            if isinstance(step, CreateSecret | CreateConfig) and step.payload is not None:
+                undo_steps[index] = attrs.evolve(step, payload=None)
+                names.append(step.spec.name)
+        if not names:
+            return self
+        warning = (
+            f"a rollback cannot restore {', '.join(names)}, because this deployment creates and "
+            f"removes over {PAYLOADS_BYTES_MAX:,} bytes of secrets and configs"
+        )
+        return attrs.evolve(self, undo_steps=tuple(undo_steps), warnings=(*self.warnings, warning))
 
 
 ResolveImage = Literal["always", "changed", "never"]
@@ -236,7 +252,8 @@ async def draft_deployment(
             warnings.append(_unchanged_network_warning(stack, name, setting))
         wanted = {name: _keep_replicas(view, stack, spec) for name, spec in services.items()}
         steps = deployment_steps(view, stack, wanted, chosen, prune=prune)
-        return StackDraft(stack.name, steps, inverse_steps(view, steps), tuple(warnings))
+        draft = StackDraft(stack.name, steps, inverse_steps(view, steps), tuple(warnings))
+        return draft.within_limit()
 
     return await backend.read(decide)
 

@@ -15,7 +15,7 @@ import pytest
 
 from pyswarm import Cluster
 from pyswarm.docker.api.convert import show_service_spec
-from pyswarm.errors import NotFound, Unimplemented
+from pyswarm.errors import FailedPrecondition, NotFound, Unimplemented
 from stack_form import differences, normal
 from swarms import one_node
 
@@ -97,3 +97,22 @@ async def test_missing_external_resources_are_named_in_the_error() -> None:
         await cluster.networks.create("proxy")
         await deploy(cluster, case["name"], case)
         assert [*await present(cluster)] == ["shop_web"]
+
+
+@pytest.mark.parametrize("kind", ["configs", "secrets"])
+async def test_a_rollback_names_the_payloads_that_were_too_large_to_keep(kind, tmp_path) -> None:
+    (tmp_path / "data").write_text("x" * 480_000)
+    file = tmp_path / "stack.yml"
+    async with one_node() as cluster:
+        for name in "ab":
+            payloads = {f"{name}{number}": {"file": "data"} for number in range(5)}
+            service = {"image": "idle", "deploy": {"replicas": 0}, kind: list(payloads)}
+            file.write_text(json.dumps({"services": {name: service}, kind: payloads}))
+            shop = await cluster.stacks.deploy("shop", file, prune=True, resolve_image="never")
+            assert ("rollback" in "".join(shop.warnings)) == (name == "b")
+        with pytest.raises(FailedPrecondition, match=r"too large.*shop_a0"):
+            await shop.rollback()
+        for number in range(5):
+            await getattr(cluster, kind).create(f"shop_a{number}", "again")
+        await shop.rollback()
+        assert [service.name for service in await shop.services()] == ["shop_a"]
