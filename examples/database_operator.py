@@ -2,9 +2,10 @@
 
 import asyncio
 import secrets
+from contextlib import suppress
 from dataclasses import dataclass
 
-from pyswarm import CallableExecutor, Cluster, Converged, ObjectHandle
+from pyswarm import AlreadyExists, CallableExecutor, Cluster, Converged, ObjectHandle
 
 
 @dataclass(frozen=True)
@@ -15,7 +16,7 @@ class Database:
 
 async def reconcile(db: ObjectHandle[Database], cluster: Cluster) -> dict[str, int]:
     password = f"db-{db.name}-password"
-    if not await cluster.secrets.list(name=password):
+    with suppress(AlreadyExists):
         await cluster.secrets.create(password, secrets.token_hex())
     service = await cluster.services.apply(
         f"db-{db.name}",

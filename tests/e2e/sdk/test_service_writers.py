@@ -1,7 +1,9 @@
 """Who wins when a controller, a rollback, a rotation, an autoscaler and a user change a service."""
 
+import runpy
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
+from pathlib import Path
 
 import pytest
 import trio
@@ -244,3 +246,13 @@ async def test_rolling_back_a_forced_update_does_not_run_a_scheduled_job():
             for _ in range(3):  # every second rollback restores the forced spec
                 await job.rollback()
                 assert job.job_status.iteration == before + runs
+
+
+async def test_the_example_operator_tells_passwords_with_one_prefix_apart():
+    example = runpy.run_path(str(Path(__file__).parents[3] / "examples" / "database_operator.py"))
+    async with one_node() as (_, cluster):
+        await cluster.secrets.create("db-orders-password-policy", "other")
+        db = await cluster.objects(example["Database"]).create("orders", example["Database"]("16"))
+        for _ in range(2):
+            await example["reconcile"](db, cluster)
+        assert list(await secrets_of(cluster, "db-orders")) == ["db-orders-password"]
