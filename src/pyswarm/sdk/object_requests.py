@@ -45,13 +45,12 @@ REOPEN_FIRST_S, REOPEN_MAX_S = 0.05, 2.0  # the pauses before a watch that faile
 
 
 def check_not_worker(member: StoreBackend, feature: str) -> None:
-    """Raise ``FailedPrecondition`` on a worker. Every replica of an application runs the same code,
+    """Raise ``FailedPrecondition`` on a worker. An application may run the same code on every node,
     so its author may not know that some of them are workers."""
     if not member.is_manager:
         raise FailedPrecondition(
             f"{feature} need a manager, but this node is a worker",
-            hint="promote this node, or use them only where cluster.is_manager is true; with "
-            "Cluster.form, list every replica in peers and let managers be their number",
+            hint="promote this node, or use them only where cluster.is_manager is true",
         )
 
 

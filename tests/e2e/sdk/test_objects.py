@@ -256,7 +256,7 @@ async def test_a_worker_is_told_that_it_needs_a_manager() -> None:
         ):
             with pytest.raises(FailedPrecondition, match="need a manager") as caught:
                 await call()
-            assert "Cluster.form" in caught.value.hint
+            assert "promote this node" in caught.value.hint
 
 
 async def test_objects_are_in_events_and_backups(tmp_path) -> None:
