@@ -550,10 +550,11 @@ class Cluster(Block[Cluster]):
 
         With ``elastic`` (the default for a DNS name), replicas may leave for good: a replica that
         stops gives up its vote, and dead replicas are removed. ``bootstrap_expect`` replicas (by
-        default ``managers``) must answer before a swarm is founded; with 1, replicas that cannot
-        reach each other may found separate swarms, and with 0, the replica never founds one. With
-        ``backup``, replicas without state restore it instead. The other keywords are those of
-        :meth:`open_or_init`. See docs/how-to/replicas.md and docs/how-to/backups.md.
+        default ``managers``) must answer before a swarm is founded. With a positive number below
+        ``managers``, replicas that cannot reach each other may found separate swarms, and with 0,
+        the replica never founds one. With ``backup``, replicas without state restore it instead.
+        The other keywords are those of :meth:`open_or_init`.
+        See docs/how-to/replicas.md and docs/how-to/backups.md.
 
         The block begins when the swarm has a leader. Raises ``WrongSecret``, ``ForeignPeer``,
         ``DuplicateIdentity``, and ``PeerUnreachable`` after ``timeout`` seconds.
