@@ -14,6 +14,7 @@ from functools import cache, wraps
 from types import FunctionType
 from typing import TypeVar, cast
 
+from pyswarm._util.spelling import similar_names
 from pyswarm.errors import UnknownKeyword
 
 F = TypeVar("F", bound=Callable[..., object])
@@ -48,11 +49,9 @@ def check_keywords(
 
 def unknown_keyword(function: str, keyword: str, accepted: Collection[str]) -> UnknownKeyword:
     """Return the error for a call of ``function`` with a ``keyword`` that it does not accept."""
-    from difflib import get_close_matches
-
     message = f"{function}() got an unexpected keyword argument {keyword!r}"
     containing = [name for name in accepted if keyword in name.split("_")]
-    if nearest := get_close_matches(keyword, accepted, n=1) or containing:
+    if nearest := similar_names(keyword, accepted) or containing:
         message += f". Did you mean {nearest[0]!r}?"
     if len(accepted) > LISTED_MAX:
         hint = "The API reference lists its keywords."

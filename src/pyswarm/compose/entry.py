@@ -12,12 +12,12 @@ import copy
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from difflib import get_close_matches
 from enum import IntEnum
 from functools import partial
 from itertools import count, islice
 from typing import Any, TypeVar
 
+from pyswarm._util.spelling import similar_names
 from pyswarm.compose.variables import Dialect, Variables
 from pyswarm.document import MappingNode, Place, ScalarNode, SequenceNode
 from pyswarm.errors import InvalidArgument
@@ -210,7 +210,7 @@ class Entry(Place):
         is only done for the first ``MISTAKES_MAX`` mistakes."""
         if self.notes.refusals >= MISTAKES_MAX:
             return ""
-        near = get_close_matches(name.lower(), islice(known, COMPARED_MAX), n=1)
+        near = similar_names(name.lower(), islice(known, COMPARED_MAX))
         return near[0] if near else ""
 
     def _note_unknown(self, key: ScalarNode, known: Mapping[str, Any]) -> None:

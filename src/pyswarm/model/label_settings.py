@@ -7,8 +7,8 @@ of an older version keep them. In Python each setting also has a keyword.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from difflib import get_close_matches
 
+from pyswarm._util.spelling import similar_names
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.budgets import MAX_UNAVAILABLE, check_budget
 from pyswarm.model.labels import Labels
@@ -98,7 +98,7 @@ def check_settings(spec: ServiceSpec) -> None:
     known = sorted((*SETTINGS, f"{MAX_REPLICAS_PER}LABEL"))
     for name in spec.labels:
         if name.startswith(_FAMILIES) and not _is_setting(name):
-            near = get_close_matches(name, known, n=1, cutoff=0.0)[0]
+            near = similar_names(name, known, cutoff=0.0)[0]
             raise InvalidArgument(f"there is no setting {name}", hint=f"did you mean {near}?")
     if spec.labels:
         parse_policy(spec)

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
-from difflib import get_close_matches
 from functools import cache, lru_cache
 from itertools import islice, takewhile
 from zoneinfo import ZoneInfo, available_timezones
@@ -21,6 +20,7 @@ from zoneinfo import ZoneInfo, available_timezones
 import attrs
 from cronsim import CronSim, CronSimError
 
+from pyswarm._util.spelling import similar_names
 from pyswarm.errors import InvalidArgument
 
 FIELDS = (
@@ -91,7 +91,7 @@ def parse_schedule(cron: str, timezone: str = "UTC") -> Schedule:
     try:
         _zone(timezone)
     except (KeyError, ValueError, OSError):
-        near = get_close_matches(timezone, sorted(available_timezones()), n=1)
+        near = similar_names(timezone, sorted(available_timezones()))
         raise InvalidArgument(
             f"unknown time zone {timezone[:LENGTH_MAX]!r}",
             hint=f"use a name such as {near[0] if near else 'Europe/Berlin'}",

@@ -6,8 +6,8 @@ A name that matches nothing is an error, because a mistyped name would let an as
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
-from difflib import get_close_matches
 
+from pyswarm._util.spelling import similar_names
 from pyswarm.errors import NotFound
 from pyswarm.model.objects import Node
 
@@ -29,7 +29,7 @@ def not_found(problem: str, name: str, known: Iterable[str]) -> NotFound:
     name."""
     names = sorted(dict.fromkeys(known))
     folded = {other.lower(): other for other in names}
-    nearest = [folded[other] for other in get_close_matches(name.lower(), folded, n=1)]
+    nearest = [folded[other] for other in similar_names(name.lower(), folded)]
     nearest += [other for other in names if other.endswith((f"_{name}", f".{name}"))]
     if nearest:
         problem += f". Did you mean {nearest[0]!r}?"

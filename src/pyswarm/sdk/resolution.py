@@ -7,7 +7,6 @@ of its own tasks.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from difflib import get_close_matches
 from itertools import islice
 from typing import TYPE_CHECKING
 
@@ -15,6 +14,7 @@ import attrs
 
 from pyswarm._util.arguments import check_type
 from pyswarm._util.exports import exported_by
+from pyswarm._util.spelling import similar_names
 from pyswarm.errors import NotFound, Unavailable
 from pyswarm.model import Service
 from pyswarm.model.serializable import Serializable
@@ -146,6 +146,6 @@ def _not_found_error(name: str, local_names: core.Names, store: Reader | None) -
         known = (
             service_name for service in store.services() for service_name in _names_of(service)
         )
-    matches = get_close_matches(name, islice(known, COMPARED_MAX), n=1)
+    matches = similar_names(name, islice(known, COMPARED_MAX))
     suggestion = f", did you mean {matches[0]}?" if matches else ""
     return NotFound(f"no service or task is called {name}{suggestion}")

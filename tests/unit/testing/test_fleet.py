@@ -313,3 +313,9 @@ def test_services_given_at_once_are_placed_as_if_deployed_one_by_one(strategy):
     at_once = p.fleet(nodes, specs, strategy=strategy).plan
     one_by_one = p.fleet(nodes, strategy=strategy).deploy(*specs).plan
     assert at_once.pending and str(at_once) == str(one_by_one)
+
+
+def test_swapped_letters_suggest_the_name_that_has_them():
+    fleet = p.fleet([p.node(zone, labels={"zone": zone}) for zone in ("east", "west")], [])
+    with pytest.raises(NotFound, match="Did you mean 'east'"):
+        fleet.drain(zone="esat")
