@@ -30,6 +30,7 @@ from pyswarm.daemon.child_reports import Reports
 from pyswarm.daemon.shared import PROCESSES_MAX, serve_node
 from pyswarm.errors import Internal, InvalidArgument, SwarmError, Unavailable, encode_error
 from pyswarm.ioutil import fork, procfs
+from pyswarm.ioutil.clock import OWN_PROCESS_HINT, LagMonitor
 from pyswarm.ioutil.errorgroups import plain_errors, run_alongside
 from pyswarm.ioutil.listener import ListenAddress, SocketStream, accept_all, listening
 from pyswarm.ioutil.loops import is_unattended, run_under_trio, trio_loop
@@ -62,6 +63,7 @@ FINAL_REPORTS_S = 2.0  # how long clients may take to fetch the last reports
 def main(make_cluster: MakeCluster) -> None:
     """Run the node that the parent process describes. ``sys.argv[1]`` is the lock's descriptor."""
     faulthandler.enable()
+    LagMonitor.hint = OWN_PROCESS_HINT
     lock = fork.close_on_fork(int(sys.argv[1]))
     os.set_inheritable(lock, False)
     process = NodeProcess(pickle.load(sys.stdin.buffer), make_cluster)

@@ -14,7 +14,7 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, ClassVar, cast
 from weakref import WeakKeyDictionary
 
 import attrs
@@ -125,11 +125,18 @@ BUSY_HINT = (
     "other work in this process is delaying the node: with Cluster, pass own_process=True, or, if "
     "that work only blocks your trio loop, own_thread=True"
 )
+OWN_PROCESS_HINT = (
+    "the node has its own process: check whether the host lacks CPU or memory, and whether a "
+    "plug-in or a task in that process blocks it"
+)
 
 
 @attrs.define
 class LagMonitor:
     """Calls ``warn`` with the fields of an event if a wake is more than ``max_s`` late."""
+
+    hint: ClassVar[str] = BUSY_HINT
+    """The advice for all nodes of this process."""
 
     max_s: float
     warn: Callable[[dict[str, object]], None]
@@ -143,5 +150,5 @@ class LagMonitor:
         self._late_wakes += 1
         if now >= self._quiet_until:
             self._quiet_until, self._late_wakes = now + LAG_WARNING_INTERVAL_S, 1
-            self.warn({"late_s": round(late_s, 3), "hint": BUSY_HINT})
+            self.warn({"late_s": round(late_s, 3), "hint": self.hint})
         return self._late_wakes == LATE_WAKES_MAX

@@ -350,3 +350,17 @@ Cluster.init().start()"""
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
     assert "gevent" in done.stderr.splitlines()[-2]
     assert way_out in done.stderr.splitlines()[-1]
+
+
+def test_a_late_node_is_not_advised_to_get_the_process_that_it_has(caplog) -> None:
+    with Cluster.init(own_process=True):
+        (process,) = node_processes()
+
+        def delay() -> list[logging.LogRecord]:
+            process.suspend()
+            time.sleep(0.6)
+            process.resume()
+            time.sleep(0.2)
+            return events(caplog, "loop.late")
+
+        assert "own_process" not in eventually(delay)[0].fields["hint"]
