@@ -115,12 +115,19 @@ class JsonFormatter(logging.Formatter):
         return printable_document(json.dumps(entry, default=str, ensure_ascii=False))
 
 
+def _field_text(key: str, value: object) -> str:
+    """Format a field for an event's message. A ``time`` is in seconds since the epoch."""
+    if key == "time" and isinstance(value, int | float):
+        return datetime.fromtimestamp(value, UTC).isoformat(timespec="seconds")
+    return f"{value}"
+
+
 def log_event(node: str, event: str, level: str, fields: Mapping[str, Any]) -> None:
     """Write one event to the standard logger."""
     number = _LEVELS[level]
     if logger.isEnabledFor(number):
         plain = {key: value for key, value in fields.items() if key != "exc"}
-        text = " ".join(f"{key}={value}" for key, value in plain.items())
+        text = " ".join(f"{key}={_field_text(key, value)}" for key, value in plain.items())
         logger.log(
             number,
             "%s node=%s %s",

@@ -23,3 +23,10 @@ def test_fields_keep_their_names_and_values(caplog) -> None:
         "level_": 3,
     }
     assert plain["message"] == "two\nlines"
+
+
+def test_a_time_is_a_date_in_the_text_and_a_number_in_the_fields(caplog) -> None:
+    log_event("node-1", "backup.restored", "warning", {"time": 1_700_000_000.25})
+    (record,) = caplog.records
+    assert record.getMessage().endswith("time=2023-11-14T22:13:20+00:00")
+    assert record.fields == {"time": 1_700_000_000.25}
