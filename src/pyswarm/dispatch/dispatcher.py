@@ -376,7 +376,8 @@ class Dispatcher:
         elif node.message == STOPPED and (known := self._deadline_of.get(node.id)):
             self._set_deadline(node.id, min(known[0], now + GRACE_PERIODS * self._period))
         if session is not None and node.state is NodeState.DISCONNECTED:
-            # If the announcement of an earlier run came late, a new session corrects the state.
+            # The stop announcement may be a late one from the node's previous run. Ending the
+            # session makes a running agent register again, which corrects the state.
             del self._sessions[node.id]
             self._refuse(node.id, session.addr, "unavailable", "the node has stopped", session.id)
         elif session is not None and _concerns_agent(change.old, node):

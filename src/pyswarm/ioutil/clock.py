@@ -54,7 +54,7 @@ def wall_time() -> float:
     """Return the real ``time.time()``."""
     escape_hatch = getattr(sys.modules.get("time_machine"), "escape_hatch", None)
     if escape_hatch is not None and escape_hatch.is_travelling():
-        with suppress(ValueError):  # another thread has just ended the travel
+        with suppress(ValueError):  # another thread has just stopped time-machine
             return float(escape_hatch.time.time())
     return unfrozen("time")()
 

@@ -29,8 +29,9 @@ THAW_EVERY_S = 3600.0
 leader."""
 
 THRESHOLDS = (3000, 3, 6)
-"""The temporary objects of a batch of requests fit into the youngest generation, so they are freed
-before any collection visits them. A full collection is about as frequent as with Python's own."""
+"""The arguments of ``gc.set_threshold``. The temporary objects of a batch of requests fit into the
+youngest generation, so they are freed before any collection visits them. Full collections are about
+as frequent as with Python's default thresholds."""
 
 
 async def keep_frozen(

@@ -165,7 +165,8 @@ class HttpServer:
         """Cache the head of ``data``, one whole request on a connection that stays open, unless the
         head is long or has credentials."""
         start, blank, body = data.partition(b"\r\n\r\n")
-        is_whole = bool(blank) and len(body) == head.body_bytes  # not in chunks, nor in parts
+        # This is false if the body is chunked, or has only partly arrived.
+        is_whole = bool(blank) and len(body) == head.body_bytes
         is_plain = len(start) <= REPEATED_HEAD_BYTES_MAX and not CREDENTIALS & head.headers.keys()
         if is_whole and is_plain and head.method not in ("HEAD", "CONNECT"):
             if len(self._requests) >= HEADS_MAX:
@@ -228,7 +229,7 @@ class HttpServer:
         except (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError):
             pass  # the client went away, or reads nothing
         except Exception:
-            logger.exception("a connection was dropped")  # it must not end the others
+            logger.exception("a connection was dropped")  # other connections must keep running
         finally:
             with trio.move_on_after(0, shield=True):
                 await stream.aclose()
@@ -501,7 +502,8 @@ class _Connection:
                 if not data:
                     break
             else:
-                return  # a client that sends so much ahead is noticed when a write fails
+                # The read-ahead limit is reached. A disconnect will show as a failed write.
+                return
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             pass
         scope.cancel()

@@ -401,7 +401,7 @@ class LoopThread(BackgroundLoop):
             await current_loop()._wait(closer, self, send)
         finally:
             if self._has_ended:
-                self._thread.join()  # it has only its last statement left
+                self._thread.join()  # the thread is about to exit, so this barely blocks
 
 
 # -- asyncio
@@ -443,7 +443,7 @@ class AsyncioLoop(Loop):
         def finish(task: asyncio.Task[None]) -> None:
             self._tasks.discard(task)
             if task.cancelled():
-                # Without a request, the function itself has raised CancelledError.
+                # If nobody called `task.cancel()`, the function raised CancelledError itself.
                 error = _TaskCancelled if task.cancelling() else Cancelled
                 call.error = error("the application's event loop cancelled the call")
             else:
@@ -481,7 +481,8 @@ class AsyncioLoop(Loop):
             await future
         except asyncio.CancelledError:
             target.soon(call.cancel)
-            if not is_done:  # like a TaskGroup, this outlasts further cancellations
+            # Like a TaskGroup, wait for the call to end even if this task is cancelled again.
+            if not is_done:
                 future = _Uncancellable(loop=self._loop)
                 with suppress(asyncio.CancelledError):
                     await future
@@ -513,7 +514,8 @@ class _AsyncioInterrupter(Interrupter):
         task, self._task = self._task, None
         if task is None or not self._has_cancelled:
             return error
-        # Several requests arrive as one exception, so only their count shows whose it is.
+        # asyncio merges several cancellation requests into one exception, so only their count shows
+        # whether other code has cancelled the task too.
         is_own = task.uncancel() <= self._earlier_requests
         return None if is_own and isinstance(error, asyncio.CancelledError) else error
 

@@ -42,7 +42,7 @@ _state = _LimitState()
 def raise_limit() -> int:
     """Raise the soft limit to the hard one, if the system allows it, until :func:`release_limit`.
     Return the limit that is now in force."""
-    if sys.platform == "win32":  # which has no such limit
+    if sys.platform == "win32":  # Windows has no such limit
         return sys.maxsize
     with _state.lock:
         _state.users += 1

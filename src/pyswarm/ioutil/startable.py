@@ -37,7 +37,7 @@ T_co = TypeVar("T_co", covariant=True)
 THREAD_NAME = "pyswarm node"
 
 _enclosing = contextvars.ContextVar[tuple["HostedBlock[Any]", ...]]("pyswarm blocks", default=())
-"""The hosted blocks from which the current task descends, as their callbacks do."""
+"""The hosted blocks inside which the current task was started, for example to run a callback."""
 
 
 class HostedBlock(Generic[T_co]):

@@ -47,7 +47,8 @@ def certificate_context(certificate: str | Path, key: str | Path) -> ssl.SSLCont
     try:
         for path in (certificate, key):
             Path(path).open("rb").close()  # OpenSSL does not report which file it cannot read
-        context.load_cert_chain(certificate, key, password="")  # otherwise OpenSSL prompts for one
+        # The empty password keeps OpenSSL from prompting if the key is encrypted.
+        context.load_cert_chain(certificate, key, password="")
     except OSError as problem:
         raise InvalidArgument(
             f"cannot use the certificate {certificate} with the key {key}: {_describe(problem)}",

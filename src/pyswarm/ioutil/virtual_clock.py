@@ -318,7 +318,8 @@ class VirtualGuest(trio.abc.Clock):
 
     @contextmanager
     def _own_hooks(self) -> Iterator[None]:
-        """Keep each loop's async generators apart, although the host sets its hooks in each run."""
+        """Install the guest loop's async generator hooks for the duration of the block, so that the
+        guest and the host each finalize their own generators."""
         hooks = sys.get_asyncgen_hooks()
         sys.set_asyncgen_hooks(*self._hooks)
         try:
@@ -408,7 +409,8 @@ async def open_virtual_clock(seed: int, epoch: float) -> AsyncIterator[VirtualCl
     """Run the whole loop in virtual time during the block, beginning at the Unix time ``epoch``."""
     clock = VirtualClock(seed, epoch, _current_runner())
     running = trio.CancelScope(shield=True)
-    checked = deterministic(clock.fail) if clock._guest is None else nullcontext()  # the host does
+    # For a guest loop, the host loop already checks for real I/O.
+    checked = deterministic(clock.fail) if clock._guest is None else nullcontext()
     with plain_errors(), clock._installed(), _seeded_order(clock), checked:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(clock._run, running)

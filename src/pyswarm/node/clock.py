@@ -24,9 +24,12 @@ def earlier(one: float | None, other: float) -> float:
 @value
 @attrs.frozen(weakref_slot=False)
 class ClockReading:
-    """Cluster time as one manager passes it to another. ``term`` is that of the leader from which
-    it comes, or 0 if the time is not known. ``time`` is without ``Swarm.clock_steps``, because the
-    recipient may have applied more or fewer of them."""
+    """A reading of cluster time that one manager sends to another.
+
+    ``term`` is the term of the leader that supplied the time, or 0 if the time is not known.
+    ``time`` excludes the corrections in ``Swarm.clock_steps``, because the recipient may have
+    applied more or fewer of them than the sender.
+    """
 
     term: int = 0
     time: float = 0.0

@@ -71,10 +71,11 @@ class OwnDigest:
 
 
 def verdict_of(digests: Mapping[int, str], configuration: Configuration, *, is_final: bool) -> str:
-    """Return the right digest, given those of some members, or "" if it is not known.
+    """Return the majority's digest, given the digests that members have reported so far.
 
-    A majority of the voters must have it. Unless no further digests are expected, so must a
-    majority of all members; then a majority of those that reported suffices.
+    A digest needs both a quorum of the voters and a majority of all members. With ``is_final``, no
+    more reports are expected, so that majority is counted only among the members that reported. If
+    no digest qualifies, return ``NO_MAJORITY`` if the final reports differ, and otherwise "".
     """
     counts = Counter(digests.values())
     compared = len(digests) if is_final else len(configuration.members)

@@ -344,10 +344,12 @@ def _has_unapplied_data(manager: Manager) -> bool:
 
 
 def is_outdated(own: PeerState, log: RecoveredLog, survey: Survey) -> bool:
-    """Return whether a survey proves that the disk of a replica, which has not started yet, is an
-    old copy. Raft finds that out too, but too late for a sole voter, which elects itself at once.
-    Nothing can have been committed beyond the log of a sole voter. A disk is also outdated once
-    its node runs from another copy."""
+    """Return whether a survey proves that a replica is about to start from an old copy of its disk.
+
+    The disk is outdated if the same node already runs elsewhere and has a leader. A sole voter's
+    disk is also outdated if a peer's commit index is beyond the end of its log. Raft would detect
+    that too late, because a sole voter elects itself at once.
+    """
     peers = states_of(survey).values()
     if any(peer.node_id == own.node_id and peer.has_leader for peer in peers):
         return True

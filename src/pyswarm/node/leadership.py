@@ -140,7 +140,8 @@ class Leadership:
         former_leader: tuple[int, float] = (0, 0.0),
     ) -> None:
         self.term: int = replica.term
-        self._former_leader = former_leader  # its member id, and its seconds of silence until now
+        # The previous leader's member id, and for how many seconds it has been silent.
+        self._former_leader = former_leader
         self._times = times
         self.clock: ClusterClock = clock
         self._config = config
@@ -338,7 +339,8 @@ class Leadership:
         """Refuse all further writes, because another swarm has taken over the backup."""
         self.is_superseded = True
         self._out.observe("backup.superseded", "critical", reason=reason, hint=SUPERSEDED_HINT)
-        if self._store.swarm.format >= SUPERSEDED_FORMAT:  # otherwise each leader finds out anew
+        # Older formats cannot store this, so each new leader has to detect it again.
+        if self._store.swarm.format >= SUPERSEDED_FORMAT:
             self._queue.append(Work(partial(_supersede, self._replica.epoch), _ignore_outcome))
 
     def advance_tokens(self, token_time: float) -> None:

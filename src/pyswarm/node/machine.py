@@ -345,8 +345,11 @@ class NodeMachine:
         return self._removal.on_refused(refusal, self.agent.session_id, self._now)
 
     def _is_never_readmitted(self, refusal: SessionRefused) -> bool:
-        """Return whether leaders keep refusing a replica as unknown. They readmit only one with a
-        manager's certificate, which it lacks if it was removed soon after its promotion."""
+        """Return whether leaders keep refusing this replica as an unknown node.
+
+        Readmission requires a manager certificate, which a replica lacks if it was removed soon
+        after its promotion.
+        """
         is_candidate = self.manager is None and replica_policy(self.config.description) is not None
         return is_candidate and self._removal.on_refused(refusal, "", self._now)
 

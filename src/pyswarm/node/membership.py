@@ -53,8 +53,8 @@ worker."""
 
 TOKEN_FLOOR_FORMAT = 5
 RECOVERY_MARGIN_S = 86_400.0
-"""Fencing tokens keep growing across a recovery unless both the survivor's state and its wall clock
-are further behind than this."""
+"""How far a recovery advances the time from which fencing tokens are derived. Tokens keep
+increasing unless both the survivor's state and its wall clock are further behind than this."""
 
 
 def member_context(node_id: str, addr: str) -> bytes:
@@ -240,14 +240,15 @@ class RaftMembership:
 def _pass_lost_tokens(tx: Transaction) -> None:
     """Make further fencing tokens greater than those of the history that a recovery has lost."""
     swarm = tx.swarm
-    # The margin is not added to an earlier floor, or restoring a backup from before two recoveries
-    # would give lower tokens. A minute on the floor is worth 60 million versions.
+    # Adding the margin to the previous floor would accumulate it, so restoring a backup from before
+    # two recoveries would give lower tokens. Tokens count microseconds, so raising the floor by a
+    # minute makes up for 60 million lost versions.
     floor = max(tx.now + swarm.clock_rewound + RECOVERY_MARGIN_S, swarm.token_floor + 60.0)
     tx.update(replace(swarm, token_floor=floor), Reason("new-cluster"))
 
 
 class ChangeProposer:
-    """Proposes membership changes, each once the voters that it leaves have answered a probe."""
+    """Proposes a membership change only after a probe has confirmed that it keeps the quorum."""
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica

@@ -206,7 +206,8 @@ def set_node_states(tx: Transaction, request: SetNodeStates, context: Context) -
         if node is None:
             continue
         if node.state is state:
-            # Only a repeated announcement counts: a first one may come from an earlier run.
+            # Tasks are marked as ended only on a repeated stop announcement, because the first one
+            # may be a late message from the node's previous run.
             if is_ending_tasks(node):
                 _record_ended_tasks(tx, node, request.stopping_tasks)
             continue

@@ -83,8 +83,8 @@ class ObjectCursor:
         return self._resume(store, self._watch.version)
 
     def last_change(self, store: Store, epoch: int = 0) -> Bookmark:
-        """Return the position that a cursor from here has to report before it has passed on every
-        change in ``store``. A cursor does report it, even if nothing else happens."""
+        """Return the bookmark at which this cursor will have delivered every change of its kind in
+        ``store``. The cursor reaches that bookmark even if nothing more is committed."""
         log = _log_of(store, epoch)
         is_known = log == self._log and self._reported <= store.version
         version = max(self._reported if is_known else 0, store.recent)

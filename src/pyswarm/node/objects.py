@@ -88,7 +88,8 @@ def _newest_controller_rank(view: Reader, kind: str) -> int:
 
 def object_problem(resource: Resource, now: float) -> str:
     """Describe an object that has been stuck for ``STUCK_S``; return "" for any other object."""
-    since = resource.unsettled_since or resource.updated_at  # earlier releases have only the latter
+    # Earlier releases do not set `unsettled_since`.
+    since = resource.unsettled_since or resource.updated_at
     if resource.pending_delete and now - since >= STUCK_S:
         problem = "has been waiting for its finalizer"
     elif resource.error and now - since >= STUCK_S:
@@ -201,8 +202,8 @@ def set_finalizer(tx: Transaction, request: SetFinalizer, context: Context) -> N
 
 
 def _has_run_without_finalizer(view: Reader, kind: str, version: int) -> bool:
-    """Return whether a controller of this version runs or has run, given that none of them has
-    registered a finalizer."""
+    """Return whether a controller for this version of the class runs or has run. This assumes that
+    no controller of that version has registered a finalizer."""
     queue = view.select("lock", "queue", controller_lock(kind))
     return any(lock.rank == controller_rank(version, False) for lock in queue) or any(
         resource.spec.class_version == version and (resource.observed_generation or resource.error)

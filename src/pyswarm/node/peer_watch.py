@@ -1,4 +1,4 @@
-"""Notices a second swarm behind the name of a running replica.
+"""Detects a second swarm among the peers of a running replica.
 
 Formation cannot rule out a second swarm with ``bootstrap_expect=1``, after a forced recovery, or if
 replicas start from old disks. So a running replica keeps asking the listed peers that are not live
@@ -115,7 +115,7 @@ def _conflict(own: PeerState, peer: PeerState) -> tuple[str, ...]:
 
 
 def foreign_problem(own: PeerState, foreign: list[PeerState]) -> str:
-    """Describe the foreign peers and the way out; return "" if there are none."""
+    """Describe the foreign peers and how to resolve the conflict; return "" if there are none."""
     if not foreign:
         return ""
     first = foreign[0]

@@ -112,7 +112,8 @@ def update_service(tx: Transaction, request: UpdateService, context: Context) ->
         # `apply` and stacks cannot tell that admission will restore the stored spec. Writing the
         # spec again would rerun a job, and lose the previous spec.
         return tx.update(service, Reason(""), expect=_expected_version(service, request.version))
-    if context.scope is not None:  # a controller or singleton, which would repeat it without end
+    # A controller or singleton would otherwise reapply a rolled-back spec forever.
+    if context.scope is not None:
         check_not_rolled_back(tx, service, spec)
     return _write_update(tx, service, spec, request, context)
 

@@ -143,7 +143,8 @@ class Snapshots:
             self._out.observe("snapshot.failed", "error", index=index, error=error)
             return
         keep = self._keep_entries
-        # A follower that lags by more than the size of a small state gets that sooner.
+        # Limit the entries kept for slow followers: once they are larger than the snapshot, sending
+        # the snapshot is faster.
         kept_bytes = min(KEPT_BYTES_MAX, max(LOG_BYTES_MAX // 4, snapshot.size))
         while self._replica.log_size(index - keep, index) > kept_bytes:
             keep //= 2

@@ -5,8 +5,8 @@ majority of them agrees on. There are two cases:
 
 - **Resuming.** A leader that has just started takes the time from a member that has kept running.
   If there is none, nobody knows how long the swarm was down. The leader then skips to the
-  majority's time, and records that in ``Swarm.resumed_at`` if a lease or the memory of answered
-  calls could otherwise end early.
+  majority's time, and records that in ``Swarm.resumed_at`` if a lease or a request record could
+  otherwise expire early.
 - **Correcting.** If the majority's clocks keep differing from cluster time, the leader writes a
   step of the clock. The stored times move with it (:mod:`pyswarm.store.clock_steps`), so that
   durations in progress keep their length.
@@ -37,13 +37,17 @@ PLAUSIBLE_FROM = 1_672_531_200.0
 """The start of 2023. A wall clock that shows an earlier date has probably been reset."""
 
 UNRECORDED_SKIP_MAX_S = 30.0
-"""The margin in the lifetime of a request's record covers a skip of this length."""
+"""The longest forward jump of cluster time that need not be written to the log, if there are no
+locks. The lifetime of request records has enough margin for such a jump."""
 
 
 def agreed_step(aheads: Mapping[int, float], configuration: Configuration) -> float | None:
-    """Return the seconds by which cluster time must move, given how far each member's wall clock is
-    ahead of it. That is the least by which a majority of the voters is ahead or behind, or else
-    0.0. Return None if the clocks of too few voters are known."""
+    """Return the seconds by which cluster time must move, or None if too few clocks are known.
+
+    ``aheads`` has each member's wall clock minus cluster time. The result is the largest step such
+    that a majority of the voters is at least that far ahead (positive) or behind (negative). It is
+    0.0 if no majority agrees on the direction.
+    """
     known = sorted(aheads[id] for id in configuration.voters if id in aheads)
     if len(known) < (quorum := configuration.quorum):
         return None
@@ -98,7 +102,7 @@ class Timekeeper:
     def _write(self, step: float, skipped_s: float = 0.0) -> None:
         def done(_: object, error: SwarmError | None) -> None:
             self.is_writing = False
-            if error is not None and not step:  # the skip counts only together with its record
+            if error is not None and not step:  # undo the skip, since it could not be recorded
                 self._clock.skip(-skipped_s)
                 self._clock.is_set = False
 

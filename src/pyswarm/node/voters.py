@@ -162,9 +162,12 @@ def member_states(
 
 
 def _unheard_s(node: Node, now: float, led_s: float, resumed_at: float) -> float:
-    """Return how long a member has been silent that has not answered this leader. It may have been
-    added only a moment ago. If an earlier leader has already lost it, that time counts too, so that
-    further elections do not delay its replacement."""
+    """Estimate the seconds of silence of a member that has never answered this leader.
+
+    The time counts from the last change of its node at the earliest, since the member may be new.
+    If the node is ``UNKNOWN``, time before this leadership counts too, so that repeated elections
+    do not delay its replacement.
+    """
     unchanged_s = now - max(node.updated_at, resumed_at)
     return unchanged_s if node.state is NodeState.UNKNOWN else min(led_s, unchanged_s)
 

@@ -71,7 +71,7 @@ class Driver:
         self._next_deadline: float | None = None
         """The machine's next deadline, as of the last step; None if there is none."""
         self._timer = trio.CancelScope()
-        """Ends the driver's sleep at ``_timer_at``: which is at or before the next deadline."""
+        """Ends the driver's sleep at ``_timer_at``, which is at or before the next deadline."""
         self._timer_at = inf
         self._is_stepping = False
         self._is_postponed = False

@@ -120,7 +120,8 @@ class CloudStore:
         try:
             self._store: Any = obstore.store.from_url(policy.location, **options)
         except (obstore.exceptions.BaseError, TypeError, ValueError) as error:
-            if "No CA certificates" in str(error):  # only its debugging dump says so
+            # obstore names this cause only in the debugging dump that `_cause` removes.
+            if "No CA certificates" in str(error):
                 raise FailedPrecondition(
                     "this host has no CA certificates, which the client for the backup at "
                     f"{policy.location} needs even for an http:// endpoint",

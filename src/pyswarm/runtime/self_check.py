@@ -63,8 +63,8 @@ class SelfCheck:
 
 
 def own_faults(node: RunningNode) -> dict[str, str]:
-    """Return the messages of the faults that a node reports about itself, and of those that are
-    certain before they have lasted long, by their codes."""
+    """Return a node's fault messages by code: the faults that it already reports to the leader, and
+    those that are certain without a waiting period."""
     if node.halted is not None:
         return {"stopped": str(node.halted.error or f"it has stopped: {node.halted.reason}")}
     return reported_faults(node.machine.agent.description) | _by_code(_certain_problems(node))

@@ -76,14 +76,15 @@ class Contents(Generic[S]):
         self.unlocked: dict[str, S] = self._specs
         """The specs that may be looked up without the lock."""
         self.unlocked_names: dict[str, str] | None = self._names
-        """The names by which an object can be found to be absent without the lock."""
+        """All names, keyed in lower case, so that ``get`` can detect a miss without the lock. It is
+        None while a batch is being applied."""
         self.copies: dict[int, tuple[object, dict[str, S]]] = {}
         """For each thread that is inside ``dict(cache)``, the instruction that makes the copy, and
         the specs that it has yet to look up; see :class:`_Keys`."""
 
     def apply(self, changes: Mapping[str, tuple[str, S | UndecodableObject] | None]) -> None:
-        """Apply changes in one step. Each has a name in lower case as its key, and is the object's
-        name and contents, or None for a removal."""
+        """Apply changes atomically. ``changes`` maps each lower-case name to the object's exact
+        name and contents, or to None for a removal."""
         specs, errors, names = self._specs, self._errors, self._names
         with self._lock:
             self.unlocked, self.unlocked_names, self._snapshot = {}, None, None

@@ -323,7 +323,8 @@ class DrainWatcher:
         ]
         if not tasks:
             return True
-        if any(task.slot for task in tasks):  # the global tasks that remain only wait for these
+        # Global tasks stay until the replicated tasks have left, so ignore them until then.
+        if any(task.slot for task in tasks):
             tasks = [task for task in tasks if task.slot or not core.is_wanted(task)]
         stuck = _obstacles(view, tasks, self._make_scheduler)
         names, waits = {node.id: self._name}, dict[str, str]()

@@ -1,6 +1,6 @@
 """A cached view of the objects of one kind, which a watch keeps current.
 
-The watch is the only source of the contents, so they never go back. To synchronize, the cache asks
+The watch is the only source of the contents, so reads are monotonic. To synchronize, the cache asks
 the swarm which position the watch has to reach, and waits for that. It does so periodically too,
 which detects a lost quorum, a lagging replica and a silent connection alike.
 """
@@ -185,7 +185,7 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
                 key = core.object_name(content).lower()
                 if action == "put":
                     latest[key] = content if self._selects(content.spec.labels) else None
-                # One commit may create an object and remove its namesake, in either order.
+                # One commit may remove an object and create one of the same name, in either order.
                 elif (known := latest.get(key)) is None or known.id == content.id:
                     latest[key] = None
         return latest
@@ -217,7 +217,8 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
         while True:
             self._check_following()
             log, version = await requests._last_change(self._kind, self._position)
-            # It asks again after a while, because the watch may have moved to another log.
+            # Ask for the position again after a while, because the watch may have moved to another
+            # swarm or epoch, where it would never reach this one.
             with trio.move_on_after(CONFIRM_EVERY_S):
                 while self._position[0] != log or self._position[1] < version:
                     self._check_following()
@@ -231,5 +232,6 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
 
 
 def _contents_of(spec: ResourceSpec) -> tuple[str, bytes, int]:
-    """Return what an entry is made from. Other changes, such as a new status, keep the entry."""
+    """Return the fields that a cache entry is decoded from. Changes to other fields, such as the
+    status, do not invalidate the entry."""
     return spec.name, spec.payload, spec.class_version

@@ -464,8 +464,8 @@ def checked_name(name: str) -> str:
 
 
 def _label_filters(label: LabelFilter) -> tuple[list[str], Callable[[Labels], bool]]:
-    """Return alternatives by which a daemon of any release can preselect objects, and the exact
-    test of their labels. An empty filter selects all objects."""
+    """Return a coarse label filter that daemons of every release understand, and the exact
+    predicate to apply to their results. An empty filter selects all objects."""
     if isinstance(label, Mapping):
         alternatives = [f"{key}={value}" for key, value in label.items()][:1]
         matches = label_matcher(label)

@@ -15,7 +15,7 @@ from pyswarm.sdk.operations import ApiObject, reads, streams, writes
 from pyswarm.sdk.recovery_plan import Recovery
 from pyswarm.sdk.streams import Stream
 
-PARTS_PER_FRAME = 8  # about 2 MiB, so that a large backup does not delay the replica's pulses
+PARTS_PER_FRAME = 8  # about 2 MiB, so that a large backup does not delay the replica's heartbeats
 
 
 class Rescue(ApiObject, target="rescue"):

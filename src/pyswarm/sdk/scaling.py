@@ -172,7 +172,8 @@ async def autoscale(
     await scaler._mark_service()
     async with run_alongside(scaler.run):
         yield scaler
-        # Cancelling a change would not undo it, but `last` would not report it.
+        # Wait for a change in flight. If it were cancelled, it could still be applied without being
+        # reported in `last`.
         with trio.move_on_after(FINISH_S):
             async with scaler._scaling:
                 pass

@@ -1,7 +1,7 @@
 """Histories in which groups of managers that cannot see each other share one backup location.
 
-The groups found, restore, write, crash, stop, lose their disks and return with old ones, while the
-store delays and loses requests. These invariants are checked:
+The groups create or restore swarms, write, crash, stop, lose their disks and return with old ones,
+while the object store delays and loses requests. These invariants are checked:
 
 - **One writer.** No two swarms start from the same record, and a swarm never writes a record after
   another one has taken over.
@@ -77,7 +77,7 @@ class BackupSimulation:
         self._codec = Codec([b"secret"], rng.child("entropy").bytes)
         self._histories: dict[str, _History] = {}
         self._records: dict[int, Record] = {}
-        self._writers: dict[str, tuple[Manager, Writer]] = {}  # each host's last one
+        self._writers: dict[str, tuple[Manager, Writer]] = {}  # the latest writer, by host
         self._flushing: dict[str, None] = {}
         self._numbers = count(1)
         self._has_faults = True

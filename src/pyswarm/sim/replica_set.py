@@ -79,7 +79,7 @@ class ReplicaSet:
         self._watches: dict[str, _Watch] = {}  # by host name
         self._refused_in: dict[str, int] = {}  # by host name, the ``life`` of its last refusal
         self._successors: dict[str, list[str]] = {}
-        """By host name, the addresses of the peers to whose swarm the host's own has yielded."""
+        """For each host that must move to another swarm, the addresses of its peers there."""
         self._hosts_added = self._addresses = 0
         world.checks_node_ids = True
         world.identified = _as_manager

@@ -17,8 +17,8 @@ import attrs
 from pyswarm.model.replace import replace
 
 RECENT_S = 900.0
-"""Times of this age or less move with the clock. It is longer than the memory of answered calls,
-the longest back-off, and the wait before a dead replica is removed."""
+"""Times of this age or less move with the clock. This exceeds the lifetime of request records, the
+longest back-off, and the wait before a dead replica is removed."""
 
 _TIME_SUFFIXES = ("_at", "_after", "_since")
 _OTHER_TIMES = ("at", "crash_counts_until", "finalizer_until", "last_execution")

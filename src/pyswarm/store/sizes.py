@@ -1,7 +1,7 @@
 """The sizes of changes in bytes, by which turns and the watch history are bounded.
 
 Tasks are written by the thousand and are nearly always small, so an ordinary task change counts as
-a constant. Every other change is encoded to measure it.
+a constant, as does any deletion. Every other change is encoded to measure it.
 """
 
 from __future__ import annotations

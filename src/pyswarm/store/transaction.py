@@ -152,7 +152,7 @@ class Transaction(Reader):
         """The origin of the request that is running; it is recorded with each write."""
         self.bytes_max: int | None = None
         """The :attr:`size` at which the transaction has no :attr:`room` left; None: no limit."""
-        self._sizes = [0]  # the size after each number of writes, as far as they were measured
+        self._sizes = [0]  # item n is the size after n writes; computed lazily
         self._sizer: EntrySize | None = None
         self.set_aside: Collection[str] = ()
         """The ids of objects that reconcilers must not work on; see :meth:`is_set_aside`."""

@@ -39,7 +39,7 @@ PACK_EVERY_S = 0.5
 """At most one run is compressed in this time. That keeps up with a small application, and limits
 the cost for a busy swarm to about 1 % of a core."""
 
-CHANGE_MEMORY_BYTES = 200  # the least that an uncompressed change takes, with its old object
+CHANGE_MEMORY_BYTES = 200  # the minimum memory of an uncompressed change and its old object
 
 WATCHES_MAX = 10_000
 """The maximum number of open watches. Each commit wakes all of them, so this limits the duration of

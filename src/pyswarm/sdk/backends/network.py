@@ -28,8 +28,8 @@ class NetworkBackend(RemoteBackend):
     ) -> Any:
         if (target._target, operation.name) == ("cluster", "backup"):
             return await download_backup(self, *args, **kwargs)
-        # The methods that act on one node have the names of their features. A fail-over would
-        # repeat them on the next node.
+        # Refuse methods that act on one specific node, because a failover would repeat them on
+        # another node. The support table lists them under their method names.
         if target._target == "cluster":
             require(self, cast("support.Feature", operation.name))
         return await super().call(operation, target, args, kwargs)

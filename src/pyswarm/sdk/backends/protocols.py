@@ -89,8 +89,8 @@ class Backend(Protocol):
     swarm goes on and the reader would miss its changes."""
     loop: TrioLoop
     replaced: trio.Event | None = None
-    """For a replica in this process, which joins again if its disk is refused: set once another
-    node has taken the place of the present one."""
+    """Set once a new node has replaced the current one. This applies only to a replica in this
+    process, which rejoins as a new node if its disk is refused."""
     scope: RequestScope | None = None
     """The fences and the owner that are sent with every request."""
 
@@ -214,7 +214,7 @@ class StoreBackend(Backend, Protocol):
 
     @property
     def is_catching_up(self) -> bool:
-        """Whether the store may lag far behind the leader's store, as it is after a restart."""
+        """Whether the store may lag far behind the leader's store, as it does after a restart."""
 
     def now(self) -> float:
         """Return the seconds since the Unix epoch, by the node's clock."""

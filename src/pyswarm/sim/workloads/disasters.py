@@ -105,8 +105,8 @@ class DisasterWorkload(ReplicaWorkload):
     # -- old disks
 
     def _old_disk(self, rng: Rng) -> Steps:
-        """Start a voter from an old copy of its disk. Sometimes only a voter that has missed the
-        latest writes is running then, and the two would be a majority."""
+        """Start a voter from an old copy of its disk. Sometimes the only other running voter has
+        missed the latest writes too, so the two could form a majority that lacks them."""
         world, voters = self._world, self._voters()
         rng.shuffle(voters)
         host, lagging, *others = voters
@@ -183,8 +183,9 @@ class DisasterWorkload(ReplicaWorkload):
     # -- stray swarms
 
     def _stray_swarm(self, rng: Rng) -> Steps:
-        """Let DNS list only a new replica to that replica, so that it founds a second swarm. If a
-        client has written to that swarm, the operator removes it once it has been reported."""
+        """Give a new replica DNS answers with only its own address, so that it founds a second
+        swarm. If a client writes to that swarm, the operator removes it once the conflict is
+        reported."""
         world, host = self._world, self._add_replica()
         self._replicas.mislead(host, STALE_ANSWER_S)
         yield from pause(

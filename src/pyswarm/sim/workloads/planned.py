@@ -110,7 +110,7 @@ class PlannedChanges(PolicyWorkload):
         return MoveTasks(tuple((move.task_id, move.target_id) for move in moves)) if moves else None
 
     def unsettled(self, store: Store) -> list[str]:
-        """Return the gangs that are neither whole nor absent, and the tasks that are to move."""
+        """Describe the gangs that are only partly running, and the tasks with a pending move."""
         wanted = [task for task in store.tasks() if task.desired_state <= TaskState.RUNNING]
         reasons = [f"{task.name} is to move" for task in wanted if task.move_to]
         for service in _own(store):

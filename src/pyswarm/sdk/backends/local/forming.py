@@ -97,7 +97,8 @@ RUNNING_PAUSE_MAX_S = 5.0  # the same after startup, when surveys may continue f
 POLL_S = 0.02
 REPORT_AFTER_S = 2.0  # no warning before this, since replicas may just be starting together
 REPORT_EVERY_S = 30.0
-RESTART_LOOKUP_S = 12.0  # a restart outwaits two dead name servers, and then goes on without DNS
+# How long a restarting replica waits for DNS: long enough for two dead name servers to time out.
+RESTART_LOOKUP_S = 12.0
 VOTE_S = 10.0
 """How long a replica waits to fill a vacant voter position before the ``async with`` block is
 entered. A deployment platform takes that as the signal that it may stop the next replica."""
@@ -158,8 +159,9 @@ class ReplicaStartup:
         self._rescuer: Rescuer | None = None
         self._admitting = trio.Lock()
         self._watch = PeerWatch()
-        self._refusal = ""  # why the last node halted; one without a log cannot store that
-        self._successors: list[str] = []  # peers to whose swarm this replica's own has yielded
+        # Why the previous node's disk was refused. A node without a log cannot store the reason.
+        self._refusal = ""
+        self._successors: list[str] = []  # peers in the swarm that this replica must move to
 
     def without_timeout(self) -> ReplicaStartup:
         """Return a copy that waits for its peers for as long as it takes."""
@@ -603,8 +605,11 @@ class ReplicaStartup:
             )
 
     def _check_member(self, machine: NodeMachine, survey: Survey) -> SwarmError | None:
-        """Return the error about foreign peers. Raise it if the application can still be kept from
-        starting, unless this replica is about to yield to them."""
+        """Call ``check_member``, which returns or raises an error about peers of another swarm.
+
+        The check is skipped once the application has started, and if this replica is about to join
+        the other swarm.
+        """
         own = member_state(self._own_state, machine)
         if self._is_started or self._watch.successor(own, trio.current_time()) is not None:
             return None

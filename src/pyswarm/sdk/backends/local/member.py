@@ -235,7 +235,7 @@ class Member(NodeBackend):
 
     async def recover(self, plan: Recovery) -> None:
         await self._require_rescuer().carry_out(plan)
-        await self.wait_ready(None)  # until this object has taken on the restarted node
+        await self.wait_ready(None)  # until this backend has switched to the restarted node
 
     def _require_rescuer(self) -> Rescuer:
         if self.rescuer is None:
