@@ -14,7 +14,7 @@ from functools import cache, wraps
 from types import FunctionType
 from typing import TypeVar, cast
 
-from pyswarm._util.spelling import similar_names
+from pyswarm._util.spelling import closest_match
 from pyswarm.errors import UnknownKeyword
 
 F = TypeVar("F", bound=Callable[..., object])
@@ -51,7 +51,7 @@ def unknown_keyword(function: str, keyword: str, accepted: Collection[str]) -> U
     """Return the error for a call of ``function`` with a ``keyword`` that it does not accept."""
     message = f"{function}() got an unexpected keyword argument {keyword!r}"
     containing = [name for name in accepted if keyword in name.split("_")]
-    if nearest := similar_names(keyword, accepted) or containing:
+    if nearest := closest_match(keyword, accepted) or containing:
         message += f". Did you mean {nearest[0]!r}?"
     if len(accepted) > LISTED_MAX:
         hint = "The API reference lists its keywords."

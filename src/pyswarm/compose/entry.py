@@ -17,7 +17,7 @@ from functools import partial
 from itertools import count, islice
 from typing import Any, TypeVar
 
-from pyswarm._util.spelling import similar_names
+from pyswarm._util.spelling import closest_match
 from pyswarm.compose.variables import Dialect, Variables
 from pyswarm.document import MappingNode, Place, ScalarNode, SequenceNode
 from pyswarm.errors import InvalidArgument
@@ -210,7 +210,7 @@ class Entry(Place):
         is only done for the first ``MISTAKES_MAX`` mistakes."""
         if self.notes.refusals >= MISTAKES_MAX:
             return ""
-        near = similar_names(name.lower(), islice(known, COMPARED_MAX))
+        near = closest_match(name.lower(), islice(known, COMPARED_MAX))
         return near[0] if near else ""
 
     def _note_unknown(self, key: ScalarNode, known: Mapping[str, Any]) -> None:

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TypeVar, cast
 
 from pyswarm._util.exports import exported_by
-from pyswarm._util.spelling import similar_names
+from pyswarm._util.spelling import closest_match
 from pyswarm.document.composer import refusal
 from pyswarm.document.nodes import OLD_OCTAL, ScalarNode
 from pyswarm.errors import InvalidArgument, shown
@@ -80,7 +80,7 @@ class Place:
         return {key: readers[key](place) for key, place in places.items() if not place.is_null}
 
     def _unknown(self, key: object, known: Mapping[str, object]) -> InvalidArgument:
-        near = similar_names(str(key).lower(), known) if isinstance(key, str) else []
+        near = closest_match(str(key).lower(), known) if isinstance(key, str) else []
         problem = f"unknown field {shown(key)}" + "".join(f", did you mean {n!r}?" for n in near)
         return self.refuse(problem, f"known: {', '.join(known)}", line=getattr(key, "line", 0))
 

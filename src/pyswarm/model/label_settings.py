@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from pyswarm._util.spelling import similar_names
+from pyswarm._util.spelling import closest_match
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.budgets import MAX_UNAVAILABLE, check_budget
 from pyswarm.model.labels import Labels
@@ -98,7 +98,7 @@ def check_settings(spec: ServiceSpec) -> None:
     known = sorted((*SETTINGS, f"{MAX_REPLICAS_PER}LABEL"))
     for name in spec.labels:
         if name.startswith(_FAMILIES) and not _is_setting(name):
-            near = similar_names(name, known, cutoff=0.0)[0]
+            near = closest_match(name, known, cutoff=0.0)[0]
             raise InvalidArgument(f"there is no setting {name}", hint=f"did you mean {near}?")
     if spec.labels:
         parse_policy(spec)

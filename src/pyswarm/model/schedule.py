@@ -20,7 +20,7 @@ from zoneinfo import ZoneInfo, available_timezones
 import attrs
 from cronsim import CronSim, CronSimError
 
-from pyswarm._util.spelling import similar_names
+from pyswarm._util.spelling import closest_match
 from pyswarm.errors import InvalidArgument
 
 FIELDS = (
@@ -91,7 +91,7 @@ def parse_schedule(cron: str, timezone: str = "UTC") -> Schedule:
     try:
         _zone(timezone)
     except (KeyError, ValueError, OSError):
-        near = similar_names(timezone, sorted(available_timezones()))
+        near = closest_match(timezone, sorted(available_timezones()))
         raise InvalidArgument(
             f"unknown time zone {timezone[:LENGTH_MAX]!r}",
             hint=f"use a name such as {near[0] if near else 'Europe/Berlin'}",

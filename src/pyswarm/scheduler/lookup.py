@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
 
-from pyswarm._util.spelling import similar_names
+from pyswarm._util.spelling import closest_match
 from pyswarm.errors import NotFound
 from pyswarm.model.objects import Node
 
@@ -29,7 +29,7 @@ def not_found(problem: str, name: str, known: Iterable[str]) -> NotFound:
     name."""
     names = sorted(dict.fromkeys(known))
     folded = {other.lower(): other for other in names}
-    nearest = [folded[other] for other in similar_names(name.lower(), folded)]
+    nearest = [folded[other] for other in closest_match(name.lower(), folded)]
     nearest += [other for other in names if other.endswith((f"_{name}", f".{name}"))]
     if nearest:
         problem += f". Did you mean {nearest[0]!r}?"

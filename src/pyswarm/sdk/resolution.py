@@ -14,7 +14,7 @@ import attrs
 
 from pyswarm._util.arguments import check_type
 from pyswarm._util.exports import exported_by
-from pyswarm._util.spelling import similar_names
+from pyswarm._util.spelling import closest_match
 from pyswarm.errors import NotFound, Unavailable
 from pyswarm.model import Service
 from pyswarm.model.serializable import Serializable
@@ -146,6 +146,6 @@ def _not_found_error(name: str, local_names: core.Names, store: Reader | None) -
         known = (
             service_name for service in store.services() for service_name in _names_of(service)
         )
-    matches = similar_names(name, islice(known, COMPARED_MAX))
+    matches = closest_match(name, islice(known, COMPARED_MAX))
     suggestion = f", did you mean {matches[0]}?" if matches else ""
     return NotFound(f"no service or task is called {name}{suggestion}")
