@@ -63,6 +63,16 @@ def test_append_can_carry_the_commit_notification() -> None:
     assert not leader.has_commit_notice
 
 
+def test_an_exempt_follower_is_notified_while_notices_are_held() -> None:
+    cluster = LocalRaft(3)
+    cluster.elect(1)
+    cluster[1].holds_commit_notices = True
+    cluster[1].always_notify(2)
+    cluster[1].propose(b"a")
+    cluster.stabilize()
+    assert [cluster.nodes[id].commands for id in (1, 2, 3)] == [[b"a"], [b"a"], []]
+
+
 def test_only_the_leader_takes_proposals() -> None:
     cluster = LocalRaft(3)
     cluster.elect(1)
