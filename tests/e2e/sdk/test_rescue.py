@@ -12,7 +12,9 @@ import trio
 
 import pyswarm
 from pyswarm import Cluster, FailedPrecondition, PermissionDenied
+from pyswarm.node.formation import PeerState
 from pyswarm.runtime import commit_hint
+from pyswarm.runtime.tls.forming import ask_peer
 from pyswarm.sdk.backends.local import forming
 from pyswarm.sdk.backends.local.backup import restore
 from pyswarm.secretstore import UnlockKey
@@ -241,3 +243,17 @@ async def test_a_client_writes_a_locked_backup_on_its_own_host(tmp_path):
     await restore(tmp_path / "backup", tmp_path / "state", unlock_key=UnlockKey.parse(key))
     async with Cluster.open(tmp_path / "state", unlock_key=key) as restored:
         assert await notes(restored) == names
+
+
+async def test_a_peer_may_ask_just_before_the_node_is_supervised(monkeypatch):
+    run = forming.ReplicaStartup._run
+
+    async def run_after_a_question(self, member, *, task_status):
+        caller = PeerState("run", node_id="peer", swarm_id=member.swarm_id)
+        answer = await ask_peer(member.addr, self._peers.keys, caller=caller)
+        assert answer.node_id == member.node_id
+        await run(self, member, task_status=task_status)
+
+    monkeypatch.setattr(forming.ReplicaStartup, "_run", run_after_a_question)
+    async with replicas(None, 1, managers=1) as group:
+        await write(group, "started")

@@ -194,7 +194,6 @@ class ReplicaStartup:
     async def wait(self, member: Member) -> None:
         """Wait until the swarm has a leader and accepts writes, and the node has its role."""
         self._is_started = False
-        self._rescuer = Rescuer(self._current_node, self._peers.keys, self._survey_all)
         await member.nursery.start(self._run, member)
 
     async def _run(self, member: Member, *, task_status: trio.TaskStatus[None]) -> None:
@@ -227,6 +226,8 @@ class ReplicaStartup:
     async def _supervise(self, member: Member, on_ready: Callable[[], None]) -> None:
         """Serve clients and watch the peers. Return only if the node has to be replaced."""
         self._member, member.replaced = member, trio.Event()
+        # Peers can ask at any time, so the rescuer must not exist before the member is set.
+        self._rescuer = Rescuer(self._current_node, self._peers.keys, self._survey_all)
         member.rescuer = self._rescuer
         member.node.passes_executor_on = self.settings.executor is not None
         async with trio.open_nursery() as nursery:
