@@ -142,7 +142,9 @@ async def test_the_most_recent_survivor_is_chosen_and_the_other_follows(tmp_path
         await group.running[0].update(autolock=True)
         key = await group.running[0].unlock_key()
         await write(group, "recent")
+        assert await notes(group.running[3]) == {"recent"}
         await group.crash(0, 1, 2)
+        await group.until(lambda: not group.running[3].is_leader)  # or it would send r4 the note
         group.launch(4)  # it lacks the note, and waits for a leader
         async with await group.connection_to(4) as client:
             recovery = await client.recover()
