@@ -72,17 +72,20 @@ class Rescuer:
     def _describe(self, addr: str, members: dict[str, PeerState]) -> Recovery:
         survivor, store = members[addr], self._node().store
         names = distinct_names(node for node in store.nodes() if node.manager)
-        running = {peer.node_id for peer in members.values()}
+        # A replica whose disk is refused reports no node id.
+        by_addr = {node.addr: node.id for node in store.nodes() if node.manager}
+        running = {peer.node_id or by_addr.get(peer.addr or at) for at, peer in members.items()}
         # After a restart without a quorum, the store may not have the latest members yet.
-        names = {peer.node_id: peer.name for peer in members.values() if peer.name} | names
-        others = [(at, peer) for at, peer in members.items() if peer is not survivor]
+        named = [peer for peer in members.values() if peer.node_id and peer.name]
+        names = {peer.node_id: peer.name for peer in named} | names
+        others = [(peer.name or at, peer) for at, peer in members.items() if peer is not survivor]
         return Recovery(
             survivor=names.get(survivor.node_id, addr),
             addr=addr,
             epoch=survivor.epoch,
             version=survivor.log_index,
             current_at=survivor.current_at,
-            followers=tuple(sorted(names.get(peer.node_id, at) for at, peer in others)),
+            followers=tuple(sorted(names.get(peer.node_id, name) for name, peer in others)),
             missing=tuple(sorted(name for id, name in names.items() if id not in running)),
         )
 
