@@ -354,12 +354,21 @@ class Leadership:
         dispatcher, node_id = self.dispatcher, identity.node_id
         known = self._store.node(node_id)
         rejoin = self._rejoin_request(identity, body) if known is None else None
-        node = known if rejoin is None else Node(node_id)
+        node, replaced = known, []
+        if rejoin is not None:
+            node, request = Node(node_id), Request("", rejoin)
+            try:
+                replaced = replacement.predecessors(
+                    self._store, request, self._replica, self._config
+                )
+            except Unavailable:
+                return  # the agent asks again
         if not dispatcher.admits(node, node_id, addr, now, is_first=not body.session):
             return
         if rejoin is not None:
             self._out.observe("replica.rejoined", replica=node_id)
-            self.submit_internal(rejoin)
+            run = partial(self._run_replacing, replaced)
+            self._queue.append(Work(lambda tx: run(tx, rejoin, self._context), _ignore_outcome))
 
         def done(_: Node | None, error: SwarmError | None) -> None:
             # The node is read from the store because, if registering changed nothing, the result
