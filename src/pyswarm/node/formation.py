@@ -213,7 +213,8 @@ class Formation:
                 return Join((addr,), peer.manager_token or peer.token)
         return Wait(
             PeerUnreachable(
-                "this replica's disk is refused, so it waits for the others to elect a leader",
+                "this replica's disk is refused, so it waits for the others to elect a leader; "
+                "if they cannot without its vote, the quorum must be recovered",
                 hint="start the other replicas; if they are lost, recover the quorum",
                 details={"peers": [addr for addr in self.own.peers if addr not in states]},
             )
@@ -303,7 +304,6 @@ def member_state(own: PeerState, machine: NodeMachine, caller: str = "") -> Peer
         # An entry that this replica has stored but not applied may be an acknowledged write.
         has_data=state.has_data or _has_unapplied_data(manager),
         leadership=f"{replica.epoch} {replica.term} {replica.leader}" if replica.leader else "",
-        commit_index=replica.commit_index,
         root=root_digest(swarm.root_ca.trusted[0]),
         token=swarm.root_ca.worker_token,
         manager_token=swarm.root_ca.manager_token if swarm.format >= REPLICAS_FORMAT else "",
@@ -313,13 +313,14 @@ def member_state(own: PeerState, machine: NodeMachine, caller: str = "") -> Peer
 
 
 def _with_log_state(own: PeerState, manager: Manager) -> PeerState:
-    """Return ``own`` with the facts by which a recovery chooses its survivor."""
+    """Return ``own`` with the facts about its log, which are known before the log is applied."""
     replica = manager.replica
     members = replica.configuration.members
     is_usable = replica.configuration.get(replica.id) is not None and not manager.disk_error
     return attrs.evolve(
         own,
         epoch=replica.epoch,
+        commit_index=replica.commit_index,
         log_term=replica.last_term,
         log_index=replica.last_index if is_usable else 0,
         voters=tuple(node_of_member(member).node_id for member in members if member.voter),
@@ -363,6 +364,13 @@ def is_outdated(own: PeerState, log: RecoveredLog, survey: Survey) -> bool:
         and peer.commit_index > last_index
         for peer in peers
     )
+
+
+def is_last_voter(log: RecoveredLog) -> bool:
+    """Return whether this disk has the only vote among several members. If it is an old copy, only
+    a survey of the others can keep it from electing itself."""
+    configuration = latest_configuration(log.snapshot, log.entries)
+    return configuration.voters == (log.member_id,) and len(configuration.members) > 1
 
 
 def lacks_leader(machine: NodeMachine) -> bool:

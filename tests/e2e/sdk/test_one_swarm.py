@@ -106,6 +106,59 @@ async def test_an_old_disk_of_the_only_voter_does_not_elect_itself(tmp_path: Pat
 
 
 @pytest.mark.long
+async def test_the_only_voter_waits_for_peers_that_start_with_it(
+    tmp_path: Path, monkeypatch, caplog
+) -> None:
+    monkeypatch.setattr(forming, "SOLE_VOTER_WAIT_S", WAIT_S)
+    async with replicas(tmp_path, 3) as group:
+        await group.start(0, 1, 2, elastic=True)
+        for number in (2, 1, 0):
+            await until_voters(group.running[0], number + 1)
+            await group.stop(number)
+        shutil.copytree(tmp_path / "0", tmp_path / "copy")
+        await group.start(0, 1, 2)
+        await until_voters(group.running[0], 3)
+        await group.running[0].objects(Setting).apply("colour", Setting("new"))
+        await group.stop(0, 1, 2)
+        put_back(tmp_path / "copy", tmp_path / "0")
+
+        caplog.clear()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(group.start, 0)
+            await until(lambda: 0 in group.running or "the only vote" in caplog.text)
+            assert 0 not in group.running
+            await group.start(1, 2)
+        assert await colour(group.running[0]) == "new"
+
+
+@pytest.mark.long
+async def test_the_only_voter_starts_if_its_peers_stay_away(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(forming, "SOLE_VOTER_WAIT_S", 0.5)
+    async with replicas(tmp_path, 2) as group:
+        await group.start(0, 1, elastic=True)
+        await group.running[0].objects(Setting).apply("colour", Setting("kept"))
+        for number in (1, 0):
+            await until_voters(group.running[0], number + 1)
+            await group.stop(number)
+        await group.start(0, elastic=True)
+        assert await colour(group.running[0]) == "kept"
+
+
+@pytest.mark.long
+async def test_a_replaced_replica_that_returns_replaces_its_successor(tmp_path: Path) -> None:
+    async with replicas(tmp_path, 3) as group:
+        await group.start(0, 1, 2)
+        await group.stop(2)
+        shutil.move(tmp_path / "2", tmp_path / "copy")
+        await group.start(2)
+        await group.stop(2)
+        put_back(tmp_path / "copy", tmp_path / "2")
+        await group.start(2)
+        listed = {node.id for node in await group.running[0].nodes.list()}
+        assert listed == {one.node_id for one in group.running.values()}
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("state", ["directory", "storage"])
 async def test_a_stray_swarm_yields_behind_the_same_cluster(tmp_path: Path, state: str) -> None:
     """Only the main swarm lists the stray replica, which learns of it by being asked."""

@@ -13,6 +13,8 @@ import trio
 import pyswarm
 from pyswarm import Cluster, FailedPrecondition, PermissionDenied
 from pyswarm.node.formation import PeerState
+from pyswarm.node.inputs import RefuseDisk
+from pyswarm.raft.starts import OUTDATED
 from pyswarm.runtime import commit_hint
 from pyswarm.runtime.tls.forming import ask_peer
 from pyswarm.sdk.backends.local import forming
@@ -245,6 +247,23 @@ async def test_a_client_writes_a_locked_backup_on_its_own_host(tmp_path):
     await restore(tmp_path / "backup", tmp_path / "state", unlock_key=UnlockKey.parse(key))
     async with Cluster.open(tmp_path / "state", unlock_key=key) as restored:
         assert await notes(restored) == names
+
+
+@pytest.mark.long
+async def test_a_replica_whose_disk_is_refused_follows_and_is_not_missing(tmp_path, caplog):
+    async with replicas(tmp_path, 3) as group:
+        await write(group, "kept")
+        assert await notes(group.running[2]) == {"kept"}
+        await group.crash(0)
+        group.scopes[2].cancel()
+        await group.until(lambda: 2 not in group.running)
+        group.running[1]._backend.node.driver.act(RefuseDisk(OUTDATED))
+        await group.until(lambda: "the quorum must be recovered" in caplog.text)
+        group.launch(2)
+        async with await group.connection_to(2) as client:
+            recovery = await client.recover()
+            assert (recovery.followers, recovery.missing) == (("r1",), ("r0",))
+            assert await notes(client) == {"kept"}
 
 
 async def test_a_peer_may_ask_just_before_the_node_is_supervised(monkeypatch):

@@ -55,6 +55,7 @@ from pyswarm.node.formation import (
     Wait,
     check_member,
     check_unique,
+    is_last_voter,
     is_outdated,
     lacks_leader,
     member_state,
@@ -99,6 +100,9 @@ REPORT_AFTER_S = 2.0  # no warning before this, since replicas may just be start
 REPORT_EVERY_S = 30.0
 # How long a restarting replica waits for DNS: long enough for two dead name servers to time out.
 RESTART_LOOKUP_S = 12.0
+SOLE_VOTER_WAIT_S = 10.0
+"""How long the last voter waits for peers that may be starting at the same time. It cannot wait
+without limit, because they may have left for good."""
 VOTE_S = 10.0
 """How long a replica waits to fill a vacant voter position before the ``async with`` block is
 entered. A deployment platform takes that as the signal that it may stop the next replica."""
@@ -335,6 +339,8 @@ class ReplicaStartup:
             **unresolved,
         }
         if log is not None:
+            if self._policy.managers > 1 and is_last_voter(log):
+                survey |= await self._wait_for_peers(addrs, own_state, record, log)
             own_state = await _with_stored_state(own_state, log, survey)
             if refusal := await self._refuse_disk(disk, log, own_state, survey):
                 return refusal
@@ -350,6 +356,26 @@ class ReplicaStartup:
         moved = None if own_state.addr else self._moved_addr(disk, record, addrs)
         self._set_listed(self._is_listed(own_state.addr or moved or record.addr, addrs))
         return attrs.evolve(self.settings, advertise_addr=moved or self.settings.advertise_addr)
+
+    async def _wait_for_peers(
+        self, addrs: Sequence[str], own: PeerState, record: NodeRecord, log: RecoveredLog
+    ) -> Survey:
+        """Survey the other peers until all answer, one proves the disk outdated, or time is up."""
+        others = [
+            at for at in addrs if at not in (own.addr, record.addr) and not self._peers.is_own(at)
+        ]
+        survey: Survey = {}
+        now = trio.current_time()
+        with trio.move_on_at(min(now + SOLE_VOTER_WAIT_S, (now + self._deadline) / 2)):
+            while True:
+                survey = await self._peers.survey(others, own)
+                silent = sorted(survey.keys() - states_of(survey).keys())
+                if not silent or is_outdated(own, log, survey):
+                    break
+                reason = "this replica has the only vote, and asks its peers for a later state"
+                self._note_waiting(PeerUnreachable(reason, details={"peers": silent}))
+                await trio.sleep(5 * PAUSE_FIRST_S)
+        return survey
 
     async def _refuse_disk(
         self, disk: Disk, log: RecoveredLog, own: PeerState, survey: Survey
