@@ -36,6 +36,7 @@ from pyswarm.scheduler import Scheduler, rankings
 from pyswarm.sdk.events import Event
 from pyswarm.store import watch
 from pyswarm.web import feed
+from swarms import WAIT_S, one_node, until
 from unit.node.stepped_cluster import SteppedCluster
 
 PAYLOAD = Sealed(1, b"", bytes(100_000), 100_000, b"")
@@ -175,3 +176,16 @@ def test_the_engine_api_and_the_dashboard_keep_a_bounded_number_of_bytes(monkeyp
         dashboard._handle_event(removal, is_new=False)
     for cache in (rendered, dashboard):
         assert 0 < sum(len(obj) for obj, _ in reachable(cache) if isinstance(obj, bytes)) < 600_000
+
+
+async def test_a_node_without_kernel_networks_forgets_removed_networks():
+    async with one_node() as cluster:
+        network = await cluster.networks.create("gone")
+        web = await cluster.services.create("web", image="sleeper", networks=["gone"])
+        await web.wait_converged(timeout=WAIT_S)
+        node = cluster._backend.node
+        assert network.id in node.networks.networks
+        await web.remove()
+        await until(lambda: network.id not in node.networks.networks)
+        tables = [value for value in vars(node.overlay).values() if isinstance(value, dict)]
+        assert network.id not in [obj for obj, _ in reachable(tables)]

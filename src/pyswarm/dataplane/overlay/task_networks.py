@@ -109,6 +109,7 @@ class TaskNetworks:
         self._agent = agent
         self._observe = observe
         self._touched: dict[Subject, None] = {}
+        self._is_following = False  # whether `_follow` runs; nothing else empties `_touched`
         self._changed = trio.Event()
         self._applied = trio.Event()
         self._leader_responded = trio.Event()
@@ -254,7 +255,8 @@ class TaskNetworks:
 
     def _touch(self, touched: Sequence[Subject]) -> None:
         """Schedule new rules for subjects that changed in the view, and notify the followers."""
-        self._touched.update(dict.fromkeys(touched))
+        if self._is_following:
+            self._touched.update(dict.fromkeys(touched))
         self._changed.set()
         for follow in self.followers:
             follow(touched)
@@ -273,6 +275,7 @@ class TaskNetworks:
 
     async def _follow(self) -> None:
         unconfirmed: dict[Subject, tuple[Rule, ...]] = {}
+        self._is_following, self._touched = True, dict.fromkeys(self._view.subjects())
         while True:
             await self._changed.wait()
             self._changed = trio.Event()
@@ -293,6 +296,7 @@ class TaskNetworks:
                     self._refusal = error.strerror or str(error)
                     self._notify_waiters()
                     if not self.is_on:
+                        self._is_following = False
                         return
                     for changed, rules in wanted.items():
                         unconfirmed[changed] = (
