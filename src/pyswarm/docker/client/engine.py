@@ -41,6 +41,10 @@ it."""
 PING_AFTER_S = 5.0  # the engine is pinged after this long without any answer
 PING_TIMEOUT_S = 10.0  # a ping costs an engine almost nothing
 
+PROCESS_JUST_EXITED = "/cgroup: no such process"
+"""The end of Podman 4.3's error if a container exits while it is being inspected (Podman issue
+16383). The next request succeeds."""
+
 
 class EngineRefusal(SwarmError):
     """The engine refused a request, for the reason in the message. ``status`` is the HTTP
@@ -187,9 +191,16 @@ class EngineClient:
         """Send a request and yield the answer, whose body is read as it arrives. ``body`` is a JSON
         value, or an archive as bytes, whole or in parts. Raises as :meth:`ask` does."""
         target, data, request_headers = await self._request(path, query, body, headers)
-        async with self._open(method, target, data, request_headers) as reply:
-            await _raise_for_status(reply)
-            yield reply
+        for may_retry in (method == "GET", False):
+            async with self._open(method, target, data, request_headers) as reply:
+                try:
+                    await _raise_for_status(reply)
+                except EngineRefusal as refusal:
+                    if may_retry and refusal.message.endswith(PROCESS_JUST_EXITED):
+                        continue
+                    raise
+                yield reply
+            return
 
     async def forward(self, method: str, target: str, body: bytes) -> tuple[int, bytes, str]:
         """Send another client's request unchanged, and return the answer's status, body and content
