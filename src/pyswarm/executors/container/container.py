@@ -113,7 +113,7 @@ class TaskContainer:
             ended = unhealthy_exit(details)
             raise TaskFailed(exit_error_text(ended), exit_code=ended.code, note=ended.note)
         if has_ended(state) and health_of(details) and state.get("ExitCode"):
-            ended = exit_status(details, is_podman=self.client.is_podman)
+            ended = exit_status(details)
             raise TaskFailed(exit_error_text(ended), exit_code=ended.code)
 
     async def wait(self) -> Exited:
@@ -123,7 +123,7 @@ class TaskContainer:
         except TaskGone:  # removed by ``docker rm --force`` before its exit was seen
             return Exited(KILLED, "its container was removed")
         if has_ended(fields(details, "State")):
-            ended = exit_status(details, is_podman=self.client.is_podman)
+            ended = exit_status(details)
             if ended.code == 0 and self._has_ended_with_engine():
                 return Exited(KILLED, "it was stopped with its engine")
             return ended

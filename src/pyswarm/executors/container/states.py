@@ -27,13 +27,13 @@ def has_ended(state: Mapping[str, Any]) -> bool:
     return state.get("Status") in ("exited", "dead", "stopped", "removing", "created")
 
 
-def exit_status(details: Mapping[str, Any], *, is_podman: bool = False) -> Exited:
+def exit_status(details: Mapping[str, Any]) -> Exited:
     """Return the exit code and reason of a container that has exited."""
     state = fields(details, "State")
     if state.get("Status") == "created":
         return Exited(KILLED, "the engine no longer knows its exit status")
     code, reason = int(state.get("ExitCode") or 0), str(state.get("Error") or "")
-    may_be_unreported = is_podman and code == KILLED and fields(details, "HostConfig").get("Memory")
+    may_be_unreported = code == KILLED and fields(details, "HostConfig").get("Memory")
     if state.get("OOMKilled") or (may_be_unreported and was_oom_killed(str(details["Id"]))):
         reason = OUT_OF_MEMORY
     return Exited(code, reason)
@@ -72,9 +72,9 @@ libc: ctypes.CDLL = ctypes.CDLL(None)
 def was_oom_killed(container_id: str) -> bool:
     """Return whether the kernel log shows an out-of-memory kill in this container.
 
-    On cgroups v1, Podman does not notice an out-of-memory kill. The kernel log names the control
-    group, which contains the container's id. The log is short, so a late query finds nothing, and
-    neither does one without permission to read it.
+    Podman does not notice an out-of-memory kill on cgroups v1, and Docker sometimes reports the
+    exit without it. The kernel log names the control group, which contains the container's id. The
+    log is short, so a late query finds nothing, and neither does one without permission to read it.
     """
     if not hasattr(libc, "klogctl"):
         return False

@@ -32,7 +32,9 @@ from pyswarm.agent.abilities import Execution
 from pyswarm.docker.client import EngineClient, engine as client, find_engine
 from pyswarm.errors import Unavailable
 from pyswarm.executors.container import ContainerExecutor, executor as container_executor, watch
+from pyswarm.executors.container.container import TaskContainer
 from pyswarm.executors.container.leftovers import Leftovers
+from pyswarm.executors.container.states import SIZE, libc
 from pyswarm.executors.directories import MEMORY_PLACE
 from pyswarm.model import ContainerSpec, Mount, Task, TaskSpec
 from pyswarm.model.engine import Command
@@ -216,7 +218,21 @@ async def test_everything_of_the_spec_reaches_the_container(
     assert config["StopSignal"] in ("SIGINT", "2")
 
 
-async def test_out_of_memory_kill_is_reported(an_engine: EngineProcess) -> None:
+@pytest.mark.parametrize("engine_misses_it", [False, True])
+async def test_out_of_memory_kill_is_reported(
+    an_engine: EngineProcess, engine_misses_it: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    inspect = TaskContainer.inspect
+
+    async def without_flag(self):
+        details = await inspect(self)
+        details["State"]["OOMKilled"] = False
+        return details
+
+    if engine_misses_it:
+        if libc.klogctl(SIZE, None, 0) <= 0:
+            pytest.skip("needs permission to read the kernel log")
+        monkeypatch.setattr(TaskContainer, "inspect", without_flag)
     script = "a=xxxxxxxx; while :; do a=$a$a; done"
     container = ContainerSpec(IMAGE, command=("sh", "-c", script))
     limits = ResourceRequirements(Limits(memory_bytes=16 << 20), swap_bytes=0)
