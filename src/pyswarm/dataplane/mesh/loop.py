@@ -146,8 +146,9 @@ class PollLoop:
     def _run(self) -> None:
         poll, handlers = self._poll.poll, self._handlers
         while not self._is_stopping:
-            timeout = self._run_timers()
-            for fd, event in poll(timeout):
+            events = poll(self._run_timers())
+            self.now = monotonic()  # a timeout that a handler sets must not count the wait
+            for fd, event in events:
                 handler = handlers.get(fd)
                 if handler is not None:  # an earlier event of this round may have removed it
                     try:
