@@ -70,7 +70,7 @@ async def until(
             await trio.sleep(0.02)
 
 
-def free_ports(count: int, host: str = "127.0.0.1") -> list[int]:
+def free_ports(count: int) -> list[int]:
     """Reserve ports until this process exits, for addresses that must be known in advance.
 
     Linux never assigns a bound port as an ephemeral one. A server can still bind it explicitly, if
@@ -80,7 +80,7 @@ def free_ports(count: int, host: str = "127.0.0.1") -> list[int]:
     for _ in range(count):
         held = socket.socket()
         held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        held.bind((host, 0))
+        held.bind(("", 0))  # on all addresses, since every node opens a published port
         ports.append(held.getsockname()[1])
         if sys.platform == "linux":
             held.detach()  # closed when the process exits

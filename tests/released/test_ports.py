@@ -88,7 +88,7 @@ def processes() -> ProcessExecutor:
 @pytest.mark.parametrize("make", [processes, OldExecutor])
 async def test_published_port_reaches_a_task_that_uses_the_port_variable(make: Any) -> None:
     """The port answers on every node, wherever the task runs."""
-    [port] = free_ports(1, HOSTS[0])
+    [port] = free_ports(1)
     async with (
         Cluster.init(
             network=TlsNetwork(), listen_addr=f"{HOSTS[0]}:0", executor=make(), name="one"
@@ -110,7 +110,7 @@ async def test_published_port_reaches_a_task_that_uses_the_port_variable(make: A
 
 async def test_task_listening_on_the_published_port_eventually_binds_it() -> None:
     """This works even if the node has already opened that port."""
-    [port] = free_ports(1, HOSTS[0])
+    [port] = free_ports(1)
     fixed = PROGRAM.replace('int(os.environ["PYSWARM_PORT_80_TCP"])', str(port))
     images = {"web": Image(entrypoint=(sys.executable, "-c", fixed))}
     async with Cluster.init(

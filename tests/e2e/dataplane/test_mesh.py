@@ -58,7 +58,7 @@ async def ask_until(host: str, port: int, answer: Any = None) -> bytes:
 
 @pytest.mark.long
 async def test_three_replicas_share_one_published_port_on_one_host() -> None:
-    [port] = free_ports(1, "127.0.0.31")
+    [port] = free_ports(1)
     executor = ProcessExecutor(images={"web": Image(entrypoint=("python3", "-c", SERVER))})
     async with Cluster.init(
         network=TlsNetwork(), listen_addr="127.0.0.31:0", executor=executor
@@ -73,7 +73,7 @@ async def test_three_replicas_share_one_published_port_on_one_host() -> None:
 
 async def test_replicas_with_their_own_addresses_share_the_target_port() -> None:
     """All replicas listen on the target port, each on a different address."""
-    port, target = free_ports(2, "127.0.0.37")
+    port, target = free_ports(2)
     program = SERVER.replace('"", int(os.environ["PYSWARM_PORT_80_TCP"])', f"ADDR, {target}")
     program = program.replace("ADDR", 'os.environ["PYSWARM_LISTEN_ADDR"]')
     executor = ProcessExecutor(images={"web": Image(entrypoint=("python3", "-c", program))})
@@ -91,7 +91,7 @@ async def test_replicas_with_their_own_addresses_share_the_target_port() -> None
 
 
 async def test_task_is_given_a_free_port_if_its_target_port_is_taken() -> None:
-    port, target = free_ports(2, "127.0.0.38")
+    port, target = free_ports(2)
     program = SERVER.replace('int(os.environ["PYSWARM_PORT_80_TCP"])', str(target))
     executor = ProcessExecutor(images={"web": Image(entrypoint=("python3", "-c", program))})
     async with Cluster.init(
@@ -120,7 +120,7 @@ async def echo(task: TaskContext) -> None:
 
 
 async def test_published_port_reaches_function_tasks() -> None:
-    [port] = free_ports(1, "127.0.0.32")
+    [port] = free_ports(1)
     executor = CallableExecutor({"echo": echo})
     async with Cluster.init(
         network=TlsNetwork(), listen_addr="127.0.0.32:0", executor=executor
@@ -156,7 +156,7 @@ async def ask_large(host: str, port: int, said: bytes) -> bytes:
 @pytest.mark.long
 async def test_a_port_answers_on_nodes_without_a_task() -> None:
     hosts = ["127.0.0.33", "127.0.0.34", "127.0.0.35"]
-    [port] = free_ports(1, hosts[0])
+    [port] = free_ports(1)
 
     def options(host: str) -> dict[str, Any]:
         executor = CallableExecutor({"echo": echo})
@@ -190,7 +190,7 @@ TODAYS, *RELEASED = versions("examples/routing_mesh.py")
 )
 @pytest.mark.long
 def test_example_serves_one_port_on_ten_nodes(example: Path) -> None:
-    [port] = free_ports(1, "127.0.1.1")
+    [port] = free_ports(1)
     done = subprocess.run(
         [sys.executable, str(example), "--port", str(port)],
         capture_output=True,
@@ -207,7 +207,7 @@ def test_example_serves_one_port_on_ten_nodes(example: Path) -> None:
 @pytest.mark.long
 @pytest.mark.skipif(not HAS_CLI, reason=NEEDS_CLI)
 def test_port_published_by_the_docker_cli_reaches_every_replica() -> None:
-    port, own = free_ports(2, "127.0.0.36")
+    port, own = free_ports(2)
     with opened() as cli:
         at = f"127.0.0.36:{own}"
         cli("n1", f"swarm init --listen-addr {at} --advertise-addr {at}")

@@ -45,7 +45,7 @@ async def talker(task: TaskContext) -> None:
 @asynccontextmanager
 async def served() -> AsyncIterator[tuple[str, int]]:
     """Yield the address at which one node forwards to a task on another node."""
-    [port] = free_ports(1, HOSTS[0])
+    [port] = free_ports(1)
 
     def options(host: str) -> dict[str, Any]:
         executor = CallableExecutor({"talker": talker})

@@ -81,7 +81,7 @@ class Clients:
 @pytest.mark.long
 @pytest.mark.parametrize("order", ["start-first", "stop-first"])
 async def test_no_request_fails_while_a_service_is_updated(order: str) -> None:
-    [port] = free_ports(1, HOSTS[0])
+    [port] = free_ports(1)
     async with two_nodes() as cluster, trio.open_nursery() as nursery:
         service = await cluster.services.create(
             "web",
@@ -103,7 +103,7 @@ async def test_no_request_fails_while_a_service_is_updated(order: str) -> None:
 
 
 async def test_changed_port_is_served_and_the_old_one_is_released() -> None:
-    old, new = free_ports(2, HOSTS[0])
+    old, new = free_ports(2)
     async with two_nodes() as cluster:
         service = await cluster.services.create(
             "web", image="web", ports=[f"{old}:80"], env={"V": "1"}
@@ -115,7 +115,7 @@ async def test_changed_port_is_served_and_the_old_one_is_released() -> None:
 
 
 async def test_the_mesh_outlives_the_last_published_service() -> None:
-    [port] = free_ports(1, HOSTS[0])
+    [port] = free_ports(1)
     async with two_nodes() as cluster:
         for version in ("1", "2"):
             service = await cluster.services.create(
@@ -128,7 +128,7 @@ async def test_the_mesh_outlives_the_last_published_service() -> None:
 
 @pytest.mark.long
 async def test_published_ports_work_after_force_new_cluster() -> None:
-    [port] = free_ports(1, HOSTS[0])
+    [port] = free_ports(1)
     state = MemoryDirectory()
     async with Cluster.init(**options(HOSTS[0], state_dir=state)) as cluster:
         await cluster.services.create("web", image="web", ports=[f"{port}:80"], env={"V": "1"})
@@ -143,7 +143,7 @@ async def test_published_ports_work_after_force_new_cluster() -> None:
 
 
 async def test_no_request_fails_while_a_node_is_drained() -> None:
-    [port] = free_ports(1, HOSTS[0])
+    [port] = free_ports(1)
     async with two_nodes() as cluster, trio.open_nursery() as nursery:
         service = await cluster.services.create(
             "web", image="web", replicas=2, ports=[f"{port}:80"], env={"V": "1"}
@@ -175,7 +175,7 @@ async def names(task: TaskContext) -> None:
 
 
 async def test_udp_flow_moves_off_a_removed_task() -> None:
-    [port] = free_ports(1, HOSTS[0])
+    [port] = free_ports(1)
     async with two_nodes() as cluster:
         service = await cluster.services.create(
             "dns", image="names", ports=[f"{port}:53/udp"], env={"V": "1"}
@@ -213,7 +213,7 @@ class CountingExecutor(CallableExecutor):
 
 
 async def test_concurrent_clients_share_task_address_lookups() -> None:
-    [port] = free_ports(1, HOSTS[0])
+    [port] = free_ports(1)
     executor = CountingExecutor({"web": web})
     async with Cluster.init(**options(HOSTS[0], executor=executor)) as cluster:
         await cluster.services.create("web", image="web", ports=[f"{port}:80"], env={"V": "1"})
@@ -231,7 +231,7 @@ async def test_concurrent_clients_share_task_address_lookups() -> None:
 
 @pytest.mark.long
 async def test_port_in_use_is_reported_and_served_by_other_nodes() -> None:
-    [port] = free_ports(1, HOSTS[0])
+    [port] = free_ports(1)
     seen: list[tuple[str, str]] = []
 
     class Listening(Counters):
@@ -266,7 +266,7 @@ async def first_words(task: TaskContext) -> None:
 
 
 async def test_task_receives_the_client_address_on_request() -> None:
-    [port] = free_ports(1, HOSTS[0])
+    [port] = free_ports(1)
     async with two_nodes() as cluster:
         await cluster.services.create(
             "told",

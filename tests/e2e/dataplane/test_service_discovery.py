@@ -60,7 +60,7 @@ def options(host: str) -> dict[str, Any]:
 async def with_db(host: str) -> AsyncIterator[tuple[Cluster, str, int]]:
     """Yield a swarm with a service ``db`` on the network ``back``, its task's name, and its
     port."""
-    [port] = free_ports(1, host)
+    [port] = free_ports(1)
     async with Cluster.init(**options(host)) as cluster:
         await cluster.networks.create("back")
         db = await cluster.services.create(
@@ -92,7 +92,7 @@ async def test_task_finds_another_service_by_name() -> None:
 async def test_a_task_finds_another_on_another_node() -> None:
     """Its program listens at its own address, so that both nodes can be on one host."""
     here, there = "127.0.0.62", "127.0.0.63"
-    [port] = free_ports(1, here)
+    [port] = free_ports(1)
     async with Cluster.init(**options(here)) as cluster:
         token = await cluster.join_token("worker")
         async with Cluster.join([cluster.addr], token, **options(there)) as other:

@@ -89,7 +89,7 @@ PAGES = [
 
 async def test_browser_requests_over_tcp_are_rejected(tmp_path: Path) -> None:
     address = "127.0.0.77"
-    (port,) = free_ports(1, address)
+    (port,) = free_ports(1)
     async with hosted(tmp_path) as one, trio.open_nursery() as nursery:
         await nursery.start(serve, one, [f"tcp://{address}:{port}"])
         async with await trio.open_tcp_stream(address, port) as stream:

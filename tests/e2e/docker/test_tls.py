@@ -91,7 +91,7 @@ async def served(host, pki):
     files = tls.TlsFiles(
         ca=pki / "ca/cert.pem", certificate=pki / "server/cert.pem", key=pki / "server/key.pem"
     )
-    ports = free_ports(2, "127.0.0.1")
+    ports = free_ports(2)
     full, limited = ([f"tcp://127.0.0.1:{port}"] for port in ports)
     options = {"read_only_addresses": limited, "tls": tls.verifying_context(files)}
     async with trio.open_nursery() as nursery:
@@ -194,7 +194,7 @@ async def test_idle_clients_do_not_block_others_and_are_dropped(tmp_path, pki, m
 
 
 async def test_read_only_port_without_tls_rejects_only_browser_requests(tmp_path):
-    [port] = free_ports(1, "127.0.0.1")
+    [port] = free_ports(1)
     addresses = [f"tcp://127.0.0.1:{port}"]
     async with hosted(tmp_path / "a") as host, trio.open_nursery() as nursery:
         await nursery.start(partial(server.serve, host, [], read_only_addresses=addresses))
@@ -236,7 +236,7 @@ def test_unusable_options_are_refused_before_anything_runs(tmp_path, pki):
 @pytest.mark.long
 @pytest.mark.skipif(not HAS_CLI, reason=NEEDS_CLI)
 async def test_the_docker_cli_runs_a_command_in_a_task(tmp_path, pki):
-    [port] = free_ports(1, "127.0.0.1")
+    [port] = free_ports(1)
     address = f"tcp://127.0.0.1:{port}"
     env = {"PATH": os.environ["PATH"], "DOCKER_HOST": address, "DOCKER_CONFIG": str(tmp_path)}
 

@@ -16,7 +16,7 @@ from pyswarm.raftnode import RaftNode, run_raft
 from pyswarm.raftnode.addresses import is_wildcard
 from pyswarm.raftnode.transport import MemoryTransport, Receive, TcpTransport
 from pyswarm.storage import MemoryStorage
-from swarms import until
+from swarms import free_ports, until
 
 run = partial(trio.run, clock=MockClock(autojump_threshold=0))
 
@@ -42,14 +42,6 @@ class Group:
         disk = self.disks.setdefault(id, MemoryStorage())
         wire = MemoryTransport(self.hub, at)
         return RaftNode(Words(), disk, wire, id=id, founders=founders, epoch=epoch)
-
-
-async def free_ports(count: int) -> list[int]:
-    listeners = [(await trio.open_tcp_listeners(0, host="127.0.0.1"))[0] for _ in range(count)]
-    ports = [listener.socket.getsockname()[1] for listener in listeners]
-    for listener in listeners:
-        await listener.aclose()
-    return ports
 
 
 async def leader_of(nodes: list[RaftNode]) -> RaftNode:
@@ -111,7 +103,7 @@ async def test_member_on_a_wildcard_address_advertises_a_reachable_one(monkeypat
         receive(node, frames)
 
     monkeypatch.setattr(RaftNode, "receive", listen)
-    ports = await free_ports(3)
+    ports = free_ports(3)
     places = [f"127.0.0.1:{port}" for port in ports]
     founders = {1: places[0], 2: places[1]}
 
@@ -131,7 +123,7 @@ async def test_member_on_a_wildcard_address_advertises_a_reachable_one(monkeypat
 
 
 async def test_founders_on_wildcard_addresses_find_each_other_on_one_host(caplog) -> None:
-    ports = await free_ports(3)
+    ports = free_ports(3)
     founders = {id: f"0.0.0.0:{port}" for id, port in enumerate(ports[:2], start=1)}
     wires = [TcpTransport(address) for address in founders.values()]
     one, two = (

@@ -140,7 +140,7 @@ def test_swarm_restarts_from_disk_and_reports_missing_network_features(tmp_path:
 
 
 def example(aliases: list[str]) -> subprocess.CompletedProcess[str]:
-    [port] = free_ports(1, "127.0.1.1")
+    [port] = free_ports(1)
     return subprocess.run(
         [*LIKENESS, str(EXAMPLE), "--port", str(port)],
         env={**os.environ, "ALIASES": " ".join(aliases)},
