@@ -3,48 +3,138 @@
 from __future__ import annotations
 
 import socket
-from threading import Event
+from contextlib import ExitStack
+from queue import SimpleQueue
 from types import SimpleNamespace
 
 import pytest
 
+from pyswarm.dataplane.mesh import udp_proxy
 from pyswarm.dataplane.mesh.loop import PollLoop
-from pyswarm.dataplane.mesh.udp_proxy import UdpProxy
 from pyswarm.network import Forward, Port, Target
 
 WAIT_S = 30.0
 
 
-def test_a_task_that_ends_before_it_is_found_gets_no_flow() -> None:
-    asked: list = []
-    loop, there = PollLoop("test"), Event()
-    callbacks = SimpleNamespace(
-        unreachable_nodes={},
-        is_here=lambda target: True,
-        locate=lambda question, found: (asked.append(found), there.set()),
-    )
-    with (
-        socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as task,
-        socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client,
-    ):
-        task.bind(("127.0.0.1", 0))
-        client.bind(("127.0.0.1", 0))
-        number = client.getsockname()[1]
-        proxy = UdpProxy(loop, callbacks, ["127.0.0.2"], Port("udp", number))
-        target = Target("task", "node", "", 53)
-        loop.start()
-        try:
-            loop.post(proxy.use, Forward("id", "dns", 53, (target,)))
-            while not there.wait(0.05):
-                client.sendto(b"question", ("127.0.0.2", number))
-            over = Event()
-            loop.post(proxy.use, Forward("id", "dns", 53))
-            loop.post(asked[0], task.getsockname())
-            loop.post(over.set)
-            assert over.wait(WAIT_S)
-            task.settimeout(0.1)
-            with pytest.raises(TimeoutError):
-                task.recv(100)
-        finally:
-            loop.post(proxy.close)
-            loop.stop()
+class PublishedPort:
+    """A proxy with real sockets. The test moves its clock and answers its lookups of tasks."""
+
+    def __init__(self, client, task, monkeypatch):
+        self.client, self.task, self.now, self.lookups = client, task, 0.0, SimpleQueue()
+        monkeypatch.setattr("pyswarm.dataplane.mesh.loop.monotonic", lambda: self.now)
+        self.loop = PollLoop("test")
+        callbacks = SimpleNamespace(
+            unreachable_nodes={},
+            is_here=lambda target: True,
+            locate=lambda request, found: self.lookups.put((request.task_id, found)),
+        )
+        self.number = client.getsockname()[1]
+        self.proxy = udp_proxy.UdpProxy(
+            self.loop, callbacks, ["127.0.0.2"], Port("udp", self.number)
+        )
+
+    def settle(self):
+        """Let the loop handle its ready sockets and due timers, which takes two iterations."""
+        for _ in range(2):
+            done = SimpleQueue()
+            self.loop.post(self.loop.at_end_of_turn, lambda done=done: done.put(None))
+            done.get(timeout=WAIT_S)
+
+    def use(self, *task_ids):
+        targets = tuple(Target(id, "node", "", 53) for id in task_ids)
+        self.loop.post(self.proxy.use, Forward("id", "dns", 53, targets))
+        self.settle()
+
+    def send(self, *datagrams):
+        for data in datagrams:
+            self.client.sendto(data, ("127.0.0.2", self.number))
+        self.settle()
+
+    def advance(self, seconds):
+        self.now += seconds
+        self.settle()
+
+    def answer_lookup(self, *, listens=True):
+        task_id, found = self.lookups.get(timeout=WAIT_S)
+        self.loop.post(found, self.task.getsockname() if listens else None)
+        self.settle()
+        return task_id
+
+
+@pytest.fixture
+def port(monkeypatch):
+    with ExitStack() as stack:
+        sockets = [stack.enter_context(socket.socket(type=socket.SOCK_DGRAM)) for _ in range(2)]
+        for sock in sockets:
+            sock.bind(("127.0.0.1", 0))
+            sock.settimeout(WAIT_S)
+        port = PublishedPort(*sockets, monkeypatch)
+        port.loop.start()
+        yield port
+        port.loop.post(port.proxy.close)
+        port.loop.stop()
+
+
+def test_a_task_that_ends_before_it_is_found_gets_no_flow(port):
+    port.use("old")
+    port.send(b"question")
+    port.use()
+    port.answer_lookup()
+    port.task.settimeout(0.1)
+    with pytest.raises(TimeoutError):
+        port.task.recv(100)
+
+
+def test_first_burst_of_a_client_arrives_whole_and_in_order(port):
+    burst = [b"%d" % number for number in range(50)]
+    port.use("a")
+    port.send(*burst)
+    port.answer_lookup()
+    assert [port.task.recv(100) for _ in burst] == burst
+
+
+def test_datagram_goes_to_another_task_if_the_first_refuses(port):
+    port.use("a", "b")
+    port.send(b"question")
+    refusing, accepting = port.answer_lookup(listens=False), port.answer_lookup()
+    assert port.task.recv(100) == b"question"
+    assert [port.proxy.balancer.connections(id) for id in (refusing, accepting)] == [0, 1]
+
+
+@pytest.mark.parametrize(("seconds", "first"), [(9, b"early"), (11, b"late")])
+def test_datagram_waits_ten_seconds_for_a_task(port, seconds, first):
+    port.use()
+    port.send(b"early")
+    port.advance(seconds)
+    port.use("new")
+    port.send(b"late")
+    port.advance(0.1)
+    port.answer_lookup()
+    assert port.task.recv(100) == first
+
+
+def test_stopping_task_can_still_answer(port):
+    port.use("old")
+    port.send(b"question")
+    port.answer_lookup()
+    _, proxy_address = port.task.recvfrom(100)
+    port.use("new")
+    port.task.sendto(b"answer", proxy_address)
+    assert port.client.recv(100) == b"answer"
+    port.send(b"next")
+    assert port.answer_lookup() == "new"
+    port.advance(udp_proxy.LATE_ANSWER_S)
+    assert port.proxy.balancer.connections("old") == 0
+
+
+def test_queued_bytes_are_limited_and_freed(port, monkeypatch):
+    monkeypatch.setattr(udp_proxy, "QUEUED_BYTES_MAX", 10)
+    port.use()
+    port.send(b"expires")
+    port.advance(11)
+    for task_id in "ab":
+        port.use(task_id)
+        port.send(b"queued", b"dropped")
+        port.answer_lookup()
+        port.send(b"direct")
+        assert [port.task.recv(100), port.task.recv(100)] == [b"queued", b"direct"]

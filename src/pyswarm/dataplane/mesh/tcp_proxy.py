@@ -11,22 +11,14 @@ from collections.abc import Sequence
 from typing import ClassVar
 
 from pyswarm.dataplane.mesh.loop import IN, PollLoop
-from pyswarm.dataplane.mesh.proxy import (
-    AVOID_REFUSED_S,
-    AVOID_UNREACHABLE_S,
-    RETRY_S,
-    Proxy,
-    ProxyCallbacks,
-)
+from pyswarm.dataplane.mesh.proxy import Proxy, ProxyCallbacks
 from pyswarm.dataplane.mesh.relay import SWEEP_S, Relay, RelayEnd
 from pyswarm.dataplane.mesh.sockets import SocketAddress, connect, disable_buffering
-from pyswarm.dataplane.mesh.tunnel import StreamRequest, TunnelStream
+from pyswarm.dataplane.mesh.task_search import TaskSearch
+from pyswarm.dataplane.mesh.tunnel import StreamRequest
 from pyswarm.ioutil import fork
-from pyswarm.network import Port, Target
+from pyswarm.network import Port
 from pyswarm.network.proxy_protocol import proxy_header
-
-TASK_WAIT_S = 10.0
-"""How long a client waits for a task: a task that has just started may not listen yet."""
 
 ACCEPTS_PER_EVENT = 64  # clients accepted before other sockets get their turn
 
@@ -137,43 +129,25 @@ class TcpProxy(Proxy):
             self.loop.call_later(SWEEP_S, self._sweep)
 
 
-class PendingClient:
-    """One client that waits for a task. Tasks are tried in turn until one accepts."""
+class PendingClient(TaskSearch[TcpProxy]):
+    """One connection that waits for a task."""
 
-    __slots__ = ("client", "deadline", "proxy", "target", "tried")
+    __slots__ = ("client",)
 
     def __init__(self, proxy: TcpProxy, client: socket.socket) -> None:
-        self.proxy: TcpProxy = proxy
+        super().__init__(proxy)
         self.client: socket.socket = client
-        self.deadline: float = proxy.loop.now + TASK_WAIT_S
-        self.tried: dict[str, None] = {}
-        self.target: Target | None = None
-
-    def begin(self) -> None:
-        """Try the next task; after all of them, pause and start over."""
-        proxy = self.proxy
-        target = self.target = proxy.balancer.choose(self.tried, proxy.loop.now)
-        if target is None:
-            if proxy.loop.now > self.deadline or proxy.is_closed:
-                self.give_up()
-            else:
-                self.tried.clear()
-                proxy.loop.call_later(RETRY_S, self.begin)
-        elif not proxy.callbacks.is_here(target):
-            proxy.callbacks.ask(
-                target, StreamRequest(target.task_id, target.port), self._on_answered
-            )
-        elif (address := proxy.places.get(target.task_id)) is not None:
-            connect(proxy.loop, address, self._on_connected)
-        else:
-            proxy.callbacks.locate(StreamRequest(target.task_id, target.port), self._on_located)
 
     def give_up(self) -> None:
         """Close the client's connection, since no task accepts it."""
         self.proxy.remove_pending(self)
         self.client.close()
 
-    # -- a task of this node
+    def _connect_locally(self, request: StreamRequest) -> None:
+        if (address := self.proxy.places.get(request.task_id)) is not None:
+            connect(self.proxy.loop, address, self._on_connected)
+        else:
+            self.proxy.callbacks.locate(request, self._on_located)
 
     def _on_located(self, address: SocketAddress | None) -> None:
         assert self.target is not None
@@ -191,24 +165,9 @@ class PendingClient:
         else:
             self._join(RelayEnd(self.proxy.loop, task))
 
-    # -- a task of another node
-
-    def _on_answered(self, stream: TunnelStream | None, is_reached: bool) -> None:
-        assert self.target is not None
-        if stream is not None:
-            self._join(stream)
-            return
-        if not is_reached:
-            self.proxy.balancer.cool_down_node(
-                self.target.node_id, self.proxy.loop.now + AVOID_UNREACHABLE_S
-            )
-        self._on_refused()
-
-    # -- both cases
-
     def _join(self, task: RelayEnd) -> None:
         """Join the client and its task."""
-        target, self.target = self.target, None
+        target = self.target
         assert target is not None
         self.proxy.remove_pending(self)
         disable_buffering(self.client)
@@ -219,11 +178,3 @@ class PendingClient:
             except OSError:
                 pass  # the client has gone already: the relay will notice
         self.proxy.join(RelayEnd(self.proxy.loop, self.client), task, target.task_id, header)
-
-    def _on_refused(self) -> None:
-        target, self.target = self.target, None
-        assert target is not None
-        self.proxy.balancer.rest(target.task_id, self.proxy.loop.now + AVOID_REFUSED_S)
-        self.proxy.balancer.ended(target.task_id)
-        self.tried[target.task_id] = None
-        self.begin()

@@ -17,8 +17,9 @@ from typing import ClassVar
 from pyswarm.dataplane.mesh.loop import IN, PollLoop
 from pyswarm.dataplane.mesh.proxy import AVOID_UNREACHABLE_S, Proxy, ProxyCallbacks
 from pyswarm.dataplane.mesh.sockets import SocketAddress, open_socket
+from pyswarm.dataplane.mesh.task_search import TaskSearch
 from pyswarm.dataplane.mesh.tunnel import StreamRequest, TunnelStream
-from pyswarm.network import Port, Target
+from pyswarm.network import Port
 from pyswarm.network.proxy_protocol import Address, proxy_header
 
 FLOW_IDLE_S = 60.0
@@ -28,38 +29,15 @@ FLOWS_MAX = 16_384  # the most flows of one port; a new flow evicts the least re
 SWEEP_S = 5.0  # the interval between searches for idle flows
 DATAGRAMS_PER_EVENT = 64  # datagrams read from one socket before others get their turn
 
-QUEUED_MAX = 16
-"""Datagrams of a client that are queued until its task is found; more are dropped, which UDP
-allows."""
+QUEUED_MAX = 256
+"""The most datagrams of one client that are queued until its task is found. They are then sent at
+once, and a socket's default buffer holds no more."""
 
+QUEUED_BYTES_MAX = 8 * 1024 * 1024  # the limit for the queues of all clients of one port
+WAITING_MAX = 256  # the most clients that keep trying while no task accepts them
+LATE_ANSWER_S = 5.0  # how long the answers of a stopping task are still forwarded
 
-class Flow:
-    """One client and its task. ``send`` queues datagrams until the task is found."""
-
-    __slots__ = ("close", "has_ended", "last_active_at", "queued", "send", "target")
-
-    def __init__(self, target: Target, at: float) -> None:
-        self.target: Target = target
-        self.last_active_at: float = at
-        self.has_ended: bool = False
-        self.queued: list[bytes] = []
-        self.send: Callable[[bytes], None] = self._enqueue
-        self.close: Callable[[], None] = lambda: None
-
-    def _enqueue(self, data: bytes) -> None:
-        if len(self.queued) < QUEUED_MAX:
-            self.queued.append(data)
-
-    def found(self, send: Callable[[bytes], None], close: Callable[[], None]) -> None:
-        """Set the functions that send to the task and close that connection, and send the queued
-        datagrams. If the flow has ended meanwhile, only call ``close``."""
-        if self.has_ended:
-            close()
-            return
-        self.send, self.close = send, close
-        early, self.queued = self.queued, []
-        for data in early:
-            send(data)
+FlowKey = tuple[socket.socket, Address]  # the port's socket, and the client's address
 
 
 class UdpProxy(Proxy):
@@ -77,19 +55,27 @@ class UdpProxy(Proxy):
         is_published: bool = True,
     ) -> None:
         super().__init__(loop, callbacks, hosts, port, is_published=is_published)
-        self.flows: dict[tuple[socket.socket, Address], Flow] = {}
+        self.flows: dict[FlowKey, Flow] = {}
+        self.waiting: set[Flow] = set()  # flows that every task has refused so far
+        self.draining: set[Flow] = set()  # flows of stopping tasks, which only forward answers
+        self.task_ids: set[str] = set()
+        self.queued_bytes: int = 0
         loop.call_later(SWEEP_S, self._sweep)
 
     def close(self) -> None:
         """Close the port and end all flows at once, since UDP has no end of a connection."""
-        self._keep_only(set())
+        for flow in [*self.flows.values(), *self.draining]:
+            flow.give_up()
         super().close()
 
     end = close
 
     def _keep_only(self, task_ids: set[str]) -> None:
-        for key in [key for key, flow in self.flows.items() if flow.target.task_id not in task_ids]:
-            self._drop(key)
+        self.task_ids = task_ids
+        for key, flow in list(self.flows.items()):
+            if flow.task_id and flow.task_id not in task_ids:
+                self.draining.add(self.flows.pop(key))
+                self.loop.call_later(LATE_ANSWER_S, flow.give_up)
 
     def _serve(self, listener: socket.socket) -> None:
         self.loop.watch(listener.fileno(), IN, partial(self._receive, listener))
@@ -102,78 +88,114 @@ class UdpProxy(Proxy):
                 data, client = sock.recvfrom(65_535)
             except OSError:
                 return
-            flow = self.flows.get((sock, client)) or self._start_flow(sock, client)
-            if flow is not None:
+            if (flow := self.flows.get((sock, client))) is None:
+                self._start_flow(sock, client, data)
+            else:
                 flow.last_active_at = self.loop.now
                 flow.send(data)
 
-    def _start_flow(self, sock: socket.socket, client: Address) -> Flow | None:
-        target = self.balancer.choose(now=self.loop.now)
-        if target is None:
-            return None
+    def _start_flow(self, sock: socket.socket, client: Address, data: bytes) -> None:
         if len(self.flows) >= FLOWS_MAX:
-            self._drop(min(self.flows, key=lambda key: self.flows[key].last_active_at))
-        flow = self.flows[sock, client] = Flow(target, self.loop.now)
-        if self.forward.proxy_protocol:
-            flow.send(proxy_header(client, sock.getsockname(), datagram=True))
-        request = StreamRequest(target.task_id, target.port, "udp")
-
-        def answer(data: bytes) -> None:
-            flow.last_active_at = self.loop.now
-            with suppress(OSError):
-                sock.sendto(data, client)
-
-        def lost() -> None:
-            self.balancer.rest(target.task_id, self.loop.now + AVOID_UNREACHABLE_S)
-            if self.flows.get((sock, client)) is flow:
-                self._drop((sock, client))
-
-        def answered(stream: TunnelStream | None, is_reached: bool) -> None:
-            if stream is None:
-                if not is_reached:
-                    self.balancer.cool_down_node(
-                        target.node_id, self.loop.now + AVOID_UNREACHABLE_S
-                    )
-                lost()
-                return
-            stream.on_datagram, stream.on_lost = answer, lost
-            flow.found(stream.send_datagram, stream.drop)
-
-        if self.callbacks.is_here(target):
-            self.callbacks.locate(
-                request, lambda address: self._on_located(address, flow, answer, lost)
-            )
-        else:
-            self.callbacks.ask(target, request, answered)
-        return flow
-
-    def _on_located(
-        self,
-        address: SocketAddress | None,
-        flow: Flow,
-        answer: Callable[[bytes], None],
-        lost: Callable[[], None],
-    ) -> None:
-        send_and_close = (
-            connect_datagrams(self.loop, address, answer) if address is not None else None
-        )
-        if send_and_close is None:
-            lost()
-        else:
-            flow.found(*send_and_close)
-
-    def _drop(self, key: tuple[socket.socket, Address]) -> None:
-        flow = self.flows.pop(key)
-        self.balancer.ended(flow.target.task_id)
-        flow.has_ended = True
-        flow.close()
+            min(self.flows.values(), key=lambda flow: flow.last_active_at).give_up()
+        flow = self.flows[sock, client] = Flow(self, (sock, client))
+        flow.send(data)
+        flow.begin()
 
     def _sweep(self) -> None:
         cutoff = self.loop.now - FLOW_IDLE_S
-        for key in [key for key, flow in self.flows.items() if flow.last_active_at < cutoff]:
-            self._drop(key)
+        for flow in [flow for flow in self.flows.values() if flow.last_active_at < cutoff]:
+            flow.give_up()
         if not self.is_closed:
             self.loop.call_later(SWEEP_S, self._sweep)
+
+
+class Flow(TaskSearch[UdpProxy]):
+    """One client and its task. ``send`` queues datagrams until the task is found."""
+
+    __slots__ = ("_close", "_has_ended", "_key", "_queued", "last_active_at", "send", "task_id")
+
+    def __init__(self, proxy: UdpProxy, key: FlowKey) -> None:
+        super().__init__(proxy)
+        self.task_id: str = ""  # set once a task has accepted the client
+        self.last_active_at: float = proxy.loop.now
+        self.send: Callable[[bytes], None] = self._enqueue
+        self._key = key
+        self._has_ended = False
+        self._queued: list[bytes] = []
+        self._close: Callable[[], None] | None = None
+
+    def begin(self) -> None:
+        """Try the next task, unless the flow has ended meanwhile."""
+        if not self._has_ended:
+            super().begin()
+
+    def give_up(self) -> None:
+        """End the flow. The client's next datagram starts another."""
+        if self._has_ended:
+            return
+        self._has_ended = True
+        self._stop_waiting()
+        if self in self.proxy.draining:
+            self.proxy.draining.remove(self)
+        else:
+            del self.proxy.flows[self._key]
+        if self._close is not None:
+            self.proxy.balancer.ended(self.task_id)
+            self._close()
+
+    def _enqueue(self, data: bytes) -> None:
+        total = self.proxy.queued_bytes + len(data)
+        if len(self._queued) < QUEUED_MAX and total <= QUEUED_BYTES_MAX:
+            self.proxy.queued_bytes = total
+            self._queued.append(data)
+
+    def _may_wait(self) -> bool:
+        self.proxy.waiting.add(self)
+        return len(self.proxy.waiting) <= WAITING_MAX and super()._may_wait()
+
+    def _stop_waiting(self) -> list[bytes]:
+        """Release this flow's share of the port's limits, and return its queued datagrams."""
+        queued, self._queued = self._queued, []
+        self.proxy.queued_bytes -= sum(map(len, queued))
+        self.proxy.waiting.discard(self)
+        return queued
+
+    def _connect_locally(self, request: StreamRequest) -> None:
+        self.proxy.callbacks.locate(request, self._on_located)
+
+    def _on_located(self, address: SocketAddress | None) -> None:
+        if address and (opened := connect_datagrams(self.proxy.loop, address, self._answer)):
+            self._on_connected(*opened)
+        else:
+            self._on_refused()
+
+    def _join(self, task: TunnelStream) -> None:
+        task.on_datagram, task.on_lost = self._answer, self._on_lost
+        self._on_connected(task.send_datagram, task.drop)
+
+    def _on_connected(self, send: Callable[[bytes], None], close: Callable[[], None]) -> None:
+        assert self.target is not None
+        if self._has_ended or self.target.task_id not in self.proxy.task_ids:
+            close()
+            self._on_refused()
+            return
+        self.task_id, self.send, self._close = self.target.task_id, send, close
+        if self.proxy.forward.proxy_protocol:
+            sock, client = self._key
+            with suppress(OSError):  # the port may have been closed for a task to bind it
+                send(proxy_header(client, sock.getsockname(), datagram=True))
+        for data in self._stop_waiting():
+            send(data)
+
+    def _answer(self, data: bytes) -> None:
+        sock, client = self._key
+        self.last_active_at = self.proxy.loop.now
+        with suppress(OSError):
+            sock.sendto(data, client)
+
+    def _on_lost(self) -> None:
+        self.proxy.balancer.rest(self.task_id, self.proxy.loop.now + AVOID_UNREACHABLE_S)
+        self.give_up()
 
 
 def connect_datagrams(
