@@ -12,6 +12,7 @@ import pytest
 from pyswarm.dataplane.mesh import udp_proxy
 from pyswarm.dataplane.mesh.loop import PollLoop
 from pyswarm.network import Forward, Port, Target
+from pyswarm.network.proxy_protocol import proxy_header
 
 WAIT_S = 30.0
 
@@ -40,9 +41,9 @@ class PublishedPort:
             self.loop.post(self.loop.at_end_of_turn, lambda done=done: done.put(None))
             done.get(timeout=WAIT_S)
 
-    def use(self, *task_ids):
+    def use(self, *task_ids, **options):
         targets = tuple(Target(id, "node", "", 53) for id in task_ids)
-        self.loop.post(self.proxy.use, Forward("id", "dns", 53, targets))
+        self.loop.post(self.proxy.use, Forward("id", "dns", 53, targets, **options))
         self.settle()
 
     def send(self, *datagrams):
@@ -138,3 +139,26 @@ def test_queued_bytes_are_limited_and_freed(port, monkeypatch):
         port.answer_lookup()
         port.send(b"direct")
         assert [port.task.recv(100), port.task.recv(100)] == [b"queued", b"direct"]
+
+
+def test_proxy_header_is_sent_once_to_the_task_that_accepts(port):
+    port.use("a", "b", proxy_protocol=True)
+    port.send(b"question")
+    port.answer_lookup(listens=False)
+    port.answer_lookup()
+    header = proxy_header(port.client.getsockname(), ("127.0.0.2", port.number), datagram=True)
+    assert [port.task.recv(100), port.task.recv(100)] == [header, b"question"]
+
+
+def test_clients_beyond_the_limit_do_not_wait_for_a_task(port, monkeypatch):
+    monkeypatch.setattr(udp_proxy, "WAITING_MAX", 1)
+    port.use()
+    port.send(b"waits")
+    with socket.socket(type=socket.SOCK_DGRAM) as other:
+        other.sendto(b"dropped", ("127.0.0.2", port.number))
+    port.settle()
+    port.use("new")
+    port.advance(0.1)
+    port.answer_lookup()
+    assert port.task.recv(100) == b"waits"
+    assert port.lookups.empty()
