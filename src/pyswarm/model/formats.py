@@ -33,7 +33,7 @@ from pyswarm.version import __version__
 
 T = TypeVar("T")
 
-FORMAT = 5  # this version's format; versions that report none have format 1
+FORMAT = 6  # this version's format; versions that report none have format 1
 FORMAT_LABEL = "pyswarm.format"
 VERSION_LABEL = "pyswarm.version"
 UNNUMBERED_VERSION = "0.1.0.dev0"  # what all releases before format 4 report as their version
