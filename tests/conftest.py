@@ -72,6 +72,9 @@ def pytest_configure(config: pytest.Config) -> None:
     )
     config.addinivalue_line("markers", "long: left out by `pytest` without arguments")
     config.addinivalue_line("markers", "alone: needs two cores, so `.ci/run` runs nothing else")
+    config.addinivalue_line(
+        "markers", "release: checks the outside world, so only `.ci/run release` runs it"
+    )
     is_whole_run = config.args_source is pytest.Config.ArgsSource.TESTPATHS
     if is_whole_run and not config.option.markexpr:
         config.option.markexpr = "not long"
