@@ -16,6 +16,8 @@ import tarfile
 import tempfile
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +27,7 @@ from pyswarm.runtime.executors import CallableExecutor
 from pyswarm.runtime.raftnode import RaftNode, run_raft
 from pyswarm.runtime.storage import FileDirectory, Identity
 
+import pyswarm
 from pyswarm import Cluster
 from pyswarm.agent import TaskContext
 from pyswarm.errors import SwarmError
@@ -182,6 +185,28 @@ async def fill_format_3(cluster: Cluster) -> None:
         await service.wait_converged(timeout=WAIT_S)
 
 
+async def fill_format_5(cluster: Cluster) -> None:
+    """A disruption budget, a limit per zone, a rotated secret and a later version of a class."""
+    await cluster.services.create(
+        "guarded", image="reader", replicas=0, max_unavailable=1, max_replicas_per={"zone": 2}
+    )
+    await cluster.secrets.create("token", b"first")
+    await cluster.secrets.rotate("token", b"second")
+    await cluster.objects(quota_class()).create("one", quota_class()(size_gb=2.0))
+
+
+@cache
+def quota_class() -> Any:
+    """Return a class with a version, which releases before format 5 cannot define."""
+
+    @pyswarm.kind("Quota", version=2, upgrade=lambda stored, version: stored)
+    @dataclass
+    class Quota:
+        size_gb: float
+
+    return Quota
+
+
 async def swarm(directory: Path) -> dict[str, Any]:
     """A manager with a log, a snapshot, a worker and a held lock; and a backup of it."""
     known: dict[str, Any] = {}
@@ -206,6 +231,8 @@ async def swarm(directory: Path) -> dict[str, Any]:
             await fill_format_2(manager)
         if hasattr(Cluster, "objects"):
             await fill_format_3(manager)
+        if hasattr(Cluster, "health"):
+            await fill_format_5(manager)
         await manager.backup(directory / "backup")
         known["swarm"] = await facts(manager)
         with suppress(SwarmError):  # the lock cannot be released after the crash
