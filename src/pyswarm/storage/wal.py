@@ -5,8 +5,9 @@ replaced atomically: a segment becomes valid when the manifest names it, and is 
 the manifest no longer does. So a crash leaves either the old or the new set of segments, plus
 unused files, which are removed later.
 
-Reading changes nothing. The first write after opening removes a torn tail, if there is one, and
-begins a new segment: a later run never appends to an existing file.
+Reading changes nothing. The first write after opening removes what a crash has left after the last
+record, a torn tail or unused space, and begins a new segment: a later run never appends to an
+existing file.
 
 Once the log is open, all of this runs on the disk's thread.
 """
@@ -148,7 +149,7 @@ class WriteAheadLog:
         self.terms: TermRuns = TermRuns()
         self.entries: list[Entry] = []
         self.notes: list[str] = []
-        self.torn: tuple[str, int] | None = None
+        self.tails: dict[str, int] = {}  # where the records end in each segment that was not closed
         self.leftovers: list[str] = []
         self.has_manifest: bool = False
         self.fd: int = -1
@@ -229,8 +230,9 @@ class WriteAheadLog:
         is_short = len(data) < self.segment_bytes and any(data[-TRAILER_BYTES:])
         if scan.torn and is_short and not header.reserved:
             raise cut_short(name, scan.end)
+        if scan.torn or len(data) > scan.end + TRAILER_BYTES:
+            self.tails[name] = scan.end
         if scan.torn:
-            self.torn = (name, scan.end)
             self.notes.append(f"{name}: {scan.torn} at byte {scan.end} is truncated")
         if not scan.records:
             raise damaged(name, HEADER_BYTES, "it does not begin with a state")
@@ -434,7 +436,7 @@ class WriteAheadLog:
 
     def prepare_directory(self) -> None:
         """Prepare the directory before the first write of a run."""
-        self.cut_torn_tail()
+        self.cut_tails()
         if not self.has_manifest:
             self.files.make_directory(self.directory)
             self.write_manifest(1, 0)
@@ -449,21 +451,19 @@ class WriteAheadLog:
         crc = crc32(data).to_bytes(4, "little")
         replace_file(self.files, self.directory / MANIFEST, data + crc)
 
-    def cut_torn_tail(self) -> None:
-        """Replace the data after the last complete group of a segment by a trailer."""
-        if self.torn is None:
-            return
-        name, end = self.torn
-        fd = self.files.open(self.directory / name)
-        try:
-            # The trailer comes first: a short file without a trailer would be refused after a
-            # crash.
-            self.files.write(fd, bytes(TRAILER_BYTES), end, sync=True)
-            self.files.truncate(fd, end + TRAILER_BYTES)
-            self.files.sync(fd)
-        finally:
-            self.files.close(fd)
-        self.torn = None
+    def cut_tails(self) -> None:
+        """Replace the data after the last complete group of each unclosed segment by a trailer."""
+        for name, end in list(self.tails.items()):
+            fd = self.files.open(self.directory / name)
+            try:
+                # The trailer comes first: a short file without a trailer would be refused after a
+                # crash.
+                self.files.write(fd, bytes(TRAILER_BYTES), end, sync=True)
+                self.files.truncate(fd, end + TRAILER_BYTES)
+                self.files.sync(fd)
+            finally:
+                self.files.close(fd)
+            del self.tails[name]
 
     def close(self) -> None:
         """End the current segment, and free the space that it did not use."""
@@ -477,12 +477,12 @@ class WriteAheadLog:
         states where the log really ends. (To sync the same file again would prove nothing: Linux
         reports a write error once, and then treats the data as written.)"""
         if self.codec is not None:
-            self.torn = (segment_name(self.codec.header.sequence), self.offset)
+            self.tails[segment_name(self.codec.header.sequence)] = self.offset
             fd, self.fd, self.codec = self.fd, -1, None
             with contextlib.suppress(OSError):
                 self.files.close(fd)
             with contextlib.suppress(OSError):  # the next write tries again
-                self.cut_torn_tail()
+                self.cut_tails()
 
     def roll(self) -> None:
         """Continue in a new segment (under the current data key)."""
@@ -499,7 +499,8 @@ class WriteAheadLog:
                 self.write_manifest(self.segments[keep].sequence, self.segments[-1].sequence)
                 removed, self.segments = self.segments[:keep], self.segments[keep:]
                 for segment in removed:
-                    remove_file(self.files, self.directory / segment_name(segment.sequence))
+                    self.tails.pop(name := segment_name(segment.sequence), None)
+                    remove_file(self.files, self.directory / name)
                 self.files.sync_directory(self.directory)
 
 

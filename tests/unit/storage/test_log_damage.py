@@ -124,6 +124,19 @@ def test_the_log_goes_on_after_a_torn_tail(tmp_path, sealed) -> None:
     log.close()
 
 
+def test_the_unused_space_of_every_crashed_run_is_freed(tmp_path, sealed) -> None:
+    three_groups(tmp_path, sealed)
+    for index in 10, 11:
+        closed = {path: path.read_bytes() for path in (tmp_path / "raft").glob("*.wal")}
+        for path, data in closed.items():
+            path.write_bytes(as_crashed(data))
+        log = Log(tmp_path, sealed=sealed)
+        assert log.recovered.notes == ()
+        log.put(batch(entry(index)))
+        log.close()
+        assert {path: path.read_bytes() for path in closed} == closed
+
+
 def test_a_flipped_bit_in_an_earlier_group_is_damage(tmp_path, sealed) -> None:
     path, ends = three_groups(tmp_path, sealed)
     whole = path.read_bytes()
