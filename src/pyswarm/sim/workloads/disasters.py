@@ -22,6 +22,7 @@ from pyswarm.machine import Effect
 from pyswarm.model import Extension, ExtensionSpec
 from pyswarm.model.requests import CreateObject
 from pyswarm.node import Halted, SendTo
+from pyswarm.node.divergence import DIVERGED
 from pyswarm.node.messages import RaftPacket
 from pyswarm.node.peer_watch import WATCH_EVERY_S
 from pyswarm.node.timekeeping import TOLERANCE_S
@@ -50,6 +51,9 @@ class DisasterWorkload(ReplicaWorkload):
         super().__init__(world, rng)
         self._suspect = ""  # the id of the node with an old disk or a damaged state
         self._is_refused = False  # whether that node has halted because of its disk
+        self._damaged: list[str] = []
+        """The ids of all nodes whose state was damaged. A verdict on a damaged state can arrive
+        after a snapshot has replaced it."""
         self._replicas.root = first_root("root 0")
 
     def start(self) -> None:
@@ -150,6 +154,8 @@ class DisasterWorkload(ReplicaWorkload):
     def _on_halt(self, host: SimulatedHost, halt: Halted) -> None:
         if host.node_id == self._suspect and halt.error is not None:
             self._is_refused = True
+        elif host.node_id in self._damaged and host.disk.refusal == DIVERGED:
+            return
         elif not host.is_stray and not self._was_removed(host):
             super()._on_halt(host, halt)
 
@@ -231,6 +237,7 @@ class DisasterWorkload(ReplicaWorkload):
         world.noted("damaged states", host.name)
         host.machine.store.add_restored("extension", [Extension("damage", ExtensionSpec("Damage"))])
         host.is_damaged, self._suspect, self._is_refused = True, host.node_id, False
+        self._damaged.append(host.node_id)
         yield from pause(world, DAMAGE_FOUND_S, lambda: not host.is_damaged or _is_cured(host))
         if _is_cured(host):
             host.is_damaged = False
