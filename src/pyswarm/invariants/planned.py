@@ -128,6 +128,8 @@ def _check_parallelism(view: Reader, service: Service, change: Change) -> Iterat
     for task in view.tasks_of_service(service.id):
         is_new = task.spec_version == service.spec_version and task.created_at >= status.started_at
         old = view.task(task.replaces) if is_new and task.origin is TaskOrigin.UPDATED else None
+        if old is not None and old.state is TaskState.ORPHANED:
+            continue  # its node was removed, although it may have joined again since
         node = view.node(old.node_id) if old is not None else None
         is_held = (
             node and is_draining(node) and (starts_first(node, service) or paces(node, service))
