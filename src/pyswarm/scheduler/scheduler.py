@@ -220,6 +220,7 @@ class Scheduler(Contention):
                     self.make_due(group)
             if self.policies:
                 self._wake_limited(pending, freed)
+                self._wake_incomplete_gangs(pending)
             if not verdicts.passing:
                 continue
             newly_fits = verdicts.newly_fits or (self.filters and pending.freed != self.freed.end)
@@ -252,6 +253,14 @@ class Scheduler(Contention):
                 self.note_full_labels(group)
                 if group.full != was_full or any(not self.rejected_by(i, group) for i in freed):
                     self.make_due(group)
+
+    def _wake_incomplete_gangs(self, pending: PendingShape) -> None:
+        """Queue the gangs that have lost a task. Their other tasks may have to stop, even if the
+        freed room is of no use, as on a drained node."""
+        for (service_id, *_), group in pending.groups.items():
+            has_shrunk = service_id in self.fewer_tasks and service_id in self.services
+            if has_shrunk and group.policy.is_gang:
+                self.make_due(group)
 
     def _freed_nodes(self) -> Sequence[NodeInfo]:
         """Return the nodes that may have more room than at the last call, if any task waits."""
