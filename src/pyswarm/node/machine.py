@@ -81,6 +81,7 @@ from pyswarm.node.messages import (
     AttachmentRequest,
     ForwardReply,
     ForwardRequest,
+    HasLeader,
     JoinReply,
     JoinRequest,
     LeaveNotice,
@@ -303,6 +304,9 @@ class NodeMachine:
             case ManagerCheck() | ManagerReport():
                 if identity.role is Role.MANAGER and self.manager is not None:
                     self.manager.receive_check(peer, message, self._now)
+            case HasLeader():
+                if identity.role is Role.MANAGER and self.manager is not None:
+                    self.manager.note_distant_leader(self._now)
             case AttachmentRequest(number, attachments):
                 answer = self._forwarder.replier(identity.node_id, addr, number)
                 # A node may only attach its own containers.

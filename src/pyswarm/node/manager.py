@@ -33,7 +33,7 @@ from pyswarm.node.leadership import Leadership
 from pyswarm.node.locks import LockTimers
 from pyswarm.node.member_claims import proves_outdated
 from pyswarm.node.membership import member_context, node_of_member
-from pyswarm.node.messages import ManagerCheck, ManagerReport, RaftPacket
+from pyswarm.node.messages import HasLeader, ManagerCheck, ManagerReport, RaftPacket
 from pyswarm.node.outbox import Outbox
 from pyswarm.node.snapshots import SnapshotRestorer, Snapshots, restore
 from pyswarm.raft import (
@@ -50,7 +50,7 @@ from pyswarm.raft import (
     Replica,
 )
 from pyswarm.raft.log import NORMAL
-from pyswarm.raft.message import Started
+from pyswarm.raft.message import Started, VoteRequest
 from pyswarm.raft.role import LEADER
 from pyswarm.store import Commit, Store
 
@@ -64,6 +64,8 @@ wall-clock reading, and the driver measures the event loop's lag from how late t
 APPLY_BYTES_MAX = 64 * 1024
 """The bytes of log entries that a member applies in one step while it catches up, as after a
 restart. That takes 10 to 20 ms."""
+
+HAS_LEADER_FORMAT = 6
 
 NO_LEADER = (
     "The swarm does not have a leader. It's possible that too few managers are online. "
@@ -137,6 +139,8 @@ class Manager:
         """The wall-clock time of the last message from the leader, or from any member if this
         member leads."""
         self._started_at = self._leader_heard_at = now
+        self._is_current = False  # whether a read has succeeded since it last had no leader
+        self._is_checking = False  # whether such a read is in progress
         self.store: Store = restore(log.snapshot.chunks) if log.snapshot else Store()
         self._raft_config = attrs.evolve(config.raft or RaftConfig(id=1), id=log.member_id)
         if replica_policy(config.description) is not None:
@@ -202,6 +206,21 @@ class Manager:
         if type(message) is Started and self._runs.get(message.from_) != message.run:
             self._runs[message.from_] = message.run
             self.checks.check_now(self._now)
+        elif type(message) is VoteRequest and message.pre and self._hears_leader():
+            self.out.send(peer.node_id, peer.addr, HasLeader())
+
+    def _hears_leader(self) -> bool:
+        """Return whether this member leads or has just heard from its leader, and may say so."""
+        if not self.store.has_swarm or self.store.swarm.format < HAS_LEADER_FORMAT:
+            return False
+        recent_s = self._raft_config.election_timeout_ticks * self.config.tick_s / 2
+        is_heard = self.leader is not None and self._now - self._leader_heard_at <= recent_s
+        return is_heard or self.leadership is not None
+
+    def note_distant_leader(self, now: float) -> None:
+        """Note that another member has a leader, so the silence of the others proves nothing."""
+        if self.replica.leader is None:
+            self._leader_heard_at = now
 
     def receive_check(
         self, peer: ManagerAddress, message: ManagerCheck | ManagerReport, now: float
@@ -360,6 +379,7 @@ class Manager:
                 self._apply(ready)
         if (standing := replica.standing) != self._standing:
             self._standing, self.has_changed = standing, True
+            self._is_current &= replica.leader is not None
             self._sync_leadership()
         elif made_progress and leadership is None:
             self._sync_leadership()  # a new leader becomes active once its first entry is applied
@@ -527,7 +547,7 @@ class Manager:
         if is_timed:
             self.leadership.shorten_leases(self._now)
         self.checks.begin_leading(self.leadership, store, self._now)
-        self.has_changed = True
+        self.has_changed = self._is_current = True
         self.out.observe("leader.elected", term=term)
 
     def resign(self, reason: str) -> None:
@@ -544,6 +564,9 @@ class Manager:
         """Begin new reads; run the leader's next turn, or the next slice of catching up; and run
         the next slice of a snapshot."""
         self._now = now
+        if not (self._is_current or self._is_checking) and self._has_other_leader():
+            self._is_checking = True
+            self.read(self._end_check, now)
         if self._new_read is not None:
             self._begin_read(self._new_read)
         if now >= self.checks.due_at:
@@ -589,6 +612,18 @@ class Manager:
         """Whether this store is certainly up to date: this member leads, and is the only voter."""
         return self.leadership is not None and len(self.replica.configuration.voters) == 1
 
+    @property
+    def is_catching_up(self) -> bool:
+        """Whether this member has found a leader, but may still lack what was committed while it
+        had none. Heartbeats do not tell, so it makes one linearizable read."""
+        return self._has_other_leader() and not self._is_current
+
+    def _has_other_leader(self) -> bool:
+        return self.replica.leader not in (None, self.replica.id)
+
+    def _end_check(self, error: SwarmError | None) -> None:
+        self._is_checking = False
+
     def read(self, done: Callable[[SwarmError | None], None], now: float) -> None:
         """Call ``done`` once the store contains everything that was committed before this call. The
         reads of one step share the read index that :meth:`work` requests."""
@@ -609,6 +644,7 @@ class Manager:
 
     def _end_read(self, number: object, error: SwarmError | None) -> None:
         read = self._reads.pop(number, None)
+        self._is_current |= read is not None and error is None
         for done in read.callers if read is not None else ():
             done(error and copy(error))  # each caller raises it, and adds a traceback
 

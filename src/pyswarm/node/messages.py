@@ -91,6 +91,13 @@ class ManagerReport:
     digest: str
 
 
+@value
+@frozen(weakref_slot=False)
+class HasLeader:
+    """A member's answer to a pre-vote that Raft ignores, because the member hears from a leader.
+    The candidate then knows that only its own link has failed. Sent from format 6 on."""
+
+
 @frozen
 class ForwardReply:
     """The leader's answer to the message with this ``number``, such as a ``ForwardRequest``."""

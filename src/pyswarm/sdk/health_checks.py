@@ -144,7 +144,7 @@ def assess(status: Status, contents: Contents | None) -> Health:
         *_voter_warnings(contents.nodes),
     ]
     is_ready = bool(status.leader_id) and NOT_SERVING.isdisjoint(faults)
-    return Health(is_ready, tuple(dict.fromkeys(problems)))
+    return Health(is_ready and not status.is_catching_up, tuple(dict.fromkeys(problems)))
 
 
 def _problem(code: str, *parts: str) -> Problem:

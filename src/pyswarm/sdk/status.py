@@ -94,3 +94,5 @@ class Status(Serializable):
     """On a leader with ``backup``, the age of the oldest write that is not backed up yet."""
     backup_failures: int | None = attrs.field(default=None, metadata=since(5))
     """On a node with ``backup``, how often writing it has failed since the node started."""
+    is_catching_up: bool = attrs.field(default=False, metadata=since(6))
+    """Whether this manager has found a leader, but may still lack changes that it has missed."""

@@ -1,5 +1,6 @@
 """``cluster.health()`` names each kind of problem, and agrees with the metrics."""
 
+import psutil
 import pytest
 import trio
 from prometheus_client import CollectorRegistry
@@ -15,6 +16,50 @@ async def health_with(cluster: Cluster, code: str) -> Health:
             if code in [problem.code for problem in health.problems]:
                 return health
             await trio.sleep(0.2)
+
+
+@pytest.mark.virtual_time
+async def test_a_follower_that_lacks_only_its_link_to_the_leader_advises_no_recovery() -> None:
+    async with LocalSwarm(managers=3, workers=0) as swarm:
+        leader = await swarm.leader()
+        follower = next(manager for manager in swarm.managers if manager is not leader)
+        swarm.network.cut(leader.addr, follower.addr)
+        await swarm.advance("10s")
+        health = await follower.health()
+        assert not health.is_ready
+        assert [problem.code for problem in health.problems] == ["no-leader"]
+
+
+@pytest.mark.virtual_time
+async def test_a_manager_is_ready_only_once_it_has_caught_up() -> None:
+    async with LocalSwarm(managers=3, workers=0) as swarm:
+        leader = await swarm.leader()
+        follower = next(manager for manager in swarm.managers if manager is not leader)
+        swarm.network.isolate(follower.addr)
+        await swarm.advance("5s")
+        for number in range(20):
+            await leader.configs.create(f"config-{number}", bytes(100_000))
+        swarm.network.heal()
+        with trio.fail_after(30):
+            while not (await follower.health()).is_ready:  # noqa: ASYNC110
+                await trio.sleep(0.001)
+        assert len(await follower.configs.list(stale=True)) == 20
+
+
+@pytest.mark.long
+async def test_health_answers_while_the_process_of_the_node_is_frozen(tmp_path) -> None:
+    before = set(psutil.Process().children(recursive=True))
+    async with Cluster.open_or_init(tmp_path, own_process=True) as cluster:
+        started = set(psutil.Process().children(recursive=True)) - before
+        try:
+            for process in started:
+                process.suspend()
+            health = await cluster.health()
+        finally:
+            for process in started:
+                process.resume()
+        assert not health.is_ready
+        assert [problem.code for problem in health.problems] == ["unresponsive"]
 
 
 @pytest.mark.virtual_time

@@ -27,6 +27,7 @@ from pyswarm.node.messages import (
     AttachmentRequest,
     ForwardReply,
     ForwardRequest,
+    HasLeader,
     LeaveNotice,
     ManagerCheck,
     ManagerReport,
@@ -278,6 +279,7 @@ register(14, AttachmentRequest, Sender.MEMBER)
 register(15, StopNotice, Sender.MEMBER)
 register(16, ManagerCheck, Sender.MANAGER, lane=Lane.HEARTBEAT)
 register(17, ManagerReport, Sender.MANAGER, lane=Lane.HEARTBEAT)
+register(18, HasLeader, Sender.MANAGER, lane=Lane.HEARTBEAT)
 register(20, session.OpenSession, Sender.MEMBER)
 register(21, session.Heartbeat, Sender.MEMBER)
 register(22, session.ReportStatus, Sender.MEMBER)

@@ -63,6 +63,7 @@ def status_of(node: RunningNode) -> Status:
         faults=own_faults(node),
         backup_lag_s=progress.lag_s if progress is not None else None,
         backup_failures=node.backup.failures if node.backup is not None else None,
+        is_catching_up=manager is not None and manager.is_catching_up,
     )
 
 
