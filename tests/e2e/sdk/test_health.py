@@ -24,7 +24,7 @@ async def test_a_follower_that_lacks_only_its_link_to_the_leader_advises_no_reco
         leader = await swarm.leader()
         follower = next(manager for manager in swarm.managers if manager is not leader)
         swarm.network.cut(leader.addr, follower.addr)
-        await swarm.advance("10s")
+        await trio.sleep(10)
         health = await follower.health()
         assert not health.is_ready
         assert [problem.code for problem in health.problems] == ["no-leader"]
@@ -36,7 +36,7 @@ async def test_a_manager_is_ready_only_once_it_has_caught_up() -> None:
         leader = await swarm.leader()
         follower = next(manager for manager in swarm.managers if manager is not leader)
         swarm.network.isolate(follower.addr)
-        await swarm.advance("5s")
+        await trio.sleep(5)
         for number in range(20):
             await leader.configs.create(f"config-{number}", bytes(100_000))
         swarm.network.heal()
