@@ -24,6 +24,7 @@ from pyswarm._util.exports import exported_by
 from pyswarm._util.keywords import checks_keywords
 from pyswarm.errors import InvalidArgument
 from pyswarm.ioutil.in_progress import CallsInProgress
+from pyswarm.ioutil.loops import SHUTDOWN_S
 from pyswarm.ioutil.paths import absolute_path, absolute_url
 from pyswarm.ioutil.startable import Closeable, Startable
 from pyswarm.moved import released_names
@@ -53,6 +54,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         self._backend = member
         self._closed = trio.Event()  # set at the end of the cluster's block
         self._jobs = CallsInProgress()  # the pending calls of `run` and `call`
+        self._candidates = CallsInProgress()  # the singletons and controllers
         # The running controllers, whose metrics the collector reports.
         self._controllers: list[sdk.controllers.Controller] = []
 
@@ -779,12 +781,14 @@ async def _as_cluster(
 
 @asynccontextmanager
 async def _closing(cluster: Cluster) -> AsyncIterator[Cluster]:
-    """At the end of this block, before the node stops, remove the jobs that callers still wait for,
-    finish the cluster's clean-ups and end its leases."""
+    """At the end of this block, before the node stops, stop the singletons, remove the jobs that
+    callers still wait for, finish the cluster's clean-ups and end its leases."""
     try:
         yield cluster
     finally:
         with trio.CancelScope(shield=True):
+            with trio.move_on_after(SHUTDOWN_S):
+                await cluster._candidates.aclose()
             await cluster._jobs.aclose()
             await cluster._backend.wait_cleaned_up()
         cluster._closed.set()

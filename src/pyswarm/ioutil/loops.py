@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import os
+import sys
 import threading
 from abc import ABC, abstractmethod
 from collections import deque
@@ -223,6 +224,11 @@ class Loop(ABC):
 class Interrupter(ABC):
     """Cancels the code that a task runs until :meth:`close`, like a cancel scope."""
 
+    @property
+    def is_unwinding(self) -> bool:
+        """Whether the code belongs to another asyncio task, which is being cancelled."""
+        return False
+
     @abstractmethod
     def interrupt(self) -> None:
         """Cancel the code. Call this in the task's own loop."""
@@ -423,6 +429,29 @@ class _Uncancellable(asyncio.Future[None]):
         return False
 
 
+def _stop_once(task: asyncio.Task[None]) -> Callable[[], bool]:
+    """Return a function that cancels ``task``, unless it has been told to stop already.
+
+    A second cancellation would interrupt the task's clean-up. ``asyncio.run`` also cancels every
+    task when it shuts down, before or after we do, so this replaces ``task.cancel`` to count that
+    too. It is the only caller while the loop is not running. The task's own timeouts and task
+    groups work as usual, and so does a repeated Ctrl-C.
+    """
+    cancel, is_stopping = task.cancel, False
+
+    def stop() -> bool:
+        nonlocal is_stopping
+        was_stopping, is_stopping = is_stopping, True
+        is_forced = isinstance(sys.exception(), KeyboardInterrupt)
+        return not task.done() if was_stopping and not is_forced else cancel()
+
+    def cancel_or_stop(msg: object = None) -> bool:
+        return cancel(msg) if task.get_loop().is_running() else stop()
+
+    task.cancel = cancel_or_stop  # type: ignore[method-assign]
+    return stop
+
+
 class AsyncioLoop(Loop):
     """An asyncio loop, or one that is compatible with it, such as uvloop's."""
 
@@ -442,6 +471,7 @@ class AsyncioLoop(Loop):
     def _start(self, call: Call) -> None:
         def finish(task: asyncio.Task[None]) -> None:
             self._tasks.discard(task)
+            del task.cancel
             if task.cancelled():
                 # If nobody called `task.cancel()`, the function raised CancelledError itself.
                 error = _TaskCancelled if task.cancelling() else Cancelled
@@ -453,7 +483,7 @@ class AsyncioLoop(Loop):
         task = self._loop.create_task(self._serve(call), context=call.context)
         self._tasks.add(task)
         task.add_done_callback(finish)
-        call.abort = task.cancel
+        call.abort = _stop_once(task)
 
     async def _serve(self, call: Call) -> None:
         try:
@@ -505,6 +535,11 @@ class _AsyncioInterrupter(Interrupter):
         self._task = asyncio.current_task()
         self._earlier_requests = self._task.cancelling() if self._task is not None else 0
         self._has_cancelled = False
+
+    @property
+    def is_unwinding(self) -> bool:
+        task = self._task
+        return task is not None and task is not asyncio.current_task() and task.cancelling() > 0
 
     def interrupt(self) -> None:
         if self._task is not None and not self._has_cancelled:

@@ -9,9 +9,12 @@ Either way, a block behaves as the table "How blocks end" in docs/reference/clus
 
 from __future__ import annotations
 
+import asyncio
 import atexit
 import contextvars
 import os
+import sys
+import warnings
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, suppress
 from types import TracebackType
@@ -23,6 +26,7 @@ from pyswarm._util.exports import exported_by
 from pyswarm.errors import Cancelled, FailedPrecondition, LeaseLost, NotStarted, SwarmError
 from pyswarm.ioutil.errorgroups import is_cancellation, is_exit, leaves, prevailing_error
 from pyswarm.ioutil.loops import (
+    SHUTDOWN_S,
     STOPPED,
     Interrupter,
     Loop,
@@ -38,6 +42,9 @@ THREAD_NAME = "pyswarm node"
 
 _enclosing = contextvars.ContextVar[tuple["HostedBlock[Any]", ...]]("pyswarm blocks", default=())
 """The hosted blocks inside which the current task was started, for example to run a callback."""
+
+_open_blocks: dict[HostedBlock[Any], Interrupter] = {}
+"""The hosted blocks whose bodies are running, each with its body's task."""
 
 
 class HostedBlock(Generic[T_co]):
@@ -141,7 +148,8 @@ class HostedBlock(Generic[T_co]):
 
     def _begin_exit(self) -> bool:
         """Return whether the caller can wait for the end of the block."""
-        if self in _enclosing.get() and not self._ended.is_set():
+        is_callback = any(block is self or block.loop is self._thread for block in _enclosing.get())
+        if is_callback and not self._ended.is_set():
             self.loop.soon(self._leaving.set)  # the block waits for the callback that closes it
             return False
         atexit.unregister(self._exit_with_interpreter)
@@ -235,8 +243,31 @@ class HostedBlock(Generic[T_co]):
             self._thread.stop(wait=False)
 
 
+async def _wait_for_unwinding_blocks(loop: TrioLoop) -> None:
+    """Keep a node running until other tasks that are being cancelled have left their blocks on it.
+    ``asyncio.run`` cancels all tasks at once, and their clean-up may still need a lease."""
+    open_blocks = _open_blocks.copy().items()
+    ends = [block._ended for block, body in open_blocks if block.loop is loop and body.is_unwinding]
+
+    async def wait() -> None:
+        with trio.move_on_after(SHUTDOWN_S):
+            for ended in ends:
+                await ended.wait()
+
+    if ends:
+        await loop.run(wait)
+
+
 def _leaf_ids(error: BaseException) -> set[int]:
     return set(map(id, leaves(error))) if isinstance(error, BaseExceptionGroup) else {id(error)}
+
+
+def _application_line() -> tuple[str, int]:
+    """Return the file and line at which the application has called pyswarm."""
+    frame = sys._getframe(1)
+    while frame.f_back and frame.f_globals.get("__name__", "").startswith("pyswarm."):
+        frame = frame.f_back
+    return frame.f_code.co_filename, frame.f_lineno
 
 
 class Closeable:
@@ -262,7 +293,8 @@ class Startable(AbstractAsyncContextManager[T_co]):
     """Something that is not running yet, such as the result of ``Cluster.init()``.
 
     Enter it with ``async with``, or call :meth:`start` and later ``aclose()``. Both work under
-    asyncio and trio. It can be started only once.
+    asyncio and trio. It can be started only once. If it is never started, it causes a
+    ``RuntimeWarning``, like a coroutine that is never awaited.
     """
 
     def __init__(
@@ -288,6 +320,7 @@ class Startable(AbstractAsyncContextManager[T_co]):
         self._if_closed = if_closed
         self._cancels_body = cancels_body
         self._is_used = False
+        self._created_at = _application_line()
         self._hosted: HostedBlock[T_co] | None = None
         self._interrupter: Interrupter | None = None
 
@@ -319,7 +352,7 @@ class Startable(AbstractAsyncContextManager[T_co]):
             return await hosted.aenter()
         hosted.on_failure = lambda: caller_loop.soon(self._interrupt)
         value = await hosted.aenter()
-        self._interrupter = caller_loop.interrupter()
+        self._interrupter = _open_blocks[hosted] = caller_loop.interrupter()
         if hosted.has_failed:
             caller_loop.soon(self._interrupt)
         return value
@@ -351,7 +384,11 @@ class Startable(AbstractAsyncContextManager[T_co]):
                     return False
                 raise
         interrupter, self._interrupter = self._interrupter, None
+        _open_blocks.pop(self._hosted, None)
         rest = error if interrupter is None else interrupter.close(error)
+        if self._loop is None and isinstance(rest, asyncio.CancelledError):
+            with suppress(Cancelled, asyncio.CancelledError):
+                await _wait_for_unwinding_blocks(self._hosted.loop)
         if await self._hosted.aexit(rest):
             return True
         if rest is not None and rest is not error:
@@ -370,6 +407,12 @@ class Startable(AbstractAsyncContextManager[T_co]):
 
     def __repr__(self) -> str:
         return f"<{self._noun}, not started: use {self._usage}>"
+
+    def __del__(self) -> None:
+        if not vars(self).get("_is_used", True):
+            message = f"this {self._noun} was never entered, so it did nothing: use `with` "
+            message += "or `async with`, or call start()"
+            warnings.warn_explicit(message, RuntimeWarning, *self._created_at)
 
     if not TYPE_CHECKING:  # type checkers should report these mistakes themselves
 

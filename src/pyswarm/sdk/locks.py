@@ -229,7 +229,7 @@ class Lease(ApiObject):
         scope = RequestScope((*self._outer_scope.fences, self._fence), owner)
         cluster = type(self._cluster)(self._backend.scoped(scope))
         cluster._closed, cluster._controllers = self._cluster._closed, self._cluster._controllers
-        cluster._jobs = self._cluster._jobs
+        cluster._jobs, cluster._candidates = self._cluster._jobs, self._cluster._candidates
         self._fenced_backends.add(cluster._backend)
         return cluster
 

@@ -67,7 +67,12 @@ class Singleton(ApiObject):
         return lease is not None and lease.is_held
 
     async def _serve(self) -> None:
-        """Compete for the lock and run the function, until cancelled."""
+        """Compete for the lock and run the function, until cancelled. Closing the cluster cancels
+        the function before the node stops, so that it can clean up under its lease."""
+        with self._cluster._candidates.tracking():
+            await self._compete()
+
+    async def _compete(self) -> None:
         retries, standby_reason = 0, ""
         while True:
             self._lease, began = None, 0.0

@@ -59,3 +59,10 @@ async def test_other_api_misuse_gets_a_helpful_message() -> None:
         with pytest.raises(InvalidArgument, match="hypothetical change: 'drain'") as caught:
             await cluster.plan("drain")
         assert caught.value.hint.startswith("Drain, Lose")
+
+
+@pytest.mark.parametrize("cls", [Cluster, blocking.Cluster])
+def test_block_that_is_never_entered_warns_at_the_line_that_created_it(cls) -> None:
+    with pytest.warns(RuntimeWarning, match="this Cluster was never entered") as caught:
+        cls.init()
+    assert caught[-1].filename == __file__

@@ -1,0 +1,176 @@
+"""At a clean stop, the application's functions are cancelled once, and finish under their lease."""
+
+import asyncio
+import subprocess
+import sys
+
+import pytest
+
+from pyswarm.testing import LocalSwarm, VirtualEventLoop
+
+PROGRAM = """
+import asyncio, os, signal, sys, threading, time
+from dataclasses import dataclass
+import trio
+from pyswarm import CallableExecutor, Cluster, blocking
+
+host, way = sys.argv[1:]
+running, ALL = set(), {"singleton", "reconcile", "finalize", "task", "lock"}
+
+@dataclass(frozen=True)
+class Item:
+    n: int
+
+def report(name):
+    os.write(1, f"{name}\\n".encode())
+
+async def work(name, cluster):
+    try:
+        running.add(name)
+        await (trio if host == "trio" else asyncio).sleep(1000)
+    finally:
+        if host == "trio":
+            with trio.CancelScope(shield=True):
+                await clean_up(name, cluster)
+        else:
+            await clean_up(name, cluster)
+
+async def clean_up(name, cluster):
+    await (trio if host == "trio" else asyncio).sleep(0.3)
+    if cluster is not None:
+        await cluster.configs.create(name, b"fenced")
+    report(name)
+
+async def single(lease):
+    await work("singleton", lease.cluster)
+async def reconcile(item, cluster):
+    await work("reconcile", cluster)
+async def finalize(item, cluster):
+    await work("finalize", cluster)
+async def task(context):
+    await work("task", None)
+async def locked(cluster):
+    async with cluster.lock("lock") as lease:
+        await work("lock", lease.cluster)
+
+def node():
+    return Cluster.init(executor=CallableExecutor({"task": task}))
+
+async def prepare(cluster):
+    await cluster.services.create("task", image="task")
+    await cluster.objects(Item).create("kept", Item(1))
+    await (await cluster.objects(Item).create("removed", Item(2))).remove()
+
+def stop_when_running():
+    while running != ALL:
+        time.sleep(0.01)
+    os.kill(os.getpid(), signal.SIGINT if way == "ctrl-c" else signal.SIGTERM)
+
+async def reconcile_kept(item, cluster):
+    if item.name == "kept":
+        await reconcile(item, cluster)
+
+async def main():
+    if host == "asyncio":
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, sys.exit)
+    async with node() as cluster, cluster.singleton("singleton", single):
+        async with cluster.controller(Item, reconcile_kept, finalize=finalize):
+            await prepare(cluster)
+            if way == "sigterm-sibling":
+                await asyncio.wait([asyncio.create_task(locked(cluster))])
+            elif host == "trio" and way == "sigterm":
+                async with trio.open_nursery() as nursery:
+                    with trio.open_signal_receiver(signal.SIGTERM) as signals:
+                        nursery.start_soon(locked, cluster)
+                        await anext(signals)
+                    nursery.cancel_scope.cancel()
+            else:
+                await locked(cluster)
+
+async def notebook():
+    cluster = await node().start()
+    await cluster.singleton("singleton", single).start()
+    await cluster.controller(Item, reconcile_kept, finalize=finalize).start()
+    await prepare(cluster)
+    while running != ALL - {"lock"}:
+        await asyncio.sleep(0.01)
+    await cluster.aclose()
+
+def script():
+    def work(name, wait, cluster):
+        running.add(name)
+        wait(1000)
+        time.sleep(0.3)
+        if cluster is not None:
+            cluster.configs.create(name, b"fenced")
+        report(name)
+
+    def reconcile(item, cluster):
+        if item.name == "kept":
+            work("reconcile", item.wait_cancelled, cluster)
+
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+    executor = CallableExecutor({"task": lambda task: work("task", task.wait_stop, None)})
+    cluster = blocking.Cluster.init(executor=executor).start()
+    cluster.singleton("one", lambda it: work("singleton", it.wait_lost, it.cluster)).start()
+    finalize = lambda item, cluster: work("finalize", item.wait_cancelled, cluster)
+    cluster.controller(Item, reconcile, finalize=finalize).start()
+    cluster.services.create("task", image="task")
+    cluster.objects(Item).create("kept", Item(1))
+    cluster.objects(Item).create("removed", Item(2)).remove()
+    with cluster.lock("lock") as lease:
+        try:
+            running.add("lock")
+            time.sleep(1000)
+        finally:
+            work("lock", lambda seconds: None, lease.cluster)
+
+signal.signal(signal.SIGINT, signal.default_int_handler)
+threading.Thread(target=stop_when_running, daemon=True).start()
+if host == "blocking":
+    script()
+elif host == "trio":
+    trio.run(main)
+else:
+    asyncio.run(notebook() if way == "aclose" else main())
+"""
+
+OTHER_WAYS = ["asyncio ctrl-c", "asyncio aclose", "trio sigterm", "trio ctrl-c", "blocking sigterm"]
+
+
+@pytest.mark.parametrize(
+    "way",
+    [
+        "asyncio sigterm-sibling",
+        *(pytest.param(way, marks=pytest.mark.long) for way in ["asyncio sigterm", *OTHER_WAYS]),
+    ],
+)
+def test_every_function_finishes_its_clean_up_with_a_fenced_write(way):
+    command = [sys.executable, "-c", PROGRAM, *way.split()]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    expected = {"singleton", "reconcile", "finalize", "task"} | (
+        set() if "aclose" in way else {"lock"}
+    )
+    assert sorted(done.stdout.split()) == sorted(expected), done.stderr
+
+
+def test_the_end_of_the_event_loop_does_not_interrupt_a_clean_up_that_has_begun():
+    steps = []
+
+    async def main():
+        loop = asyncio.get_running_loop()
+
+        async def consume(lease):
+            try:
+                await asyncio.Event().wait()
+            finally:
+                loop.call_later(1, sys.exit)
+                await asyncio.sleep(2)
+                steps.append(lease.is_held)
+
+        async with LocalSwarm(1, 0) as swarm, swarm.managers[0].singleton("consumer", consume):
+            await asyncio.sleep(1)
+
+    with pytest.raises(SystemExit), asyncio.Runner(loop_factory=VirtualEventLoop) as runner:
+        runner.run(main())
+    assert steps == [True]
