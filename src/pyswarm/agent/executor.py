@@ -19,7 +19,7 @@ tries again in a second; anything else ends the task.
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from typing import Literal, Protocol, runtime_checkable
 
 import attrs
@@ -67,15 +67,32 @@ def _never(seconds: float | None) -> bool:
     return False
 
 
+def _split_version(name: str) -> tuple[str, int]:
+    base, _, number = name.rpartition("_v")
+    return (base, int(number)) if base and number.isdecimal() else (name, 0)
+
+
 class _Contents(dict[str, bytes]):
-    """Contents by name. Looking up a name that was rotated finds its latest version."""
+    """Contents by name. Looking up a name that was rotated finds its latest version.
+
+    A rotation keeps a file's target, which by default is the name of the first version. So a file
+    whose target is ``token_v2`` is no version of ``token``.
+    """
+
+    def __init__(self, files: Sequence[TaskFile]) -> None:
+        super().__init__({file.name: file.data for file in files})
+        self._targets = {file.name: file.path.rpartition("/")[2] for file in files}
 
     def __missing__(self, name: str) -> bytes:
-        numbers = (key.removeprefix(f"{name}_v") for key in self if key.startswith(f"{name}_v"))
-        latest = max((number for number in numbers if number.isdecimal()), key=int, default="")
-        if not latest:
+        base, versions = _split_version(name)[0], []
+        for other, target in self._targets.items():
+            other_base, number = _split_version(other)
+            has_own_target = name == base != _split_version(target)[0]
+            if number and other_base == base and (target == name or has_own_target):
+                versions.append((number, other))
+        if not versions:
             raise KeyError(name)
-        return self[f"{name}_v{latest}"]
+        return self[max(versions)[1]]
 
     def get(self, name: str, default: object = None, /) -> object:  # type: ignore[override]
         try:
@@ -171,7 +188,7 @@ class TaskContext:
         return self._contents("config")
 
     def _contents(self, kind: str) -> dict[str, bytes]:
-        return _Contents({f.name: f.data for f in self.files.values() if f.kind == kind})
+        return _Contents([file for file in self.files.values() if file.kind == kind])
 
     @property
     def stop_grace_seconds(self) -> float:

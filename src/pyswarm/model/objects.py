@@ -567,6 +567,8 @@ class Predecessors:
     """The name of the first version."""
     digests: tuple[bytes, ...] = attrs.field(default=(), repr=False)
     """Keyed digests of their payloads, by which an outdated stack file is recognized."""
+    skipped: tuple[int, ...] = attrs.field(default=(), metadata=since(6))
+    """The version numbers that rotations passed over, because unrelated objects had those names."""
 
 
 @value
@@ -595,6 +597,9 @@ class Secret(Serializable):
     """The id of the object whose controller created this object. Removing the owner removes it."""
     predecessors: Predecessors | None = attrs.field(default=None, metadata=since(5))
     """The versions that it replaces, if a rotation created it."""
+    has_recorded_origin: bool = attrs.field(default=False, metadata=since(6))
+    """Whether ``version_of`` and ``predecessors`` are known to name all its earlier versions.
+    Docker and early releases do not record them."""
 
 
 @value
@@ -621,6 +626,9 @@ class Config(Serializable):
     """The id of the object whose controller created this object. Removing the owner removes it."""
     predecessors: Predecessors | None = attrs.field(default=None, metadata=since(5))
     """The versions that it replaces, if a rotation created it."""
+    has_recorded_origin: bool = attrs.field(default=False, metadata=since(6))
+    """Whether ``version_of`` and ``predecessors`` are known to name all its earlier versions.
+    Docker and early releases do not record them."""
 
 
 @value

@@ -60,9 +60,15 @@ def _create(
     created = cls(
         id, spec, request.payload, tx.version, tx.now, tx.now, version_of=request.version_of
     )
+    created = replace(created, has_recorded_origin=True)
     if request.replaces:
         replaced = [tx.need(kind, replaced_id) for replaced_id in request.replaces]
-        created = replace(created, predecessors=predecessors_of(replaced), owner=replaced[0].owner)
+        created = replace(
+            created,
+            predecessors=predecessors_of(replaced, spec.name),
+            owner=replaced[0].owner,
+            has_recorded_origin=replaced[0].has_recorded_origin,
+        )
     elif not tx.by_name(kind, spec.name) and (rotated := by_name(tx, kind, spec.name)):
         raise AlreadyExists(
             f"{kind} {spec.name} already exists, and was rotated to {rotated.spec.name}",

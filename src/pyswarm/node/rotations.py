@@ -2,6 +2,8 @@
 
 A rotation replaces ``key`` by ``key_v2``, but controllers, scripts and stack files still refer to
 ``key``. The new version therefore records its predecessors, so that their names resolve to it.
+Only such records make two objects versions of each other: ``token`` and ``token_v2`` may well be
+unrelated.
 """
 
 from __future__ import annotations
@@ -28,26 +30,81 @@ DIGESTS_MAX = 16
 """How many replaced payloads a version remembers: the first, which a stack file is most likely to
 have, and the latest."""
 
+SKIPPED_MAX = 1000  # an unrelated name such as `key_v20250101` must not make a record huge
+
 Payload = Secret | Config
 
 
-def predecessors_of(replaced: Sequence[Payload]) -> Predecessors:
-    """Return the record for a new version that replaces these versions, given oldest first."""
+def first_name(payload: Payload) -> str:
+    """Return the name of the first version, in lower case, which all versions have in common."""
+    recorded = payload.predecessors.first_name if payload.predecessors else payload.version_of
+    return (recorded or payload.spec.name).lower()
+
+
+def lacks_record(payload: Payload) -> bool:
+    """Return whether this may be a later version that Docker or an early release has stored, which
+    record nothing about the earlier versions."""
+    return not (payload.has_recorded_origin or payload.predecessors or payload.version_of)
+
+
+def similarly_named(view: Reader, kind: str, name: str) -> list[Payload]:
+    """Return the objects that have a name which a version of ``name`` could have, highest number
+    first."""
+    base, first = version_of(name.lower())
+    numbered = [(version_of(obj.spec.name.lower()), obj) for obj in view.all(kind)]
+    found = [obj for (other, number), obj in numbered if other == base and number >= first]
+    return sorted(found, key=_number, reverse=True)
+
+
+def later_versions(view: Reader, kind: str, old: Payload) -> list[Payload]:
+    """Return the versions after ``old``, latest first."""
+    return [
+        other
+        for other in similarly_named(view, kind, old.spec.name)
+        if other.id != old.id
+        and (first_name(other) == first_name(old) or _has_taken_over(view, kind, other, old))
+    ]
+
+
+def _has_taken_over(view: Reader, kind: str, new: Payload, old: Payload) -> bool:
+    """Return whether ``new`` lacks a record, and a service has it in the place of ``old``."""
+    for service in view.services_using(kind, new.id) if lacks_record(new) else ():
+        for reference in references(service.spec.task):
+            parts = reference_parts(reference)
+            had_old = _mounted(service.previous_spec, reference, [old]) is not None
+            if parts.id == new.id and (had_old or parts.file.lower() == first_name(old)):
+                return True
+    return False
+
+
+def predecessors_of(replaced: Sequence[Payload], name: str) -> Predecessors:
+    """Return the record for the new version ``name``, which replaces these versions, given oldest
+    first."""
     oldest = replaced[0]
     earlier = oldest.predecessors or Predecessors(oldest.version_of or oldest.spec.name)
     added = [version.payload.digest for version in replaced if version.payload is not None]
     digests = [*dict.fromkeys([*earlier.digests, *added])]
-    return Predecessors(earlier.first_name, (*digests[:1], *digests[1:][1 - DIGESTS_MAX :]))
+    numbers = [_number(version) for version in replaced]
+    gap = range(max(numbers) + 1, version_of(name)[1])[:SKIPPED_MAX]
+    skipped = (*(replaced[-1].predecessors or earlier).skipped, *gap)[:SKIPPED_MAX]
+    kept = (*digests[:1], *digests[1:][1 - DIGESTS_MAX :])
+    return Predecessors(earlier.first_name, kept, skipped)
 
 
 def rotated_versions(view: Reader, kind: str, name: str) -> list[Any]:
     """Return the rotated versions of the secret or config called ``name``, latest first."""
     base, number = version_of(name.lower())
-    later = [
-        version
-        for version in view.select(kind, "rotated", base)
-        if version_of(version.predecessors.first_name)[1] <= number < _number(version)
-    ]
+    later = [one for one in view.select(kind, "rotated", base) if number < _number(one)]
+    exact = view.by_name(kind, name)
+    first = name.lower() if exact is None else first_name(exact)
+    if exact is not None or any(first_name(one) == first for one in later):
+        later = [one for one in later if first_name(one) == first]
+    else:  # it may be the name of a version in between
+        later = [
+            one
+            for one in later
+            if version_of(first_name(one))[1] < number and number not in one.predecessors.skipped
+        ]
     return sorted(later, key=_number, reverse=True)
 
 

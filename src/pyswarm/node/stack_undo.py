@@ -43,13 +43,13 @@ from pyswarm.model.requests import (
 )
 from pyswarm.node.stack_record import UndoPlan, undo_plan
 from pyswarm.node.stacks import (
+    are_versions,
     id_or_name,
     ids_in_use,
     is_equivalent_spec,
     stack_name,
     with_autoscaled_replicas,
 )
-from pyswarm.secretstore import version_of
 from pyswarm.store import Reader
 
 KINDS: dict[type, str] = {RemoveNetwork: "network", RemoveSecret: "secret", RemoveConfig: "config"}
@@ -84,9 +84,7 @@ def _is_superseded(view: Reader, step: RemoveSecret | RemoveConfig, removed_ids:
     kind = KINDS[step.__class__]
     old = view.get(kind, step.id)
     return old is not None and any(
-        obj.id not in removed_ids
-        and stack_name(obj) == stack_name(old)
-        and version_of(obj.spec.name)[0] == version_of(old.spec.name)[0]
+        obj.id not in removed_ids and stack_name(obj) == stack_name(old) and are_versions(obj, old)
         for obj in view.all(kind)
     )
 

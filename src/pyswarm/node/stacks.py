@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
+from itertools import count
 from typing import Any
 
 import attrs
@@ -48,7 +49,13 @@ from pyswarm.model.requests import (
     UpdateService,
 )
 from pyswarm.model.serializable import Serializable
-from pyswarm.node.rotations import Payload as Payload, with_current_versions
+from pyswarm.node.rotations import (
+    Payload as Payload,
+    first_name,
+    lacks_record,
+    similarly_named,
+    with_current_versions,
+)
 from pyswarm.node.stack_record import undo_plan
 from pyswarm.orchestrator.task import has_ended, is_wanted
 from pyswarm.secretstore import Kind, version_of
@@ -117,34 +124,46 @@ class ChosenVersion:
 
 
 def versions(view: Reader, kind: Kind, name: str, reserved_names: Iterable[str]) -> list[Payload]:
-    """Return the object with this name and its later versions, latest first. Versions whose names
-    belong to other entries of the file (``reserved_names``) are left out."""
-    base, first = version_of(name)
+    """Return the object with this name and its later versions, latest first. The versions of the
+    file's other entries (``reserved_names``) are left out. In a stack whose versions were not
+    recorded, as on a Docker swarm, only their names tell them apart."""
     others = {reserved.lower() for reserved in reserved_names} - {name.lower()}
-    by_number = {}
-    for obj in view.all(kind):
-        base_name, number = version_of(obj.spec.name)
-        is_later = base_name.lower() == base.lower() and number >= first
-        if is_later and obj.spec.name.lower() not in others:
-            by_number[number] = obj
-    return [by_number[number] for number in sorted(by_number, reverse=True)]
+    exact = view.by_name(kind, name)
+    first_names = {name.lower(), first_name(exact) if exact is not None else ""} - others
+
+    def is_unrecorded(obj: Payload) -> bool:
+        is_recorded = obj.has_recorded_origin or obj.version_of or first_name(obj) in others
+        return not is_recorded and bool(stack_name(obj))
+
+    return [
+        obj
+        for obj in similarly_named(view, kind, name)
+        if obj.spec.name.lower() not in others
+        and (obj is exact or first_name(obj) in first_names or is_unrecorded(obj))
+    ]
+
+
+def are_versions(one: Payload, other: Payload) -> bool:
+    """Return whether two secrets or configs of one stack are versions of each other."""
+    if lacks_record(one) and lacks_record(other):
+        return version_of(one.spec.name)[0] == version_of(other.spec.name)[0]
+    return first_name(one) == first_name(other)
 
 
 def next_name(view: Reader, kind: Kind, name: str, reserved_names: Iterable[str]) -> str:
-    """Return the name of a new version, with the next number; ``name`` itself if there is no
-    version yet."""
+    """Return the name of a new version; ``name`` itself if there is no version yet. Its number is
+    above those of all similar names, since a lower one may stand for an unrelated object that was
+    rotated."""
     reserved_names = [*reserved_names]
-    existing = versions(view, kind, name, reserved_names)
-    if not existing:
+    if not versions(view, kind, name, reserved_names):
         return name
-    base, _ = version_of(name)
-    number = max(version_of(obj.spec.name)[1] for obj in existing)
+    base, number = (
+        version_of(name)[0],
+        version_of(similarly_named(view, kind, name)[0].spec.name)[1],
+    )
     used = {reserved.lower() for reserved in reserved_names}
-    name = f"{base}_v{number + 1}"
-    while view.by_name(kind, name) is not None or name.lower() in used:
-        number += 1
-        name = f"{base}_v{number + 1}"
-    return name
+    names = (f"{base}_v{later}" for later in count(number + 1))
+    return next(name for name in names if name.lower() not in used)
 
 
 # -- the steps of a deployment
@@ -272,11 +291,10 @@ def _cleanup_steps(
     for kind in PAYLOAD_KINDS:
         specs = _specs(stack, kind)
         kept = {chosen[kind, name].name for name in specs}
-        bases = {version_of(name)[0] for name in specs}
+        outdated = {obj.id for name in specs for obj in versions(view, kind, name, specs)}
         remove: Any = RemoveSecret if kind == "secret" else RemoveConfig
         for obj in _objects_of_stack(view, kind, stack.name):
-            is_version = version_of(obj.spec.name)[0] in bases
-            if obj.spec.name not in kept and (prune or is_version):
+            if obj.spec.name not in kept and (prune or obj.id in outdated):
                 candidates.append((obj.id, remove(obj.id)))
     for network in _objects_of_stack(view, "network", stack.name) if prune else ():
         if network.spec.name not in stack.networks:

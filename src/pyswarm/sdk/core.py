@@ -115,7 +115,10 @@ if TYPE_CHECKING:
     )
     from pyswarm.node.rotations import (
         ROTATIONS_FORMAT as ROTATIONS_FORMAT,
+        first_name as first_name,
+        later_versions as later_versions,
         rotated_versions as rotated_versions,
+        similarly_named as similarly_named,
         with_current_versions as with_current_versions,
     )
     from pyswarm.node.stack_diff import StackDiff as StackDiff, changes_of as changes_of
@@ -265,7 +268,10 @@ else:
             """,
             "pyswarm.node.plugins": "without_plugin",
             "pyswarm.node.rebalancing": "plan_moves skipped_services",
-            "pyswarm.node.rotations": "ROTATIONS_FORMAT rotated_versions with_current_versions",
+            "pyswarm.node.rotations": """
+                ROTATIONS_FORMAT first_name later_versions rotated_versions similarly_named
+                with_current_versions
+            """,
             "pyswarm.node.stack_diff": "StackDiff changes_of",
             "pyswarm.node.stack_undo": "remaining_network_removals rollback_request",
             "pyswarm.node.stacks": """

@@ -329,15 +329,18 @@ async def _choose_versions(
     for kind in PAYLOAD_KINDS:
         specs: Mapping[str, Any] = stack.secrets if kind == "secret" else stack.configs
         payloads = stack.secret_data if kind == "secret" else stack.config_data
+        taken = [*specs]
         for name, spec in specs.items():
             try:
                 version = await _choose_version(
-                    backend, kind, spec, payloads.get(name), [*specs], is_preview
+                    backend, kind, spec, payloads.get(name), taken, is_preview
                 )
             except InvalidArgument as error:
                 error.details |= {"kind": kind, "name": name}
                 raise
             chosen[kind, name] = version
+            if version.is_new:
+                taken.append(version.name)
     return chosen
 
 

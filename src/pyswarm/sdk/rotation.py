@@ -62,12 +62,24 @@ def find_versions(view: Reader, kind: core.Kind, name: str) -> tuple[list[core.P
     old = (
         view.by_name(kind, name)
         or next((one for one in rotated[::-1] if view.services_using(kind, one.id)), None)
-        or next(iter(core.versions(view, kind, core.version_of(name)[0], ())), None)
+        or next(iter(rotated), None)
+        or _unnamed_successor(view, kind, name)
     )
     if old is None:
         raise NotFound(f"{kind} {name} not found")
-    name = old.spec.name
-    return core.versions(view, kind, name, ())[::-1], core.next_name(view, kind, name, ())
+    later = core.later_versions(view, kind, old)
+    return [old, *later[::-1]], core.next_name(view, kind, old.spec.name, ())
+
+
+def _unnamed_successor(view: Reader, kind: core.Kind, name: str) -> core.Payload | None:
+    """Return the latest version of a ``name`` that no longer exists, if a stack has replaced it, or
+    a rotation that left no complete record."""
+    base = core.version_of(name)[0].lower()
+    for payload in core.similarly_named(view, kind, base):
+        is_unrecorded = not payload.has_recorded_origin and payload.spec.name.lower() != base
+        if is_unrecorded or (payload.version_of and core.first_name(payload) == name.lower()):
+            return payload
+    return None
 
 
 def with_new_version(spec: ServiceSpec, old: Collection[str], new: core.Payload) -> ServiceSpec:

@@ -1,0 +1,70 @@
+"""Secrets and configs are versions of each other only by record, never by their names."""
+
+import json
+
+import pytest
+import trio
+
+from pyswarm import LocalSwarm, NotFound
+
+
+def swarm_that_reports_to(seen):
+    async def client(task):
+        name = task.env["NAME"]
+        contents = task.secrets or task.configs
+        seen[name] = contents[name].decode()
+        assert name == "token" or contents.get("token") is None
+        await trio.sleep_forever()
+
+    return LocalSwarm(1, 0, virtual_time=True, images={"client": client})
+
+
+async def test_rotation_leaves_a_secret_with_a_similar_name_alone():
+    seen, wanted = {}, {"token": "a", "token_v2": "b"}
+    async with swarm_that_reports_to(seen) as swarm:
+        (cluster,) = swarm.managers
+        for name, content in wanted.items():
+            await cluster.secrets.create(name, content)
+            await cluster.services.create(name, image="client", env={"NAME": name}, secrets=[name])
+        for name in ("token_v2", "token", "token", "token_v2"):
+            wanted[name] += "+"
+            await cluster.secrets.rotate(name, wanted[name])
+            for other in wanted:  # a deployment still uses the first names
+                options = {"env": {"NAME": other}, "secrets": [other]}
+                await cluster.services.apply(other, image="client", **options)
+            await swarm.advance("3s")
+            assert seen == wanted
+        assert len(await cluster.secrets.list()) == 2
+
+
+async def test_a_similar_name_neither_stands_for_a_missing_secret_nor_stays_reserved():
+    async with LocalSwarm(1, 0, virtual_time=True) as swarm:
+        secrets = swarm.managers[0].secrets
+        unrelated = await secrets.create("token_v2", "b")
+        with pytest.raises(NotFound):
+            await secrets.rotate("token", "a")
+        await secrets.create("token", "a")
+        assert (await secrets.rotate("token", "a+")).name == "token_v3"
+        await unrelated.remove()
+        await secrets.create("token_v2", "b")
+
+
+async def test_configs_of_a_stack_with_similar_names_change_together(tmp_path):
+    seen = {}
+    async with swarm_that_reports_to(seen) as swarm:
+        (cluster,) = swarm.managers
+        await cluster.configs.create("api_schema_v9", "unrelated")
+        for release in "123":
+            wanted = {f"api_schema_v{n}": f"{n} in {release}" for n in (1, 2)}
+            services = {
+                name[-2:]: {"image": "client", "environment": {"NAME": name}, "configs": [name]}
+                for name in wanted
+            }
+            configs = {name: {"name": name, "content": text} for name, text in wanted.items()}
+            (path := tmp_path / "stack.yml").write_text(
+                json.dumps({"services": services, "configs": configs})
+            )
+            await cluster.stacks.deploy("api", path, resolve_image="never")
+            await swarm.advance("8s")
+            assert seen == wanted
+        await cluster.configs.get("api_schema_v9")
