@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import sys
 from contextlib import ExitStack
 from queue import SimpleQueue
 from types import SimpleNamespace
@@ -162,3 +163,17 @@ def test_clients_beyond_the_limit_do_not_wait_for_a_task(port, monkeypatch):
     port.answer_lookup()
     assert port.task.recv(100) == b"waits"
     assert port.lookups.empty()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs all of 127.0.0.0/8")
+def test_an_answer_comes_from_the_address_that_the_client_has_used():
+    with socket.socket(type=socket.SOCK_DGRAM) as port, socket.socket(type=port.type) as client:
+        port.bind(("0.0.0.0", 0))
+        port.setsockopt(socket.IPPROTO_IP, udp_proxy.IP_PKTINFO, 1)
+        client.settimeout(WAIT_S)
+        client.connect(("127.0.0.2", port.getsockname()[1]))
+        client.send(b"question")
+        _, ancillary, _, sender = port.recvmsg(99, udp_proxy.PKTINFO_SPACE)
+        source = udp_proxy._from_address(udp_proxy._destination(ancillary))
+        port.sendmsg([b"answer"], source, 0, sender)
+        assert client.recv(99) == b"answer"

@@ -9,6 +9,7 @@ frame.
 from __future__ import annotations
 
 import socket
+import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -37,7 +38,12 @@ QUEUED_BYTES_MAX = 8 * 1024 * 1024  # the limit for the queues of all clients of
 WAITING_MAX = 256  # the most clients that keep trying while no task accepts them
 LATE_ANSWER_S = 5.0  # how long the answers of a stopping task are still forwarded
 
-FlowKey = tuple[socket.socket, Address]  # the port's socket, and the client's address
+IP_PKTINFO = getattr(socket, "IP_PKTINFO", 8 if sys.platform == "linux" else 26)  # from 3.12 on
+PKTINFO_SPACE = 64  # enough for the ancillary data of either IP version
+
+FlowKey = tuple[socket.socket, Address, bytes]
+"""The port's socket, the client's address, and the packed address to which the client has sent. A
+connected client accepts answers only from that address."""
 
 
 class UdpProxy(Proxy):
@@ -78,6 +84,11 @@ class UdpProxy(Proxy):
                 self.loop.call_later(LATE_ANSWER_S, flow.give_up)
 
     def _serve(self, listener: socket.socket) -> None:
+        with suppress(OSError, AttributeError):  # without it, the system chooses the source
+            if listener.family == socket.AF_INET6:
+                listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
+            else:
+                listener.setsockopt(socket.IPPROTO_IP, IP_PKTINFO, 1)
         self.loop.watch(listener.fileno(), IN, partial(self._receive, listener))
 
     # -- datagrams
@@ -85,19 +96,20 @@ class UdpProxy(Proxy):
     def _receive(self, sock: socket.socket, _: int) -> None:
         for _ in range(DATAGRAMS_PER_EVENT):
             try:
-                data, client = sock.recvfrom(65_535)
+                data, ancillary, _, client = sock.recvmsg(65_535, PKTINFO_SPACE)
             except OSError:
                 return
-            if (flow := self.flows.get((sock, client))) is None:
-                self._start_flow(sock, client, data)
+            key = sock, client, _destination(ancillary)
+            if (flow := self.flows.get(key)) is None:
+                self._start_flow(key, data)
             else:
                 flow.last_active_at = self.loop.now
                 flow.send(data)
 
-    def _start_flow(self, sock: socket.socket, client: Address, data: bytes) -> None:
+    def _start_flow(self, key: FlowKey, data: bytes) -> None:
         if len(self.flows) >= FLOWS_MAX:
             min(self.flows.values(), key=lambda flow: flow.last_active_at).give_up()
-        flow = self.flows[sock, client] = Flow(self, (sock, client))
+        flow = self.flows[key] = Flow(self, key)
         flow.send(data)
         flow.begin()
 
@@ -181,21 +193,39 @@ class Flow(TaskSearch[UdpProxy]):
             return
         self.task_id, self.send, self._close = self.target.task_id, send, close
         if self.proxy.forward.proxy_protocol:
-            sock, client = self._key
+            sock, client, local = self._key
             with suppress(OSError):  # the port may have been closed for a task to bind it
-                send(proxy_header(client, sock.getsockname(), datagram=True))
+                host, port, *_ = sock.getsockname()
+                host = socket.inet_ntop(sock.family, local) if local else host
+                send(proxy_header(client, (host, port), datagram=True))
         for data in self._stop_waiting():
             send(data)
 
     def _answer(self, data: bytes) -> None:
-        sock, client = self._key
+        sock, client, local = self._key
         self.last_active_at = self.proxy.loop.now
         with suppress(OSError):
-            sock.sendto(data, client)
+            sock.sendmsg([data], _from_address(local), 0, client)
 
     def _on_lost(self) -> None:
         self.proxy.balancer.rest(self.task_id, self.proxy.loop.now + AVOID_UNREACHABLE_S)
         self.give_up()
+
+
+def _destination(ancillary: list[tuple[int, int, bytes]]) -> bytes:
+    """Return the local address from which a datagram is to be answered, or b"" for any."""
+    for level, _, info in ancillary:
+        if level == socket.IPPROTO_IP:
+            return info[4:8] if any(info[4:8]) else info[8:12]  # macOS leaves the first empty
+        return b"" if info[0] == 0xFF else info[:16]  # a multicast address cannot be a source
+    return b""
+
+
+def _from_address(local: bytes) -> list[tuple[int, int, bytes]]:
+    """Return the ancillary data that sends a datagram from ``local``, on any interface."""
+    if len(local) == 16:
+        return [(socket.IPPROTO_IPV6, socket.IPV6_PKTINFO, local + bytes(4))]
+    return [(socket.IPPROTO_IP, IP_PKTINFO, bytes(4) + local + bytes(4))] if local else []
 
 
 def connect_datagrams(
