@@ -22,7 +22,7 @@ from __future__ import annotations
 import logging
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Container, Iterable, Mapping
-from contextlib import asynccontextmanager, suppress
+from contextlib import aclosing, asynccontextmanager, suppress
 from functools import partial
 from math import inf
 from typing import Literal
@@ -68,7 +68,7 @@ from pyswarm.ioutil.errorgroups import run_alongside
 from pyswarm.model.objects import NodeDescription, Sealed, Task
 from pyswarm.model.session import Driven, Plain
 from pyswarm.model.specs import PortConfig
-from pyswarm.runner.services import with_context_file
+from pyswarm.runner.services import PROGRESS, runs_function, with_context_file
 from pyswarm.templating import expand_task
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
@@ -251,8 +251,7 @@ class ExecutorBridge:
                 await self._restore(effect)
                 if self.make_way is not None:
                     await self.make_way(effect.task)
-                report = partial(self._report_progress, task_id)
-                started = await self.health.start(effect.task, self.task_times.note_started, report)
+                started = await self._start(effect.task)
                 if self.names is not None:
                     self.names.watch_ports(task_id, executor, partial(self._report_ports, task_id))
                 if isinstance(started, Started) and (ports := self._publish_ports(effect.task)):
@@ -283,6 +282,29 @@ class ExecutorBridge:
                 self._prepared.discard(task_id)
                 await self._remove(task_id)
         return None
+
+    async def _start(self, task: Task) -> Started | Exited:
+        """Start a task and wait until it is healthy. Meanwhile, report the progress that a function
+        in another process writes to its log."""
+        report, container = partial(self._report_progress, task.id), task.spec.container
+        if container is None or not runs_function(container.command):
+            return await self.health.start(task, self.task_times.note_started, report)
+        is_running = trio.Event()
+
+        def on_start(task_id: str) -> None:
+            self.task_times.note_started(task_id)
+            is_running.set()
+
+        async def relay() -> None:
+            await is_running.wait()
+            with suppress(SwarmError):  # the task keeps no log, or is gone
+                async with aclosing(self.executor.logs(task.id, follow=True)) as lines:
+                    async for line in lines:
+                        if (text := line.data.decode(errors="replace")).startswith(PROGRESS):
+                            report(text.removeprefix(PROGRESS))
+
+        async with run_alongside(relay):
+            return await self.health.start(task, on_start, report)
 
     async def _remove(self, task_id: str) -> None:
         self._adopted.pop(task_id, None)

@@ -8,7 +8,7 @@ import os
 import signal
 import sys
 import threading
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -26,10 +26,18 @@ from pyswarm.runner.packing import pack, unpack
 
 STOPPED = 128 + signal.SIGTERM  # the exit code of a function that was interrupted
 
+PROGRESS = "pyswarm progress: "
+"""Begins a line of progress in the task's log, the one channel that every executor has."""
+
+
+def runs_function(command: Sequence[str]) -> bool:
+    """Return whether this is the command of a function's service."""
+    return tuple(command[: len(RUNNER) + 1]) == (*RUNNER, SERVE)
+
 
 def with_context_file(task: TaskContext) -> TaskContext:
     """Add the file that describes a task, if the task runs a function."""
-    if task.command[: len(RUNNER) + 1] != (*RUNNER, SERVE):
+    if not runs_function(task.command):
         return task
     container = attrs.evolve(task.container, registry_auth="")
     described = attrs.evolve(task.task, spec=attrs.evolve(task.task.spec, container=container))
@@ -47,7 +55,13 @@ def _read_context() -> TaskContext:
             files[path] = TaskFile(kind, name, path, _read(kind, path), *permissions)
     assert task.spec.container is not None
     context = TaskContext(task, task.node_id, hostname, task.spec.container, os.environ, files)
-    return attrs.evolve(context, platform=decode(Platform, platform), log=print)
+    return attrs.evolve(
+        context, platform=decode(Platform, platform), log=print, progress=_print_progress
+    )
+
+
+def _print_progress(text: str) -> None:
+    sys.stderr.write(f"{PROGRESS}{' '.join(text.split())}\n")
 
 
 def _read(kind: str, path: str) -> bytes:

@@ -187,7 +187,7 @@ class _LogStreamSource:
     async def _follow_tasks(self, nursery: trio.Nursery) -> None:
         """Open a source for each task that has started and, while following, for each task that
         starts later."""
-        backend = self._backend
+        backend, query = self._backend, self._log_query
         while True:
             pending = False
             try:
@@ -205,18 +205,18 @@ class _LogStreamSource:
                     continue
                 self._missing.pop(unplaced_reason, None)
                 self._seen[task.id] = None
-                nursery.start_soon(self._read, task)
+                nursery.start_soon(self._read, task, attrs.evolve(query, task_id=task.id))
             if not self._log_query.follow or (self._is_single_task and not pending):
                 return
+            query = attrs.evolve(query, tail=None)  # all lines of a later task are new
             backend.check_alive()
             await backend.wait_changed()
 
-    async def _read(self, task: Task) -> None:
+    async def _read(self, task: Task, query: core.LogQuery) -> None:
         async def put(lines: core.Lines) -> None:
             await self._send.send([self._line(task, line) for line in lines])
 
         node = self._backend.store.node(task.node_id)
-        query = attrs.evolve(self._log_query, task_id=task.id)
         try:
             if not task.keeps_log:
                 raise Unimplemented(NO_READING)
