@@ -53,9 +53,10 @@ class StoredForm(NamedTuple):
 
 
 class ObjectCodec(Generic[T]):
-    """The conversions for one class."""
+    """The conversions for one class. With ``edits``, each spec that is written is an edited copy of
+    the stored one, rather than a replacement."""
 
-    def __init__(self, cls: type[T]) -> None:
+    def __init__(self, cls: type[T], *, edits: bool = False) -> None:
         if not is_record(cls):
             raise InvalidArgument(
                 "the kind of an object must be an attrs class, a dataclass or a Pydantic model, "
@@ -63,6 +64,7 @@ class ObjectCodec(Generic[T]):
                 hint="decorate the class with @attrs.frozen or @dataclass",
             )
         self.cls = cls
+        self._edits = edits
         self.kind: Kind = kind_of_class(cls)
         self.written_version: int = self.kind.version - (self.kind.downgrade is not None)
 
@@ -165,7 +167,7 @@ class ObjectCodec(Generic[T]):
         if old is not None and version == own - 1:  # the upgrade may have left out stored fields
             with suppress(ConversionError):
                 known = self._downgraded(self._merged(old, old, upgraded))
-                merged = with_unknown(Part(previous), data, Part(known))
+                merged = with_unknown(Part(previous, None, self._edits), data, Part(known))
                 if not self._read_back_problem(spec, merged, version):
                     return merged, version
         # A later release may have added fields that the downgrade would drop.
@@ -185,7 +187,7 @@ class ObjectCodec(Generic[T]):
         """Return the data of ``spec``, merged with the unknown fields of ``stored``. Those fields
         are dropped if the result would not be read back as ``spec``. ``old`` is the decoded form of
         ``stored``."""
-        new = Part(to_data(spec, self.cls, "json"), spec)
+        new = Part(to_data(spec, self.cls, "json"), spec, self._edits)
         candidates = [with_preferred_keys(new)]
         known = None
         with suppress(ConversionError):

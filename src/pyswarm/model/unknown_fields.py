@@ -36,6 +36,9 @@ class Part(NamedTuple):
 
     data: Any
     value: Any = None
+    is_edited: bool = False
+    """Whether this is new data that was made by editing the known data, as an admission function
+    does. A changed object is then the same object, and not a replacement."""
 
     @property
     def content(self) -> Any:
@@ -51,13 +54,15 @@ class Part(NamedTuple):
         else:
             has_fields = is_record(type(value))
             values = [getattr(value, str(key), None) if has_fields else None for key in data]
-        return {key: Part(data[key], item) for key, item in zip(data, values, strict=True)}
+        pairs = zip(data, values, strict=True)
+        return {key: Part(data[key], item, self.is_edited) for key, item in pairs}
 
     def items(self) -> list[Part]:
         """Return the parts of a list."""
         data, value = self.content, self._root()
         is_aligned = isinstance(value, list | tuple | deque) and len(value) == len(data)
-        return list(map(Part, data, value if is_aligned else [None] * len(data)))
+        values = value if is_aligned else [None] * len(data)
+        return [Part(one, item, self.is_edited) for one, item in zip(data, values, strict=True)]
 
     def keys_of(self, field: Any) -> tuple[Any, ...]:
         """Return the keys under which a field may be stored, with the preferred key first."""
@@ -160,7 +165,7 @@ def _is_other_class(new: Part, known: Part) -> bool:
 
 def _merged_fields(new: Part, stored: dict[Any, Any], known: Part, path: str) -> dict[Any, Any]:
     new_fields, known_fields = new.fields(), known.fields()
-    if path and not isinstance(new.value, Mapping):
+    if path and not new.is_edited and not isinstance(new.value, Mapping):
         identity = next((key for key in IDENTITY_FIELDS if key in known_fields), None)
         if identity and new.content.get(identity) != known.content[identity]:
             _check_nothing_unknown(stored, known, path)  # it was either renamed or replaced
@@ -283,6 +288,12 @@ def _origins(
                     origins[position] = origin
                     del left[origin]
             break
+    for position, item in enumerate(new):
+        if item.is_edited and origins[position] is None and any(at in unknown for at in left):
+            in_place = position if len(new) == len(known) else None
+            if (similar := _most_similar(item, known, [*left], in_place)) is not None:
+                origins[position] = similar
+                del left[similar]
     # An item that has gone may have been removed, or changed into one of the new items.
     added = [item for item, origin in zip(new, origins, strict=True) if origin is None]
     for position in filter(unknown.__contains__, left):
@@ -291,6 +302,23 @@ def _origins(
         if not all(_is_other_class(item, old) for item in alike):
             raise AmbiguousField(unknown[position])
     return origins
+
+
+def _most_similar(
+    item: Part, known: list[Part], candidates: list[int], in_place: int | None
+) -> int | None:
+    """Return the candidate that has the most fields in common with ``item``. A tie goes to the one
+    at the position ``in_place``, or to none."""
+
+    def likeness(position: int) -> int:
+        old = known[position].content
+        if not type(old) is type(item.content) is dict:
+            return 0
+        return sum(key in old and old[key] == content for key, content in item.content.items())
+
+    highest = max(map(likeness, candidates))
+    best = [position for position in candidates if likeness(position) == highest]
+    return in_place if in_place in best else best[0] if highest and len(best) == 1 else None
 
 
 def _by_identity(items: list[Part], field: str) -> dict[str, int]:

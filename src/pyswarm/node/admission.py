@@ -173,7 +173,8 @@ class _ObjectAdmission(Generic[T]):
         return None
 
     def apply(self, spec: ResourceSpec, request: AdmissionRequest[T]) -> ResourceSpec:
-        codec, stored = ObjectCodec(self.cls), StoredForm(spec.payload, spec.class_version)
+        codec = ObjectCodec(self.cls, edits=True)
+        stored = StoredForm(spec.payload, spec.class_version)
         decode = partial(codec.decode, spec.payload, request.name, spec.class_version)
         result = _result(self.function(decode(), request), self.cls)
         # The function may have modified its argument, so the argument cannot be used for the
