@@ -87,6 +87,7 @@ from pyswarm.sdk.deployment import ResolveImage
 from pyswarm.sdk.events import After
 from pyswarm.sdk.events import Event
 from pyswarm.sdk.events import EventKind
+from pyswarm.sdk.handles import D
 from pyswarm.sdk.handles import T as T__
 from pyswarm.sdk.health import Health
 from pyswarm.sdk.jobs import CompletedRun
@@ -97,6 +98,7 @@ from pyswarm.sdk.logs import TaskLine
 from pyswarm.sdk.node_options import JoinOptions
 from pyswarm.sdk.node_options import NodeOptions
 from pyswarm.sdk.object_cache import S as S_
+from pyswarm.sdk.objects import D as D_
 from pyswarm.sdk.objects import S
 from pyswarm.sdk.options import ListFilters
 from pyswarm.sdk.options import NetworkFilters
@@ -110,6 +112,7 @@ from pyswarm.sdk.rebalancing import Rebalanced
 from pyswarm.sdk.recovery_plan import Recovery
 from pyswarm.sdk.resolution import Resolved
 from pyswarm.sdk.sources import Source
+from pyswarm.sdk.stacks import D as D__
 from pyswarm.sdk.stacks import StackOutcome
 from pyswarm.sdk.status import Status
 from pyswarm.sdk.update_status import UpdateStep
@@ -223,7 +226,7 @@ class Rotation(SyncProxy):
     cert: bytes
     def progress(self) -> RotationProgress:
         """Return the current progress. Raises ``FailedPrecondition`` if a newer rotation began."""
-    def wait(self, *, timeout: float | None = None) -> RotationProgress:
+    def wait(self, *, timeout: float | str | None = None) -> RotationProgress:
         """Wait until every node has a certificate of the new root and trusts only that root.
 
         Raises ``DeadlineExceeded``, which names the nodes that are missing (the rotation
@@ -244,7 +247,7 @@ class FunctionCaller(SyncProxy):
     def options(
         self,
         *,
-        timeout: float | None = None,
+        timeout: float | str | None = None,
         retries: int | None = None,
         **options: Unpack[ServiceOptions],
     ) -> FunctionCaller:
@@ -318,7 +321,7 @@ class Lease(SyncProxy):
         the last renewal, so it is also right immediately after a pause of the process or a suspend
         of the system.
         """
-    def wait_lost(self, timeout: float | None = None) -> bool:
+    def wait_lost(self, timeout: float | str | None = None) -> bool:
         """Wait until :attr:`is_held` becomes false, for at most ``timeout`` seconds, and return
         whether it has. A blocking singleton sleeps with ``while not lease.wait_lost(60):``.
         """
@@ -534,7 +537,7 @@ class Cluster(Block[Cluster]):
         managers: int | None = None,
         elastic: bool | None = None,
         bootstrap_expect: int | None = None,
-        timeout: float | None = None,
+        timeout: float | str | None = None,
         default_addr_pools: Sequence[str] = ('10.0.0.0/8',),
         subnet_size: int = 24,
         unlock_key: str | None = None,
@@ -608,7 +611,7 @@ class Cluster(Block[Cluster]):
         """Return the swarm's time in seconds since the Unix epoch, without waiting.
 
         Every ``created_at`` comes from this clock, which is virtual in a test with virtual time.
-        All managers agree on it; on a worker or a client, it is this host's clock.
+        Managers and their clients agree on it; on a worker, it is this host's clock.
         """
     def status(self) -> Status:
         """Return this node's view of itself and the swarm, without waiting. Works on workers."""
@@ -618,7 +621,7 @@ class Cluster(Block[Cluster]):
         The answer comes from the node's own state, so it never waits for a leader. A worker knows
         only its own problems. See docs/reference/health.md.
         """
-    def wait_ready(self, *, timeout: float | None = None) -> None:
+    def wait_ready(self, *, timeout: float | str | None = None) -> None:
         """Wait until there is a leader and this node is ready. Raises ``DeadlineExceeded``."""
     def wait_stopped(self) -> str:
         """Wait until the node stops because it has left or was removed, and return the reason."""
@@ -756,7 +759,7 @@ class Cluster(Block[Cluster]):
         name: str,
         *,
         ttl: float | str = 10.0,
-        timeout: float | None = None,
+        timeout: float | str | None = None,
         limit: int = 1,
     ) -> Startable[Lease]:
         """Hold a swarm-wide lock during the block: ``async with cluster.lock("migrate") as lease``.
@@ -850,7 +853,7 @@ class Cluster(Block[Cluster]):
         *,
         max_moves: int | None = None,
         dry_run: bool = False,
-        timeout: float | None = None,
+        timeout: float | str | None = None,
     ) -> Rebalanced:
         """Move running tasks to where they would be placed now, as after a node was added.
 
@@ -910,7 +913,7 @@ class Cluster(Block[Cluster]):
         command: Sequence[str | PathLike[str]],
         /,
         *,
-        timeout: float | None = None,
+        timeout: float | str | None = None,
         retries: int = 0,
         **options: Unpack[ServiceOptions],
     ) -> CompletedRun:
@@ -952,11 +955,21 @@ class Handle(SyncProxy, Generic[T__]):
 
 class Collection(SyncProxy, Generic[H]):
     """All objects of one kind. Reads are linearizable, unless ``stale`` is set."""
+    @overload
     def get(self, reference: str, *, stale: bool = False) -> H:
         """Return the object with this id, name or unique prefix of an id. A prefix must have at
         least six characters, so that a mistyped name does not match an id by accident.
 
-        Raises ``NotFound``, and ``InvalidArgument`` if a prefix fits several objects.
+        If there is none, it returns ``default``, or raises ``NotFound`` without one. Raises
+        ``InvalidArgument`` if a prefix fits several objects.
+        """
+    @overload
+    def get(self, reference: str, *, stale: bool = False, default: D) -> H | D:
+        """Return the object with this id, name or unique prefix of an id. A prefix must have at
+        least six characters, so that a mistyped name does not match an id by accident.
+
+        If there is none, it returns ``default``, or raises ``NotFound`` without one. Raises
+        ``InvalidArgument`` if a prefix fits several objects.
         """
     def list(self, *, stale: bool = False, **filters: Unpack[ListFilters]) -> builtins.list[H]:
         """Return the objects that match every filter. A filter with several values matches any of
@@ -1031,7 +1044,7 @@ class ObjectHandle(SyncProxy, Generic[S]):
         """Whether the controller's call that was given this handle has to stop. Blocking code
         cannot be cancelled, so it checks this between steps. It is false for any other handle.
         """
-    def wait_cancelled(self, timeout: float | None = None) -> bool:
+    def wait_cancelled(self, timeout: float | str | None = None) -> bool:
         """Wait until :attr:`is_cancelled` becomes true, for at most ``timeout`` seconds, and return
         whether it has. A blocking ``reconcile`` uses this in place of ``time.sleep``.
         """
@@ -1046,11 +1059,24 @@ class ObjectHandle(SyncProxy, Generic[S]):
         object. A new status is no conflict. Raises ``FailedPrecondition`` if the object has a later
         version than the class, or if it is not clear which list item keeps such a field.
         """
-    def remove(self, *, force: bool = False) -> None:
+    def remove(self, *, force: bool = False, if_unchanged: bool = False) -> None:
         """Remove the object and everything that it owns.
 
         If its controller has a ``finalize`` function, the object stays, with ``pending_delete``,
-        until that has succeeded. ``force`` removes it without waiting for that.
+        until that has succeeded. ``force`` removes it without waiting for that. With
+        ``if_unchanged``, it raises ``OutOfSequence`` in the same cases as :meth:`update`.
+        """
+    def wait_for(
+        self,
+        condition: Callable[[ObjectHandle[S]], object],
+        *,
+        timeout: float | str | None = None,
+    ) -> ObjectHandle[S]:
+        """Wait until ``condition(current)`` is true, and return this handle, refreshed to that
+        state: ``await db.wait_for(lambda current: "url" in current.status, timeout="30s")``.
+
+        The condition is checked at once and after changes, so it may miss a brief state. The wait
+        outlasts elections. Raises ``NotFound`` if the object is removed, and ``DeadlineExceeded``.
         """
 
 class Objects(SyncProxy, Generic[S]):
@@ -1073,7 +1099,7 @@ class Objects(SyncProxy, Generic[S]):
         *,
         labels: Mapping[str, str] | None = None,
         ttl: float | str = 10.0,
-        timeout: float | None = None,
+        timeout: float | str | None = None,
     ) -> Startable[HeldObject[S]]:
         """Create an object that exists only during the block, for presence and service discovery.
 
@@ -1096,8 +1122,12 @@ class Objects(SyncProxy, Generic[S]):
         """Create the object, or update the one of that name whatever its generation. Without
         ``labels``, an existing object keeps its labels.
         """
+    @overload
     def get(self, name: str, *, stale: bool = False) -> ObjectHandle[S]:
-        """Return the object with this name. Raises ``NotFound``."""
+        """Return the object of that name, or ``default``. Without one, raises ``NotFound``."""
+    @overload
+    def get(self, name: str, *, stale: bool = False, default: D_) -> ObjectHandle[S] | D_:
+        """Return the object of that name, or ``default``. Without one, raises ``NotFound``."""
     def list(
         self,
         *,
@@ -1124,12 +1154,17 @@ class Objects(SyncProxy, Generic[S]):
         *,
         label: LabelFilter = (),
         timeout: float | str | None = None,
+        stale: bool = False,
     ) -> Startable[ObjectCache[S]]:
         """Keep the specs in this process during the block, as a mapping that a watch keeps current.
 
         Reading it needs no ``await`` and no quorum. ``label`` (as in :meth:`list`) limits it to the
         matching objects. Entering waits for a leader and fills the cache, or raises
         ``DeadlineExceeded`` after ``timeout``, in seconds or such as ``"5s"``.
+
+        With ``stale``, entering waits at most a second for a leader. It then begins with the node's
+        own copy, sets ``stale_since``, and catches up by itself. A node that has no copy yet still
+        waits.
         """
 
 class ObjectWrites(SyncProxy, Generic[S]):
@@ -1235,7 +1270,7 @@ class NodeHandle(Handle[Node]):
         self,
         *,
         wait: bool = False,
-        timeout: float | None = None,
+        timeout: float | str | None = None,
         order: UpdateOrder | str | None = None,
         graceful: bool = False,
         force: bool = False,
@@ -1321,7 +1356,7 @@ class HeldObject(ObjectHandle[S]):
     @property
     def is_held(self) -> bool:
         """Whether this block still holds the object. Once false, it stays false."""
-    def wait_lost(self, timeout: float | None = None) -> bool:
+    def wait_lost(self, timeout: float | str | None = None) -> bool:
         """Wait until :attr:`is_held` becomes false, for at most ``timeout`` seconds, and return
         whether it has.
         """
@@ -1385,7 +1420,7 @@ class _Payloads(Collection[H]):
         name: str,
         data: Source,
         *,
-        timeout: float | None = None,
+        timeout: float | str | None = None,
         remove_old: bool = True,
     ) -> H:
         """Replace the secret or config called ``name`` by a new version wherever it is used.
@@ -1454,7 +1489,12 @@ class ServiceHandle(Handle[Service]):
         """Return the service's tasks that are running and are not being shut down."""
     def usage(self) -> builtins.list[TaskUsage]:
         """Measure the service's running tasks. A task whose node does not answer is left out."""
-    def wait_converged(self, *, timeout: float | None = None, monitored: bool = False) -> Outcome:
+    def wait_converged(
+        self,
+        *,
+        timeout: float | str | None = None,
+        monitored: bool = False,
+    ) -> Outcome:
         """Wait until every slot runs a task of the current spec, or until that cannot happen.
 
         Returns ``Converged``, ``Failed``, or ``Blocked`` if the service cannot converge until it or
@@ -1545,7 +1585,7 @@ class StackHandle(Handle[DeployedStack]):
     def wait_converged(
         self,
         *,
-        timeout: float | None = None,
+        timeout: float | str | None = None,
         monitored: bool = False,
     ) -> StackOutcome:
         """Wait until each of its services has converged, or cannot.
@@ -1563,7 +1603,7 @@ class StackHandle(Handle[DeployedStack]):
 
         Raises ``FailedPrecondition`` if there is nothing to go back to.
         """
-    def remove(self, *, timeout: float | None = None) -> None:
+    def remove(self, *, timeout: float | str | None = None) -> None:
         """Remove the stack, and wait until its tasks, networks, secrets and configs are gone.
         Volumes stay, with their data. A node that is down stops its tasks when it returns, and is
         not waited for.
@@ -1625,8 +1665,12 @@ class Stacks(Collection[StackHandle]):
         ``everything``, all services of the swarm are exported as the stack ``name``. Raises
         ``NotFound``.
         """
+    @overload
     def get(self, reference: str, *, stale: bool = False) -> StackHandle:
-        """Return the stack of that name. Raises ``NotFound``."""
+        """Return the stack of that name, or else ``default``. Without one, raises ``NotFound``."""
+    @overload
+    def get(self, reference: str, *, stale: bool = False, default: D__) -> StackHandle | D__:
+        """Return the stack of that name, or else ``default``. Without one, raises ``NotFound``."""
     def list(
         self,
         *,
@@ -1714,8 +1758,9 @@ class ObjectCache(CachedSpecs[S_], Block[ObjectCache[S_]], Generic[S_]):
     and never sees an earlier state than the one before it. The exception is a restore or a recovery
     that loses writes: the cache then follows the swarm to its new state, in one step.
 
-    Lookups ignore case. All readers share the specs. A change to one is not stored, and remains
-    visible in this cache until the stored spec changes, so prefer frozen classes.
+    Lookups ignore case. Readers share a spec that is immutable throughout: a frozen class with
+    single values, tuples and frozen sets. Any other spec is decoded for each lookup, which is much
+    slower, so that no reader can change what the others see.
 
     An object that does not fit the class is left out, and looking it up raises
     ``UndecodableObject``. After its block, the cache keeps its last contents.
@@ -1729,6 +1774,10 @@ class ObjectCache(CachedSpecs[S_], Block[ObjectCache[S_]], Generic[S_]):
     @property
     def undecodable(self) -> Mapping[str, UndecodableObject]:
         """The objects that are left out because they do not fit the class: their errors by name."""
+    def status(self, name: str) -> dict[str, Json]:
+        """Return the ``status`` of an object, without waiting. Raises ``KeyError`` if the cache has
+        no such object.
+        """
     def sync(self, *, timeout: float | str | None = None) -> None:
         """Wait until the cache has every change that was acknowledged before this call.
 

@@ -27,6 +27,7 @@ from pyswarm.ioutil.in_progress import CallsInProgress
 from pyswarm.ioutil.loops import SHUTDOWN_S
 from pyswarm.ioutil.paths import absolute_path, absolute_url
 from pyswarm.ioutil.startable import Closeable, Startable
+from pyswarm.ioutil.waiter import optional_timeout
 from pyswarm.moved import released_names
 from pyswarm.sdk.backends.protocols import Backend, require, require_node
 from pyswarm.sdk.operations import ApiObject, local, reads, streams, writes
@@ -202,7 +203,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         managers: int | None = None,
         elastic: bool | None = None,
         bootstrap_expect: int | None = None,
-        timeout: float | None = None,
+        timeout: float | str | None = None,
         default_addr_pools: Sequence[str] = ("10.0.0.0/8",),
         subnet_size: int = 24,
         unlock_key: str | None = None,
@@ -228,6 +229,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         The block begins when the swarm has a leader. Raises ``WrongSecret``, ``ForeignPeer``,
         ``DuplicateIdentity``, and ``PeerUnreachable`` after ``timeout`` seconds.
         """
+        timeout = optional_timeout(timeout)
         return _start_node("form", locals())
 
     @classmethod
@@ -295,7 +297,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """Return the swarm's time in seconds since the Unix epoch, without waiting.
 
         Every ``created_at`` comes from this clock, which is virtual in a test with virtual time.
-        All managers agree on it; on a worker or a client, it is this host's clock.
+        Managers and their clients agree on it; on a worker, it is this host's clock.
         """
         return self._backend.cluster_time()
 
@@ -325,8 +327,9 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         )
 
     @reads(on_workers=True)
-    async def wait_ready(self, *, timeout: float | None = None) -> None:
+    async def wait_ready(self, *, timeout: float | str | None = None) -> None:
         """Wait until there is a leader and this node is ready. Raises ``DeadlineExceeded``."""
+        timeout = optional_timeout(timeout)
         await self._store_backend.wait_ready(timeout)
 
     @reads(on_workers=True)
@@ -528,7 +531,12 @@ class Cluster(ApiObject, Closeable, target="cluster"):
 
     @checks_keywords
     def lock(
-        self, name: str, *, ttl: float | str = 10.0, timeout: float | None = None, limit: int = 1
+        self,
+        name: str,
+        *,
+        ttl: float | str = 10.0,
+        timeout: float | str | None = None,
+        limit: int = 1,
     ) -> Startable[sdk.Lease]:
         """Hold a swarm-wide lock during the block: ``async with cluster.lock("migrate") as lease``.
 
@@ -542,6 +550,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         ``LeaseLost``. Blocking code cannot be cancelled, so it must poll ``lease.is_held``. Writes
         through ``lease.cluster`` are refused once the lock is lost. See docs/how-to/locks.md.
         """
+        timeout = optional_timeout(timeout)
         seconds = sdk.locks.checked_ttl(self, name, ttl, limit)
         block = sdk.locks.hold_lock(self, name, seconds, timeout, limit=limit)
         return Startable("Lease", block, self._backend.loop, if_closed=sdk.Lease._lost_error)
@@ -645,7 +654,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         *,
         max_moves: int | None = None,
         dry_run: bool = False,
-        timeout: float | None = None,
+        timeout: float | str | None = None,
     ) -> sdk.Rebalanced:
         """Move running tasks to where they would be placed now, as after a node was added.
 
@@ -655,6 +664,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         failure ends the rebalance, and the result reports it. With ``dry_run`` nothing moves.
         Raises ``DeadlineExceeded`` after ``timeout`` seconds; the swarm then continues by itself.
         """
+        timeout = optional_timeout(timeout)
         return await sdk.rebalance(
             self._store_backend, services, max_moves, dry_run=dry_run, timeout=timeout
         )
@@ -720,7 +730,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         command: Sequence[str | os.PathLike[str]],
         /,
         *,
-        timeout: float | None = None,
+        timeout: float | str | None = None,
         retries: int = 0,
         **options: Unpack[sdk.ServiceOptions],
     ) -> sdk.CompletedRun:
@@ -731,6 +741,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         and no ``retries`` are left, ``FailedPrecondition`` if the node cannot run it, ``LeaseLost``
         if the cluster is closed meanwhile, and ``DeadlineExceeded``.
         """
+        timeout = optional_timeout(timeout)
         job = sdk.jobs.Job(command, options, timeout, retries)
         return await sdk.jobs.run_job(self, job)
 

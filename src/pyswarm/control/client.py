@@ -27,7 +27,7 @@ from pyswarm.control.frames import (
 )
 from pyswarm.errors import InvalidArgument, Unavailable, WriteOutcome, decode_error
 from pyswarm.ioutil import fork
-from pyswarm.ioutil.clock import boot_time
+from pyswarm.ioutil.clock import boot_time, wall_time
 from pyswarm.ioutil.outcomes import uncertain_refusal
 from pyswarm.ioutil.paths import checked_path
 from pyswarm.model.formats import CALLS_FORMAT, FORMAT
@@ -35,6 +35,8 @@ from pyswarm.model.limits import invalid_string
 from pyswarm.model.strings import trimmed
 
 SCHEME = "unix://"
+
+CLOCK_DELAY_S = 0.5  # the swarm's time may seem this far behind only because of an answer's delay
 
 CONNECTION_LOST = "the connection to the daemon was lost"
 
@@ -249,7 +251,7 @@ class Connection:
     def _handle_frame(self, frame: list[Any]) -> None:
         op, number, *content = frame
         if op == Op.DONE and len(content) == 3 and content[2] is not None:
-            self.node_info = content[2]
+            self.node_info = _with_clock_offset(content[2])
         if op == Op.PULSE:
             self.leaderless_pulses = 0 if content[0] else self.leaderless_pulses + 1
         elif (pending := self._pending.get(number)) is not None:
@@ -287,8 +289,17 @@ class Connection:
                 f"the daemon speaks version {handshake[1]}, this client {VERSION}",
                 hint="use the same version of pyswarm as the daemon",
             )
-        self.node_info = handshake[2]
+        self.node_info = _with_clock_offset(handshake[2])
         self.peer_format = peer_format(handshake[3:])
+
+
+def _with_clock_offset(info: list[Any] | None) -> list[Any] | None:
+    """Replace the swarm's time in a node's description by its lead over this host's clock. Earlier
+    releases do not send it. A small difference may be just the delay of the message."""
+    if info is None:
+        return None
+    offset = info[5] - wall_time() if len(info) > 5 else 0.0
+    return [*info[:5], offset if not -CLOCK_DELAY_S < offset < 0 else 0.0]
 
 
 async def _dial(path: str) -> Frames:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from math import inf
 from typing import Any, Protocol
 
 import trio
@@ -32,6 +33,7 @@ from pyswarm.errors import (
     Unavailable,
     encode_error,
 )
+from pyswarm.ioutil.clock import boot_time
 from pyswarm.ioutil.errorgroups import leaves
 from pyswarm.ioutil.listener import SocketStream
 from pyswarm.ioutil.observe import log_event
@@ -60,6 +62,8 @@ ITEMS_MAX = 500
 
 DISCONNECT_ERRORS = (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError)
 """The errors that end a connection which the client did not close cleanly."""
+
+DESCRIBE_EVERY_S = 10.0  # an unchanged description is repeated, because it has the swarm's time
 
 OTHER_VERSION = "the daemon and this client may have different versions"
 
@@ -155,6 +159,7 @@ class _ClientSession:
         self._bytes = 0
         self._streams: dict[int, Stream[Any]] = {}
         self._last_description: Any = None
+        self._described_at = -inf
 
     async def run(self, *, only_if_known: bool) -> None:
         with trio.fail_after(HANDSHAKE_S):
@@ -368,10 +373,12 @@ class _ClientSession:
             # None means "unchanged", so a node that has stopped is described without its roles.
             node_id, addr, _, _, node = self._last_description
             description = [node_id, addr, False, False, node]
-        if description == self._last_description:
+        now = boot_time()
+        if description == self._last_description and now < self._described_at + DESCRIBE_EVERY_S:
             return None
-        self._last_description = description
-        return description
+        self._last_description, self._described_at = description, now
+        member = self._host.node()
+        return description and [*description, *([member.cluster_time()] if member else [])]
 
     def _describe_node(self) -> Any:
         """Describe the node, for the attributes of the client's handle; None outside a swarm."""

@@ -25,20 +25,20 @@ class StopSignal:
         self.is_set = True
         self._event.set()
 
-    async def wait(self, timeout: float | None) -> None:
+    async def wait(self, timeout: float | str | None) -> None:
         """Wait until the flag is set, for at most ``timeout`` seconds."""
         try:
             await self._loop.run(self._wait, timeout)
         except Cancelled:
             self.is_set = True
 
-    def wait_blocking(self, timeout: float | None) -> None:
+    def wait_blocking(self, timeout: float | str | None) -> None:
         """Do what :meth:`wait` does, for a thread."""
         try:
             self._loop.call(self._wait, timeout)
         except Cancelled:
             self.is_set = True
 
-    async def _wait(self, timeout: float | None) -> None:
+    async def _wait(self, timeout: float | str | None) -> None:
         with trio.move_on_after(inf if timeout is None else checked_timeout(timeout)):
             await self._event.wait()

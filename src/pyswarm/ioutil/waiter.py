@@ -137,12 +137,27 @@ class RepeatingEvent:
         self._event = trio.Event()
 
 
-def checked_timeout(timeout: float) -> float:
-    """Return ``timeout``, in seconds from 0 (do not wait) to infinity. Raises
-    ``InvalidArgument``."""
+def checked_timeout(timeout: float | str) -> float:
+    """Return ``timeout``, a number or a duration such as ``"5s"``, in seconds from 0 (do not wait)
+    to infinity. Raises ``InvalidArgument``."""
     try:
-        if timeout >= 0:  # False for NaN too
-            return timeout
-    except TypeError:
+        seconds = _parse_duration(timeout) if isinstance(timeout, str) else timeout
+        if seconds >= 0:  # False for NaN too
+            return seconds
+    except (TypeError, InvalidArgument):
         pass
-    raise InvalidArgument(f"a timeout must be a number of seconds, 0 or more: {timeout!r}")
+    raise InvalidArgument(
+        f"a timeout must be a number of seconds, 0 or more: {timeout!r}",
+        hint='pass a number, or a duration with its unit, such as "5s" or "1m30s"',
+    )
+
+
+def optional_timeout(timeout: float | str | None) -> float | None:
+    """Like :func:`checked_timeout`, but None, which means no limit, stays as it is."""
+    return None if timeout is None else checked_timeout(timeout)
+
+
+def _parse_duration(text: str) -> float:
+    from pyswarm.model.parse import parse_duration  # a Raft node alone does not load the model
+
+    return parse_duration(text)

@@ -15,7 +15,7 @@ from ipaddress import ip_address
 
 import attrs
 
-from pyswarm.errors import InvalidArgument, Unimplemented
+from pyswarm.errors import InvalidArgument, Unimplemented, shown
 from pyswarm.model.images import is_image_reference
 from pyswarm.model.label_settings import check_settings
 from pyswarm.model.probes import check_probe, is_probe
@@ -60,22 +60,35 @@ def validate_name(kind: str, name: str) -> None:
         if not name:
             raise InvalidArgument("meta: name must be provided")
         if not _dns_name.fullmatch(name):
-            raise InvalidArgument("name must be valid as a DNS name component")
+            raise InvalidArgument(
+                "name must be valid as a DNS name component", hint=_rule(kind, name)
+            )
         if len(name) > DNS_NAME_MAX:
-            raise InvalidArgument("name must be 63 characters or fewer")
+            raise InvalidArgument("name must be 63 characters or fewer", hint=_rule(kind, name))
     elif kind in ("secret", "config"):
         if not name:
             raise InvalidArgument("name must be provided")
         if len(name) > NAME_MAX or not _free_name.fullmatch(name):
             raise InvalidArgument(
                 "invalid name, only 64 [a-zA-Z0-9-_.] characters allowed, and the start and end "
-                "character must be [a-zA-Z0-9]"
+                "character must be [a-zA-Z0-9]",
+                hint=_rule(kind, name),
             )
     elif kind == "swarm":
         if name != "default":
             raise InvalidArgument('swarm spec must be named "default"')
     elif not name:
         raise InvalidArgument(_nameless.get(kind, "meta: name must be provided"))
+
+
+def _rule(kind: str, name: str) -> str:
+    """Return the hint for an invalid name. The message is Docker's, which omits the name."""
+    is_dns = kind in ("service", "network")
+    limit, signs = (DNS_NAME_MAX, "'-' and '_'") if is_dns else (NAME_MAX, "'-', '_' and '.'")
+    return (
+        f"{shown(name)} cannot be the name of a {kind}: use at most {limit} ASCII letters, digits, "
+        f"{signs}, and begin and end with a letter or digit"
+    )
 
 
 _nameless = {

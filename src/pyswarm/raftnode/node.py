@@ -226,7 +226,7 @@ class RaftNode(Generic[R_co]):
             self._snapshots.installed,
         )
 
-    async def propose(self, command: bytes, *, timeout: float = PROPOSE_SECONDS) -> R_co:
+    async def propose(self, command: bytes, *, timeout: float | str = PROPOSE_SECONDS) -> R_co:
         """Apply ``command`` on all members; return the result of ``apply`` here.
 
         Raises what ``apply`` raised, ``Unavailable`` (``outcome`` tells whether it may be applied),
@@ -248,7 +248,7 @@ class RaftNode(Generic[R_co]):
         return cast("R_co", await self._retry(timeout, partial(self._propose_once, command)))
 
     async def change(
-        self, change: MembershipChange, *, timeout: float = PROPOSE_SECONDS
+        self, change: MembershipChange, *, timeout: float | str = PROPOSE_SECONDS
     ) -> Configuration:
         """Change the membership, on the leader; return the ``Configuration`` once it is committed.
 
@@ -281,11 +281,13 @@ class RaftNode(Generic[R_co]):
         is_learner = self.is_leader and id in self.replica.configuration.learners
         return is_learner and id not in self.replica.caught_up()
 
-    async def promote(self, id: MemberID, *, timeout: float = PROPOSE_SECONDS) -> Configuration:
+    async def promote(
+        self, id: MemberID, *, timeout: float | str = PROPOSE_SECONDS
+    ) -> Configuration:
         """Make a learner a voter, by ``change(PromoteMember(id))``. That completes its joining."""
         return await self.change(PromoteMember(id), timeout=timeout)
 
-    async def read(self, *, timeout: float = PROPOSE_SECONDS) -> None:
+    async def read(self, *, timeout: float | str = PROPOSE_SECONDS) -> None:
         """Wait until this member's state includes everything committed before the call: a read of
         the machine then is linearizable. Raises ``Unavailable``."""
         await self._retry(timeout, self._read_once)
@@ -296,7 +298,7 @@ class RaftNode(Generic[R_co]):
         self._wakeup.notify()
         await trio.lowlevel.checkpoint()
 
-    async def _retry(self, timeout: float, once: Callable[[], Any]) -> Any:
+    async def _retry(self, timeout: float | str, once: Callable[[], Any]) -> Any:
         check_not_forked(self._pid)
         return await retry_until(timeout, once, self._stopped, lambda: stopped_error(self.failure))
 
@@ -724,7 +726,10 @@ async def _driven(node: RaftNode) -> AsyncIterator[None]:
 
 
 async def retry_until(
-    timeout: float, once: Callable[[], Any], stopping: trio.Event, refuse: Callable[[], SwarmError]
+    timeout: float | str,
+    once: Callable[[], Any],
+    stopping: trio.Event,
+    refuse: Callable[[], SwarmError],
 ) -> Any:
     """Retry until success, a final refusal, or ``timeout``."""
     refusal: SwarmError = timeout_error()

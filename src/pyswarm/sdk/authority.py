@@ -15,6 +15,7 @@ import attrs
 from pyswarm._util.exports import exported_by
 from pyswarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument
 from pyswarm.ioutil.clock import SystemClock
+from pyswarm.ioutil.waiter import optional_timeout
 from pyswarm.model import Swarm
 from pyswarm.model.requests import UpdateSwarm
 from pyswarm.model.serializable import Serializable
@@ -66,12 +67,13 @@ class Rotation(ApiObject, target="rotation"):
         return await self._store_backend.read(self._read_progress)
 
     @reads
-    async def wait(self, *, timeout: float | None = None) -> RotationProgress:
+    async def wait(self, *, timeout: float | str | None = None) -> RotationProgress:
         """Wait until every node has a certificate of the new root and trusts only that root.
 
         Raises ``DeadlineExceeded``, which names the nodes that are missing (the rotation
         continues), and ``FailedPrecondition`` if another rotation replaced this one.
         """
+        timeout = optional_timeout(timeout)
 
         def timeout_error() -> DeadlineExceeded:
             return DeadlineExceeded(

@@ -5,13 +5,16 @@ An ordinary lookup takes no lock. The writer applies a batch in place, so that i
 depend on the number of objects. Meanwhile it holds the lock and hides the dicts from readers, which
 makes them wait for the lock. So no reader sees a part of a batch. Iteration uses a copy, which is
 made once after each change.
+
+Only immutable specs are shared. The others are kept out of the dicts that need no lock, and each
+reader gets a copy.
 """
 
 from __future__ import annotations
 
 import sys
 import threading
-from collections.abc import ItemsView, Iterator, KeysView, Mapping, ValuesView
+from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
 from typing import Any, Generic, TypeVar, overload
 
 from pyswarm.errors import UndecodableObject
@@ -21,12 +24,17 @@ D = TypeVar("D")
 
 
 class Snapshot(Mapping[str, S]):
-    """Values by name, with the lookup rules of a cache."""
+    """Values by name, with the lookup rules of a cache. ``mutable`` has a function that returns
+    a copy, for each value that readers must not share."""
 
     def __init__(
-        self, specs: dict[str, S], errors: dict[str, UndecodableObject], names: dict[str, str]
+        self,
+        specs: dict[str, S],
+        errors: dict[str, UndecodableObject],
+        names: dict[str, str],
+        mutable: Mapping[str, Callable[[], S]],
     ) -> None:
-        self._specs, self._errors = specs, errors
+        self._specs, self._errors, self._mutable = specs, errors, mutable
         self._names = names  # from each name in lower case to its spelling
 
     def __getitem__(self, name: str) -> S:
@@ -38,7 +46,8 @@ class Snapshot(Mapping[str, S]):
         if not isinstance(name, str) or (spelling := self._names.get(name.lower())) is None:
             return None
         if (error := self._errors.get(spelling)) is None:
-            return self._specs[spelling]
+            copy = self._mutable.get(spelling)
+            return self._specs[spelling] if copy is None else copy()
         # Raising the stored error would lengthen its traceback with each read.
         raise UndecodableObject(
             error.message, hint=error.hint, details=error.details
@@ -54,13 +63,30 @@ class Snapshot(Mapping[str, S]):
         return iter(self._specs)
 
     def values(self) -> ValuesView[S]:
-        return self._specs.values()
+        return ValuesView(self) if self._mutable else self._specs.values()
 
     def items(self) -> ItemsView[str, S]:
-        return self._specs.items()
+        return _Items(self)
 
     def __repr__(self) -> str:
         return repr(self._specs)
+
+
+class _Items(ItemsView[str, S]):
+    """The items of a snapshot. Unlike those of a dict, their membership ignores letter case."""
+
+    _mapping: Snapshot[S]
+
+    def __contains__(self, item: object) -> bool:
+        if not isinstance(item, tuple) or len(item) != 2:
+            return False
+        return item[0] in self._mapping and self._mapping[item[0]] == item[1]
+
+    def __iter__(self) -> Iterator[tuple[str, S]]:
+        return super().__iter__() if self._mapping._mutable else iter(self._mapping._specs.items())
+
+    def __reversed__(self) -> Iterator[tuple[str, S]]:
+        return reversed([*self])
 
 
 class Contents(Generic[S]):
@@ -70,47 +96,78 @@ class Contents(Generic[S]):
         self._specs: dict[str, S] = {}
         self._errors: dict[str, UndecodableObject] = {}
         self._names: dict[str, str] = {}
+        self._statuses: dict[str, bytes] = {}  # by name in lower case
+        self._mutable: dict[str, Callable[[], S]] = {}
+        self._shared: dict[str, S] = {}  # the immutable specs
         self._lower: dict[str, S] = {}
-        self._current = Snapshot(self._specs, self._errors, self._names)  # read under the lock
+        # This one is read under the lock.
+        self._current = Snapshot(self._specs, self._errors, self._names, self._mutable)
         self._snapshot: Snapshot[S] | None = None
         self._lock = threading.RLock()  # a signal handler may read during another read
-        self.unlocked: dict[str, S] = self._specs
+        self.unlocked: dict[str, S] = self._shared
         """The specs that may be looked up without the lock."""
         self.unlocked_lower: dict[str, S] | None = self._lower
         """The same by their names in lower case, so that one lookup also proves an absence. It is
-        None while a batch is being applied, and while an object is undecodable."""
+        None while a batch is being applied, and while an object is undecodable or mutable."""
         self.copies: dict[int, tuple[object, dict[str, S]]] = {}
         """For each thread that is inside ``dict(cache)``, the instruction that makes the copy, and
         the specs that it has yet to look up; see :class:`_Keys`."""
 
-    def apply(self, changes: Mapping[str, tuple[str, S | UndecodableObject] | None]) -> None:
+    def apply(
+        self,
+        changes: Mapping[str, tuple[str, S | UndecodableObject] | None],
+        statuses: Mapping[str, bytes],
+        copiers: Mapping[str, Callable[[], S]],
+    ) -> None:
         """Apply changes atomically. ``changes`` maps each lower-case name to the object's exact
-        name and contents, or to None for a removal."""
+        name and contents, or to None for a removal. The other arguments have the same keys, and
+        ``copiers`` has a function for each spec that is mutable."""
         specs, errors, names, lower = self._specs, self._errors, self._names, self._lower
         with self._lock:
+            self._statuses.update(statuses)
+            if not changes:
+                return
             self.unlocked, self.unlocked_lower, self._snapshot = {}, None, None
             for key, change in changes.items():
                 old = names.pop(key, None) if change is None else names.get(key)
                 if old is not None:
                     errors.pop(old, None)
+                    self._shared.pop(old, None)
+                    self._mutable.pop(old, None)
                     if change is None or change[0] != old:
                         specs.pop(old, None)
                 if change is None:
                     lower.pop(key, None)
+                    self._statuses.pop(key, None)
                 else:
                     name, content = change
                     names[key] = name
                     if isinstance(content, UndecodableObject):
                         specs.pop(name, None)
                         errors[name] = content
+                    elif key not in copiers:
+                        specs[name] = self._shared[name] = lower[key] = content
                     else:
-                        specs[name] = lower[key] = content
-            self.unlocked, self.unlocked_lower = specs, None if errors else lower
+                        specs[name], self._mutable[name] = content, copiers[key]
+            self.unlocked = self._shared
+            self.unlocked_lower = None if errors or self._mutable else lower
 
     def find(self, name: object) -> S | None:
         """Return a spec by any spelling of its name, or None. Raises ``UndecodableObject``."""
         with self._lock:
             return self._current._find(name)
+
+    def has(self, name: object) -> bool:
+        """Return whether there is a spec with any spelling of this name."""
+        with self._lock:
+            return name in self._current
+
+    def status(self, name: str) -> bytes:
+        """Return the stored status of an object. Raises ``KeyError``."""
+        with self._lock:
+            if isinstance(name, str) and (status := self._statuses.get(name.lower())) is not None:
+                return status
+        raise KeyError(name)
 
     def count(self) -> int:
         """Return the number of specs."""
@@ -122,14 +179,18 @@ class Contents(Generic[S]):
         with self._lock:
             if self._snapshot is None:
                 self._snapshot = Snapshot(
-                    self._specs.copy(), self._errors.copy(), self._names.copy()
+                    self._specs.copy(),
+                    self._errors.copy(),
+                    self._names.copy(),
+                    self._mutable.copy(),
                 )
             return self._snapshot
 
     def errors(self) -> Mapping[str, UndecodableObject]:
         """Return a read-only copy of the errors, by any spelling of their names."""
         with self._lock:
-            return Snapshot(self._errors.copy(), {}, {name.lower(): name for name in self._errors})
+            names = {name.lower(): name for name in self._errors}
+            return Snapshot(self._errors.copy(), {}, names, {})
 
 
 class CachedSpecs(Mapping[str, S]):
@@ -177,10 +238,7 @@ class CachedSpecs(Mapping[str, S]):
                 return name.lower() in specs
             except AttributeError:
                 return False
-        try:
-            return contents.find(name) is not None
-        except UndecodableObject:
-            return False
+        return contents.has(name)
 
     def __len__(self) -> int:
         return self._contents.count()

@@ -82,7 +82,7 @@ class ControllerWatch:
                 selected += _checked_names(names)
         except Exception as error:  # reconcile all objects: that is harmless, unlike a missed call
             fields = {"watch": self.kind, "error": exception_text(error), "exc": error}
-            log_event(self.backend.node_id, "controller.watch-failed", "warning", fields)
+            log_event(self.backend.log_name, "controller.watch-failed", "warning", fields)
             return None
         return selected
 

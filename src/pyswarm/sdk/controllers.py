@@ -464,7 +464,7 @@ class _ActiveController(Generic[S]):
 
     def _log(self, event: str, resource: Resource, **fields: object) -> None:
         object_fields = {"kind": resource.spec.kind, "object": core.object_name(resource)}
-        log_event(self._backend.node_id, event, "warning", {**object_fields, **fields})
+        log_event(self._backend.log_name, event, "warning", {**object_fields, **fields})
 
 
 def _name_of(resource: Resource) -> str:

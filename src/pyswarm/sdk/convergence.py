@@ -73,7 +73,7 @@ class Converging(Protocol):
     """The part of a service that :class:`Chained` needs."""
 
     async def wait_converged(
-        self, *, timeout: float | None = None, monitored: bool = False
+        self, *, timeout: float | str | None = None, monitored: bool = False
     ) -> core.Outcome: ...
 
 
@@ -91,7 +91,7 @@ class Chained(Coroutine[object, object, None]):
         self._call = method
 
     async def wait_converged(
-        self, *, timeout: float | None = None, monitored: bool = False
+        self, *, timeout: float | str | None = None, monitored: bool = False
     ) -> core.Outcome:
         """Await the call, then wait as :meth:`ServiceHandle.wait_converged` does."""
         await self._call

@@ -291,7 +291,7 @@ class _EventSource:
         if error.message != self._wait_reason:
             self._wait_reason = error.message
             fields = {"kind": "events", "reason": error.message}
-            log_event(self._backend.node_id, "watch.waiting", "warning", fields)
+            log_event(self._backend.log_name, "watch.waiting", "warning", fields)
 
     def _can_resume_locally(self) -> bool:
         """Return whether this node has applied the position to resume at, so that it needs no

@@ -10,7 +10,7 @@ from __future__ import annotations
 import builtins
 import inspect
 from collections.abc import Awaitable, Callable, Mapping
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, Unpack, overload
 
 from pyswarm._util.exports import exported_by
 from pyswarm._util.notebook import table
@@ -19,11 +19,12 @@ from pyswarm.model import StoreObject
 from pyswarm.model.serializable import Json
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import Backend, with_timeout
-from pyswarm.sdk.operations import ApiObject, reads
+from pyswarm.sdk.operations import REQUIRED, ApiObject, reads, takes_default
 from pyswarm.sdk.options import ListFilters
 
 T = TypeVar("T", bound="StoreObject | core.DeployedStack")
 V = TypeVar("V")
+D = TypeVar("D")
 
 CHANGE_ATTEMPTS = 10
 """The number of attempts for a read-modify-write change, such as adding a label. An attempt fails
@@ -156,12 +157,20 @@ class Collection(ApiObject, Generic[H]):
     def _wrap(self, value: Any) -> H:
         return self.handle(self._backend, value)  # type: ignore[return-value]
 
+    @overload
+    async def get(self, reference: str, *, stale: bool = False) -> H: ...
+    @overload
+    async def get(self, reference: str, *, stale: bool = False, default: D) -> H | D: ...
+    @takes_default
     @reads
-    async def get(self, reference: str, *, stale: bool = False) -> H:
+    async def get(
+        self, reference: str, *, stale: bool = False, default: object = REQUIRED
+    ) -> object:
         """Return the object with this id, name or unique prefix of an id. A prefix must have at
         least six characters, so that a mistyped name does not match an id by accident.
 
-        Raises ``NotFound``, and ``InvalidArgument`` if a prefix fits several objects.
+        If there is none, it returns ``default``, or raises ``NotFound`` without one. Raises
+        ``InvalidArgument`` if a prefix fits several objects.
         """
         return self._wrap(await self._store_backend.find(self.handle.kind, reference, stale=stale))
 

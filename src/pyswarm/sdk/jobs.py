@@ -36,6 +36,7 @@ from pyswarm.errors import (
     shown,
 )
 from pyswarm.ioutil.outcomes import with_unknown_outcome
+from pyswarm.ioutil.waiter import optional_timeout
 from pyswarm.model import Lock, SecretReference, SecretSpec, ServiceSpec, Task, TaskState
 from pyswarm.model.backoff import NODE_RESTARTED
 from pyswarm.model.build import ServiceOptions
@@ -412,12 +413,13 @@ class FunctionCaller(ApiObject):
     def options(
         self,
         *,
-        timeout: float | None = None,
+        timeout: float | str | None = None,
         retries: int | None = None,
         **options: Unpack[ServiceOptions],
     ) -> FunctionCaller:
         """Return a caller that uses these keywords of :meth:`Cluster.run`:
         ``await cluster.call.options(reserve_memory="4g")(function, 2026)``."""
+        timeout = optional_timeout(timeout)
         caller, current = FunctionCaller(self._cluster), self._job
         timeout = current.timeout if timeout is None else timeout
         retries = current.retries if retries is None else retries

@@ -195,13 +195,13 @@ class Lease(ApiObject):
         return not self._ended.is_set and not self._has_expired()
 
     @in_caller
-    async def wait_lost(self, timeout: float | None = None) -> bool:
+    async def wait_lost(self, timeout: float | str | None = None) -> bool:
         """Wait until :attr:`is_held` becomes false, for at most ``timeout`` seconds, and return
         whether it has. A blocking singleton sleeps with ``while not lease.wait_lost(60):``."""
         await self._ended.wait(timeout)
         return not self.is_held
 
-    def _blocking_wait_lost(self, timeout: float | None = None) -> bool:
+    def _blocking_wait_lost(self, timeout: float | str | None = None) -> bool:
         self._ended.wait_blocking(timeout)
         return not self.is_held
 
@@ -360,7 +360,7 @@ async def hold_lease(
                 # The lock is not released, because a caller in another thread may still be in its
                 # block. The swarm frees the lock when the lease expires there.
                 fields = {"lock": name, "token": lease.token}
-                log_event(backend.node_id, "lock.lost", "warning", fields)
+                log_event(backend.log_name, "lock.lost", "warning", fields)
             elif is_complete and releases_later:
                 backend.clean_up_later(partial(release, locks, lease))
             else:

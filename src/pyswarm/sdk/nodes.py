@@ -20,7 +20,7 @@ from pyswarm.errors import (
     Unavailable,
 )
 from pyswarm.ioutil.startable import Startable
-from pyswarm.ioutil.waiter import checked_timeout
+from pyswarm.ioutil.waiter import optional_timeout
 from pyswarm.model import (
     Availability,
     Certificate,
@@ -38,7 +38,6 @@ from pyswarm.model import (
 from pyswarm.model.budgets import max_unavailable
 from pyswarm.model.draining import DRAIN_ORDER, DRAIN_PACE, FORCED, GRACEFUL, MAINTENANCE
 from pyswarm.model.labels import with_user_labels
-from pyswarm.model.parse import parse_duration
 from pyswarm.model.policies import TAINT_PREFIX, taint_name
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import require
@@ -102,7 +101,7 @@ class NodeHandle(Handle[Node], target="node"):
         self,
         *,
         wait: bool = False,
-        timeout: float | None = None,
+        timeout: float | str | None = None,
         order: UpdateOrder | str | None = None,
         graceful: bool = False,
         force: bool = False,
@@ -124,6 +123,7 @@ class NodeHandle(Handle[Node], target="node"):
         because no node can take its successor, and ``DeadlineExceeded`` after ``timeout`` seconds;
         both name the tasks, and the node stays drained.
         """
+        timeout = optional_timeout(timeout)
         if timeout is not None and not wait:
             raise InvalidArgument("drain: timeout requires wait=True")
         if graceful and force:
@@ -152,8 +152,7 @@ class NodeHandle(Handle[Node], target="node"):
         node's former availability is restored, even if the block has failed or could not begin. If
         the swarm has no leader at that point, ``Unavailable`` is raised and the node stays drained.
         """
-        seconds = parse_duration(timeout) if isinstance(timeout, str) else timeout
-        block = self._maintenance(None if seconds is None else checked_timeout(seconds))
+        block = self._maintenance(optional_timeout(timeout))
         return Startable("Maintenance", block, self._backend.loop)
 
     @asynccontextmanager

@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, closing, suppress
+from functools import partial
+from math import inf
 from typing import Generic, TypeVar
 
 import trio
@@ -25,10 +27,12 @@ from pyswarm.ioutil.clock import SystemClock, lease_clock
 from pyswarm.ioutil.errorgroups import run_alongside
 from pyswarm.ioutil.observe import log_event
 from pyswarm.ioutil.startable import Closeable
+from pyswarm.ioutil.waiter import checked_timeout, optional_timeout
 from pyswarm.model import Resource, ResourceSpec
+from pyswarm.model.immutable import is_immutable
 from pyswarm.model.labels import Labels
-from pyswarm.model.object_codec import ObjectCodec
-from pyswarm.model.parse import parse_duration
+from pyswarm.model.object_codec import ObjectCodec, decode_status
+from pyswarm.model.serializable import Json
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import Backend, with_timeout
 from pyswarm.sdk.cached_specs import CachedSpecs, Contents
@@ -43,6 +47,8 @@ STALE_AFTER_S = 3.0
 """A cache counts as stale after this long without a confirmation. An ordinary election is
 shorter."""
 
+STALE_START_S = 1.0  # how long a cache with `stale` waits for a leader before it begins without one
+
 UPDATES_PER_YIELD = 200  # decoding a long listing must not hold up the node
 
 
@@ -54,8 +60,9 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
     and never sees an earlier state than the one before it. The exception is a restore or a recovery
     that loses writes: the cache then follows the swarm to its new state, in one step.
 
-    Lookups ignore case. All readers share the specs. A change to one is not stored, and remains
-    visible in this cache until the stored spec changes, so prefer frozen classes.
+    Lookups ignore case. Readers share a spec that is immutable throughout: a frozen class with
+    single values, tuples and frozen sets. Any other spec is decoded for each lookup, which is much
+    slower, so that no reader can change what the others see.
 
     An object that does not fit the class is left out, and looking it up raises
     ``UndecodableObject``. After its block, the cache keeps its last contents.
@@ -68,6 +75,7 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
         self._contents = Contents()
         self._stored: dict[str, Resource] = {}  # the selected objects, by name in lower case
         self._position: core.Bookmark = ("", 0)
+        self._last_commit_at = 0.0  # the swarm's time at that position, as far as it is known
         self._advanced = trio.Event()
         self._failure: SwarmError | None = None  # why the watch is not running
         self._elapsed, self._clock = lease_clock(), SystemClock()
@@ -88,6 +96,12 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
         """The objects that are left out because they do not fit the class: their errors by name."""
         return self._contents.errors()
 
+    def status(self, name: str) -> dict[str, Json]:
+        """Return the ``status`` of an object, without waiting. Raises ``KeyError`` if the cache has
+        no such object."""
+        status: dict[str, Json] = decode_status(self._contents.status(name))
+        return status
+
     @local
     async def sync(self, *, timeout: float | str | None = None) -> None:
         """Wait until the cache has every change that was acknowledged before this call.
@@ -102,15 +116,20 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
         return f"<ObjectCache {self._kind}: {len(self)} objects{stale}>"
 
     @asynccontextmanager
-    async def _running(self, timeout: float | str | None) -> AsyncIterator[None]:
+    async def _running(self, timeout: float | str | None, stale: bool) -> AsyncIterator[None]:
         """Fill the cache, and keep it current during the block."""
-        with closing(ObjectUpdates(self._backend, self._kind)) as updates:
-            await self._within(timeout, lambda: self._fill(updates))
+        with closing(ObjectUpdates(self._backend, self._kind, stale=stale)) as updates:
+            deadline = trio.current_time() + (inf if timeout is None else checked_timeout(timeout))
+            await self._within(timeout, lambda: self._fill(updates, stale))
             try:
                 async with (
                     run_alongside(lambda: self._follow(updates)),
                     run_alongside(self._confirm_periodically),
                 ):
+                    if stale:
+                        deadline = min(deadline, trio.current_time() + STALE_START_S)
+                        with trio.move_on_at(deadline), suppress(SwarmError):
+                            await self._sync()
                     yield
             finally:
                 self._failure = FailedPrecondition(
@@ -121,7 +140,7 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
     async def _within(
         self, timeout: float | str | None, wait: Callable[[], Awaitable[None]]
     ) -> None:
-        seconds = parse_duration(timeout) if isinstance(timeout, str) else timeout
+        seconds = optional_timeout(timeout)
 
         def timeout_error() -> SwarmError:
             return DeadlineExceeded(
@@ -133,9 +152,9 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
 
     # -- following the watch
 
-    async def _fill(self, updates: ObjectUpdates) -> None:
+    async def _fill(self, updates: ObjectUpdates, stale: bool) -> None:
         await self._receive(updates)
-        self._confirmed = self._now()
+        self._confirmed = (-inf, self._last_commit_at) if stale else self._now()
 
     async def _follow(self, updates: ObjectUpdates) -> None:
         """Apply the changes. The application keeps its contents whatever happens to the watch."""
@@ -157,23 +176,30 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
             raise Unavailable("this node has stopped")
         if self._position[0] and any(action == "list" for action, _ in batch):
             fields = {"kind": self._kind}
-            log_event(self._backend.node_id, "watch.resynchronized", "warning", fields)
+            log_event(self._backend.log_name, "watch.resynchronized", "warning", fields)
         changes: dict[str, tuple[str, S | UndecodableObject] | None] = {}
+        statuses: dict[str, bytes] = {}
+        copiers: dict[str, Callable[[], S]] = {}
         for number, (key, resource) in enumerate(self._net_changes(batch).items(), 1):
             known = self._stored.get(key)
             if resource is not None:
-                self._stored[key] = resource
+                self._stored[key], statuses[key] = resource, resource.status
+                self._last_commit_at = max(self._last_commit_at, resource.updated_at)
                 if known is None or _contents_of(known.spec) != _contents_of(resource.spec):
-                    changes[key] = self._decoded(resource)
+                    name, spec = changes[key] = self._decoded(resource)
+                    if not is_immutable(spec):
+                        payload, version = resource.spec.payload, resource.spec.class_version
+                        copiers[key] = partial(self._codec.decode, payload, name, version)
             elif known is not None:
                 del self._stored[key]
                 changes[key] = None
             if number % UPDATES_PER_YIELD == 0:
                 await trio.lowlevel.checkpoint()
-        if changes:
-            self._contents.apply(changes)
+        self._contents.apply(changes, statuses, copiers)
         origin, version = batch[-1][1]
-        self._position = origin.partition("@")[0], version
+        log, _, stamp = origin.partition("@")
+        self._position = log, version
+        self._last_commit_at = float(stamp or self._last_commit_at)
         self._notify()
 
     def _net_changes(self, batch: list[core.Update]) -> dict[str, Resource | None]:

@@ -44,6 +44,17 @@ if TYPE_CHECKING:
 REOPEN_FIRST_S, REOPEN_MAX_S = 0.05, 2.0  # the pauses before a watch that failed is opened again
 
 
+APPLICATIONS_FORMAT = 6  # the format that introduced partitions, stale caches and waits for objects
+
+
+def require_current_daemon(backend: Backend, feature: str) -> None:
+    """Raise ``FailedPrecondition`` if the process that runs the methods predates ``feature``."""
+    if backend.peer_format < APPLICATIONS_FORMAT:
+        raise FailedPrecondition(
+            f"this daemon does not support {feature}", hint="upgrade the daemon"
+        )
+
+
 def check_not_worker(member: StoreBackend, feature: str) -> None:
     """Raise ``FailedPrecondition`` on a worker. An application may run the same code on every node,
     so its author may not know that some of them are workers."""
@@ -122,8 +133,22 @@ class ObjectRequests(ApiObject, target="objects"):
         return written
 
     @writes
-    async def _remove(self, id: str, force: bool) -> None:
-        await self._store_backend.request(RemoveObject(id, force=force))
+    async def _remove(self, id: str, force: bool, generation: int = 0) -> None:
+        await self._store_backend.request(RemoveObject(id, generation, force))
+
+    @reads
+    async def _wait_changed(self, id: str, version: int) -> Resource | None:
+        """Wait until an object has another version, and return it; None once it is removed."""
+        member = self._store_backend
+        check_not_worker(member, "objects")
+        await member.barrier()
+
+        def read(store: Store) -> tuple[Resource | None] | None:
+            member.check_manager()
+            resource: Resource | None = store.get("resource", id)
+            return (resource,) if resource is None or resource.version != version else None
+
+        return (await member.wait_until(read))[0]
 
     @writes
     async def _set_finalizer(self, kind: str, enabled: bool, version: int = 1) -> None:
@@ -171,9 +196,13 @@ class ObjectRequests(ApiObject, target="objects"):
         return core.ObjectCursor(kind, after=after).last_change(store, self._store_backend.epoch)
 
     @streams
-    def _updates(self, kind: str, owned: bool, after: core.Bookmark | None = None) -> Stream[Any]:
+    def _updates(
+        self, kind: str, owned: bool, after: core.Bookmark | None = None, stale: bool = False
+    ) -> Stream[Any]:
         cursor = core.ObjectCursor(kind, owned=owned, after=after)
-        return Stream(self._store_backend.loop, _StoreUpdates(self._store_backend, cursor))
+        # A stream that continues must not go back to the older copy of another manager.
+        source = _StoreUpdates(self._store_backend, cursor, stale=stale and after is None)
+        return Stream(self._store_backend.loop, source)
 
     @streams
     def _builtin_updates(self, kind: str, after: core.Bookmark | None = None) -> Stream[Any]:
@@ -208,15 +237,24 @@ async def register_finalizers(backend: Backend) -> None:
 class _StoreUpdates:
     """The updates of one kind in this node's store."""
 
-    def __init__(self, member: StoreBackend, cursor: core.ObjectCursor) -> None:
+    def __init__(
+        self, member: StoreBackend, cursor: core.ObjectCursor, *, stale: bool = False
+    ) -> None:
+        self._accepts_stale = stale
         self._store_backend = member
         self._cursor = cursor
         self._origin: object = None
 
     async def open(self) -> None:
         check_not_worker(self._store_backend, "objects")
-        await self._store_backend.barrier()
-        self._origin = self._current_origin()
+        if not (self._accepts_stale and await self._store_backend.read(self._is_copy, stale=True)):
+            await self._store_backend.barrier()
+        self._origin, self._accepts_stale = self._current_origin(), False
+
+    def _is_copy(self, store: Store) -> bool:
+        """Return whether the store has caught up at least to the moment at which this node joined.
+        Before that, it is empty or holds the swarm's distant past."""
+        return store.has_swarm and store.node(self._store_backend.node_id) is not None
 
     def _current_origin(self) -> object:
         """Return a value that changes when the replica joins again or the swarm is recovered. The
@@ -251,15 +289,22 @@ class ObjectUpdates:
     """
 
     def __init__(
-        self, backend: Backend, kind: str, *, owned: bool = False, is_builtin: bool = False
+        self,
+        backend: Backend,
+        kind: str,
+        *,
+        owned: bool = False,
+        is_builtin: bool = False,
+        stale: bool = False,
     ) -> None:
         self._backend = backend
         self._kind = kind
         requests = ObjectRequests(backend)
+        options: dict[str, Any] = {"stale": True} if stale else {}  # older daemons lack it
         self._open = (
             partial(requests._builtin_updates, kind)
             if is_builtin
-            else partial(requests._updates, kind, owned)
+            else partial(requests._updates, kind, owned, **options)
         )
         self._stream: Stream[core.Update] | None = None
         self._bookmark: core.Bookmark | None = None
@@ -281,7 +326,7 @@ class ObjectUpdates:
                 if error.message != reason:
                     reason = error.message
                     fields = {"kind": self._kind, "reason": reason}
-                    log_event(backend.node_id, "watch.waiting", "warning", fields)
+                    log_event(backend.log_name, "watch.waiting", "warning", fields)
             self.close()
             if backend.ends_streams and backend.has_stopped:
                 return None

@@ -10,23 +10,28 @@ from __future__ import annotations
 import builtins
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
-from typing import Any, Generic, Literal, TypeVar, cast
+from typing import Any, Generic, Literal, TypeVar, cast, overload
 
 import attrs
+import trio
 
 from pyswarm._util.exports import exported_by
 from pyswarm.errors import (
     AlreadyExists,
+    DeadlineExceeded,
     FailedPrecondition,
     InvalidArgument,
     LeaseLost,
     NotFound,
     OutOfSequence,
+    Unavailable,
     UndecodableObject,
+    shown,
 )
 from pyswarm.ioutil.observe import log_event
 from pyswarm.ioutil.startable import Startable
 from pyswarm.ioutil.stop_signal import StopSignal
+from pyswarm.ioutil.waiter import optional_timeout
 from pyswarm.machine import Caller
 from pyswarm.model import Resource
 from pyswarm.model.labels import LabelFilter, Labels, label_matcher
@@ -35,15 +40,30 @@ from pyswarm.model.parse import parse_duration
 from pyswarm.model.serializable import Json
 from pyswarm.model.strings import trimmed
 from pyswarm.sdk import core
-from pyswarm.sdk.backends.protocols import Backend
+from pyswarm.sdk.backends.protocols import Backend, with_timeout
+from pyswarm.sdk.callbacks import Callback
 from pyswarm.sdk.handles import retry_on_conflict
 from pyswarm.sdk.holds import Claim, Holds
+from pyswarm.sdk.locks import RETRY_S
 from pyswarm.sdk.object_cache import ObjectCache
-from pyswarm.sdk.object_requests import ObjectRequests, ObjectUpdates, register_finalizers
-from pyswarm.sdk.operations import ApiObject, in_caller, local, local_stream
+from pyswarm.sdk.object_requests import (
+    ObjectRequests,
+    ObjectUpdates,
+    register_finalizers,
+    require_current_daemon,
+)
+from pyswarm.sdk.operations import (
+    REQUIRED,
+    ApiObject,
+    in_caller,
+    local,
+    local_stream,
+    takes_default,
+)
 from pyswarm.sdk.streams import Stream
 
 S = TypeVar("S")
+D = TypeVar("D")
 
 
 @exported_by("pyswarm")
@@ -159,13 +179,13 @@ class ObjectHandle(ApiObject, Generic[S]):
         return self._stop is not None and self._stop.is_set
 
     @in_caller
-    async def wait_cancelled(self, timeout: float | None = None) -> bool:
+    async def wait_cancelled(self, timeout: float | str | None = None) -> bool:
         """Wait until :attr:`is_cancelled` becomes true, for at most ``timeout`` seconds, and return
         whether it has. A blocking ``reconcile`` uses this in place of ``time.sleep``."""
         await (self._stop or StopSignal(self._backend.loop)).wait(timeout)
         return self.is_cancelled
 
-    def _blocking_wait_cancelled(self, timeout: float | None = None) -> bool:
+    def _blocking_wait_cancelled(self, timeout: float | str | None = None) -> bool:
         (self._stop or StopSignal(self._backend.loop)).wait_blocking(timeout)
         return self.is_cancelled
 
@@ -225,14 +245,62 @@ class ObjectHandle(ApiObject, Generic[S]):
         return self.id, self.generation, form.payload, labels, *version
 
     @local
-    async def remove(self, *, force: bool = False) -> None:
+    async def remove(self, *, force: bool = False, if_unchanged: bool = False) -> None:
         """Remove the object and everything that it owns.
 
         If its controller has a ``finalize`` function, the object stays, with ``pending_delete``,
-        until that has succeeded. ``force`` removes it without waiting for that.
+        until that has succeeded. ``force`` removes it without waiting for that. With
+        ``if_unchanged``, it raises ``OutOfSequence`` in the same cases as :meth:`update`.
         """
+        if if_unchanged:
+            require_current_daemon(self._backend, "if_unchanged")
         await register_finalizers(self._backend)
-        await ObjectRequests(self._backend)._remove(self.id, force)
+        condition = (self.generation,) if if_unchanged else ()
+        await ObjectRequests(self._backend)._remove(self.id, force, *condition)
+
+    @local
+    async def wait_for(
+        self, condition: Callable[[ObjectHandle[S]], object], *, timeout: float | str | None = None
+    ) -> ObjectHandle[S]:
+        """Wait until ``condition(current)`` is true, and return this handle, refreshed to that
+        state: ``await db.wait_for(lambda current: "url" in current.status, timeout="30s")``.
+
+        The condition is checked at once and after changes, so it may miss a brief state. The wait
+        outlasts elections. Raises ``NotFound`` if the object is removed, and ``DeadlineExceeded``.
+        """
+        backend, seconds = self._backend, optional_timeout(timeout)
+        require_current_daemon(backend, "wait_for")
+        if not callable(condition):
+            raise InvalidArgument(f"the condition must be a function, not {shown(condition)}")
+        latest = self._resource
+
+        async def wait() -> None:
+            nonlocal latest
+            version = 0
+            while True:
+                try:
+                    resource = await ObjectRequests(backend)._wait_changed(self.id, version)
+                except (Unavailable, DeadlineExceeded):
+                    if backend.has_stopped:
+                        raise
+                    await trio.sleep(RETRY_S)
+                    continue
+                if resource is None:
+                    raise NotFound(f"{self.kind} {self.name} not found", hint="it was removed")
+                latest, version = resource, resource.version
+                current = ObjectHandle(backend, self._codec, resource)
+                if await Callback(StopSignal(backend.loop), 0).run(condition, current):
+                    return
+
+        def timeout_error() -> DeadlineExceeded:
+            return DeadlineExceeded(
+                f"{self.kind} {self.name} did not meet the condition within {seconds:g} s",
+                hint=latest.error and f"its controller has failed: {latest.error}",
+            )
+
+        await with_timeout(wait, seconds, timeout_error)
+        self._resource = latest
+        return self
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, ObjectHandle) and self.id == other.id
@@ -268,13 +336,13 @@ class HeldObject(ObjectHandle[S]):
         return self._claim.is_held
 
     @in_caller
-    async def wait_lost(self, timeout: float | None = None) -> bool:
+    async def wait_lost(self, timeout: float | str | None = None) -> bool:
         """Wait until :attr:`is_held` becomes false, for at most ``timeout`` seconds, and return
         whether it has."""
         await self._claim.ended.wait(timeout)
         return not self.is_held
 
-    def _blocking_wait_lost(self, timeout: float | None = None) -> bool:
+    def _blocking_wait_lost(self, timeout: float | str | None = None) -> bool:
         self._claim.ended.wait_blocking(timeout)
         return not self.is_held
 
@@ -319,7 +387,7 @@ class Objects(ApiObject, Generic[S]):
         *,
         labels: Mapping[str, str] | None = None,
         ttl: float | str = 10.0,
-        timeout: float | None = None,
+        timeout: float | str | None = None,
     ) -> Startable[HeldObject[S]]:
         """Create an object that exists only during the block, for presence and service discovery.
 
@@ -332,6 +400,7 @@ class Objects(ApiObject, Generic[S]):
         ``DeadlineExceeded`` after ``timeout`` seconds, and with 0 at once. It raises
         ``AlreadyExists`` if the name belongs to an object that is not held.
         """
+        timeout = optional_timeout(timeout)
         if self._backend.peer_format < core.RELEASES_FORMAT:
             raise FailedPrecondition("this daemon cannot hold objects", hint="upgrade the daemon")
         seconds = parse_duration(ttl)
@@ -371,9 +440,14 @@ class Objects(ApiObject, Generic[S]):
 
         return await retry_on_conflict(attempt, (AlreadyExists, OutOfSequence), APPLY_ATTEMPTS)
 
+    @overload
+    async def get(self, name: str, *, stale: bool = False) -> ObjectHandle[S]: ...
+    @overload
+    async def get(self, name: str, *, stale: bool = False, default: D) -> ObjectHandle[S] | D: ...
+    @takes_default
     @local
-    async def get(self, name: str, *, stale: bool = False) -> ObjectHandle[S]:
-        """Return the object with this name. Raises ``NotFound``."""
+    async def get(self, name: str, *, stale: bool = False, default: object = REQUIRED) -> object:
+        """Return the object of that name, or ``default``. Without one, raises ``NotFound``."""
         resource = await self._requests._find(self.kind, checked_name(name), stale)
         if resource is None:
             raise NotFound(f"{self.kind} {name} not found")
@@ -407,25 +481,31 @@ class Objects(ApiObject, Generic[S]):
         return Stream(self._backend.loop, changes, opens_on_entry=True)
 
     def cache(
-        self, *, label: LabelFilter = (), timeout: float | str | None = None
+        self, *, label: LabelFilter = (), timeout: float | str | None = None, stale: bool = False
     ) -> Startable[ObjectCache[S]]:
         """Keep the specs in this process during the block, as a mapping that a watch keeps current.
 
         Reading it needs no ``await`` and no quorum. ``label`` (as in :meth:`list`) limits it to the
         matching objects. Entering waits for a leader and fills the cache, or raises
         ``DeadlineExceeded`` after ``timeout``, in seconds or such as ``"5s"``.
+
+        With ``stale``, entering waits at most a second for a leader. It then begins with the node's
+        own copy, sets ``stale_since``, and catches up by itself. A node that has no copy yet still
+        waits.
         """
+        if stale:
+            require_current_daemon(self._backend, "a stale cache")
         if self._backend.peer_format < core.RELEASES_FORMAT:
             raise FailedPrecondition("this daemon cannot serve a cache", hint="upgrade the daemon")
-        block = self._cache(_label_filters(label)[1], timeout)
+        block = self._cache(_label_filters(label)[1], timeout, stale)
         return Startable("Cache", block, self._backend.loop)
 
     @asynccontextmanager
     async def _cache(
-        self, selects: Callable[[Labels], bool], timeout: float | str | None
+        self, selects: Callable[[Labels], bool], timeout: float | str | None, stale: bool
     ) -> AsyncIterator[ObjectCache[S]]:
         cache = ObjectCache(self._backend, self.kind, self._codec, selects)
-        async with cache._running(timeout):
+        async with cache._running(timeout, stale):
             yield cache
 
     def __repr__(self) -> str:
@@ -510,7 +590,7 @@ class _ChangeSource(Generic[S]):
                 self._has_listed, self._is_resyncing = True, False
             elif update[0] == "list" and self._has_listed:
                 self._is_resyncing = self._has_unreported_gap = True
-                log_event(backend.node_id, "watch.resynchronized", "warning", {"kind": kind})
+                log_event(backend.log_name, "watch.resynchronized", "warning", {"kind": kind})
             is_excluded = update[0] == "put" and not self._matches(update[1])
             for action, resource in self._mirror.apply(
                 ("remove", update[1]) if is_excluded else update

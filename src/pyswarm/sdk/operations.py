@@ -28,6 +28,7 @@ import attrs
 
 from pyswarm._util.exports import defining_module
 from pyswarm._util.keywords import check_keywords
+from pyswarm.errors import NotFound
 from pyswarm.ioutil.loops import TrioLoop
 from pyswarm.ioutil.outcomes import TrackedWrites
 from pyswarm.sdk import core
@@ -188,6 +189,31 @@ def in_caller(function: A, /) -> A:
     """Declare an async method that stays in the caller's loop, and so works after the cluster was
     closed. Blocking code calls the method ``_blocking_NAME`` in its place."""
     return _declared(function, Operation(function, "local"))
+
+
+class _Required:
+    def __repr__(self) -> str:
+        return "..."
+
+
+REQUIRED: Any = _Required()
+"""The value of ``default`` if the caller has passed none; see :func:`takes_default`."""
+
+
+def takes_default(method: A, /) -> A:
+    """Let a declared method return its keyword ``default`` in place of raising ``NotFound``. That
+    value stays in the caller's process, so the method's body never sees it."""
+
+    @functools.wraps(method)
+    async def with_default(*args: Any, default: object = REQUIRED, **kwargs: Any) -> Any:
+        try:
+            return await method(*args, **kwargs)
+        except NotFound:
+            if default is REQUIRED:
+                raise
+            return default
+
+    return cast("A", with_default)
 
 
 def _dispatching(operation: Operation) -> Callable[..., Any]:

@@ -12,6 +12,7 @@ from typing import Any, ClassVar
 from pyswarm._util.arguments import check_type
 from pyswarm._util.exports import exported_by
 from pyswarm.errors import FailedPrecondition, InvalidArgument
+from pyswarm.ioutil.waiter import optional_timeout
 from pyswarm.model import Config, ConfigSpec, Driver, Sealed, Secret, SecretSpec
 from pyswarm.model.labels import no_labels, with_user_labels
 from pyswarm.model.requests import (
@@ -170,7 +171,12 @@ class _Payloads(Collection[H]):
 
     @writes(prepare=_read_data)
     async def rotate(
-        self, name: str, data: Source, *, timeout: float | None = None, remove_old: bool = True
+        self,
+        name: str,
+        data: Source,
+        *,
+        timeout: float | str | None = None,
+        remove_old: bool = True,
     ) -> H:
         """Replace the secret or config called ``name`` by a new version wherever it is used.
 
@@ -192,7 +198,7 @@ class _Payloads(Collection[H]):
                 kind,
                 trimmed(name),
                 sealed,
-                timeout=timeout,
+                timeout=optional_timeout(timeout),
                 remove_old=remove_old,
             )
         )

@@ -88,7 +88,7 @@ class Autoscaler(ApiObject):
         if self.last != self._last_error:
             self._last_error = self.last
             fields = {"service": self.service.name, "error": self.last, "exc": error}
-            log_event(self._backend.node_id, "autoscale.failed", "warning", fields)
+            log_event(self._backend.log_name, "autoscale.failed", "warning", fields)
 
     async def _mark_service(self) -> None:
         """Record in the swarm that deployments should leave the number of replicas alone."""

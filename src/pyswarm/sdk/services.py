@@ -11,6 +11,7 @@ import attrs
 from pyswarm._util.arguments import check_type
 from pyswarm._util.exports import exported_by
 from pyswarm.errors import AlreadyExists, DeadlineExceeded, InvalidArgument, NotFound, OutOfSequence
+from pyswarm.ioutil.waiter import optional_timeout
 from pyswarm.model import (
     Endpoint,
     JobStatus,
@@ -222,7 +223,7 @@ class ServiceHandle(Handle[Service], target="service"):
 
     @reads
     async def wait_converged(
-        self, *, timeout: float | None = None, monitored: bool = False
+        self, *, timeout: float | str | None = None, monitored: bool = False
     ) -> core.Outcome:
         """Wait until every slot runs a task of the current spec, or until that cannot happen.
 
@@ -231,6 +232,7 @@ class ServiceHandle(Handle[Service], target="service"):
         monitor period (5 s by default), and three failures in one slot result in ``Failed``. Raises
         ``DeadlineExceeded`` after ``timeout`` seconds, and ``NotFound`` if the service was removed.
         """
+        timeout = optional_timeout(timeout)
         backend = self._store_backend
         backend.check_manager()
         watcher = core.ConvergenceWatcher(self.value, backend.make_scheduler, monitored=monitored)

@@ -114,7 +114,7 @@ class Singleton(ApiObject):
         return error.message
 
     def _log(self, event: str, level: str, **fields: object) -> None:
-        log_event(self._backend.node_id, event, level, {"singleton": self.name, **fields})
+        log_event(self._backend.log_name, event, level, {"singleton": self.name, **fields})
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name} {'active' if self.is_active else 'standby'}>"

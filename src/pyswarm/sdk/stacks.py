@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, ClassVar, Unpack
+from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, Unpack, overload
 
 import attrs
 
@@ -22,6 +22,7 @@ from pyswarm.errors import (
     SwarmError,
 )
 from pyswarm.ioutil.clock import loop_entropy
+from pyswarm.ioutil.waiter import optional_timeout
 from pyswarm.model import Config, Network, Secret, Service
 from pyswarm.model.requests import (
     CreateConfig,
@@ -53,7 +54,7 @@ from pyswarm.sdk.deployment import (
 )
 from pyswarm.sdk.handles import CHANGE_ATTEMPTS, Collection, Handle, retry_on_conflict
 from pyswarm.sdk.last_lines import outcomes_with_last_lines
-from pyswarm.sdk.operations import reads, writes
+from pyswarm.sdk.operations import REQUIRED, reads, takes_default, writes
 from pyswarm.sdk.options import ListFilters
 from pyswarm.sdk.scaling import AUTOSCALING_FORMAT
 from pyswarm.sdk.services import ServiceHandle
@@ -71,6 +72,8 @@ usually exit right after they start."""
 
 CONFLICT_ERRORS = (AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, OutOfSequence)
 """The errors which may mean that the stack was changed concurrently, after it was read."""
+
+D = TypeVar("D")
 
 
 @exported_by("pyswarm")
@@ -160,7 +163,7 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
 
     @reads
     async def wait_converged(
-        self, *, timeout: float | None = None, monitored: bool = False
+        self, *, timeout: float | str | None = None, monitored: bool = False
     ) -> StackOutcome:
         """Wait until each of its services has converged, or cannot.
 
@@ -169,6 +172,7 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
         monitor period of its service's updates. Raises ``DeadlineExceeded`` after ``timeout``
         seconds with the services that are still in progress, ``NotFound`` if the stack is gone.
         """
+        timeout = optional_timeout(timeout)
         self._store_backend.check_manager()
         stack = await self._refresh_first(timeout)
         stack_watcher = _StackWatcher(stack.services, self._store_backend, monitored=monitored)
@@ -207,7 +211,7 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
         self.value = await self._store_backend.read(partial(_find_deployed, self.name))
 
     @writes
-    async def remove(self, *, timeout: float | None = None) -> None:
+    async def remove(self, *, timeout: float | str | None = None) -> None:
         """Remove the stack, and wait until its tasks, networks, secrets and configs are gone.
         Volumes stay, with their data. A node that is down stops its tasks when it returns, and is
         not waited for.
@@ -216,6 +220,7 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
         its networks, secrets or configs, and ``DeadlineExceeded`` after ``timeout`` seconds. After
         a timeout, call ``remove`` again to remove the rest.
         """
+        timeout = optional_timeout(timeout)
         await remove_stack(self._store_backend, self.name, timeout)
 
 
@@ -502,9 +507,16 @@ class Stacks(Collection[StackHandle], target="stacks"):
         if draft.steps:
             await self._store_backend.request(draft.request)
 
+    @overload
+    async def get(self, reference: str, *, stale: bool = False) -> StackHandle: ...
+    @overload
+    async def get(self, reference: str, *, stale: bool = False, default: D) -> StackHandle | D: ...
+    @takes_default
     @reads
-    async def get(self, reference: str, *, stale: bool = False) -> StackHandle:
-        """Return the stack of that name. Raises ``NotFound``."""
+    async def get(
+        self, reference: str, *, stale: bool = False, default: object = REQUIRED
+    ) -> object:
+        """Return the stack of that name, or else ``default``. Without one, raises ``NotFound``."""
         name = trimmed(str(getattr(reference, "name", reference)))
         return self._wrap(
             await self._store_backend.read(

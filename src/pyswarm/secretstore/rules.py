@@ -10,7 +10,7 @@ import re
 from collections.abc import Sequence
 from typing import Literal
 
-from pyswarm.errors import AlreadyExists, InvalidArgument, NotFound
+from pyswarm.errors import AlreadyExists, InvalidArgument, NotFound, shown
 from pyswarm.model.specs import ConfigSpec, SecretSpec
 
 Kind = Literal["secret", "config"]
@@ -33,6 +33,7 @@ def check_name(name: str) -> None:
         raise InvalidArgument(
             "invalid name, only 64 [a-zA-Z0-9-_.] characters allowed, "
             "and the start and end character must be [a-zA-Z0-9]",
+            hint=f"choose another name than {shown(name)}",
             details={"name": name[:NAME_CHARACTERS_MAX]},
         )
 

@@ -26,7 +26,7 @@ from pyswarm.testing import LocalSwarm
 from swarms import executor
 
 
-@dataclass
+@dataclass(frozen=True)
 class Flag:
     value: int = 0
 

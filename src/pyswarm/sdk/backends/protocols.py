@@ -119,6 +119,11 @@ class Backend(Protocol):
         """Whether the backend has ended, so that no further call can succeed."""
 
     @property
+    def log_name(self) -> str:
+        """The node's name, by which all its log records identify it."""
+        return self.own_node.hostname or self.node_id
+
+    @property
     def peer_format(self) -> int:
         """The data format version (``FORMAT``) of the process that runs the methods. It is lower
         than this process's version if that process runs an earlier release."""

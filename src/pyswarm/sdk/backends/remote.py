@@ -18,6 +18,7 @@ from pyswarm.control.client import Connection, socket_path
 from pyswarm.control.codec import Wire
 from pyswarm.control.frames import Op
 from pyswarm.errors import PermissionDenied, SwarmError, Unavailable
+from pyswarm.ioutil.clock import wall_time
 from pyswarm.ioutil.errorgroups import run_alongside
 from pyswarm.ioutil.fork import check_not_forked
 from pyswarm.ioutil.loops import TrioLoop, trio_loop
@@ -88,6 +89,11 @@ class RemoteBackend(ForwardingBackend):
     def peer_format(self) -> int:
         """The daemon's data format version (see :mod:`pyswarm.model.formats`)."""
         return self.connection.peer_format
+
+    def cluster_time(self) -> float:
+        """Return the swarm's time, continued on this host's clock since the daemon reported it."""
+        info = self.connection.node_info
+        return wall_time() + (0.0 if info is None else float(info[5]))
 
     @property
     def wire(self) -> Wire:

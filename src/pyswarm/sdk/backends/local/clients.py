@@ -98,7 +98,7 @@ class ClientServer:
             with self._clients[connection]:
                 await self._control.serve_frames(frames, NETWORK_CLIENT)
         except Exception as problem:  # a bug ends this connection, not the node
-            log_event(self._member.node_id, "control.failed", "error", {"exc": problem})
+            log_event(self._member.log_name, "control.failed", "error", {"exc": problem})
         finally:
             del self._clients[connection]
             connection.close()

@@ -117,7 +117,13 @@ class Member(NodeBackend):
 
     @property
     def is_manager(self) -> bool:
-        return self.node.machine.manager is not None
+        halted = self.node.halted
+        has_left = halted is not None and halted.reason in ("left", "removed") and self.has_stopped
+        return self.node.machine.manager is not None and not has_left
+
+    @property
+    def log_name(self) -> str:
+        return self.node.machine.config.description.hostname
 
     @property
     def is_leader(self) -> bool:
