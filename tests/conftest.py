@@ -25,6 +25,8 @@ import trio
 from hypothesis import HealthCheck, settings
 from trio.testing import MockClock
 
+from phases import FILES_SHOWN, FileTimes, Phases
+
 try:
     import fcntl
 except ImportError:
@@ -40,7 +42,6 @@ os.environ["PYSWARM_HOST_NETWORK"] = "1"
 gc.set_threshold(50_000)
 
 LONG = pytest.mark.long
-SLOWEST_DIRECTORIES = ("sim", "e2e", "released", "recorded", "properties")
 ASYNC_TEST_SECONDS_MAX = 600  # only catches hangs: far longer than any test on a busy machine
 
 # `derandomize` draws the same examples in every run, so that everyone can reproduce a failure.
@@ -59,6 +60,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--rewrite", action="store_true", help="write golden outputs anew instead of comparing"
     )
+    parser.addoption(
+        "--slowest-files", type=int, default=FILES_SHOWN, help="how many files' times to print"
+    )
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -75,6 +79,11 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line(
         "markers", "release: checks the outside world, so only `.ci/run release` runs it"
     )
+    config.addinivalue_line(
+        "markers", "computes: keeps a core busy, so it never runs beside tests in real time"
+    )
+    config.pluginmanager.register(Phases(config))
+    config.pluginmanager.register(FileTimes(config.getoption("--slowest-files")))
     is_whole_run = config.args_source is pytest.Config.ArgsSource.TESTPATHS
     if is_whole_run and not config.option.markexpr:
         config.option.markexpr = "not long"
@@ -110,13 +119,6 @@ def pytest_collection() -> Iterator[None]:
         except OSError:
             fcntl.flock(own, fcntl.LOCK_SH)
         return (yield)
-
-
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Start the slowest tests first, so that no process runs alone at the end. ``testpaths`` cannot
-    express this, because pytest drops a path that another one contains."""
-    ranks = {f"tests/{name}": rank for rank, name in enumerate(SLOWEST_DIRECTORIES)}
-    items.sort(key=lambda item: ranks.get("/".join(item.nodeid.split("/")[:2]), len(ranks)))
 
 
 @pytest.hookimpl(trylast=True)

@@ -21,6 +21,7 @@ from tempfile import TemporaryDirectory
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 
+import pytest
 import trio
 from pytest import MonkeyPatch, importorskip
 
@@ -29,10 +30,12 @@ from pyswarm import Cluster, Daemon, Event, blocking, new_secret
 from pyswarm.ca import RootCA
 from pyswarm.errors import SwarmError, Unavailable
 from pyswarm.storage import FileDirectory
+from released.releases import FORMATS, OLDER
 from swarms import free_ports, one_node, until
 
 ROOT = Path(__file__).parents[1]
-RELEASED = sorted(path.parent for path in (ROOT / "tests" / "released").glob("*/docs"))
+RELEASED = [ROOT / "tests" / "released" / commit for commit in reversed(FORMATS)]
+"""The newest comes first, so that an example counts for the last release that had it."""
 
 ONE_PROGRAM = {"scheduler.md", "testing-placement.md"}
 """Pages whose examples together form one program."""
@@ -111,6 +114,13 @@ def versions(name: str, *former_names: str) -> list[Path]:
         if path.exists():
             found.setdefault(path.read_bytes(), path)
     return list(found.values())
+
+
+def released_marks(example: Path | str) -> list[pytest.MarkDecorator]:
+    """Return the marks of a released example, given its path or its place. Only those of the
+    previous release run for every change."""
+    is_older = any(part in OLDER for part in Path(example).parts)
+    return [pytest.mark.long, pytest.mark.release] if is_older else [pytest.mark.long]
 
 
 # -- running

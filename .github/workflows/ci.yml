@@ -4,17 +4,25 @@ name: CI
 on:
   push:
     branches: [main]
+    tags: ["*"]
   pull_request:
+  schedule:
+    - cron: "17 3 * * 1"
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: true
 
 jobs:
   checks:
+    strategy:
+      fail-fast: false
+      matrix:
+        # The outside world changes without our commits, so it is checked weekly and for releases.
+        steps: ${{ fromJSON((github.event_name == 'schedule' || github.ref_type == 'tag') && '["", "release"]' || '[""]') }}
     runs-on: ubuntu-latest
     timeout-minutes: 60
     # .ci/run installs Debian packages, and the tests create namespaces and start container engines.
@@ -33,4 +41,4 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2 # for the programs that Debian lacks
         with:
           init-shell: none
-      - run: .ci/run
+      - run: .ci/run ${{ matrix.steps }}

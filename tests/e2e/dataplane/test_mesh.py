@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 import trio
 
-from documented import versions
+from documented import released_marks, versions
 from e2e.docker_cli import HAS_CLI, NEEDS_CLI, opened
 from pyswarm import Cluster, TlsNetwork
 from pyswarm.agent import TaskContext
@@ -186,7 +186,7 @@ TODAYS, *RELEASED = versions("examples/routing_mesh.py")
 
 
 @pytest.mark.parametrize(
-    "example", [TODAYS, *(pytest.param(one, marks=pytest.mark.long) for one in RELEASED)]
+    "example", [TODAYS, *(pytest.param(one, marks=released_marks(one)) for one in RELEASED)]
 )
 @pytest.mark.long
 def test_example_serves_one_port_on_ten_nodes(example: Path) -> None:

@@ -148,6 +148,7 @@ def stack(tmp_path):
 
 
 @pytest.mark.long
+@pytest.mark.release
 @pytest.mark.alone
 @needs("docker")
 def test_no_request_fails_through_an_update_and_scaling_on_dockers_swarm_mode(stack):
@@ -220,6 +221,7 @@ def kubectl(tmp_path):
 
 
 @pytest.mark.long
+@pytest.mark.release
 @needs("etcd", "kube-apiserver", "kubectl", "openssl")
 def test_a_kubernetes_api_server_accepts_the_manifests(kubectl):
     for kind in ("deployment", "statefulset"):
@@ -239,6 +241,7 @@ KUBERNETES += ("kubelet", "kubectl", "coredns", "containerd", "ctr", "runc", "bu
 
 
 @pytest.mark.long
+@pytest.mark.release
 @pytest.mark.alone
 @needs(*KUBERNETES, "weed")
 @pytest.mark.skipif(os.geteuid() != 0, reason="a kubelet needs root")
@@ -255,6 +258,7 @@ def test_diskless_pods_keep_every_write_on_a_restricted_kubernetes(tmp_path):
 
 
 @pytest.mark.long
+@pytest.mark.release
 @needs("docker", "docker-compose")
 def test_the_data_survives_compose_down_and_up(tmp_path):
     pytest.importorskip("fastapi")

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import documented
-from documented import ROOT, Program, programs, run
+from documented import ROOT, Program, programs, released_marks, run
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="processes are for Linux")
 
@@ -41,7 +41,7 @@ SLOW = r'^(async )?def test_|/control\.sock|connect\("docker"|fastapi|app\.inter
 def case(program: Program):
     """Programs that start a daemon, replicas or another pytest take seconds."""
     is_slow = re.search(SLOW, program.text, re.M)
-    marks = [pytest.mark.long] if program.is_released or is_slow else []
+    marks = released_marks(program.place) if program.is_released or is_slow else []
     return pytest.param(program, id=program.place, marks=marks)
 
 

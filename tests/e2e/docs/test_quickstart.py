@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from documented import versions
+from documented import released_marks, versions
 
 TODAYS, *RELEASED = versions("examples/quickstart.py")
 DEMO = ["-m", "pyswarm", "demo"]
@@ -91,7 +91,9 @@ def test_the_quickstart_recovers_from_each_failure(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("arguments", [DEMO, *([one] for one in RELEASED)])
+@pytest.mark.parametrize(
+    "arguments", [DEMO, *(pytest.param([one], marks=released_marks(one)) for one in RELEASED)]
+)
 def test_the_demonstration_runs_all_its_steps(arguments: list[str], tmp_path: Path) -> None:
     program = start(tmp_path, *arguments)
     out, err = program.communicate(timeout=300)

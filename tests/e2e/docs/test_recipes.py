@@ -18,11 +18,12 @@ import psutil
 import pytest
 import trio
 
-from documented import BLOCK, versions
+from documented import BLOCK, released_marks, versions
 from pyswarm.daemon.child import LINGER_S
 from swarms import free_ports, until
 
 DEADLINE_S = 120
+PAGES = versions("docs/how-to/frameworks.md", "docs/recipes.md")
 NEEDED = "pip install -r .ci/requirements.txt"
 
 pytestmark = [
@@ -30,7 +31,7 @@ pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="the tasks are processes"),
     pytest.mark.parametrize(
         "page",
-        versions("docs/how-to/frameworks.md", "docs/recipes.md"),
+        [pytest.param(page, marks=released_marks(page)) for page in PAGES],
         ids=lambda page: page.parts[-3],
     ),
 ]

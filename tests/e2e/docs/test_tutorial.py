@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from documented import BLOCK, versions
+from documented import BLOCK, released_marks, versions
 from swarms import free_ports
 
 pytestmark = [
@@ -23,7 +23,7 @@ TODAYS, *RELEASED = versions("docs/tutorial.md")
 
 @pytest.mark.parametrize(
     "page",
-    [TODAYS, *(pytest.param(one, marks=pytest.mark.long) for one in RELEASED)],
+    [TODAYS, *(pytest.param(one, marks=released_marks(one)) for one in RELEASED)],
     ids=lambda page: page.parts[-3],
 )
 def test_tutorial_prints_the_documented_output(page: Path, tmp_path: Path) -> None:

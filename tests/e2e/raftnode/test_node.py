@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from documented import versions
+from documented import released_marks, versions
 from pyswarm.env import Rng
 from pyswarm.errors import InvalidArgument, Unavailable
 from pyswarm.raft import AddMember, PromoteMember, RemoveMember
@@ -24,7 +24,7 @@ from swarms import free_ports
 
 TICK = 0.01  # seconds: elections within a quarter of a second
 TODAYS, *RELEASED = versions("examples/replicated_dict.py")
-OLDER = [pytest.param(one, marks=pytest.mark.long) for one in RELEASED]
+OLDER = [pytest.param(one, marks=released_marks(one)) for one in RELEASED]
 
 
 class Log:
