@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+import ast
+import textwrap
 from pathlib import Path
 
 import attrs
 import pytest
 
 import pyswarm
+from pyswarm.control import additions
+from pyswarm.control.codec import DEFAULT_PEER_FORMAT
 from pyswarm.control.wire_classes import value_classes
+from pyswarm.model.formats import FORMAT
+from released import interfaces
 from released.test_mixed_versions import FORMATS, HERE, program, release  # noqa: F401 - a fixture
 
 PEER = HERE / "socket_peer.py"
@@ -31,6 +37,45 @@ def test_values_keep_their_names_and_fields(commit: str) -> None:
             if FORMATS[commit] >= 2:  # format 2 added fields without saying so
                 since = field.metadata.get("since", 1)
                 assert since > FORMATS[commit], f"{name}.{field.name} needs metadata=since(…)"
+
+
+FORMAT_3_KEYWORDS = {"affinities", "function", "gang", "priority", "ready", "sticky", "tolerations"}
+"""The stubs of format 2 hide most keywords behind ``**options``, so they do not show these."""
+
+
+def offered(verbs: str) -> set[str]:
+    """Return the names of the methods in a stub, and of their keywords."""
+    names = set()
+    for target in ast.parse(verbs).body:
+        for method in target.body:
+            name, parameters = f"{target.name}.{method.name}", method.args
+            keywords = [one.arg for one in (*parameters.args, *parameters.kwonlyargs)]
+            keywords += ["**"] if parameters.kwarg else []
+            names |= {name, *(f"{name}:{keyword}" for keyword in keywords)}
+    return names
+
+
+def test_clients_know_the_release_that_added_each_method(rewrite: bool) -> None:
+    stubs = {format: (HERE / one / "verbs.pyi").read_text() for one, format in FORMATS.items()}
+    stubs[FORMAT] = "\n".join(interfaces.verbs())
+    added = {}
+    for format in range(DEFAULT_PEER_FORMAT + 1, FORMAT + 1):
+        before, added[format] = offered(stubs[format - 1]), []
+        for name in sorted(offered(stubs[format]) - before):
+            method, _, keyword = name.partition(":")
+            is_hidden = f"{method}:**" in before and keyword not in FORMAT_3_KEYWORDS
+            if not keyword or (method in before and not is_hidden):
+                added[format].append(name)
+    if rewrite:
+        path = Path(additions.__file__)
+        text = path.read_text().partition("ADDITIONS = ")[0] + "ADDITIONS = {\n"
+        for format, names in added.items():
+            lines = textwrap.indent(textwrap.fill(" ".join(names), 92), " " * 8)
+            text += f'    {format}: """\n{lines}\n    """,\n'
+        path.write_text(text + "}\n")
+    else:
+        listed = {format: names.split() for format, names in additions.ADDITIONS.items()}
+        assert listed == added, "run this test with --rewrite"
 
 
 @pytest.mark.long

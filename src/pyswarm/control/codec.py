@@ -4,7 +4,7 @@ Values that msgpack knows stay as they are. Everything else is a pair ``[tag, co
 themselves are ``["l", …]``, so nothing is ambiguous. Classes are sent by name, and only the classes
 in :mod:`.wire_classes` are accepted. Model objects are sent in the compact form of the log, a
 handle as the object that it holds, and a plan as its parts. Fields that the peer's version lacks
-are left out.
+are left out, unless the peer would then misread the value: that raises ``FailedPrecondition``.
 
 The payloads of secrets and the swarm's keys are blanked. A secret value is sent only as the result
 of a method whose purpose is to return it, such as a join token or the unlock key.
@@ -25,8 +25,14 @@ import msgpack
 
 from pyswarm.control.wire_classes import MODEL, name_of, value_class
 from pyswarm.errors import InvalidArgument
-from pyswarm.model import wire as model_wire
-from pyswarm.model.formats import FORMAT, within
+from pyswarm.model import Resource, wire as model_wire
+from pyswarm.model.formats import (
+    CLASS_VERSIONS_FORMAT,
+    FORMAT,
+    check_server_knows,
+    needs_newer_release,
+    within,
+)
 from pyswarm.model.labels import FrozenDict
 from pyswarm.sdk import core
 from pyswarm.sdk.events import without_secrets
@@ -73,13 +79,8 @@ class Wire:
         if isinstance(value, Enum):
             return ["e", type(value).__name__, value.value]
         if type(value).__name__ == "Change" and isinstance(value, core.Change):
-            parts = [
-                value.kind,
-                without_secrets(value.old),
-                without_secrets(value.new),
-                value.because,
-            ]
-            return ["change", [self.encode(part) for part in parts]]
+            old, new = (self._encode_stored(without_secrets(obj)) for obj in (value.old, value.new))
+            return ["change", [value.kind, old, new, self.encode(value.because)]]
         if isinstance(value, (set, frozenset)):
             value = sorted(value, key=str)
         if isinstance(value, (list, tuple)):
@@ -98,11 +99,12 @@ class Wire:
         cls = type(value)
         if has_state(cls):
             warnings = list(getattr(value, "warnings", ()))
-            return ["h", value._target, self.encode(value._state), warnings]
+            return ["h", value._target, self._encode_stored(value._state), warnings]
         name = name_of(cls)
         if name in MODEL:
-            compatible = value if self._is_client else within(value, self.peer_format)
-            return ["m", name, model_wire.encode(without_secrets(compatible))]
+            if self.peer_format < FORMAT:
+                self._check_understood(value)
+            return self._encode_stored(value)
         if name is not None:
             return ["v", name, [self.encode(content) for content in self._contents(value)]]
         if isinstance(value, datetime):
@@ -122,14 +124,31 @@ class Wire:
             hint="functions and open files stay in their process; run a node in this one instead",
         )
 
+    def _encode_stored(self, value: Any) -> Any:
+        """Encode the object of a handle or an event, which the peer does not have to interpret."""
+        if (name := name_of(type(value))) not in MODEL or isinstance(value, Enum):
+            return self.encode(value)
+        compatible = value if self._is_client else within(value, self.peer_format)
+        return ["m", name, model_wire.encode(without_secrets(compatible))]
+
+    def _check_understood(self, value: Any) -> None:
+        """Raise ``FailedPrecondition`` if an older peer would misread a value of the model."""
+        if self._is_client:
+            check_server_knows(value, self.peer_format)
+        elif isinstance(value, Resource) and self.peer_format < CLASS_VERSIONS_FORMAT:
+            spec = value.spec
+            if spec.class_version > 1:
+                what = f"reading {spec.kind} {spec.name}, stored in version {spec.class_version},"
+                raise needs_newer_release(what, CLASS_VERSIONS_FORMAT, "client")
+
     def _contents(self, value: Any) -> list[Any]:
-        """Return the fields that the peer knows. A client also sends a newer field that it has set,
-        so that an older daemon refuses the call rather than ignoring a part of it."""
+        """Return the fields that the peer knows. Raises ``FailedPrecondition`` if a client has set
+        a field that the server lacks."""
         fields = list(attrs.fields(type(value)))
-        while fields and fields[-1].metadata.get("since", 1) > self.peer_format:
-            if self._is_client and getattr(value, fields[-1].name) != _default(fields[-1]):
-                break
-            fields.pop()
+        while fields and (since := fields[-1].metadata.get("since", 1)) > self.peer_format:
+            field = fields.pop()
+            if self._is_client and getattr(value, field.name) != _default(field):
+                raise needs_newer_release(f"{type(value).__name__}.{field.name}", since, "server")
         return [getattr(value, field.name) for field in fields]
 
     # -- from plain data

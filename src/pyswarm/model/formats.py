@@ -5,10 +5,11 @@ reader knows it. Each version of pyswarm has a *format* number, :data:`FORMAT`. 
 that was added in format 2 is declared with ``attrs.field(default=…, metadata=since(2))``.
 
 - A node reports its format in its description, as an engine label, which every version accepts.
-- ``Swarm.format`` is the newest format that all managers can read. The leader raises it as soon as
-  they all support a newer format.
+- ``Swarm.format`` is the format that the swarm writes. The leader raises it once all managers can
+  read a newer one (:mod:`pyswarm.node.upgrade`).
 - A transaction leaves out newer fields (:func:`within`), which keep their defaults until the format
   is raised. A request that sets such a field is refused, with the name of the field.
+- Log entries, snapshots and disks state their format, so that an older release refuses them.
 - A message to an agent leaves out the fields that are newer than the agent's format.
 """
 
@@ -17,7 +18,9 @@ from __future__ import annotations
 import typing
 from collections.abc import Iterator
 from functools import cache
-from typing import Any, TypeVar, cast
+from itertools import chain
+from types import SimpleNamespace
+from typing import Any, Literal, TypeVar, cast
 
 import attrs
 
@@ -29,6 +32,7 @@ from pyswarm.model.objects import NodeDescription
 from pyswarm.model.policies import POLICIES_FORMAT
 from pyswarm.model.probes import PROBES_FORMAT, has_probe
 from pyswarm.model.replace import replace
+from pyswarm.model.specs import ServiceSpec
 from pyswarm.version import __version__
 
 T = TypeVar("T")
@@ -37,8 +41,10 @@ FORMAT = 6  # this version's format; versions that report none have format 1
 FORMAT_LABEL = "pyswarm.format"
 VERSION_LABEL = "pyswarm.version"
 UNNUMBERED_VERSION = "0.1.0.dev0"  # what all releases before format 4 report as their version
+CLASS_VERSIONS_FORMAT = 5  # earlier releases read every object as version 1 of its class
 CALLS_FORMAT = 4  # the format in which request records name the call that made them
 SETTINGS_FORMAT = 2  # the format that introduced settings in service labels
+STATED_FORMAT = 6  # the first format that stored data states; earlier data states format 1
 
 
 def introduced(description: NodeDescription) -> NodeDescription:
@@ -61,6 +67,11 @@ def format_of(description: NodeDescription | None) -> int:
     """Return the format that a node reports, or 1 if it reports none."""
     label = description.engine_labels.get(FORMAT_LABEL, "") if description is not None else ""
     return int(label) if label.isdecimal() else 1
+
+
+def stated(format: int) -> int:
+    """Return the number with which data of a swarm in ``format`` is marked."""
+    return format if format >= STATED_FORMAT else 1
 
 
 def within(value: T, format: int) -> T:
@@ -88,14 +99,51 @@ def _within_content(content: Any, format: int) -> Any:
     return within(content, format) if attrs.has(content.__class__) else content
 
 
+def fits(value: Any, format: int) -> bool:
+    """Return whether ``value`` sets no field newer than ``format``."""
+    return within(value, format) is value
+
+
 def check_within(value: Any, format: int) -> None:
     """Raise ``FailedPrecondition`` if ``value`` sets a field newer than ``format``."""
     if format < FORMAT and (name := next(_unknown_names(value, format), None)) is not None:
-        raise FailedPrecondition(
-            f"{name} is not known to all managers of this swarm yet",
-            hint="upgrade the managers that run an older version of pyswarm, or demote them",
-            details={"field": name, "format": format},
-        )
+        raise needs_newer_format(name, format)
+
+
+def needs_newer_format(feature: str, format: int) -> FailedPrecondition:
+    """Return the error for a feature that a swarm in ``format`` cannot store. If a request raises
+    it and all managers are upgraded, the leader moves the swarm and runs the request again."""
+    return FailedPrecondition(
+        f"{feature} is not known to all managers of this swarm yet",
+        hint="upgrade the managers that run an older version of pyswarm, or demote them",
+        details={"field": feature, "format": format},
+    )
+
+
+def check_server_knows(value: Any, format: int) -> None:
+    """Raise ``FailedPrecondition`` if a server of ``format`` would refuse or ignore a field or a
+    setting of ``value``, which is a request or a spec."""
+    request = SimpleNamespace(spec=value) if isinstance(value, ServiceSpec) else None
+
+    def unknown_in(format: int) -> str | None:
+        return next(chain(_unknown_names(value, format), _newer_settings(request, format)), None)
+
+    if format < FORMAT and (name := unknown_in(format)) is not None:
+        needed = next(later for later in range(format, FORMAT + 1) if unknown_in(later) is None)
+        raise needs_newer_release(name, needed, "server")
+
+
+def needs_newer_release(
+    feature: str, format: int, side: Literal["client", "server"]
+) -> FailedPrecondition:
+    """Return the error for a feature of ``format`` that one side of a connection lacks."""
+    release = f"0.{max(format, 4)}.0"  # the releases before format 4 have no numbers
+    process = "this client" if side == "client" else "the replica or daemon that serves this client"
+    return FailedPrecondition(
+        f"{feature} needs pyswarm {release} or later, but the {side} runs an earlier release",
+        hint=f"upgrade {process}",
+        details={"release": release},
+    )
 
 
 def _unknown_names(value: Any, format: int) -> Iterator[str]:

@@ -19,7 +19,6 @@ from pyswarm._util.exports import exported_by
 from pyswarm.errors import (
     AlreadyExists,
     DeadlineExceeded,
-    FailedPrecondition,
     InvalidArgument,
     LeaseLost,
     NotFound,
@@ -34,6 +33,7 @@ from pyswarm.ioutil.stop_signal import StopSignal
 from pyswarm.ioutil.waiter import optional_timeout
 from pyswarm.machine import Caller
 from pyswarm.model import Resource
+from pyswarm.model.formats import needs_newer_release
 from pyswarm.model.labels import LabelFilter, Labels, label_matcher
 from pyswarm.model.object_codec import ObjectCodec, StoredForm, decode_status, plain_json
 from pyswarm.model.parse import parse_duration
@@ -402,7 +402,7 @@ class Objects(ApiObject, Generic[S]):
         """
         timeout = optional_timeout(timeout)
         if self._backend.peer_format < core.RELEASES_FORMAT:
-            raise FailedPrecondition("this daemon cannot hold objects", hint="upgrade the daemon")
+            raise needs_newer_release("hold()", core.RELEASES_FORMAT, "server")
         seconds = parse_duration(ttl)
         core.check_lock(self.kind, seconds)
         block = self._hold(self._creation(name, spec, labels), seconds, timeout)
@@ -496,7 +496,7 @@ class Objects(ApiObject, Generic[S]):
         if stale:
             require_current_daemon(self._backend, "a stale cache")
         if self._backend.peer_format < core.RELEASES_FORMAT:
-            raise FailedPrecondition("this daemon cannot serve a cache", hint="upgrade the daemon")
+            raise needs_newer_release("cache()", core.RELEASES_FORMAT, "server")
         block = self._cache(_label_filters(label)[1], timeout, stale)
         return Startable("Cache", block, self._backend.loop)
 
@@ -527,9 +527,7 @@ def version_argument(backend: Backend, version: int, stored_version: int = 1) ->
     if version == stored_version == 1:
         return ()
     if backend.peer_format < core.RELEASES_FORMAT:
-        raise FailedPrecondition(
-            f"this daemon cannot store version {version} of a class", hint="upgrade the daemon"
-        )
+        raise needs_newer_release(f"version {version} of a class", core.RELEASES_FORMAT, "server")
     return (version,)
 
 

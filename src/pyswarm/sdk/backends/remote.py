@@ -17,7 +17,8 @@ from typing import Any, ClassVar, cast
 from pyswarm.control.client import Connection, socket_path
 from pyswarm.control.codec import Wire
 from pyswarm.control.frames import Op
-from pyswarm.errors import PermissionDenied, SwarmError, Unavailable
+from pyswarm.control.releases import adapt_call
+from pyswarm.errors import Internal, InvalidArgument, PermissionDenied, SwarmError, Unavailable
 from pyswarm.ioutil.clock import wall_time
 from pyswarm.ioutil.errorgroups import run_alongside
 from pyswarm.ioutil.fork import check_not_forked
@@ -120,9 +121,13 @@ class RemoteBackend(ForwardingBackend):
         wire = self.wire
         if self.scope is not None:
             fields = (*fields, wire.encode(self.scope))
-        value, state, _ = await self.connection.answer(
-            self.connection.send_call(Op.CALL, *fields, is_write=operation.kind == "writes")
-        )
+        number = self.connection.send_call(Op.CALL, *fields, is_write=operation.kind == "writes")
+        try:
+            value, state, _ = await self.connection.answer(number)
+        except (InvalidArgument, Internal):
+            if self.peer_format < wire.peer_format:  # the call has failed over to an older server
+                self._encode_call(operation, target, bound)
+            raise
         if state is not None:
             _refresh(target, wire.decode(state))
         result = wire.decode(value)
@@ -139,6 +144,7 @@ class RemoteBackend(ForwardingBackend):
     def _encode_call(
         self, operation: Operation, target: Target, bound: inspect.BoundArguments
     ) -> tuple[Any, ...]:
+        adapt_call(target._target, operation.name, bound, self.peer_format)
         encode = self.wire.encode
         state = encode(target) if has_state(type(target)) else None
         return (

@@ -1,0 +1,39 @@
+"""The methods and keywords of the control protocol, by the format of the release that added them.
+
+``pytest --rewrite tests/released/test_control_socket.py`` generates the table.
+"""
+
+ADDITIONS = {
+    3: """
+        cluster._wait_for_job cluster.address cluster.remove_plugin cluster.reschedule
+        locks._acquire locks._release locks._renew locks._wait_granted locks.list node.taint
+        node.untaint objects._create objects._find objects._list objects._list_all objects._record
+        objects._remove objects._set_finalizer objects._update objects._updates
+        service.update:affinities service.update:function service.update:gang
+        service.update:priority service.update:ready service.update:registry_auth
+        service.update:sticky service.update:tolerations services.apply:affinities
+        services.apply:function services.apply:gang services.apply:name services.apply:priority
+        services.apply:ready services.apply:registry_auth services.apply:sticky
+        services.apply:tolerations services.create:affinities services.create:function
+        services.create:gang services.create:name services.create:priority services.create:ready
+        services.create:registry_auth services.create:sticky services.create:tolerations
+        stacks.deploy:dialect stacks.deploy:profiles stacks.diff:dialect stacks.diff:profiles
+        transactions._commit
+    """,
+    4: """
+        config.data:stale jobs._start locks._acquire:limit locks.release objects._builtin_updates
+        objects._record_running
+    """,
+    5: """
+        cluster._health locks._acquire:rank locks._wait_outranked node.drain:force
+        node.drain:graceful objects._create:version objects._finalizer_version objects._is_permanent
+        objects._last_change objects._problems objects._set_finalizer:version
+        objects._update:version rescue._backup_parts rescue._carry_out rescue._plan
+        scaling._mark_autoscaled service.update:max_replicas_per service.update:max_unavailable
+        services.apply:max_replicas_per services.apply:max_unavailable
+        services.create:max_replicas_per services.create:max_unavailable
+    """,
+    6: """
+
+    """,
+}
