@@ -17,7 +17,51 @@ import trio
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from pyswarm import Cluster
-from released.stored import FORM_SECRET, options
+from released.objects import SPECS
+from released.stored import FORM_SECRET, WAIT_S, options, reconcile
+
+
+async def exercise(cluster: Cluster) -> None:
+    """Use the features of the previous release, so that each writes whatever it writes today."""
+    await cluster.update(snapshot_interval=40)
+    await cluster.networks.create("used", subnet="10.78.0.0/24")
+    await cluster.secrets.create("used", b"1")
+    await cluster.configs.create("used", b"1")
+    quick = {"update": {"monitor": 0.05}, "rollback": {"monitor": 0.05}, "image": "reader"}
+    uses = {"networks": ["used"], "secrets": ["used"], "configs": ["used"]}
+    service = await cluster.services.create("used", replicas=2, max_unavailable=1, **quick, **uses)
+    await service.wait_converged(timeout=WAIT_S)
+    await cluster.secrets.rotate("used", b"2", timeout=WAIT_S)
+    await service.refresh()
+    await service.update(env={"A": "1"})
+    await service.wait_converged(timeout=WAIT_S)
+    await service.rollback()
+    await service.wait_converged(timeout=WAIT_S)
+    await service.remove()
+    job = await cluster.services.create("once", image="finisher", mode="replicated-job")
+    await job.wait_converged(timeout=WAIT_S)
+    spare = min(await cluster.nodes.list(), key=lambda node: node.id == cluster.node_id)
+    with trio.move_on_after(1):  # a stored service may have nowhere else to go
+        async with spare.maintenance():
+            pass
+    for spec in SPECS:
+        objects = cluster.objects(type(spec))
+        await objects.create("used", spec)
+        async with cluster.controller(type(spec), reconcile), objects.cache():
+            while not (await objects.get("used")).status:
+                await trio.sleep(0.05)
+    async with cluster.lock("used"), objects.hold("held", spec):
+        pass
+    started = trio.Event()
+
+    async def lead(*_: object) -> None:
+        started.set()
+        await trio.sleep_forever()
+
+    async with cluster.singleton("used-once", lead):
+        await started.wait()
+    await cluster.rotate_join_token("worker")
+    await (await cluster.rotate_ca()).wait(timeout=WAIT_S)
 
 
 async def obey(cluster: Cluster, command: str, argument: str) -> Any:
@@ -28,6 +72,10 @@ async def obey(cluster: Cluster, command: str, argument: str) -> Any:
             return (await cluster.services.create(argument, image="reader")).id
         case "services":
             return sorted(service.name for service in await cluster.services.list())
+        case "nodes":
+            return sorted(node.id for node in await cluster.nodes.list())
+        case "exercise":
+            return await exercise(cluster)
         case "manages":
             return cluster.is_manager
         case "leads":
@@ -38,6 +86,8 @@ async def obey(cluster: Cluster, command: str, argument: str) -> Any:
 async def main(state_dir: str, addr: str, *join: str) -> None:
     given = {"state_dir": state_dir, **options(addr, Path(state_dir).name)}
     if join[:1] == ("--form",):
+        if hasattr(Cluster, "health"):  # the same release introduced continuous backups
+            given["backup"] = Path(state_dir).with_name("backup")
         entered = Cluster.form(peers=join[1:], managers=3, secret=FORM_SECRET, **given)
     elif (Path(state_dir) / "state").exists():
         entered = Cluster.open(**given)
@@ -49,7 +99,10 @@ async def main(state_dir: str, addr: str, *join: str) -> None:
         print(json.dumps(cluster.addr), flush=True)
         while line := await trio.to_thread.run_sync(sys.stdin.readline, abandon_on_cancel=True):
             command, _, argument = line.strip().partition(" ")
+            if command == "stop":
+                break
             print(json.dumps(await obey(cluster, command, argument)), flush=True)
+    print(json.dumps("stopped"), flush=True)
 
 
 if __name__ == "__main__":

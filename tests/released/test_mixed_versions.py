@@ -267,8 +267,8 @@ async def test_a_swarm_is_upgraded_manager_by_manager(release: Path, tmp_path: P
         await swarm.start(third, is_new=True)
         await swarm.all_work()
 
-        async def is_upgraded() -> bool:
-            return [await one.format() for one in swarm.managers.values()] == [FORMAT] * 3
+        async def is_upgraded() -> bool:  # the last step waits, so that the upgrade can be undone
+            return [await one.format() for one in swarm.managers.values()] == [FORMAT - 1] * 3
 
         await until(is_upgraded)
         await swarm.managers[third].constrain("picky")

@@ -25,7 +25,18 @@ from pyswarm.secretstore import Sealer, SecretStore
 from pyswarm.storage import FileDirectory, Identity
 from released.objects import SPECS, STATUS
 from released.releases import COMMITS, FORMATS
-from released.stored import FORMED, LOCKED, MANAGER, MEMBERS, WORKER, Words, facts, formed, options
+from released.stored import (
+    FORMED,
+    LOCKED,
+    MANAGER,
+    MEMBERS,
+    WORKER,
+    Words,
+    facts,
+    formed,
+    options,
+    quota_class,
+)
 from swarms import WAIT_S, until
 
 
@@ -150,6 +161,16 @@ async def test_stored_objects_locks_and_policies_keep_working(stored: Path) -> N
             assert sticky.value.slot_nodes == (worker.node_id,)
             outcome = await sticky.wait_converged(timeout=WAIT_S)
             assert [task.node_id for task in outcome.tasks] == [worker.node_id]
+
+
+async def test_stored_budgets_rotations_and_class_versions_keep_working(stored: Path) -> None:
+    if "guarded" not in known(stored, "swarm")["services"]:
+        pytest.skip("this release had none of them")
+    async with opened(stored / "manager", MANAGER) as manager:
+        policy = policy_of((await manager.services.get("guarded")).spec)
+        assert policy.budget and policy.max_replicas_per == (("zone", 2),)
+        assert (await manager.secrets.rotate("token", b"third")).name == "token_v3"
+        assert (await manager.objects(quota_class()).get("one")).spec.size_gb == 2.0
 
 
 @pytest.mark.long

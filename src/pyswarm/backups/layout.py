@@ -33,11 +33,13 @@ import msgpack
 
 from pyswarm.env import Entropy
 from pyswarm.errors import DamagedBackup, NewerFormat, WrongSecret
-from pyswarm.model import Swarm
+from pyswarm.model import Swarm, formats
 from pyswarm.raft import Entry, Snapshot, records
 
 MAGIC = b"PYSWMBAK"
-FORMAT = 1
+FORMAT = 2
+"""Records of format 2 belong to a swarm in storage format 6 or later, and state that format. The
+layout is that of format 1, which everything else keeps."""
 LOG, SNAPSHOTS = "log", "snapshots"
 
 PART_BYTES = 4 * 1024 * 1024
@@ -118,6 +120,9 @@ class Record:
     fingerprint: tuple[int, int] | None = None
     """The index and CRC-32 of the last entry that changed the state. An old copy of a disk uses
     the same terms again, so a term does not identify a history."""
+
+    format: int = 1
+    """The storage format of the swarm, so that an earlier release refuses the backup at once."""
 
     @property
     def swarm_id(self) -> str:
@@ -202,17 +207,21 @@ def _unseal(key: bytes, context: str, sealed: bytes | memoryview) -> bytes | Non
         return None
 
 
+def _newer_format(name: str, format: int, newest: int) -> NewerFormat:
+    return NewerFormat(
+        f"{name} in the backup is in format {format}; this version reads up to {newest}",
+        hint="use the version of pyswarm that wrote it, or a later one",
+    )
+
+
 def _content(name: str, data: bytes | None) -> memoryview:
     if data is None:
         raise damaged(name, "is missing")
     if not data.startswith(MAGIC) or len(data) == len(MAGIC):
         raise damaged(name)
     if (format := data[len(MAGIC)]) > FORMAT:
-        raise NewerFormat(
-            f"{name} in the backup is in format {format}; this version reads up to {FORMAT}",
-            hint="use the version of pyswarm that wrote it, or a later one",
-        )
-    if format != FORMAT:
+        raise _newer_format(name, format, FORMAT)
+    if not format:
         raise damaged(name)
     return memoryview(data)[len(MAGIC) + 1 :]
 
@@ -257,7 +266,8 @@ class Codec:
         fields = msgpack.packb(attrs.asdict(record))
         description = _seal(key, f"{name} description", fields, self.entropy)
         content = msgpack.packb([wrapped, description, sealed_entries])
-        return b"".join((MAGIC, bytes([FORMAT]), _checksum(wrapped), content))
+        format = FORMAT if record.format >= formats.STATED_FORMAT else 1
+        return b"".join((MAGIC, bytes([format]), _checksum(wrapped), content))
 
     def seal_entries(self, sequence: int, entries: Sequence[Entry], key: StateKey) -> bytes:
         body = msgpack.packb(records.encode_entries(entries))
@@ -281,6 +291,8 @@ class Codec:
             if (fields := _unseal(key, f"{name} description", description)) is None:
                 raise damaged(name)
         values = _known_fields(Record, msgpack.unpackb(fields, use_list=False))
+        if (format := values.get("format", 1)) > formats.FORMAT:
+            raise _newer_format(name, format, formats.FORMAT)
         if values["snapshot"] is not None:
             values["snapshot"] = StoredSnapshot(**_known_fields(StoredSnapshot, values["snapshot"]))
         return OpenedRecord(Record(**values), key, sealed_entries)
@@ -321,7 +333,7 @@ def encode_parts(
             part = f"{name}-{number}"
             yield (
                 part,
-                MAGIC + bytes([FORMAT]) + _seal(key.key, part, msgpack.packb(bodies), entropy),
+                MAGIC + b"\1" + _seal(key.key, part, msgpack.packb(bodies), entropy),
             )
             bodies, number, size = [], number + 1, 0
 

@@ -367,6 +367,7 @@ class Writer:
         record = attrs.evolve(
             record,
             time=time,
+            format=manager.store.swarm.format,
             is_closed=is_closed and is_complete,
             node_id=manager.config.identity.node_id if is_complete else record.node_id,
             has_data=has_data(manager.store) or (record.has_data and not is_complete),

@@ -190,12 +190,16 @@ def _swarm_status(cluster: Cluster, node_status: Status) -> tuple[dict[str, Any]
         "tasks": dict(node_status.tasks),
         "behind": [{"service": row["name"], **{key: row[key] for key in keys}} for row in behind],
         "stale_since": since,
+        "format": node_status.format,
+        "format_delay": node_status.format_delay,
     }
+    storage = "; ".join(filter(None, (str(node_status.format), node_status.format_delay)))
     return fields, [
         f"managers  {members}, {no_leader if leader is None else f'{leader} leads'}",
         f"nodes     {_format_counts(node_status.nodes)}{stale}",
         f"services  {len(services)}, {len(behind) or 'none'} behind{stale}",
         f"tasks     {_format_counts(node_status.tasks)}{stale}",
+        *([f"format    {storage}"] if node_status.format else []),
     ]
 
 

@@ -37,7 +37,7 @@ from pyswarm.model import (
     replace,
 )
 from pyswarm.model.defaults import heartbeat_period
-from pyswarm.model.formats import check_within
+from pyswarm.model.formats import FORMAT
 from pyswarm.model.replicas import replica_policy
 from pyswarm.model.requests import (
     InternalBody,
@@ -76,6 +76,7 @@ from pyswarm.node.services import admit_automatic_rollback
 from pyswarm.node.succession import Succession
 from pyswarm.node.supervisor import ReconcilerSupervisor
 from pyswarm.node.turn import TURN_BYTES_MAX, Turn, Work, internal_error, kind_of, run_requests
+from pyswarm.node.upgrade import REGISTRATION_S, UndoWindow, move_format, run_in_needed_format
 from pyswarm.orchestrator.allocate import Allocator
 from pyswarm.orchestrator.leases import Leases
 from pyswarm.orchestrator.order import RECONCILERS
@@ -138,6 +139,7 @@ class Leadership:
         times: Timings,
         lock_timers: LockTimers | None = None,
         former_leader: tuple[int, float] = (0, 0.0),
+        undo_window: UndoWindow | None = None,
     ) -> None:
         self.term: int = replica.term
         # The previous leader's member id, and for how many seconds it has been silent.
@@ -178,6 +180,8 @@ class Leadership:
         self._schedules = Schedules(store.services())
         self._lock_timers = lock_timers or LockTimers()
         self._lock_timers.sync_with_store(store, now)
+        self._undo_window = undo_window
+        self._move_at = now + REGISTRATION_S  # the earliest time of the next move to a new format
         self.dispatcher: Dispatcher | None = None
         self.members: RaftMembership | None = None
         self._built_in_this_step = False
@@ -264,9 +268,6 @@ class Leadership:
                 replaced = replacement.predecessors(
                     self._store, request, self._replica, self._config
                 )
-            # A manager of an older version forwards fields that it cannot check.
-            if self._store.has_swarm:
-                check_within(body, self._store.swarm.format)
         except Unavailable as error:
             done(None, error)
             return
@@ -282,6 +283,8 @@ class Leadership:
             self._out.observe("manager.extra-voter", "warning", unreachable=",".join(lost))
         if request.scope is not None:
             run = partial(_run_in_scope, run, request.scope)
+        if swarm is not None and swarm.format < FORMAT:
+            run = partial(run_in_needed_format, run)
         self._queue.append(
             Work(
                 lambda tx: run(tx, body, self._context),
@@ -431,6 +434,8 @@ class Leadership:
             return
         if self._schedules.are_used:
             self._run_schedules(now)
+        if (window := self._undo_window) is not None and window.is_open:
+            self._end_undo_window(window, now)
         if self._succession.missing and self._deciding is None:
             self._succession.hand_over(now)
         # During a leadership transfer nothing is proposed, and requests continue waiting.
@@ -553,6 +558,12 @@ class Leadership:
         for service_id in self._schedules.take_due(self._store, wall):
             run = partial(run_due, service_id=service_id, wall=wall)
             self._queue.append(Work(run, _ignore_outcome))
+
+    def _end_undo_window(self, window: UndoWindow, now: float) -> None:
+        """Queue the move to this release's format once it is due."""
+        if now >= self._move_at and window.remaining_s(self.clock.at(now)) <= 0:
+            self._move_at = now + REGISTRATION_S
+            self._queue.append(Work(_move_format, _ignore_outcome))
 
     def transaction_for(self, index: int, term: int) -> Transaction | None:
         """Return the transaction that was committed as this entry, if this leadership proposed
@@ -752,6 +763,10 @@ class Leadership:
             Reason("found"),
         )
         create_predefined(tx, self._context)
+
+
+def _move_format(tx: Transaction) -> None:
+    move_format(tx)
 
 
 def _run_in_scope(

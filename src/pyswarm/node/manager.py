@@ -16,9 +16,15 @@ from math import inf
 import attrs
 
 from pyswarm.env import Rng
-from pyswarm.errors import ForeignPeer, ResourceExhausted, SwarmError, Unavailable
+from pyswarm.errors import (
+    FailedPrecondition,
+    ForeignPeer,
+    ResourceExhausted,
+    SwarmError,
+    Unavailable,
+)
 from pyswarm.model.draining import check_drain_order, with_checked_pace
-from pyswarm.model.formats import FORMAT, check_within
+from pyswarm.model.formats import check_within
 from pyswarm.model.replicas import replica_policy
 from pyswarm.model.requests import UpdateNode
 from pyswarm.model.session import ManagerAddress
@@ -36,6 +42,7 @@ from pyswarm.node.membership import member_context, node_of_member
 from pyswarm.node.messages import HasLeader, ManagerCheck, ManagerReport, RaftPacket
 from pyswarm.node.outbox import Outbox
 from pyswarm.node.snapshots import SnapshotRestorer, Snapshots, restore
+from pyswarm.node.upgrade import UndoWindow, name_older_managers
 from pyswarm.raft import (
     Configuration,
     DiskLost,
@@ -153,6 +160,7 @@ class Manager:
         )
         self.times: Timings = Timings()
         self._lock_timers = LockTimers()
+        self.undo_window: UndoWindow = UndoWindow(self.store)
         self.clock: ClusterClock = ClusterClock(self.store.stamp, now, now)
         self.clock.follow(self.store, log.snapshot.term if log.snapshot else 0, now)
         self.checks: ManagerChecks = ManagerChecks(self.replica, self.clock, out, config.tick_s)
@@ -439,7 +447,7 @@ class Manager:
             self._restorer = self._restorer or SnapshotRestorer(ready.restore)
             if (store := self._restorer.step()) is None:
                 return
-            self.store, self._restorer = store, None
+            self.store, self._restorer, self.undo_window = store, None, UndoWindow(store)
             self.clock.follow(store, ready.restore.term, self._now)
             self.out.add(Published(None, restored=True))
             self._wrap_keys()
@@ -486,6 +494,8 @@ class Manager:
             self.out.add(Published(commit))
             self._on_applied(self.store, commit)
         self._lock_timers.on_commit(commit.changes, self._now)
+        if self.undo_window.is_open:
+            self.undo_window.on_commit(commit)
 
     def expedite(self, node_id: str) -> None:
         """For a short time, send entries to a spare replica without batching, because a caller on
@@ -543,6 +553,7 @@ class Manager:
             times=self.times,
             lock_timers=self._lock_timers,
             former_leader=(self._followed, self._now - heard_at),
+            undo_window=self.undo_window,
         )
         if is_timed:
             self.leadership.shorten_leases(self._now)
@@ -597,13 +608,18 @@ class Manager:
 
     def check_format(self, body: object) -> None:
         """Raise ``FailedPrecondition`` if a request has fields that some managers do not know."""
-        if not self.store.has_swarm or (format := self.store.swarm.format) >= FORMAT:
-            return
-        check_within(body, format)
-        # An older leader would store the labels of a drain, and stop the tasks at once.
-        if isinstance(body, UpdateNode) and (node := self.store.node(body.node_id)) is not None:
-            check_drain_order(body.spec, node.spec, format)
-            with_checked_pace(body.spec, node.spec, format)
+        if not self.undo_window.is_open or not (older := self.undo_window.older):
+            return  # the leader moves the swarm to the format that the request needs
+        format = self.store.swarm.format
+        try:
+            check_within(body, format)
+            # An older leader would store the labels of a drain, and stop the tasks at once.
+            if isinstance(body, UpdateNode) and (node := self.store.node(body.node_id)):
+                check_drain_order(body.spec, node.spec, format)
+                with_checked_pace(body.spec, node.spec, format)
+        except FailedPrecondition as error:
+            name_older_managers(error, older.values())
+            raise
 
     # -- reads ------------------------------------------------------------------------------
 

@@ -9,8 +9,8 @@ at a time:
 - if a replica moves, its member's address is updated;
 - a member is removed if its node should be a worker, has left or was deleted (a leader transfers
   leadership first);
-- ``node.role`` and ``node.manager`` follow the configuration, and the swarm's ``format`` is the
-  newest format that all present and future members can read.
+- ``node.role`` and ``node.manager`` follow the configuration, and the swarm's ``format`` follows
+  the members' releases up to the previous one. :mod:`pyswarm.node.upgrade` takes the last step.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from pyswarm.model.requests import UpdateNode
 from pyswarm.model.session import ManagerAddress
 from pyswarm.node.nodes import drop_replica
 from pyswarm.node.plugins import plugins_of, plugins_to_record
+from pyswarm.node.upgrade import is_older_manager
 from pyswarm.node.voters import REPLICAS_FORMAT
 from pyswarm.orchestrator.reasons import because
 from pyswarm.raft import (
@@ -172,10 +173,11 @@ class RaftMembership:
         return is_swarm_outdated or any(node_id not in members for node_id in self._members)
 
     def _format(self, view: Reader, members: Iterable[str]) -> int:
-        """Return the newest format that all present and future members read."""
+        """Return the newest format of an earlier release that all present and future members
+        read. Nothing is gained by waiting, since only the previous release opens our disks."""
         nodes = (view.node(node_id) for node_id in (*members, *self._wanted_managers))
-        formats = [format_of(node.description if node is not None else None) for node in nodes]
-        return min([FORMAT, *formats])
+        older = (node for node in nodes if node is not None and is_older_manager(node))
+        return min([FORMAT - 1, *(format_of(node.description) for node in older)])
 
     def _plugins(self, view: Reader, members: Mapping[str, Member]) -> tuple[str, ...]:
         """Return the plug-ins to record. The plug-ins of spares do not count, as a spare cannot
@@ -322,6 +324,7 @@ def _concerns_membership(old: Node | None, new: Node | None) -> bool:
         or old.addr != new.addr
         or is_replica(old) is not is_replica(new)
         or format_of(old.description) != format_of(new.description)
+        or is_older_manager(old) is not is_older_manager(new)
         or (old.description is not new.description and plugins_of(old) != plugins_of(new))
     )
 

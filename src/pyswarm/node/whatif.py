@@ -51,6 +51,7 @@ from pyswarm.node.lookup import find
 from pyswarm.node.nodes import set_node_state
 from pyswarm.node.preview import Preview, missing_tasks, quorum_warning, unfinished_updates
 from pyswarm.node.rebalancing import plan_moves
+from pyswarm.node.upgrade import move_format
 from pyswarm.orchestrator.budget import unfinished_drains
 from pyswarm.scheduler import Scheduler, plan_to_dict
 from pyswarm.scheduler.constraint import Constraint
@@ -271,6 +272,7 @@ class Prediction:
             preview.decisions.clear()
 
         def apply_changes(tx: Transaction, context: Context) -> None:
+            move_format(tx)  # as the real swarm would, if a change needs that
             for change in listed:
                 _apply_hypothesis(tx, change, context, make_scheduler)
 

@@ -47,6 +47,9 @@ from pyswarm.raft.entry import Entry, EntryKind, HardState, Start, Starts
 from pyswarm.raft.snapshot import Snapshot
 
 FORMAT = 1  # the format written; files in a later format raise `NewerFormat`
+MARKED_FORMAT = 2
+"""The format of a journal that states the storage format of its swarm. Its layout is the same. The
+number makes the releases that would not look for that statement refuse the file."""
 HEADER_BYTES = 256
 RECORD_BODY_BYTES_MAX = 1024 * 1024
 """The maximum size in bytes of entries in one record (a larger entry has a record of its own): a
@@ -130,6 +133,7 @@ class FileHeader:
     reserved: int = 0
     """The size of the file while it is being appended to. It is 0 in snapshots, and in the files of
     versions that did not record it."""
+    format: int = FORMAT
 
     def encode(self) -> bytes:
         """Encode the header as 256 bytes."""
@@ -137,7 +141,7 @@ class FileHeader:
         assert len(self.salt) == SALT_BYTES and len(self.key_check) == KEY_CHECK_BYTES
         fields = _HEADER.pack(
             self.kind,
-            FORMAT,
+            self.format,
             0,
             self.sequence,
             self.first_index,
@@ -161,11 +165,12 @@ def decode_header(data: bytes, kind: FileKind, name: str) -> FileHeader:
     """Decode the header of the file called ``name``. Raises ``DamagedRecords`` and
     ``NewerFormat``."""
     head = data[: HEADER_BYTES - _CRC.size]
+    newest = MARKED_FORMAT if kind == JOURNAL else FORMAT
     if data[:8] == kind and len(data) >= 10:
         number = int.from_bytes(data[8:10], "little")
-        if number > FORMAT:
+        if number > newest:
             raise NewerFormat(
-                f"{name} is in format {number}; this version reads up to {FORMAT}",
+                f"{name} is in format {number}; this version reads up to {newest}",
                 hint="start the version of pyswarm that wrote it, or a later one",
                 details={"file": name, "format": number},
             )
@@ -174,10 +179,12 @@ def decode_header(data: bytes, kind: FileKind, name: str) -> FileHeader:
         raise damaged(name, 0, "its header has a wrong checksum")
     fields = _HEADER.unpack_from(data)
     _, number, _, sequence, first_index, key_id, salt, key_check, cluster, member, reserved = fields
-    if number != FORMAT:
+    if number < FORMAT:
         raise damaged(name, 0, f"it is in format {number}")
     names = (cluster.rstrip(b"\0"), member.rstrip(b"\0"))
-    return FileHeader(kind, sequence, first_index, *names, key_id, salt, key_check, reserved)
+    return FileHeader(
+        kind, sequence, first_index, *names, key_id, salt, key_check, reserved, number
+    )
 
 
 def damaged(name: str, offset: int, what: str) -> DamagedRecords:

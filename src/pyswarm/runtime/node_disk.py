@@ -9,7 +9,9 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
+from itertools import islice
 from pathlib import Path
 
 import attrs
@@ -18,12 +20,14 @@ import trio
 
 from pyswarm.agent import SavedTask
 from pyswarm.env import Entropy, system_entropy
+from pyswarm.errors import InvalidArgument, NewerFormat
 from pyswarm.ioutil.waiter import Waiter
 from pyswarm.model import Identity, Task, TaskStatus
+from pyswarm.model.formats import FORMAT, fits
 from pyswarm.model.wire import decode_trusted, encode
 from pyswarm.node import NodeRecord, RecoveredLog
 from pyswarm.node.record import RECORD
-from pyswarm.raft import Entry, EntryKind, HardState, Ready, Snapshot
+from pyswarm.raft import Entry, EntryKind, HardState, Ready, Snapshot, unpack_slices
 from pyswarm.runtime.tls.keyfiles import CertificateStore, certificate_store
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import (
@@ -36,7 +40,8 @@ from pyswarm.storage import (
     StateDirectory,
 )
 from pyswarm.storage.keyvalue import KeyValueDirectory, Storage, set_aside_values
-from pyswarm.storage.protocol import SyncTimes
+from pyswarm.storage.protocol import FORMAT_RECORD, SyncTimes
+from pyswarm.store.entry import stated_format
 
 TASK_PREFIX = "task/"  # names of the agent's records
 LOG = "log"
@@ -81,6 +86,7 @@ class Disk:
         self._identity: Identity | None = None
         self._log: LogStorage | None = None
         self._has_log_marker = directory.state.load(LOG) is not None
+        self._format = int(directory.state.load(FORMAT_RECORD) or 1)
         self._state_write_failed = False
         self._held_readies = 0
         self._failed_ready: tuple[int, BaseException] | None = None
@@ -96,6 +102,12 @@ class Disk:
         """Return the stored state. Blocking; call it once, before anything is written. Raises
         ``MissingFile``, the errors of :meth:`.FileStorage.load`, and ``InvalidArgument`` for a
         record that is not a node's."""
+        if self._format > FORMAT:
+            raise NewerFormat(
+                f"the node's state is in format {self._format}; this version reads up to {FORMAT}",
+                hint="start the version of pyswarm that wrote it, or a later one",
+                details={"format": self._format},
+            )
         blob = self.directory.state.load(RECORD)
         if blob is None:
             if self.directory.has_log():
@@ -139,12 +151,22 @@ class Disk:
 
         After an error every Ready is refused until the failed Ready is submitted again.
         """
+        is_marking = self._format < FORMAT and self._mark_format(_format_of(ready))
         if self._failed_ready is not None and self._failed_ready[0] != ready.number:
             done(self._failed_ready[1])
-        elif self._state_write_failed or self._held_readies:
+        elif is_marking or self._state_write_failed or self._held_readies:
             self._persist_after_state(ready, done)
         else:
             self._submit(ready, done)
+
+    def _mark_format(self, format: int) -> bool:
+        """Make earlier releases refuse this disk, before it gets data that they would take for
+        damage. Return whether a new mark is being written."""
+        if format <= self._format:
+            return False
+        self._format = format
+        self.save(FORMAT_RECORD, b"%d" % format)
+        return True
 
     async def write_now(
         self,
@@ -237,6 +259,8 @@ class Disk:
         if task is None or status is None:
             self.save(TASK_PREFIX + task_id, None)
         else:
+            if self._format < FORMAT and not (fits(task, FORMAT - 1) and fits(status, FORMAT - 1)):
+                self._mark_format(FORMAT)
             self.save(TASK_PREFIX + task_id, msgpack.packb([encode(task), encode(status)]))
 
     def drop_log(self) -> None:
@@ -252,6 +276,7 @@ class Disk:
         self.drop_log()
         for name in self.directory.state.names():
             self.directory.state.delete(name)
+        self._format = 1
         self.certificates.forget()
         await self.directory.rewrap(None, 0)
 
@@ -267,6 +292,15 @@ class Disk:
         self._has_log_marker = True
         with trio.CancelScope(shield=True):
             await self.directory.aclose()
+
+
+def _format_of(ready: Ready) -> int:
+    """Return the newest format that the entries and the snapshot of ``ready`` state."""
+    parts = [entry.data for entry in ready.entries if entry.kind is EntryKind.NORMAL]
+    if ready.snapshot is not None:
+        with suppress(InvalidArgument):  # whoever restores the snapshot reports that
+            parts += islice(unpack_slices(ready.snapshot.chunks), 1)
+    return max(map(stated_format, parts), default=1)
 
 
 async def set_aside(

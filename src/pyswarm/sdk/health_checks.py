@@ -43,6 +43,7 @@ ADVICE: Mapping[str, str] = {
     "network": "check that host's ports and firewall",
     "disk": "free some space, or replace the disk",
     "few-voters": "start more replicas, or lower `managers`",
+    "older-leader": "finish the upgrade, so that an upgraded manager leads",
     "service": "`pyswarm explain` shows the details",
     "object-stuck": "see its controller's log; `pyswarm object rm --force` skips a finalizer",
 }
@@ -142,6 +143,7 @@ def assess(status: Status, contents: Contents | None) -> Health:
         *_service_problems(contents),
         *(_problem("object-stuck", text) for text in contents.stuck_objects),
         *_voter_warnings(contents.nodes),
+        *_option_warnings(status),
     ]
     is_ready = bool(status.leader_id) and NOT_SERVING.isdisjoint(faults)
     return Health(is_ready and not status.is_catching_up, tuple(dict.fromkeys(problems)))
@@ -193,6 +195,13 @@ def _service_problems(contents: Contents) -> Iterator[Problem]:
             count = f"{summary.running} of {summary.wanted} tasks run" if summary.wanted else ""
             activity = describe_activity(tasks, hostnames) if state == "incomplete" else ""
             yield _problem("service", service.spec.name, count, summary.problem, activity)
+
+
+def _option_warnings(status: Status) -> Iterator[Problem]:
+    """These are only warnings, because a rolling upgrade waits for health after each manager."""
+    for option in status.ineffective_options:
+        text = f"node {status.hostname} has `{option}=`, which the leader's older release ignores"
+        yield attrs.evolve(_problem("older-leader", text), severity="warning")
 
 
 def _voter_warnings(nodes: Sequence[Node]) -> Iterator[Problem]:

@@ -96,3 +96,10 @@ class Status(Serializable):
     """On a node with ``backup``, how often writing it has failed since the node started."""
     is_catching_up: bool = attrs.field(default=False, metadata=since(6))
     """Whether this manager has found a leader, but may still lack changes that it has missed."""
+    format: int = attrs.field(default=0, metadata=since(6))
+    """The storage format that the swarm writes; 0 on a worker, and from a release before 0.6.0."""
+    format_delay: str = attrs.field(default="", metadata=since(6))
+    """What keeps the swarm from moving to the storage format of this node's release: older
+    managers, or the time for which an upgrade can be undone. It is "" once the swarm has moved."""
+    ineffective_options: tuple[str, ...] = attrs.field(default=(), metadata=since(6))
+    """The options of this node, such as ``"backup"``, that the leader's older release ignores."""

@@ -33,10 +33,11 @@ from pyswarm.storage.directory import SET_ASIDE, error_collector, unused_aside_n
 from pyswarm.storage.errors import DamagedRecords, NewerFormat
 from pyswarm.storage.keys import KEY_BYTES, NONCE_BYTES, FileSeal
 from pyswarm.storage.memory import apply_changes
-from pyswarm.storage.protocol import Batch, Done, Identity, Recovered
+from pyswarm.storage.protocol import FORMAT_RECORD, Batch, Done, Identity, Recovered
 from pyswarm.storage.writer import DiskThread
 
 FORMAT = 1
+MARKED_FORMAT = 2  # the same layout, while it holds a ``FORMAT_RECORD``
 KEY, STATE, LOG = "key", "state/", "log/"
 HARD_STATE, SNAPSHOT, ENTRY = "log/hard-state", "log/snapshot", "log/entry/"
 
@@ -71,6 +72,7 @@ class _EncryptedStorage:
         self._storage = storage
         self._data_key = system_entropy(KEY_BYTES)
         self._is_key_stored = False
+        self._format = FORMAT
         self._error: WriteFailed | None = None
         self.unlock_key: UnlockKey | None = None
         self.version: int = 0
@@ -97,7 +99,7 @@ class _EncryptedStorage:
     def _load_key(self, record: bytes, unlock_key: UnlockKey | None) -> None:
         try:
             format, *fields = msgpack.unpackb(record)
-            if format > FORMAT:
+            if format > MARKED_FORMAT:
                 raise NewerFormat(f"the storage has format {format}, of a newer pyswarm")
             self.version, is_wrapped, data_key = fields
         except (ValueError, TypeError):
@@ -108,7 +110,7 @@ class _EncryptedStorage:
             if (data_key := _decrypt(unlock_key.key, KEY, data_key)) is None:
                 raise WrongUnlockKey
             self.unlock_key = unlock_key
-        self._data_key, self._is_key_stored = data_key, True
+        self._data_key, self._is_key_stored, self._format = data_key, True, format
 
     def write(self, items: list[Any]) -> BaseException | None:
         """Write several sets of changes in one atomic write. After a failure nothing more is
@@ -120,6 +122,9 @@ class _EncryptedStorage:
             for name, value in item.items()
         }
         if changes and self._error is None:
+            if (mark := STATE + FORMAT_RECORD) in changes:
+                self._format = FORMAT if changes[mark] is None else MARKED_FORMAT
+                self._is_key_stored = False
             if not self._is_key_stored:
                 changes[KEY] = self._key_record()
             try:
@@ -133,7 +138,7 @@ class _EncryptedStorage:
     def _key_record(self) -> bytes:
         wrapper, key = self.unlock_key, self._data_key
         stored = key if wrapper is None else _encrypt(wrapper.key, KEY, key)
-        return bytes(msgpack.packb((FORMAT, self.version, wrapper is not None, stored)))
+        return bytes(msgpack.packb((self._format, self.version, wrapper is not None, stored)))
 
     def rewrap(self, unlock_key: UnlockKey | None, version: int) -> None:
         """Encrypt everything again under a new data key, since the old key may have been

@@ -148,6 +148,11 @@ class HasStorageId(Protocol):
         ...
 
 
+FORMAT_RECORD = "format"
+"""The name in a :class:`BlobStorage` of the storage format that the node's data needs. While it is
+stored, pyswarm 0.5.0 and earlier releases refuse the whole directory with ``NewerFormat``."""
+
+
 class BlobStorage(Protocol):
     """A node's small key-value state: its identity and its agent's tasks.
 

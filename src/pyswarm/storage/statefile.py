@@ -23,9 +23,11 @@ import trio
 from pyswarm.errors import SwarmError, WriteFailed
 from pyswarm.ioutil.paths import checked_path
 from pyswarm.raft.records import (
+    FORMAT,
     FRAME_BYTES,
     HEADER_BYTES,
     JOURNAL,
+    MARKED_FORMAT,
     FileHeader,
     RecordCodec,
     RecordType,
@@ -36,7 +38,7 @@ from pyswarm.raft.records import (
 from pyswarm.storage.errors import disk_errors
 from pyswarm.storage.files import Files, SystemFiles, close_trimmed, sync_file
 from pyswarm.storage.keys import KeyRing, codec_of, new_codec
-from pyswarm.storage.protocol import Done
+from pyswarm.storage.protocol import FORMAT_RECORD, Done
 from pyswarm.storage.writer import DiskThread
 
 COMPACT_FACTOR = 4
@@ -209,7 +211,7 @@ class StateFile:
         if self._codec is None:
             if changes or self._is_behind:
                 self._rewrite()
-        elif changes and self._offset > limit:
+        elif changes and (self._offset > limit or FORMAT_RECORD in changes):
             self._rewrite()
         elif changes:
             body = msgpack.packb(list(changes.items()))
@@ -236,7 +238,10 @@ class StateFile:
         bodies = self._bodies()
         size = HEADER_BYTES + sum(len(body) + FRAME_BYTES for _, body in bodies)
         reserved = size + (COMPACT_FACTOR - 1) * self._live_bytes + COMPACT_SLACK_BYTES
-        header = FileHeader(JOURNAL, self._generation + 1, 0, b"", b"", reserved=reserved)
+        format = MARKED_FORMAT if FORMAT_RECORD in self._written else FORMAT
+        header = FileHeader(
+            JOURNAL, self._generation + 1, 0, b"", b"", reserved=reserved, format=format
+        )
         codec = new_codec(self.ring, header)
         data = codec.encode_group(bodies, HEADER_BYTES, 1)
         temporary = self.path.with_name(self.path.name + ".tmp")

@@ -27,9 +27,10 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from pyswarm.errors import Internal, InvalidArgument, SwarmError
+from pyswarm.errors import Internal, InvalidArgument, NewerFormat, SwarmError
 from pyswarm.machine import Caller, Reason
 from pyswarm.model.codegen import set_class
+from pyswarm.model.formats import FORMAT, stated
 from pyswarm.model.objects import KINDS
 from pyswarm.model.replace import stamped
 from pyswarm.model.wire import decoder_of, pack, patch
@@ -39,7 +40,6 @@ from pyswarm.store.snapshot import MALFORMED_CHUNK
 from pyswarm.store.task_codec import TaskReader, TaskWriter, interned_service
 
 MAGIC = b"pswe"
-FORMAT = 1
 _HEADER = MAGIC + bytes([FORMAT])
 
 Overlays = Mapping[str, Mapping[str, Change]]
@@ -58,7 +58,7 @@ class DecodedEntry(NamedTuple):
 # -- writing
 
 
-def encode_entry(overlays: Overlays, stamp: float, get: Get) -> bytes:
+def encode_entry(overlays: Overlays, stamp: float, get: Get, format: int = FORMAT) -> bytes:
     """Encode net changes. ``get`` reads the state after them."""
     specs: list[Fields] = []
     reasons = _Reasons()
@@ -79,7 +79,7 @@ def encode_entry(overlays: Overlays, stamp: float, get: Get) -> bytes:
         if items:
             groups.append([kind, items])
     body = [stamp, reasons.listed, specs, groups]
-    return _HEADER + pack(body)
+    return (_HEADER if format == FORMAT else MAGIC + bytes([stated(format)])) + pack(body)
 
 
 class _Reasons:
@@ -135,11 +135,12 @@ def decode_entry(data: bytes, version: int, get: Get) -> DecodedEntry:
     """Decode the net changes of an entry; ``get`` reads the state before them.
 
     Raises:
-        InvalidArgument: the data is not an entry in a known format.
+        InvalidArgument: the data is not an entry.
+        NewerFormat: a later release wrote it.
         Internal: the entry does not fit the state.
     """
     if data[: len(_HEADER)] != _HEADER:
-        check_header(data, MAGIC, FORMAT, "entry")
+        check_header(data, MAGIC, "entry")
     try:
         body = msgpack.unpackb(memoryview(data)[len(_HEADER) :], strict_map_key=False)
         return _EntryReader(body, version, get).read()
@@ -155,14 +156,21 @@ def kinds_in(data: bytes) -> list[str]:
     return [kind for kind, _ in groups]
 
 
-def check_header(data: bytes, magic: bytes, newest: int, what: str) -> None:
-    """Raise ``InvalidArgument`` unless ``data`` begins with ``magic`` and a known format number."""
-    if bytes(data[: len(magic)]) != magic or len(data) <= len(magic):
+def stated_format(data: bytes) -> int:
+    """Return the format that an entry or the first slice of a snapshot states; 0 for other data."""
+    return data[len(MAGIC)] if len(data) > len(MAGIC) and data[:3] == MAGIC[:3] else 0
+
+
+def check_header(data: bytes, magic: bytes, what: str) -> None:
+    """Raise ``InvalidArgument`` unless ``data`` begins with ``magic`` and a format number, and
+    ``NewerFormat`` if a later release wrote it."""
+    if bytes(data[: len(magic)]) != magic or not (format := stated_format(data)):
         raise InvalidArgument(f"the data is not a store's {what}")
-    if data[len(magic)] != newest:
-        raise InvalidArgument(
-            f"unknown format {data[len(magic)]} of a store's {what}",
-            hint="it was written by another version of pyswarm",
+    if format > FORMAT:
+        raise NewerFormat(
+            f"a store's {what} is in format {format}; this version reads up to {FORMAT}",
+            hint="start the version of pyswarm that wrote it, or a later one",
+            details={"format": format},
         )
 
 

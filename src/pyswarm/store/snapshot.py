@@ -20,12 +20,12 @@ from typing import Any
 
 import msgpack
 
+from pyswarm.model.formats import FORMAT, stated
 from pyswarm.model.objects import KINDS, Service, Task
 from pyswarm.model.wire import MALFORMED, encode, encoder_of
 from pyswarm.store.task_codec import TaskWriter
 
 MAGIC = b"psws"
-FORMAT = 1
 
 CHUNK_OBJECTS_MAX = 500
 """The most objects in a chunk. Encoding them takes 1 to 4 ms, far below the delay that a turn may
@@ -56,7 +56,8 @@ class SnapshotWriter:
         if not counts.get("lock"):
             # Older managers (formats 1 and 2 of pyswarm.model.formats) reject unknown kinds.
             counts.pop("lock", None)
-        yield MAGIC + bytes([FORMAT]) + msgpack.packb([self.version, self.stamp, counts])
+        format = max((swarm.format for swarm in self._objects["swarm"]), default=FORMAT)
+        yield MAGIC + bytes([stated(format)]) + msgpack.packb([self.version, self.stamp, counts])
         writer = TaskWriter(self._services.get)
         pack = msgpack.Packer().pack
         for kind, objects in self._objects.items():

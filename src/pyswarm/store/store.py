@@ -21,13 +21,7 @@ from pyswarm.store.change import Change, Commit
 from pyswarm.store.clock_steps import step_times
 from pyswarm.store.entry import check_header, decode_entry, encode_entry
 from pyswarm.store.reader import Reader
-from pyswarm.store.snapshot import (
-    FORMAT as SNAPSHOT_FORMAT,
-    MAGIC,
-    MALFORMED_CHUNK,
-    Digest,
-    SnapshotWriter,
-)
+from pyswarm.store.snapshot import MAGIC, MALFORMED_CHUNK, Digest, SnapshotWriter
 from pyswarm.store.table import Table
 from pyswarm.store.task_codec import TaskReader, interned_service
 from pyswarm.store.transaction import TURN_CHANGES_MAX, Transaction
@@ -121,7 +115,7 @@ class Store(Reader):
 
     def encode(self, tx: Transaction) -> bytes:
         """Encode a transaction as a log entry, for :meth:`apply`."""
-        return encode_entry(tx.overlays, tx.now, tx.get)
+        return encode_entry(tx.overlays, tx.now, tx.get, tx.format)
 
     def apply(self, version: int, data: bytes) -> Commit:
         """Install a committed entry from the log, which must have been decided on this very state.
@@ -315,7 +309,7 @@ class SnapshotReader:
         return self._store
 
     def _begin(self, chunk: bytes) -> None:
-        check_header(chunk, MAGIC, SNAPSHOT_FORMAT, "snapshot")
+        check_header(chunk, MAGIC, "snapshot")
         body = memoryview(chunk)[len(MAGIC) + 1 :]
         version, stamp, counts = msgpack.unpackb(body, strict_map_key=False)
         for kind in counts:

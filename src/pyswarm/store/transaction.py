@@ -163,6 +163,11 @@ class Transaction(Reader):
     def as_of(self) -> tuple[float, int]:
         return self.swarm.token_time(self.now) if self.has_swarm else self.now, self.version
 
+    @property
+    def format(self) -> int:
+        """The storage format of the writes. It follows a change of ``Swarm.format`` at once."""
+        return self._format
+
     # -- writing
 
     def create(self, obj: T, because: Reason) -> T:
@@ -257,6 +262,8 @@ class Transaction(Reader):
     ) -> None:
         if self.caller is not None and self._format >= CALLERS_FORMAT:
             because = Reason(because.code, because.args, self.caller)
+        if kind == "swarm" and old is not None and new is not None and new.format > old.format:
+            self._format = new.format
         change: Change = _new_change(Change, (kind, old, new, because))
         self._log.append(change)
         self._priors.append(prior)
@@ -310,6 +317,8 @@ class Transaction(Reader):
                 self._count_changes[kind] -= 1
             elif change[2] is None:
                 self._count_changes[kind] += 1
+            elif kind == "swarm" and change[2].format > change[1].format:
+                self._format = change[1].format
             if prior is None:
                 del self._overlays[kind][change.id]
             else:

@@ -18,6 +18,7 @@ from pyswarm.model import container, identity, objects, requests, session, specs
 from pyswarm.model.objects import Certificate, Swarm
 from pyswarm.model.states import Role
 from pyswarm.model.wire import decode_trusted, encode, field_number
+from released.releases import FORMATS
 
 TESTS = Path(__file__).parents[2]
 GOLDEN = TESTS / "golden" / "field_numbers.json"
@@ -63,7 +64,7 @@ def test_fields_added_after_a_release_declare_since(release: Path) -> None:
         for cls in _classes(module)
         for field in attrs.fields(cls)
         if cls.__name__ in known and field.name not in known[cls.__name__].values()
-        if "since" not in field.metadata
+        if field.metadata.get("since", 1) <= FORMATS[release.parent.name]
     ]
     assert unsaid == []
 

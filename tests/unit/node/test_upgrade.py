@@ -76,7 +76,6 @@ def test_a_new_field_waits_for_the_last_manager(
         cluster.crash(name)
         cluster.start(name)
         cluster.settle()
-    cluster.wait_until(lambda: cluster["m1"].store.swarm.format == FORMAT)
     cluster.ask("m2", CreateService(SPEC))
     cluster.settle()
     assert signals(cluster) == {"SIGINT"}

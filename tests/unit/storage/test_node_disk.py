@@ -7,11 +7,13 @@ import os
 import shutil
 
 import attrs
+import msgpack
 import pytest
 import trio
 from storage_helpers import entries, entry, snapshot
 
 from pyswarm.agent import SavedTask
+from pyswarm.errors import NewerFormat
 from pyswarm.model import (
     ContainerSpec,
     Identity,
@@ -23,7 +25,7 @@ from pyswarm.model import (
 )
 from pyswarm.model.session import ManagerAddress
 from pyswarm.model.states import Role
-from pyswarm.node import NodeRecord
+from pyswarm.node import NodeRecord, RecoveredLog
 from pyswarm.node.record import RECORD
 from pyswarm.raft import HardState, Ready
 from pyswarm.raft.records import TRAILER_BYTES
@@ -86,6 +88,29 @@ async def test_manager_recovers_its_record_snapshot_and_log(tmp_path) -> None:
     assert found.log.snapshot == snapshot(2) and found.log.entries == entries(3, 4)
     assert await persisted(disk, ready(1, entry(5))) == [None]
     await disk.aclose()
+
+
+class Values(dict):
+    """A ``Storage`` in memory."""
+
+    def load(self):
+        return dict(self)
+
+    def write(self, changes):
+        for name, value in changes.items():
+            self.pop(name, None) if value is None else self.update({name: value})
+
+
+@pytest.mark.parametrize("is_custom", [False, True])
+async def test_a_disk_with_an_entry_of_a_later_format_is_refused(tmp_path, is_custom) -> None:
+    state = Values() if is_custom else tmp_path
+    disk, _ = open_disk(state)
+    await disk.install(ME, RecoveredLog(3, HardState(1), None, (entry(1, 1, b"pswe\x63"),)))
+    await disk.aclose()
+    with pytest.raises(NewerFormat, match="state is in format 99"):
+        open_disk(state)
+    if is_custom:  # releases up to 0.5.0 look only at this number
+        assert msgpack.unpackb(state["key"])[0] == 2
 
 
 async def test_membership_without_writes_keeps_its_epoch(tmp_path) -> None:

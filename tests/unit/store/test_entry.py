@@ -132,7 +132,6 @@ def _entry(*groups: object) -> bytes:
         (b"", "not a store's entry"),
         (b"pswe", "not a store's entry"),
         (b"nonsense", "not a store's entry"),
-        (b"pswe\x63rest", "unknown format 99"),
         (b"pswe\x01", "malformed entry"),
         (b"pswe\x01\xc1", "malformed entry"),
         (_entry() + b"more", "malformed entry"),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm.errors import InvalidArgument
+from pyswarm.errors import InvalidArgument, NewerFormat
 from pyswarm.machine import Reason
 from pyswarm.model import (
     Config,
@@ -99,7 +99,6 @@ def test_incomplete_snapshot_is_rejected(missing: int) -> None:
     ("header", "text"),
     [
         (b"pswe\x01", "not a store's snapshot"),
-        (b"psws\x09rest", "unknown format 9"),
         (b"psws\x01\x93\x01\x02\x81\xa3pod\x00", "unknown kind of object 'pod'"),
         (b"psws\x01\xc1", "malformed"),
     ],
@@ -107,6 +106,13 @@ def test_incomplete_snapshot_is_rejected(missing: int) -> None:
 def test_another_format_is_refused_by_name(header: bytes, text: str) -> None:
     with pytest.raises(InvalidArgument, match=text):
         Store.restore([header])
+
+
+def test_the_data_of_a_later_release_is_refused_as_newer() -> None:
+    with pytest.raises(NewerFormat, match="snapshot is in format 99"):
+        Store.restore([b"psws\x63rest"])
+    with pytest.raises(NewerFormat, match="entry is in format 99"):
+        Store().apply(1, b"pswe\x63rest")
 
 
 def test_empty_snapshot_data_is_rejected() -> None:

@@ -44,24 +44,24 @@ async def wait_ready(node: RunningNode, timeout: float | None) -> None:
 
 
 async def wait_upgraded(node: RunningNode) -> None:
-    """If this node is the last manager to be upgraded, wait until the leader has raised the swarm's
-    format. A call that uses a new feature would be refused before that."""
+    """If this node is the last manager to be upgraded, wait until the leader knows that. A call
+    that uses a new feature would be refused before."""
     with trio.move_on_after(UPGRADE_WAIT_S):
-        while node.halted is None and _may_raise_format(node):  # noqa: ASYNC110
+        while node.halted is None and _is_upgrade_unknown(node):  # noqa: ASYNC110
             await trio.sleep(POLL_S)
 
 
-def _may_raise_format(node: RunningNode) -> bool:
+def _is_upgrade_unknown(node: RunningNode) -> bool:
     machine = node.machine
     if machine.manager is None:
         return False
     if not (store := machine.store).has_swarm:  # the log has yet to be applied
         return True
-    return store.swarm.format < FORMAT and all(
-        format_of(other.description) > store.swarm.format
-        for other in store.nodes()
-        if other.id != machine.node_id and (other.manager or other.should_be_manager)
-    )
+    window = machine.manager.undo_window
+    others = (other for other in window.older.values() if other.id != machine.node_id)
+    common = min((format_of(other.description) for other in others), default=FORMAT)
+    is_unregistered = window.is_open and common == FORMAT and machine.node_id in window.older
+    return is_unregistered or store.swarm.format < min(common, FORMAT - 1)
 
 
 async def wait_joined(node: RunningNode, role: Role, timeout: float) -> None:

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from pyswarm._util.durations import Histogram
+from pyswarm.model.formats import format_of
+from pyswarm.model.replicas import replica_policy
 from pyswarm.node.membership import node_of_member
 from pyswarm.raft import Role as RaftRole, Status as RaftStatus
 from pyswarm.runtime.node import RunningNode
@@ -20,7 +24,7 @@ def status_of(node: RunningNode) -> Status:
     managers: tuple[ManagerState, ...] = ()
     objects: dict[str, int] = {}
     times: dict[str, Histogram] = {}
-    stale_since = None
+    stale_since, format, format_delay = None, 0, ""
     leader_id = agent.manager.node_id if agent.session_id and agent.manager else ""
     if manager is not None:
         store = manager.store
@@ -35,6 +39,8 @@ def status_of(node: RunningNode) -> Status:
         leader_id = manager.leader.node_id if manager.leader is not None else ""
         managers = managers_of(node)
         stale_since = None if leader_id else max(manager.confirmed_at, store.stamp)
+        format = store.swarm.format if store.has_swarm else 0
+        format_delay = manager.undo_window.describe(manager.clock.at(node.clock.monotonic()))
     progress = node.backup.progress() if node.backup is not None else None
     return Status(
         node_id=machine.node_id,
@@ -64,7 +70,25 @@ def status_of(node: RunningNode) -> Status:
         backup_lag_s=progress.lag_s if progress is not None else None,
         backup_failures=node.backup.failures if node.backup is not None else None,
         is_catching_up=manager is not None and manager.is_catching_up,
+        format=format,
+        format_delay=format_delay,
+        ineffective_options=tuple(_ineffective_options(node, leader_id)),
     )
+
+
+def _ineffective_options(node: RunningNode, leader_id: str) -> Iterator[str]:
+    """Yield the options of this node that only a leader of a later release would carry out."""
+    manager, config = node.machine.manager, node.machine.config
+    if manager is None or node.machine.is_leader or not (leader := manager.store.node(leader_id)):
+        return
+    policy = replica_policy(config.description)
+    options = (  # with the format of the release that introduced each
+        ("backup", node.backup is not None, 5),
+        ("admission", bool(config.admission), 5),
+        ("elastic", policy is not None and policy.is_elastic, 4),
+    )
+    known = format_of(leader.description)
+    yield from (name for name, is_set, format in options if is_set and known < format)
 
 
 def managers_of(node: RunningNode) -> tuple[ManagerState, ...]:

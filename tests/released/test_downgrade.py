@@ -1,0 +1,155 @@
+"""The previous release opens all that this one writes, until the swarm moves to a new format.
+
+The tests run every feature that the previous release had, and then let that release judge the
+result. It refuses any field that it does not know, so a field without a gate fails here, and so
+does an old feature that moves the swarm.
+"""
+
+from __future__ import annotations
+
+import json
+import tarfile
+from contextlib import suppress
+from itertools import count
+from pathlib import Path
+
+import pytest
+import trio
+
+from pyswarm import BackupPolicy, Cluster
+from pyswarm.errors import SwarmError
+from pyswarm.model.formats import FORMAT
+from pyswarm.node import upgrade
+from released.member import exercise
+from released.releases import FORMATS, NEWEST
+from released.stored import FORM_SECRET, LOCKED, MANAGER, WORKER, facts
+from released.test_mixed_versions import HERE, Lives, program
+from released.test_stored import known, opened
+from swarms import WAIT_S, free_ports, until
+
+pytestmark = pytest.mark.long
+
+TODAY = HERE.parents[1] / "src"
+
+
+def extracted(name: str, directory: Path) -> Path:
+    with tarfile.open(HERE / NEWEST / name) as archive:
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # from 3.11.4 on
+        archive.extractall(directory)
+    return directory
+
+
+@pytest.fixture(scope="module")
+def previous(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return extracted("sources.tar.xz", tmp_path_factory.mktemp(NEWEST))
+
+
+async def reopened(previous: Path, *places: dict[str, object]) -> list[object]:
+    """Return what the previous release reads in each place, or the name of its error."""
+    async with program(previous, HERE / "reopen.py", json.dumps(places, default=str)) as process:
+        return [json.loads(await process.line()) for _ in places]
+
+
+def places(stored: Path, *, unlock_key: str | None = None) -> list[dict[str, object]]:
+    node = {"addr": MANAGER, "unlock_key": unlock_key}
+    return [
+        {**node, "state": stored / "manager"},
+        {**node, "state": stored / "from-single", "backup": stored / "single"},
+        {**node, "state": stored / "from-continuous", "backup": stored / "continuous"},
+    ]
+
+
+async def test_the_previous_release_opens_the_disks_and_backups(previous, tmp_path) -> None:
+    stored = extracted("stored.tar.xz", tmp_path)
+    backup = BackupPolicy(stored / "continuous", secret=FORM_SECRET, interval=0.05)
+    async with (
+        opened(stored / "manager", MANAGER, backup=backup) as manager,
+        opened(stored / "worker", WORKER),
+    ):
+        await exercise(manager)
+        await manager.backup(stored / "single")
+        assert (await manager.status()).format == FORMATS[NEWEST]
+        expected = await facts(manager)
+    key = known(stored, "locked")["unlock key"]
+    async with opened(stored / "locked", LOCKED, unlock_key=key) as locked:
+        key = await locked.rotate_unlock_key()
+        await locked.configs.create("later", b"1")
+        locked_facts = await facts(locked)
+
+    assert await reopened(
+        previous,
+        *places(stored),
+        {"state": stored / "locked", "addr": LOCKED, "unlock_key": key},
+        {"state": stored / "worker", "addr": WORKER},
+    ) == [expected, expected, expected, locked_facts, "worker"]
+
+
+async def test_the_previous_release_refuses_them_after_the_move(
+    previous, tmp_path, monkeypatch
+) -> None:
+    monkeypatch.setattr(upgrade, "UNDO_WINDOW_S", 0.0)
+    stored = extracted("stored.tar.xz", tmp_path)
+    backup = BackupPolicy(stored / "continuous", secret=FORM_SECRET, interval=0.05)
+    async with opened(stored / "manager", MANAGER, backup=backup) as manager:
+
+        async def has_moved() -> bool:
+            return (await manager.status()).format == FORMAT
+
+        await until(has_moved)
+        await manager.backup(stored / "single")
+        expected = await facts(manager)
+
+    assert await reopened(previous, *places(stored)) == ["NewerFormat"] * 3
+    async with opened(stored / "manager", MANAGER) as manager:
+        assert await facts(manager) == expected
+
+
+async def test_a_rollout_is_undone_at_every_stage_under_writes(previous, tmp_path) -> None:
+    peers = [f"127.0.0.1:{port}" for port in free_ports(3)]
+    replicas, acknowledged = {}, []
+
+    async def start(number: int, package: Path) -> None:
+        if number in replicas:
+            assert await replicas[number].ask("stop") == '"stopped"'
+            await lives.end(number)
+        words = HERE / "member.py", tmp_path / str(number), peers[number], "--form", *peers
+        replicas[number] = await lives.begin(number, program(package, *words))
+        await replicas[number].line()
+
+    async def write() -> None:
+        async with Cluster.connect(f"pyswarm://{','.join(peers)}", secret=FORM_SECRET) as client:
+            for number in count():
+                with suppress(SwarmError):
+                    await client.services.create(f"w{number}", image="reader", replicas=0)
+                    acknowledged.append(f"w{number}")
+                await trio.sleep(0.2)
+
+    async def roll(package: Path, *numbers: int) -> None:
+        for number in numbers:
+            await start(number, package)
+            written = len(acknowledged)
+            with trio.fail_after(WAIT_S):
+                while len(acknowledged) == written:
+                    await trio.sleep(0.05)
+        expected = set(acknowledged)
+        for replica in replicas.values():
+            assert expected <= set(json.loads(await replica.ask("services")))
+
+    async with trio.open_nursery() as nursery:
+        lives = Lives(nursery)
+        async with trio.open_nursery() as starting:
+            for number in range(3):
+                starting.start_soon(start, number, previous)
+        identities = await replicas[0].ask("nodes")
+        async with trio.open_nursery() as writing:
+            writing.start_soon(write)
+            for upgraded in ([0], [0, 1], [0, 1, 2]):
+                await roll(TODAY, *upgraded)
+                if len(upgraded) == 3:
+                    await replicas[0].ask("exercise")
+                await roll(previous, *reversed(upgraded))
+            await roll(TODAY, 0, 1, 2)
+            writing.cancel_scope.cancel()
+        # A replica that could not read its disk would have joined again as a new node.
+        assert await replicas[0].ask("nodes") == identities
+        await lives.end_all()
