@@ -26,6 +26,7 @@ from pyswarm.errors import (
 )
 from pyswarm.ioutil.observe import log_event
 from pyswarm.model import Resource
+from pyswarm.model.formats import needs_newer_release
 from pyswarm.model.requests import (
     CreateObject,
     RecordOutcomes,
@@ -50,9 +51,7 @@ APPLICATIONS_FORMAT = 6  # the format that introduced partitions, stale caches a
 def require_current_daemon(backend: Backend, feature: str) -> None:
     """Raise ``FailedPrecondition`` if the process that runs the methods predates ``feature``."""
     if backend.peer_format < APPLICATIONS_FORMAT:
-        raise FailedPrecondition(
-            f"this daemon does not support {feature}", hint="upgrade the daemon"
-        )
+        raise needs_newer_release(feature, APPLICATIONS_FORMAT, "server")
 
 
 def check_not_worker(member: StoreBackend, feature: str) -> None:
