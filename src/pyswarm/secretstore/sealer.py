@@ -87,13 +87,14 @@ class Sealer:
                 raise ValueError(f"expected keys of {KEY_BYTES} bytes, with positive ids")
         return cls([SealingKey(id, key) for id, key in keys.items()], entropy)
 
-    def seal(self, data: bytes) -> Sealed:
-        """Encrypt ``data``."""
+    def seal(self, data: bytes, *, purpose: str = "") -> Sealed:
+        """Encrypt ``data``. It can be opened only for the same ``purpose``, so that it cannot be
+        passed off as something else that these keys have sealed."""
         key_id = self.key_id
         nonce = self._entropy(NONCE_BYTES)
         assert len(nonce) == NONCE_BYTES
         length = len(data)
-        ciphertext = self._cipher(key_id).encrypt(nonce, data, _context(key_id, length))
+        ciphertext = self._cipher(key_id).encrypt(nonce, data, _context(key_id, length, purpose))
         return Sealed(
             key_id=key_id,
             nonce=nonce,
@@ -102,14 +103,15 @@ class Sealer:
             digest=self.digest(data, key_id),
         )
 
-    def open(self, sealed: Sealed) -> bytes:
-        """Decrypt a payload. Raises ``UnknownSealingKey`` and ``PayloadDamaged``."""
+    def open(self, sealed: Sealed, *, purpose: str = "") -> bytes:
+        """Decrypt a payload. Raises ``UnknownSealingKey``, and ``PayloadDamaged`` if it was
+        modified or sealed for another ``purpose``."""
         from cryptography.exceptions import InvalidTag
 
         cipher = self._cipher(sealed.key_id)
         if len(sealed.nonce) != NONCE_BYTES:
             raise PayloadDamaged(sealed.key_id)
-        context = _context(sealed.key_id, sealed.length)
+        context = _context(sealed.key_id, sealed.length, purpose)
         try:
             data = cipher.decrypt(sealed.nonce, sealed.ciphertext, context)
         except InvalidTag:
@@ -140,9 +142,11 @@ class Sealer:
         self._add(key)
         return key
 
-    def reseal(self, sealed: Sealed) -> Sealed:
+    def reseal(self, sealed: Sealed, *, purpose: str = "") -> Sealed:
         """Move a payload to the newest key; returns it unchanged if it has that key already."""
-        return sealed if sealed.key_id == self.key_id else self.seal(self.open(sealed))
+        if sealed.key_id == self.key_id:
+            return sealed
+        return self.seal(self.open(sealed, purpose=purpose), purpose=purpose)
 
     def forget(self, key_id: int) -> None:
         """Delete a key other than the current one. Payloads that still need it become
@@ -168,6 +172,7 @@ class Sealer:
         return cipher
 
 
-def _context(key_id: int, length: int) -> bytes:
+def _context(key_id: int, length: int, purpose: str) -> bytes:
     """Return the data that is authenticated together with the payload."""
-    return b"%s %d %d" % (_PURPOSE, key_id, length)
+    context = b"%s %d %d" % (_PURPOSE, key_id, length)
+    return b"%s %s" % (context, purpose.encode()) if purpose else context

@@ -16,6 +16,7 @@ from __future__ import annotations
 import base64
 import json
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 
 import attrs
@@ -36,7 +37,9 @@ from pyswarm.secretstore.rules import (
 )
 from pyswarm.secretstore.sealer import Sealer
 
-DUMP_FORMAT = 2  # format 1 encrypted only the payloads
+DUMP_FORMAT = 3  # format 1 encrypted only the payloads, and format 2 was sealed like a payload
+_DUMP_PURPOSE = f"SecretStore dump {DUMP_FORMAT}"
+_CONTENT_KEYS = ["version", "secrets", "grants"]
 
 
 class SecretStore:
@@ -213,7 +216,7 @@ class SecretStore:
         ]
         secrets = [_plain(secret) for secret in self._secrets.values()]
         content = {"version": self._version, "secrets": secrets, "grants": grants}
-        sealed = self.sealer.seal(json.dumps(content).encode())
+        sealed = self.sealer.seal(json.dumps(content).encode(), purpose=_DUMP_PURPOSE)
         return json.dumps({"format": DUMP_FORMAT, "sealed": _plain_sealed(sealed)}).encode()
 
     @classmethod
@@ -253,6 +256,8 @@ class SecretStore:
 def _content(form: dict[str, Any], sealer: Sealer, require_authenticated: bool) -> Any:
     """Return the version, secrets and grants of a dump."""
     if form["format"] == DUMP_FORMAT:
+        return json.loads(sealer.open(_sealed(form["sealed"]), purpose=_DUMP_PURPOSE))
+    if form["format"] == 2:
         return json.loads(sealer.open(_sealed(form["sealed"])))
     if form["format"] != 1:
         raise InvalidArgument(
@@ -264,7 +269,19 @@ def _content(form: dict[str, Any], sealer: Sealer, require_authenticated: bool) 
             "the dump has format 1, whose names and grants are not authenticated",
             hint="load it once without require_authenticated, check its grants, and dump it again",
         )
+    for secret in form["secrets"]:
+        _check_is_payload(_sealed(secret["sealed"]), sealer)
     return form
+
+
+def _check_is_payload(sealed: Sealed, sealer: Sealer) -> None:
+    """Raise a ``SwarmError`` if a secret in a dump of format 1 is really a later dump, whose
+    secrets could then be granted to anyone."""
+    data, content = sealer.open(sealed), None
+    with suppress(ValueError, RecursionError):
+        content = json.loads(data)
+    if isinstance(content, dict) and list(content) == _CONTENT_KEYS:
+        raise InvalidArgument("the dump claims format 1, but one of its secrets is another dump")
 
 
 def _plain_sealed(sealed: Sealed) -> list[Any]:
