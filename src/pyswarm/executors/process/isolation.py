@@ -12,6 +12,7 @@ import enum
 import json
 import logging
 import os
+import stat
 import subprocess
 import sys
 from collections.abc import Iterable, Sequence
@@ -31,8 +32,9 @@ NODE_FILES = frozenset(
     {"keys", "state", "raft", "certificates", "lock", "host", "page-address", "control"}
     | {"backup", "tasks", "volumes"}
 )
-"""The files and directories that a node keeps in its state directory, without their extensions.
-Anything else there belongs to the user, and tasks still see it."""
+"""The names, without extensions, that are hidden in a state directory whatever their mode is, as
+after a careless copy. New names need not be listed: a node creates every entry for its owner alone,
+and tasks see only the entries that the group or others have access to."""
 
 # the most entries that stay visible in one state directory; each needs a mount
 USER_FILES_MAX = 256
@@ -156,11 +158,22 @@ def is_above_private_path(directory: str) -> bool:
 
 def _user_files(state_dir: str) -> list[str]:
     with suppress(OSError), os.scandir(state_dir) as entries:
-        user_files = [
-            entry.path for entry in entries if entry.name.partition(".")[0] not in NODE_FILES
-        ]
-        return sorted(user_files)[:USER_FILES_MAX]
+        return sorted(entry.path for entry in entries if _is_user_file(entry))[:USER_FILES_MAX]
     return []
+
+
+def _is_user_file(entry: os.DirEntry[str]) -> bool:
+    if entry.name.partition(".")[0] in NODE_FILES:
+        return False
+    with suppress(OSError):  # it was removed meanwhile
+        is_shared = entry.stat(follow_symlinks=False).st_mode & (stat.S_IRWXG | stat.S_IRWXO)
+        # A directory with a key ring is a node's state, such as a backup or one that was set aside.
+        return bool(is_shared) and not _has_key_ring(entry.path)
+    return False
+
+
+def _has_key_ring(directory: str) -> bool:
+    return all(os.path.isfile(os.path.join(directory, name)) for name in ("keys", "state"))
 
 
 def _is_inside(path: str, top: str) -> bool:
