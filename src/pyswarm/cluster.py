@@ -396,6 +396,45 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """
         return await sdk.authority.rotate_ca(self._store_backend, cert, key, cross_signed)
 
+    @local
+    async def rotate_keys(
+        self,
+        *,
+        wait: bool = True,
+        timeout: float | None = None,
+        cert: sdk.authority.Pem | None = None,
+        key: sdk.authority.Pem | None = None,
+        cross_signed: sdk.authority.Pem | None = None,
+    ) -> sdk.authority.Rotation:
+        """Replace the root CA, both join tokens, the managers' data keys, the key of the continuous
+        backup and the keys of encrypted networks. The swarm keeps working meanwhile.
+
+        This returns once no node trusts the old root. A node that is down delays that until it is
+        back, or removed. After ``timeout`` seconds it raises ``DeadlineExceeded``, and the rotation
+        continues. With ``wait=False`` it returns at once; follow the result with ``async for``.
+
+        The unlock key and the secret of ``Cluster.form`` stay, because you keep them. A swarm with
+        an external CA needs the other arguments, as for :meth:`rotate_ca`.
+        """
+        if timeout is not None and not wait:
+            raise InvalidArgument("a timeout has no effect with wait=False", hint="leave it out")
+        if timeout is not None:
+            checked_timeout(timeout)  # before anything is changed
+        rotation = await self._begin_key_rotation(cert, key, cross_signed)
+        if wait:
+            await rotation.wait(timeout=timeout)
+        return rotation
+
+    @writes
+    async def _begin_key_rotation(
+        self,
+        cert: sdk.authority.Pem | None,
+        key: sdk.authority.Pem | None,
+        cross_signed: sdk.authority.Pem | None,
+    ) -> sdk.authority.Rotation:
+        backend = self._store_backend
+        return await sdk.authority.rotate_ca(backend, cert, key, cross_signed, all_keys=True)
+
     @reads
     async def ca_rotation(self) -> sdk.authority.RotationProgress:
         """Return the progress of the root's rotation; ``is_done`` is true if there is none."""

@@ -220,6 +220,7 @@ class RootCA:
         expiry_s: float = NODE_EXPIRY_S,
         *,
         hosts: str | Sequence[str] = (),
+        not_before: float = 0.0,
         entropy: Entropy = system_entropy,
     ) -> bytes:
         """Sign a certificate for the request's key and this identity. Returns PEM with
@@ -228,6 +229,7 @@ class RootCA:
         Only the public key of the request is used. The certificate is valid from an hour before
         ``now`` until ``now + expiry_s``; an expiry under an hour means the default of 90 days.
         ``hosts`` are further IP addresses and DNS names for which the certificate is valid.
+        ``not_before`` moves the start of the validity to a later time, at most to ``now``.
 
         Raises:
             InvalidArgument: a host is neither an IP address nor a DNS name.
@@ -244,9 +246,10 @@ class RootCA:
         usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
         names: list[x509.GeneralName] = [x509.DNSName(name) for name in names_of(identity)]
         names += map(_alternative_name, [hosts] if isinstance(hosts, str) else hosts)
+        start = max(now - BACKDATE_S, min(not_before, now)) if not_before else now - BACKDATE_S
         certificate = (
             _builder(signer.subject, subject, public, entropy)
-            .not_valid_before(to_datetime(now - BACKDATE_S))
+            .not_valid_before(to_datetime(start))
             .not_valid_after(to_datetime(now + expiry_s))
             .add_extension(_usage(leaf=True), critical=True)
             .add_extension(x509.ExtendedKeyUsage(usages), critical=False)

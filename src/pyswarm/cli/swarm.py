@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import math
 import sys
+import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -13,12 +15,15 @@ import click
 
 from pyswarm.cli.address import CONTROL, ON, connected, connected_daemon
 from pyswarm.cli.options import WAITING, check_detach, with_options
-from pyswarm.cli.output import JSON, print_result
+from pyswarm.cli.output import JSON, print_line, print_result
 from pyswarm.cli.waiting import waiting_for
-from pyswarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument
+from pyswarm.errors import AlreadyExists, DeadlineExceeded, FailedPrecondition, InvalidArgument
 
 if TYPE_CHECKING:
-    from pyswarm.blocking import Cluster
+    from pyswarm.blocking import Cluster, Rotation
+
+PROGRESS_S = 1.0  # the interval between two reports on a rotation
+NAMES_MAX = 5  # the nodes that one such report names
 
 NODE_OPTIONS = with_options(
     click.option(
@@ -378,3 +383,67 @@ def ca(
         else:
             root = cluster.swarm().root_ca.cert.decode()
     print_result({"certificate": root}, *root.splitlines())
+
+
+@swarm.command("rotate-keys")
+@click.option(
+    "--ca-cert", type=PEM_FILE, help="The new root certificate (default: a generated one)."
+)
+@click.option("--ca-key", type=PEM_FILE, help="The key of --ca-cert.")
+@click.option(
+    "--cross-signed", type=PEM_FILE, help="--ca-cert as signed by the current external CA."
+)
+@WAITING
+@CONTROL
+@JSON
+def rotate_keys(
+    ca_cert: Path | None,
+    ca_key: Path | None,
+    cross_signed: Path | None,
+    detach: bool,
+    quiet: bool,
+    timeout: float | None,
+    control: str,
+    as_json: bool,
+) -> None:
+    """Replace the swarm's keys, as after a compromise.
+
+    This replaces the root CA, both join tokens, the managers' data keys, the key of the continuous
+    backup and the keys of encrypted networks. It ends when no node trusts the old root, so remove
+    the nodes that will not come back.
+    """
+    check_detach(detach, timeout)
+    files = ca_cert, ca_key, cross_signed
+    cert, key, signed = (path.read_bytes() if path else None for path in files)
+    with connected(control, write=True) as cluster:
+        rotation = cluster.rotate_keys(wait=False, cert=cert, key=key, cross_signed=signed)
+        if not detach:
+            waiting_for("")
+            _follow_rotation(cluster, rotation, timeout, is_silent=quiet or as_json)
+    message = "The rotation has begun." if detach else "The keys were replaced."
+    print_result({"done": not detach, "certificate": rotation.cert.decode()}, message)
+
+
+def _follow_rotation(
+    cluster: Cluster, rotation: Rotation, timeout: float | None, *, is_silent: bool
+) -> None:
+    """Wait for a rotation, and report on standard error which nodes it waits for."""
+    deadline, shown = time.monotonic() + (math.inf if timeout is None else timeout), ""
+    while not (progress := rotation.progress()).is_done:
+        names = {node.id: node.hostname for node in cluster.nodes.list()}
+        waiting = [names.get(id) or id for id in progress.waiting]
+        more = " and others" if len(waiting) > NAMES_MAX else ""
+        line = (
+            f"{progress.renewed} of {progress.total} nodes have new certificates; waiting for "
+            f"{', '.join(waiting[:NAMES_MAX]) or 'the leader'}{more}"
+        )
+        if time.monotonic() >= deadline:
+            raise DeadlineExceeded(
+                f"the rotation did not end within {timeout:g} s: {line}",
+                hint="the rotation continues; start the nodes that are down, or remove them",
+            )
+        if line != shown and not is_silent:
+            print_line(f"{line}.", err=True)
+        shown = line
+        with suppress(DeadlineExceeded):
+            rotation.wait(timeout=PROGRESS_S)

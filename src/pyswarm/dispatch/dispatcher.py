@@ -445,11 +445,14 @@ class Dispatcher:
 
 
 def trust_of(view: Reader) -> Trust:
-    """Return the root certificates by which nodes recognise their peers."""
+    """Return the root certificates by which nodes recognise their peers, and the deny lists."""
     if not view.has_swarm:
         return Trust()
-    removed = tuple([revoked.node_id for revoked in view.swarm.revoked])
-    return Trust(*view.swarm.root_ca.trusted, removed)
+    swarm = view.swarm
+    removed = tuple([revoked.node_id for revoked in swarm.revoked])
+    demoted = [(one.node_id, one.covers_until) for one in swarm.demoted if not one.is_lifted]
+    trust = Trust(*swarm.root_ca.trusted, removed, demoted=tuple(demoted), format=swarm.format)
+    return within(trust, swarm.format)
 
 
 def _node_local(view: Reader) -> tuple[Network, ...]:

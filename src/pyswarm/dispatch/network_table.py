@@ -134,7 +134,10 @@ def secret_of(network: Network | None, view: Reader) -> bytes:
     if network is None or not network.is_encrypted or not view.swarm.sealing_keys:
         return b""
     number = str(view.swarm.network_key_clock).encode()
-    return hmac.digest(view.swarm.sealing_keys[-1].key, b"encrypted networks " + number, "sha256")
+    key = (
+        view.swarm.network_keys[-1] if view.swarm.keys_version else view.swarm.sealing_keys[-1].key
+    )
+    return hmac.digest(key, b"encrypted networks " + number, "sha256")
 
 
 def without_prefix(address: str) -> str:
@@ -179,7 +182,10 @@ class NetworkTable:
             self._on_node_changed(old, new, view)
         elif change.kind == "swarm":
             self._full_states.clear()
-            if old and old.network_key_clock != new.network_key_clock:
+            if old and (
+                old.network_key_clock != new.network_key_clock
+                or old.keys_version != new.keys_version
+            ):
                 for id in self._nodes:
                     if secret_of(view.network(id), view):
                         self._note(id, "network", id)

@@ -16,7 +16,7 @@ from pyswarm._util.exports import export_classes, on_first_use
 from pyswarm.model.labels import FrozenDict, Labels
 from pyswarm.model.objects import (CSINode, Certificate, Config, Endpoint, Extension, Failure,
     JobStatus, KINDS, KeptRoom, Lock, ManagerStatus, Network, NetworkAttachment, Node,
-    NodeDescription, Plugin, Predecessors, RolledBackSpec,
+    Demotion, NodeDescription, Plugin, Predecessors, RolledBackSpec,
     RequestRecord, Resource, RevokedCertificate, RootCAState, RootRotation, Sealed, SealingKey,
     Secret, Service, StoreObject, Swarm, TLSInfo, Task, TaskStatus, UpdateStatus, VirtualIP, Volume,
     VolumePublishStatus)
@@ -70,7 +70,7 @@ __all__ = [
     "FrozenDict", "GenericResource", "GenericSpec", "Global", "GlobalJob", "HandleOf",
     "Healthcheck", "IPAMConfig", "IPAMOptions", "Identity", "ImageReference", "JobStatus", "Json",
     "KeptRoom", "Labels", "Limits", "Lock", "LogDriver", "Predecessors", "RolledBackSpec",
-    "ManagerStatus", "Membership", "Mount", "MountType", "Network",
+    "Demotion", "ManagerStatus", "Membership", "Mount", "MountType", "Network",
     "NetworkAttachment", "NetworkAttachmentConfig", "NetworkSpec", "Node", "NodeDescription",
     "NodeSpec", "NodeState", "Placement", "Platform", "Plugin", "PortConfig", "Preference",
     "Privileges", "Protocol", "PublishMode", "RaftSettings", "Reachability", "Replicated",

@@ -33,6 +33,7 @@ from pyswarm.model.specs import (
 from pyswarm.model.states import NodeState, Role, TaskOrigin, TaskState, UpdateState
 from pyswarm.model.trust import (
     Certificate as Certificate,
+    Demotion as Demotion,
     RevokedCertificate as RevokedCertificate,
     RootCAState as RootCAState,
     RootRotation as RootRotation,
@@ -697,6 +698,10 @@ class Swarm(Serializable):
     token_floor: float = attrs.field(default=0.0, metadata=since(5))
     """The lower bound of :meth:`token_time`. A recovery or a restore raises it, so that new fencing
     tokens exceed any that were granted in lost commits."""
+    demoted: tuple[Demotion, ...] = attrs.field(default=(), metadata=since(6))
+    """The former managers whose certificates have not expired yet."""
+    keys_version: int = attrs.field(default=0, metadata=since(6))
+    """The version at which ``rotate_keys()`` was last called, or 0."""
 
     def token_time(self, now: float) -> float:
         """Return the time from which fencing tokens are made when the swarm's time is ``now``.

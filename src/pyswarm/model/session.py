@@ -81,6 +81,10 @@ class Trust:
     coming: bytes = b""
     removed: tuple[str, ...] = ()
     as_of: tuple[float, int] = (0.0, 0)
+    demoted: tuple[tuple[str, float], ...] = attrs.field(default=(), metadata=since(6))
+    """The id and ``Demotion.covers_until`` of each former manager."""
+    format: int = attrs.field(default=0, metadata=since(6))
+    """The swarm's format, or 0 if it is older than this field."""
 
     def newer(self, news: Trust) -> Trust:
         """Return the newer of this value and ``news``, because a deposed leader's message may

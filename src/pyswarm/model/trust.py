@@ -7,6 +7,8 @@ import attrs
 from pyswarm.model.states import Role
 from pyswarm.model.value import numbered, value
 
+DEMOTIONS_FORMAT = 6  # the format that introduced ``Swarm.demoted``
+
 
 @value
 @attrs.frozen(weakref_slot=False)
@@ -100,3 +102,19 @@ class RevokedCertificate:
 
     node_id: str
     expires_at: float
+
+
+@value
+@attrs.frozen(weakref_slot=False)
+class Demotion:
+    """A former manager, whose earlier certificates give only the rights of a worker."""
+
+    node_id: str
+    """The node's id."""
+    covers_until: float
+    """The demotion covers the certificates that became valid by this Unix time."""
+    expires_at: float
+    """The Unix time by which those certificates have expired."""
+    is_lifted: bool = False
+    """Whether the node is a manager again. Its certificates must still begin after
+    ``covers_until``, for the nodes that have not heard of that."""

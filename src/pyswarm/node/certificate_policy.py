@@ -8,14 +8,8 @@ from __future__ import annotations
 
 from pyswarm.model import Node, Role
 from pyswarm.node.machine import NodeMachine
+from pyswarm.node.rights import role_for as role_for
 from pyswarm.orchestrator.certificates import ROTATE
-
-
-def role_for(node: Node) -> Role:
-    """Return the role for a certificate of this node. Peers must accept a new manager's messages
-    before it is a Raft member, and a former manager's messages until it has left the Raft group."""
-    is_manager = node.should_be_manager or node.role is Role.MANAGER
-    return Role.MANAGER if is_manager else Role.WORKER
 
 
 def own_node(machine: NodeMachine) -> Node | None:

@@ -59,11 +59,12 @@ class WrapKeys(Effect):
 
     ``version`` is the version of the swarm object that holds the key. With an empty key, the keys
     are stored unencrypted. Version 0 means that the node is not a manager, which has the same
-    effect.
+    effect. A data key from before ``keys_version`` is replaced, even if the unlock key is the same.
     """
 
     unlock_key: bytes = attrs.field(repr=False)
     version: int
+    keys_version: int = 0
 
 
 @frozen

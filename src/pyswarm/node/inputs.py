@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections import deque
 from typing import Any
 
+import attrs
+
 from pyswarm._util.exports import exported_by
 from pyswarm.machine import frozen
 from pyswarm.model import Identity, Request
@@ -85,9 +87,8 @@ class SnapshotSaved:
 
 @frozen
 class KeysWrapped:
-    """The disk's answer to ``WrapKeys``. ``needs_snapshot`` means that the log still uses a data
-    key that was stored unencrypted, and will use it until a snapshot replaces the entries sealed
-    with that key."""
+    """The disk's answer to ``WrapKeys``. ``needs_snapshot`` means that the log still uses a
+    replaced data key, and will until a snapshot replaces the entries sealed with that key."""
 
     needs_snapshot: bool
 
@@ -104,11 +105,13 @@ class FromExecutor:
 class SessionBroken:
     """The connection to the node at ``addr`` broke or could not be opened. An empty ``reason``
     means the same reason as last time. ``untrusted`` means that one of the two nodes does not trust
-    the other's certificate."""
+    the other's certificate. ``node_id`` is the node that the connection led to, if that is
+    known."""
 
     addr: str
     reason: str = ""
     untrusted: bool = False
+    node_id: str = attrs.field(default="", eq=False)
 
 
 @frozen

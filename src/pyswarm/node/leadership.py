@@ -72,6 +72,7 @@ from pyswarm.node.nodes import drop_replica
 from pyswarm.node.outbox import Outbox
 from pyswarm.node.plugins import scheduler_for
 from pyswarm.node.reconcilers import TurnReconciler, concerns_reconcilers
+from pyswarm.node.rights import record_role_changes, role_for
 from pyswarm.node.services import admit_automatic_rollback
 from pyswarm.node.succession import Succession
 from pyswarm.node.supervisor import ReconcilerSupervisor
@@ -385,8 +386,8 @@ class Leadership:
 
     def _rejoin_request(self, identity: Identity, body: RegisterNode) -> JoinNode | None:
         """Return the request that readmits an unknown node, if it is a replica that the swarm
-        removed as dead. Its manager certificate authorizes this, unless a user has removed the
-        node."""
+        removed as dead. Over TLS, it has a manager's identity here only after it has proved the
+        current secret; see :mod:`pyswarm.runtime.tls.readmission`."""
         policy, swarm = replica_policy(body.description), self._store.swarm
         is_revoked = any(revoked.node_id == identity.node_id for revoked in swarm.revoked)
         if policy is None or not identity.is_manager or is_revoked:
@@ -402,7 +403,7 @@ class Leadership:
         """Return whether the node is a manager or is becoming one, according to the leader's store
         rather than a certificate."""
         node = self._store.node(node_id)
-        return node is not None and (node.should_be_manager or node.role is Role.MANAGER)
+        return node is not None and role_for(node) is Role.MANAGER
 
     def managers(self) -> tuple[Any, ...]:
         """Return the addresses of the managers."""
@@ -497,6 +498,7 @@ class Leadership:
         answers = yield from run_requests(self._store, tx, works)
         self._queue.extendleft(reversed(works[len(answers) :]))
         del works[len(answers) :]
+        record_role_changes(tx)
         decided = yield from self._supervisor.finish(tx)
         if decided.tx is not tx:  # the reconcilers were replaced
             self._share_leases()

@@ -126,7 +126,7 @@ class Manager:
         votes."""
         self._unapplied: deque[Ready] = deque()
         self._restorer: SnapshotRestorer | None = None
-        self._wrapping_key: bytes | None = None
+        self._wrapped_for: tuple[bytes, int] | None = None
         self._reads: dict[object, _Read] = {}
         self._new_read: _Read | None = None
         self._next_read = 0
@@ -602,9 +602,10 @@ class Manager:
         """Wrap the disk's keys with the unlock key of the swarm object, if it has changed. This
         also happens at every start, since the node may have stopped before the keys were
         wrapped."""
-        if self.store.has_swarm and (swarm := self.store.swarm).unlock_key != self._wrapping_key:
-            self._wrapping_key = swarm.unlock_key
-            self.out.add(WrapKeys(swarm.unlock_key, swarm.version))
+        swarm = self.store.swarm if self.store.has_swarm else None
+        if swarm is not None and (swarm.unlock_key, swarm.keys_version) != self._wrapped_for:
+            self._wrapped_for = swarm.unlock_key, swarm.keys_version
+            self.out.add(WrapKeys(swarm.unlock_key, swarm.version, swarm.keys_version))
 
     def check_format(self, body: object) -> None:
         """Raise ``FailedPrecondition`` if a request has fields that some managers do not know."""

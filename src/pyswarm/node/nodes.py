@@ -155,8 +155,8 @@ def leave_node(tx: Transaction, request: LeaveNode, context: Context) -> None:
 
 
 def drop_replica(tx: Transaction, node: Node) -> None:
-    """Delete a replica that seems to be gone. Its certificate stays valid, so that it can join
-    again if it returns."""
+    """Delete a replica that seems to be gone. Its certificate is not revoked, so that it can
+    join again if it returns and proves the secret."""
     orphan_tasks(tx, node.id, is_removed=True)
     tx.delete("node", node.id, Reason("remove-node", (node.hostname,)))
 

@@ -44,6 +44,8 @@ def update_swarm(tx: Transaction, request: UpdateSwarm, context: Context) -> Swa
     if spec.ca.node_cert_expiry < swarm.spec.ca.node_cert_expiry:
         valid_until = max(valid_until, tx.now + swarm.spec.ca.node_cert_expiry)
     swarm = replace(swarm, reschedules=swarm.reschedules + request.reschedule)
+    if request.rotate_network_key:
+        swarm = replace(swarm, network_keys=(request.rotate_network_key,), keys_version=tx.version)
     if request.remove_plugin:
         swarm = replace(swarm, plugins=without_plugin(tx, request.remove_plugin))
     written: Swarm = tx.update(

@@ -78,7 +78,7 @@ class KeyWrapper:
             return True
         key = UnlockKey(effect.unlock_key) if effect.unlock_key else None
         try:
-            needs_snapshot = await self._disk.wrap_keys(key, effect.version)
+            needs_snapshot = await self._disk.wrap_keys(key, effect.version, effect.keys_version)
         except DiskFull as error:
             self._log_error(error, "warning")
             return False

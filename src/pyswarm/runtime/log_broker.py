@@ -142,7 +142,7 @@ class LogBroker(Broker):
                 with suppress(trio.WouldBlock):
                     reader.send_nowait(message)
             return
-        key = (addr, message.stream)
+        key = (sender, message.stream)
         channel = self._serving.get(key)
         if isinstance(message, LogsCancel):
             if channel is not None:
@@ -153,13 +153,14 @@ class LogBroker(Broker):
         elif len(self._serving) < STREAMS_MAX and not self._nursery.cancel_scope.cancel_called:
             self._serving[key], requests = trio.open_memory_channel[LogsRequest](2)
             self._serving[key].send_nowait(message)
-            self._nursery.start_soon(self._serve, key, message.query, requests)
+            self._nursery.start_soon(self._serve, key, addr, message.query, requests)
 
     # -- serving
 
     async def _serve(
         self,
         key: tuple[str, int],
+        addr: str,
         query: LogQuery,
         requests: trio.MemoryReceiveChannel[LogsRequest],
     ) -> None:
@@ -172,7 +173,7 @@ class LogBroker(Broker):
                         return
                     if request.question != response.question:
                         response = await _answer(batches, request)
-                    self._node.send(key[0], response)
+                    self._node.send(addr, response, key[0])
         finally:
             del self._serving[key]
 
@@ -350,6 +351,7 @@ wire.register(
     LogsResponse,
     wire.Sender.MEMBER,
     lane=wire.Lane.BULK,
+    is_for_managers=True,
     encode=_encode_response,
     decode=_decode_response,
 )

@@ -48,7 +48,7 @@ from pyswarm.ioutil.waiter import RepeatingEvent, Waiter
 from pyswarm.machine import Effect
 from pyswarm.model import Request, Sealed
 from pyswarm.model.requests import RequestScope
-from pyswarm.model.session import Assignments, Driven, Plain
+from pyswarm.model.session import Assignments, Driven, Plain, SessionChanged, SessionOpened
 from pyswarm.network import NetworksView
 from pyswarm.node import (
     Barrier,
@@ -86,7 +86,9 @@ from pyswarm.runtime.driver import INBOX_MAX, Driver, driver_class
 from pyswarm.runtime.network import DefaultNetwork, Endpoint, MemoryNetwork, Network
 from pyswarm.runtime.node_disk import Disk
 from pyswarm.runtime.request_ids import current_call, history_lost_error
+from pyswarm.runtime.revocations import Revocations
 from pyswarm.runtime.secret_drivers import SecretDrivers
+from pyswarm.runtime.tls.endpoint import TlsEndpoint
 from pyswarm.secretstore import Sealer
 from pyswarm.storage import DiskFull
 from pyswarm.storage.protocol import SyncTimes
@@ -169,6 +171,8 @@ class RunningNode:
         self.keys: KeyWrapper = KeyWrapper(
             disk, lambda needs: self.driver.post(KeysWrapped(needs)), self._perform
         )
+        if machine.manager is None and disk.directory.unlock_key is not None:
+            self.keys.request_wrap(WrapKeys(b"", 0))  # a crash interrupted this node's demotion
         self._run_scope = trio.CancelScope(shield=True)
         self.message_handlers: dict[type, Callable[[Any, str, Any], None]] = {}
         """Handlers for the messages that bypass the machine, such as log requests, by class."""
@@ -185,6 +189,10 @@ class RunningNode:
             gather=take_next_input,
         )
         self.endpoint: Endpoint = network.attach(addr, lambda: machine.identity, self._receive)
+        self._revocations: Revocations | None = None
+        if isinstance(self.endpoint, TlsEndpoint):
+            self._revocations = Revocations(disk, self.endpoint.restrict)
+            self._follow_revocations()
         self._is_over_sockets = not isinstance(network, MemoryNetwork)
         self._create_data_plane(network)
 
@@ -412,7 +420,25 @@ class RunningNode:
                 waiter.answer(None, _CallTimedOut())
         return Wake(self.clock.realtime())
 
+    def _follow_revocations(self) -> None:
+        if self._revocations is not None and self.machine.manager is not None:
+            self._revocations.follow(self.machine.manager.store)
+
+    def _on_broken(self, broken: SessionBroken) -> None:
+        """Tell the machine of a broken connection, unless its peer only claimed the address of a
+        manager."""
+        machine = self.machine
+        if broken.node_id:
+            leader = machine.manager.leader if machine.manager is not None else None
+            known = (*machine.managers, *machine.agent.managers, machine.agent.manager, leader)
+            ids = [one.node_id for one in known if one is not None and one.addr == broken.addr]
+            if any(ids) and broken.node_id not in ids:
+                return
+        self.driver.post(broken)
+
     def _receive(self, identity: Any, addr: str, message: Any) -> None:
+        if type(message) in (SessionOpened, SessionChanged) and self._revocations is not None:
+            self._revocations.learn(message.trust)
         handler = self.message_handlers.get(type(message))
         if handler is not None:
             handler(identity, addr, message)
@@ -434,6 +460,7 @@ class RunningNode:
             case PersistLog():
                 self._persist(effect.ready, effect.seat)
             case Published():
+                self._follow_revocations()
                 for listener in tuple(self._change_listeners):
                     listener()
             case Perform():
@@ -483,7 +510,7 @@ class RunningNode:
         if complete is not None:
             complete(addr, message)
         elif not self.endpoint.send(addr, message, node_id):
-            self.driver.post(SessionBroken(addr))
+            self._on_broken(SessionBroken(addr, node_id=node_id))
 
     def _unseal(self, payload: Sealed | Plain | Driven) -> Plain:
         if isinstance(payload, Plain):
@@ -579,7 +606,7 @@ class RunningNode:
                         fetch=self.drivers.fetch,
                     ) as bridge,
                     self.keys.running(self._ends_cleanly),
-                    self.endpoint.serving(self.driver.post),
+                    self.endpoint.serving(self._on_broken),
                     self.mesh.running(executor),
                     self.names.running(),
                     self.overlay.running(executor if self.mesh.has_tunnels else None),

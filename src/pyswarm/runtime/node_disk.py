@@ -235,11 +235,13 @@ class Disk:
         contains it."""
         self._ensure_log().save_snapshot(snapshot, done, keep_old=keep_old)
 
-    async def wrap_keys(self, unlock_key: UnlockKey | None, version: int) -> bool:
+    async def wrap_keys(
+        self, unlock_key: UnlockKey | None, version: int, keys_version: int = 0
+    ) -> bool:
         """See :meth:`~.storage.StateDirectory.rewrap`; the node's private key is encrypted too."""
 
         async def rewrap() -> bool:
-            return await self.directory.rewrap(unlock_key, version)
+            return await self.directory.rewrap(unlock_key, version, keys_version=keys_version)
 
         return await self.certificates.rewrap_key(unlock_key, rewrap)
 

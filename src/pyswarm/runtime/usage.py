@@ -108,17 +108,18 @@ class UsageBroker(Broker):
     def _take(self, sender: str, addr: str, message: UsageRequest | UsageResponse) -> None:
         if isinstance(message, UsageRequest):
             if not self._nursery.cancel_scope.cancel_called:
-                self._nursery.start_soon(self._answer, addr, message)
+                self._nursery.start_soon(self._answer, sender, addr, message)
             return
         pending = self._pending.get(message.number)
         if pending is not None and pending.node_id == sender:
             pending.found = message.found
             pending.answered.set()
 
-    async def _answer(self, addr: str, request: UsageRequest) -> None:
+    async def _answer(self, node_id: str, addr: str, request: UsageRequest) -> None:
         with trio.move_on_after(RESPONSE_TIMEOUT_S):
-            self._node.send(addr, UsageResponse(request.number, await self._measure(request.tasks)))
+            found = await self._measure(request.tasks)
+            self._node.send(addr, UsageResponse(request.number, found), node_id)
 
 
 wire.register(43, UsageRequest, wire.Sender.MANAGER)
-wire.register(44, UsageResponse, wire.Sender.MEMBER)
+wire.register(44, UsageResponse, wire.Sender.MEMBER, is_for_managers=True)

@@ -1,4 +1,4 @@
-"""Rotates the swarm's root certificate without locking out any node.
+"""Rotates the swarm's root certificate without locking out any node, alone or with all other keys.
 
 A request begins the rotation, and whichever node leads carries it out (see
 ``orchestrator/certificates``). A :class:`Rotation` only observes it: the program may drop the
@@ -13,10 +13,11 @@ from typing import TYPE_CHECKING
 import attrs
 
 from pyswarm._util.exports import exported_by
+from pyswarm.env import system_entropy
 from pyswarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.waiter import optional_timeout
-from pyswarm.model import Swarm
+from pyswarm.model import NodeState, Swarm
 from pyswarm.model.requests import UpdateSwarm
 from pyswarm.model.serializable import Serializable
 from pyswarm.sdk import core
@@ -29,6 +30,8 @@ if TYPE_CHECKING:
 
 
 Pem = bytes | str  # PEM text
+
+NETWORK_KEY_BYTES = 32
 
 
 @exported_by("pyswarm")
@@ -45,8 +48,9 @@ class RotationProgress(Serializable):
     total: int
     """Nodes of the swarm."""
     waiting: tuple[str, ...]
-    """The ids of the nodes that do not have the new certificate yet. A node that is down delays the
-    rotation until it is back, or removed."""
+    """The ids of the nodes that do not have the new certificate yet, and afterwards of those that
+    still trust the old root. A node that is down delays the renewals until it is back, or
+    removed."""
 
 
 @exported_by("pyswarm")
@@ -125,7 +129,15 @@ def progress_of(store: Store) -> RotationProgress:
     root = store.swarm.root_ca
     if root.rotation is None:
         count = store.count("node")
-        return RotationProgress(True, root.cert, count, count, ())
+        trusting = tuple(
+            node.id
+            for node in store.nodes()
+            if node.state in (NodeState.READY, NodeState.UNKNOWN)
+            and (tls := node.description and node.description.tls)
+            and tls.trust_root not in (b"", root.cert)
+            and root.has_signed(tls)
+        )
+        return RotationProgress(not trusting, root.cert, count, count, trusting)
     behind = tuple(
         node.id
         for node in store.nodes()
@@ -147,8 +159,10 @@ async def rotate_ca(
     cert: Pem | None = None,
     key: Pem | None = None,
     cross_signed: Pem | None = None,
+    *,
+    all_keys: bool = False,
 ) -> Rotation:
-    """See ``cluster.rotate_ca``."""
+    """See ``cluster.rotate_ca``, and with ``all_keys`` ``cluster.rotate_keys``."""
     backend = require_node(backend, "ca_rotation")
     backend.check_manager()
     cert_pem, key_pem = _pem(cert, "cert"), _pem(key, "key")
@@ -163,11 +177,30 @@ async def rotate_ca(
             force_rotate=swarm.spec.ca.force_rotate + (not cert_pem),
         )
         request = UpdateSwarm(swarm.version, attrs.evolve(swarm.spec, ca=ca))
-        return with_root(backend, request, swarm, cross_signed=cross_signed_pem)
+        request = with_root(backend, request, swarm, cross_signed=cross_signed_pem)
+        return _with_other_keys(request) if all_keys else request
 
     written = await change_swarm(backend, make_request)
     rotation = written.root_ca.rotation
     return Rotation(backend, written.root_ca.cert if rotation is None else rotation.cert)
+
+
+def _with_other_keys(request: UpdateSwarm) -> UpdateSwarm:
+    """Return a request for a new root that also replaces all other keys. One commit then holds the
+    whole decision, so no caller or leader has to survive for it to be carried out."""
+    root = request.root_ca
+    if root is None or root.rotation is None:
+        raise InvalidArgument(
+            "cert is the swarm's current root certificate, so its key would not be replaced",
+            hint="pass a new root certificate, or none to have one generated",
+        )
+    # The tokens change again with the root, but the old ones must not admit anyone until then.
+    return attrs.evolve(
+        request,
+        rotate_worker_token=str(core.JoinToken.parse(root.worker_token).rotated()),
+        rotate_manager_token=str(core.JoinToken.parse(root.manager_token).rotated()),
+        rotate_network_key=system_entropy(NETWORK_KEY_BYTES),
+    )
 
 
 def with_root(

@@ -83,7 +83,9 @@ class StateDirectory(Protocol):
         """The version of the swarm object that ``unlock_key`` came from; 0 if it came from none."""
         ...
 
-    async def rewrap(self, unlock_key: UnlockKey | None, version: int) -> bool:
+    async def rewrap(
+        self, unlock_key: UnlockKey | None, version: int, *, keys_version: int = 0
+    ) -> bool:
         """Wrap the data keys with ``unlock_key`` (None: store them in clear) from now on; see
         :meth:`.keys.KeyRing.rewrap`. Return whether the node should take a snapshot soon, so that
         an old data key can be dropped. This is also True if an earlier run began a key change and
@@ -250,11 +252,20 @@ class FileDirectory:
         """See :class:`StateDirectory`."""
         return self.ring.kek_version
 
-    async def rewrap(self, unlock_key: UnlockKey | None, version: int) -> bool:
+    async def rewrap(
+        self, unlock_key: UnlockKey | None, version: int, *, keys_version: int = 0
+    ) -> bool:
         """See :class:`StateDirectory`."""
 
         def rewrap() -> None:
-            if self.ring.rewrap(unlock_key, version) and self._log is not None:
+            if version == 0 and unlock_key is None and not self.has_log():
+                # A former manager must keep no key that opens an earlier copy of its disk, so the
+                # keys are replaced before the ring is stored in clear.
+                self.ring.add_key()
+                self._rewrite_state_with_current_key()
+                self._forget_keys()
+            is_new = self.ring.rewrap(unlock_key, version, keys_version=keys_version)
+            if is_new and self._log is not None:
                 self._log.roll()
 
         await self._run(rewrap)

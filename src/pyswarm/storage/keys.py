@@ -3,15 +3,15 @@
 Everything that a node writes is encrypted (*sealed*) with a *data key*, which the node generates
 itself and identifies by a number. The file ``keys`` holds the ring of data keys: in clear (mode
 0600) while autolock is off, and wrapped by the *key-encryption key* (the swarm's unlock key, see
-``secretstore``) while it is on. Changing the unlock key rewrites only this small file, atomically.
+``secretstore``) while it is on. This small file is replaced atomically.
 
 ``kek_version`` is the version of the swarm object that the wrapping key came from: a key of an
 older version never replaces the current wrapping key, however late it arrives (SwarmKit
 ``ca/keyreadwriter.go``).
 
-The data key changes only when a directory goes from unlocked to locked (``rewrap``), since the old
-key was stored in clear. The write that wraps the ring also adds the new key, before anything is
-sealed with it; the old key stays until nothing on disk needs it (``forget``). A crash in between
+Every change of the wrapping key brings a new data key (``rewrap``), since whoever could read the
+ring before knows the old one. The write that wraps the ring also adds the new key, before anything
+is sealed with it; the old key stays until nothing on disk needs it (``forget``). A crash in between
 leaves a ring of two keys, which shows that the change is unfinished.
 """
 
@@ -150,15 +150,16 @@ class KeyRing:
     def ids(self) -> tuple[int, ...]:
         return tuple(self._keys)
 
-    def rewrap(self, kek: UnlockKey | None, version: int) -> bool:
+    def rewrap(self, kek: UnlockKey | None, version: int, *, keys_version: int = 0) -> bool:
         """Wrap the ring by ``kek`` (None: leave it in clear) from now on.
 
         ``version`` is that of the swarm object that holds ``kek``; a version that is not newer is
         ignored. Version 0 with None is for a node that is not a manager: the ring is stored in
-        clear whatever it was before, and the next key is accepted, however old. Returns True if the
-        ring went from open to locked: then it has a new data key, under which everything must be
-        written from now on. Raises ``FailedPrecondition`` for two keys of one version, ``DiskFull``
-        and ``WriteFailed``.
+        clear whatever it was before, and the next key is accepted, however old.
+
+        Returns True if the ring has a new data key, under which everything must be written from now
+        on. It gets one if ``kek`` has changed, or if its key is older than ``keys_version``. Raises
+        ``FailedPrecondition`` for two keys of one version, ``DiskFull`` and ``WriteFailed``.
         """
         if version == 0 and kek is None:
             if self._kek is not None or self.kek_version:
@@ -168,14 +169,14 @@ class KeyRing:
             raise FailedPrecondition(
                 "candidate KEK has the same version as the current KEK, but a different KEK value"
             )
-        if version <= self.kek_version or kek == self._kek:
+        if version <= self.kek_version or (kek == self._kek and keys_version <= self.kek_version):
             return False
-        newly_locked = self._kek is None
-        if newly_locked:
-            self._rotate(kek, version)
-        else:
-            self._write(kek, version)
-        return newly_locked
+        self._rotate(kek, version)
+        return True
+
+    def add_key(self) -> None:
+        """Add a new data key, and keep the wrapping. Raises ``DiskFull`` and ``WriteFailed``."""
+        self._rotate(self._kek, self.kek_version)
 
     def _rotate(self, kek: UnlockKey | None, version: int) -> None:
         """Add a new key, which encrypts new data from now on, and wrap the ring with ``kek``."""

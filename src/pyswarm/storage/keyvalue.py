@@ -140,13 +140,14 @@ class _EncryptedStorage:
         stored = key if wrapper is None else _encrypt(wrapper.key, KEY, key)
         return bytes(msgpack.packb((self._format, self.version, wrapper is not None, stored)))
 
-    def rewrap(self, unlock_key: UnlockKey | None, version: int) -> None:
+    def rewrap(self, unlock_key: UnlockKey | None, version: int, keys_version: int) -> None:
         """Encrypt everything again under a new data key, since the old key may have been
         exposed."""
         is_reset = version == 0 and unlock_key is None
         if not is_reset and version <= self.version:
             return
-        if unlock_key == self.unlock_key and not (is_reset and self.version):
+        is_due = self._is_key_stored if is_reset else keys_version > self.version
+        if unlock_key == self.unlock_key and not is_due:
             return
         values = self.load(self.unlock_key)
         self._data_key, self._is_key_stored = system_entropy(KEY_BYTES), False
@@ -230,10 +231,14 @@ class KeyValueDirectory:
         """The version of the swarm object that ``unlock_key`` came from."""
         return self._sealed.version
 
-    async def rewrap(self, unlock_key: UnlockKey | None, version: int) -> bool:
+    async def rewrap(
+        self, unlock_key: UnlockKey | None, version: int, *, keys_version: int = 0
+    ) -> bool:
         """Wrap the data key with ``unlock_key``. No old key remains, so the result is False."""
         await _run_and_wait(
-            partial(self._thread.run, lambda: self._sealed.rewrap(unlock_key, version))
+            partial(
+                self._thread.run, lambda: self._sealed.rewrap(unlock_key, version, keys_version)
+            )
         )
         return False
 

@@ -195,7 +195,9 @@ class MemoryDirectory:
         """Always 0, since nothing is wrapped."""
         return 0
 
-    async def rewrap(self, unlock_key: UnlockKey | None, version: int) -> bool:
+    async def rewrap(
+        self, unlock_key: UnlockKey | None, version: int, *, keys_version: int = 0
+    ) -> bool:
         """Do nothing: nothing is on disk, so nothing is wrapped."""
         await run_under_trio(trio.lowlevel.checkpoint)
         return False

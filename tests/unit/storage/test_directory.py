@@ -100,7 +100,7 @@ async def test_autolock_can_be_enabled_and_disabled(tmp_path) -> None:
     log = directory.log(IDENTITY)
     found = log.load()
     assert found.snapshot == snapshot(6) and found.hard_state.term == 1
-    assert await directory.rewrap(None, 9) is False
+    assert await directory.rewrap(None, 9) is True
     await directory.aclose()
     assert not FileDirectory.is_locked(tmp_path)
     await FileDirectory.open(tmp_path).aclose()

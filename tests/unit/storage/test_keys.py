@@ -65,7 +65,8 @@ def test_locking_wraps_and_draws_a_new_data_key(tmp_path) -> None:
 
 def test_rotating_the_unlock_key_invalidates_the_old_one(tmp_path) -> None:
     made = ring(tmp_path, kek=ONE, kek_version=3)
-    assert made.rewrap(TWO, 4) is False
+    assert made.rewrap(TWO, 4) is True
+    assert made.current_id == 2
     with pytest.raises(WrongUnlockKey):
         load(tmp_path, ONE)
     assert load(tmp_path, TWO).kek_version == 4
@@ -81,9 +82,10 @@ def test_older_unlock_key_version_is_ignored(tmp_path) -> None:
         made.rewrap(ONE, 4)
 
 
-def test_removing_the_unlock_key_keeps_the_data_keys(tmp_path) -> None:
+def test_removing_the_unlock_key_adds_a_data_key(tmp_path) -> None:
     made = ring(tmp_path, kek=ONE, kek_version=3)
-    assert made.rewrap(None, 4) is False
+    assert made.rewrap(None, 4) is True
+    assert made.ids == (1, 2)
     assert load(tmp_path)._keys == made._keys
 
 
@@ -100,9 +102,9 @@ def test_the_current_key_is_never_forgotten(tmp_path) -> None:
     for kek, version in ((ONE, 1), (None, 2), (TWO, 3)):
         made.rewrap(kek, version)
     made.forget({2})
-    assert made.ids == (2, 3)
+    assert made.ids == (2, 4)
     made.forget(())
-    assert made.ids == load(tmp_path, TWO).ids == (3,)
+    assert made.ids == load(tmp_path, TWO).ids == (4,)
 
 
 def test_missing_damaged_or_newer_key_file_is_rejected(tmp_path) -> None:

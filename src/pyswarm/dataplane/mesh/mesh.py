@@ -71,6 +71,17 @@ class CarriesTraffic(Protocol):
     on_tunnel: Callable[[Channel, str], None]
     """Called with each tunnel that another node opens to reach this node's tasks, and with that
     node's id."""
+    on_trust_changed: Callable[[bool], None]
+    """Called when tunnels must be checked again, with whether this node's own certificate or roots
+    have changed."""
+
+    def is_revoked(self, node_id: str) -> bool:
+        """Return whether the node was removed from the swarm. Any thread may call this."""
+        ...
+
+    def tunnel_check(self, channel: Channel) -> Callable[[], bool]:
+        """Return a function that tells whether the certificate of a new tunnel is still valid."""
+        ...
 
     @property
     def host(self) -> str:
@@ -131,6 +142,7 @@ class Mesh:
             self._own_host = connect_address(endpoint.host)
             self._endpoint = endpoint
             endpoint.on_tunnel = self._serve
+            endpoint.on_trust_changed = self._review_tunnels
         self._observe = observe
         self._agent = agent
         self._on_host: dict[Port, Forward] = {}
@@ -390,9 +402,13 @@ class Mesh:
             if proxy := self._proxies.get(port):
                 proxy.make_way()
 
-    def _accept_tunnel(self, channel: Channel, peer: str) -> None:
+    def _accept_tunnel(self, channel: Channel, peer: str, is_valid: Callable[[], bool]) -> None:
         assert self._tunnels is not None
-        self._tunnels.serve(channel, peer)
+        self._tunnels.serve(channel, peer, is_valid)
+
+    def is_revoked(self, node_id: str) -> bool:
+        """Return whether the node was removed from the swarm."""
+        return self._endpoint is not None and self._endpoint.is_revoked(node_id)
 
     def _drain(self, task_id: str, limit: float, done: Callable[[], None]) -> None:
         assert self._loop is not None
@@ -461,10 +477,14 @@ class Mesh:
             self._nursery.start_soon(function, *args)
 
     def _serve(self, channel: Channel, peer: str) -> None:
-        if self._token is not None:
-            self._post(self._accept_tunnel, channel, peer)
+        if self._token is not None and self._endpoint is not None:
+            self._post(self._accept_tunnel, channel, peer, self._endpoint.tunnel_check(channel))
         else:
             channel.close()
+
+    def _review_tunnels(self, has_new_credentials: bool) -> None:
+        if self._loop is not None and self._tunnels is not None:
+            self._loop.post(self._tunnels.review, has_new_credentials)
 
     async def _dial(self, target: Target, opened: Callable[[Channel | None], None]) -> None:
         assert self._endpoint is not None

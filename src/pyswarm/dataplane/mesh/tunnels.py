@@ -1,5 +1,10 @@
 """The tunnels of a node: an outgoing tunnel to each node whose tasks it forwards to, and an
-incoming tunnel from each node that forwards to its tasks."""
+incoming tunnel from each node that forwards to its tasks.
+
+A removed node's tunnels are closed with all their streams. A tunnel whose certificate has expired,
+or whose root was replaced, gets no new streams. Its clients may finish, so that a rotation
+interrupts nobody: a node that has a new certificate opens new tunnels for further clients.
+"""
 
 from __future__ import annotations
 
@@ -37,6 +42,10 @@ class TunnelCallbacks(Protocol):
         """Find a task of this node, for the node ``peer``."""
         ...
 
+    def is_revoked(self, node_id: str, /) -> bool:
+        """Return whether the node was removed from the swarm."""
+        ...
+
 
 class TunnelPool:
     """All tunnels of this node, in both directions. Runs in the loop's thread."""
@@ -49,8 +58,8 @@ class TunnelPool:
         every change of rules."""
         self._node = node
         self._by_node: dict[str, Tunnel] = {}  # the tunnel for new clients to each node
-        self._open: dict[Tunnel, float] = {}
-        """All open tunnels, and how long each is kept without clients."""
+        self._open: dict[Tunnel, tuple[str, float]] = {}
+        """All open tunnels, with their peers' ids and how long each is kept without clients."""
         self._dial_waiters: dict[str, list[Callable[[Tunnel | None], None]]] = {}
         """Callbacks that wait for a tunnel to a node."""
         loop.call_later(SWEEP_S, self._sweep)
@@ -76,11 +85,13 @@ class TunnelPool:
 
     def _on_opened(self, node_id: str, channel: Channel | None) -> None:
         tunnel = None
-        if channel is not None:
+        if channel is not None and self._node.is_revoked(node_id):
+            channel.sock.close()
+        elif channel is not None:
             tunnel = self._by_node[node_id] = Tunnel(
                 self.loop, channel, on_closed=lambda: self._forget(node_id, tunnel)
             )
-            self._open[tunnel] = IDLE_TUNNEL_S
+            self._open[tunnel] = node_id, IDLE_TUNNEL_S
         for on_tunnel in self._dial_waiters.pop(node_id):
             on_tunnel(tunnel)
 
@@ -116,16 +127,25 @@ class TunnelPool:
 
     # -- for other nodes
 
-    def serve(self, channel: Channel, peer: str) -> None:
-        """Serve the node ``peer``, which has opened ``channel`` to reach tasks of this node."""
+    def serve(self, channel: Channel, peer: str, is_valid: Callable[[], bool]) -> None:
+        """Serve the node ``peer``, which has opened ``channel`` to reach tasks of this node, for as
+        long as its certificate ``is_valid``."""
 
         def on_request(stream: TunnelStream, encoded: bytes) -> None:
-            self._on_request(stream, peer, encoded)
+            if self._node.is_revoked(peer):
+                tunnel.close()
+            elif is_valid():
+                self._on_request(stream, peer, encoded)
+            elif len(tunnel.streams) > 1:
+                stream.answer(is_accepted=False)
+            else:
+                tunnel.close()  # an older node opens a new tunnel only after this
 
         tunnel = Tunnel(
             self.loop, channel, on_request, on_closed=lambda: self._open.pop(tunnel, None)
         )
-        self._open[tunnel] = 2 * IDLE_TUNNEL_S  # longer, so that the opening node closes it first
+        # The limit is longer here, so that the opening node closes the tunnel first.
+        self._open[tunnel] = peer, 2 * IDLE_TUNNEL_S
 
     def _on_request(self, stream: TunnelStream, peer: str, encoded: bytes) -> None:
         try:
@@ -179,10 +199,19 @@ class TunnelPool:
 
     # -- both
 
+    def review(self, has_new_credentials: bool) -> None:
+        """Close the tunnels of removed nodes. With new credentials, further clients get new
+        tunnels."""
+        for tunnel, (peer, _) in list(self._open.items()):
+            if self._node.is_revoked(peer):
+                tunnel.close()
+        if has_new_credentials:
+            self._by_node.clear()
+
     def _sweep(self) -> None:
         for relay in [relay for relay in self.relays if relay.is_stale()]:
             relay.close()
-        for tunnel, idle_limit in list(self._open.items()):
+        for tunnel, (_, idle_limit) in list(self._open.items()):
             if not tunnel.streams and self.loop.now - tunnel.since > idle_limit:
                 tunnel.close()
         self.loop.call_later(SWEEP_S, self._sweep)

@@ -15,14 +15,14 @@ from typing import Any
 import trio
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from pyswarm.ca.certificate import load_bundle
+from pyswarm.ca.certificate import NodeCertificate, load_bundle
 from pyswarm.errors import InvalidArgument
 from pyswarm.ioutil.channel import Channel
 from pyswarm.ioutil.clock import wall_time
 from pyswarm.ioutil.concurrency import BurstHint
 from pyswarm.model import Identity
 from pyswarm.runtime.tls import wire
-from pyswarm.runtime.tls.credentials import peer_of
+from pyswarm.runtime.tls.credentials import certificate_of
 from pyswarm.runtime.tls.exchange import Hello, Ping
 from pyswarm.runtime.tls.frames import FRAGMENT_BYTES_MAX, FrameReader, SendQueue, whole_fragment
 
@@ -57,13 +57,16 @@ class PeerRefused(Exception):
 
 
 class PeerConnection:
-    """An open connection; ``identity`` comes from the peer's certificate, if the peer has a
-    certificate."""
+    """An open connection; ``identity`` comes from the peer's certificate, if it has one. The
+    endpoint lowers its role if the node has lost that role."""
 
     def __init__(self, channel: Channel, *, dialed: bool) -> None:
         self.channel = channel
         self.dialed = dialed
         self.identity: Identity | None = None
+        self.certificate: NodeCertificate | None = None
+        self.root_pem: bytes = b""  # the root that this side trusted when the handshake began
+        self.is_removed: bool = False  # whether the peer was removed from the swarm
         self.valid_until: float = float("inf")
         self.leaf: bytes = b""  # the peer's certificate, DER
         self.own_chain: bytes = b""  # the certificate that this side presented to a caller, PEM
@@ -108,7 +111,8 @@ class PeerConnection:
         if not der or tls is None or tls.context.verify_mode is ssl.CERT_NONE:
             return
         self.leaf = der
-        self.identity, self.valid_until = peer_of(der)
+        self.certificate = certificate = certificate_of(der)
+        self.identity, self.valid_until = certificate.identity, certificate.not_after
         if now > self.valid_until:
             raise PeerRefused("the certificate has expired")
         self._reader.limit = wire.MESSAGE_BYTES_MAX

@@ -16,7 +16,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from pyswarm.ca import Issuer, NodeCertificate, RootCA, create_csr, create_key
-from pyswarm.ca.certificate import identity_of, load_bundle, signed_by
+from pyswarm.ca.certificate import load_bundle, signed_by
 from pyswarm.ca.keys import load_key, public_der, public_key_of
 from pyswarm.env import Entropy, system_entropy
 from pyswarm.errors import (
@@ -225,8 +225,6 @@ def _context(protocol: int) -> ssl.SSLContext:
     return context
 
 
-def peer_of(der: bytes) -> tuple[Identity, float]:
-    """Return identity and expiry of a verified certificate. Raises ``InvalidCertificate``."""
-    certificate = x509.load_der_x509_certificate(der)
-    parsed = NodeCertificate.parse(certificate.public_bytes(Encoding.PEM))
-    return identity_of(certificate), parsed.not_after
+def certificate_of(der: bytes) -> NodeCertificate:
+    """Parse a certificate that TLS has verified. Raises ``InvalidCertificate``."""
+    return NodeCertificate.parse(x509.load_der_x509_certificate(der).public_bytes(Encoding.PEM))

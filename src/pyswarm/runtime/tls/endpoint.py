@@ -9,6 +9,10 @@ grows to 2 s, and refuses messages meanwhile.
 **Only the certificate identifies a peer**, never a message. A message for a node id is sent only on
 a connection whose certificate names that node, whatever address the peer claims. Callers without a
 certificate have no address: they get answers on their own connection.
+
+**A peer has the rights of its present role** (:mod:`pyswarm.node.rights`). They are applied here,
+to new and open connections, so the rest of the node never sees a former manager as a manager. A
+removed node's connection belongs to no link, and only tells that node of its removal.
 """
 
 from __future__ import annotations
@@ -36,6 +40,7 @@ from pyswarm.model.session import Heartbeat, OpenSession, ReportStatus, SessionR
 from pyswarm.node import SessionBroken
 from pyswarm.node.join import REMOVED_CODE
 from pyswarm.node.messages import RaftPacket
+from pyswarm.node.rights import Rights
 from pyswarm.runtime.network import OnBroken, Receive
 from pyswarm.runtime.tls import wire
 from pyswarm.runtime.tls.connection import (
@@ -44,7 +49,7 @@ from pyswarm.runtime.tls.connection import (
     PeerRefused,
     keep_alive,
 )
-from pyswarm.runtime.tls.credentials import Credentials
+from pyswarm.runtime.tls.credentials import Credentials, certificate_of
 from pyswarm.runtime.tls.exchange import (
     FormChallenge,
     FormOpen,
@@ -119,8 +124,7 @@ class TlsEndpoint:
         self.host: str = listener.getsockname()[0]
         """The host address at which the node was told to listen."""
         self.refused: Counter[str] = Counter()  # counts of refusals, by reason
-        self.is_revoked: Callable[[str], bool] = lambda node_id: False
-        """Returns whether a node's certificate is revoked; the registrar sets it."""
+        self.rights: Rights = Rights()
         self.on_refused: Callable[[str, dict[str, Any]], None] = lambda reason, fields: None
         self.present_root: Callable[[], bytes] = lambda: self.credentials.root_pem
         """Returns the root that join tokens name now; the registrar replaces this default, since a
@@ -130,6 +134,9 @@ class TlsEndpoint:
         self.on_tunnel: Callable[[Channel, str], None] = lambda channel, _: channel.close()
         """Called with each connection that carries traffic to tasks of this node, and the id of the
         node that opened it; the function takes over the connection."""
+        self.on_trust_changed: Callable[[bool], None] = lambda _: None
+        """Called when tunnels must be checked again, with whether this node's own certificate or
+        roots have changed."""
         self.on_formation: OnFormation | None = None
         """Answers the peers of a node that ``Cluster.form`` started."""
         self.on_client: Callable[[PeerConnection], Awaitable[None]] | None = None
@@ -162,12 +169,12 @@ class TlsEndpoint:
         """The port at which the node listens."""
         return int(self._listener.getsockname()[1])
 
-    def use(self, credentials: Credentials) -> None:
+    def use(self, credentials: Credentials, *, reconnect: bool = False) -> None:
         """Use these credentials and roots from the next connection on.
 
-        After a change of this node's role all connections are replaced at once, so that peers see
-        the new certificate. A connection also ends if its peer's root is no longer trusted: the
-        peer has another certificate by now, or is no longer a member.
+        After a change of this node's role, or with ``reconnect``, all connections are replaced at
+        once, so that peers see the new certificate. A connection also ends if its peer's root is no
+        longer trusted: the peer has another certificate by now, or is no longer a member.
         """
         previous: Credentials | None = getattr(self, "credentials", None)
         # Assigned together, because each call opens a file and may fail.
@@ -180,11 +187,68 @@ class TlsEndpoint:
         self.identity: Identity = credentials.identity
         if previous is None:
             return
-        identity_changed = previous.identity != self.identity
-        roots_changed = previous.root_pem != credentials.root_pem
+        reconnect |= previous.identity != self.identity
         for connection in list(self._members):
-            if identity_changed or (roots_changed and not credentials.has_signed(connection.leaf)):
+            if reconnect or self._has_retired_root(connection):
                 self._replace(connection)
+        self.on_trust_changed(True)
+
+    def restrict(self, rights: Rights) -> None:
+        """Give peers these rights from now on, also on the connections that are open."""
+        self.rights = rights
+        for connection in self._members:
+            was_removed = connection.is_removed
+            self._apply_rights(connection)
+            self._index_manager(connection)
+            if connection.is_removed and not was_removed:
+                self._detach(connection)
+        self.on_trust_changed(False)
+
+    def is_revoked(self, node_id: str) -> bool:
+        """Return whether the node was removed from the swarm. Any thread may call this."""
+        return self.rights.is_removed(node_id)
+
+    def tunnel_check(self, channel: Channel) -> Callable[[], bool]:
+        """Return a function for any thread, which tells whether the certificate that has just
+        opened ``channel`` is still valid and has a trusted root."""
+        leaf, root_pem = channel.peer_certificate, self.credentials.root_pem
+        valid_until = certificate_of(leaf).not_after
+
+        def is_valid() -> bool:
+            nonlocal root_pem
+            credentials = self.credentials
+            if credentials.root_pem != root_pem and credentials.has_signed(leaf):
+                root_pem = credentials.root_pem
+            return credentials.root_pem == root_pem and wall_time() <= valid_until
+
+        return is_valid
+
+    def _apply_rights(self, connection: PeerConnection) -> None:
+        certificate = connection.certificate
+        assert certificate is not None
+        connection.identity = self.rights.identity_of(certificate.identity, certificate.not_before)
+        connection.is_removed = self.rights.is_removed(certificate.identity.node_id)
+
+    def _index_manager(self, connection: PeerConnection) -> None:
+        if connection.identity is not None and connection.identity.is_manager:
+            self._managers[connection] = None
+        else:
+            self._managers.pop(connection, None)
+
+    def _detach(self, connection: PeerConnection) -> None:
+        """Send nothing more to a node that was just removed, except for that fact."""
+        assert connection.identity is not None
+        link = self._by_node.pop(connection.identity.node_id, None)
+        self._by_addr = {addr: other for addr, other in self._by_addr.items() if other is not link}
+        connection.queue.take_unsent()
+        if self.identity.is_manager:
+            _notify_of_removal(connection, "")
+
+    def _has_retired_root(self, connection: PeerConnection) -> bool:
+        """Return whether the root that verified the peer has been replaced since."""
+        credentials = self.credentials
+        is_same = connection.root_pem == credentials.root_pem
+        return not is_same and not credentials.has_signed(connection.leaf)
 
     def _replace(self, connection: PeerConnection) -> None:
         """Move waiting and future messages of this connection to a new connection."""
@@ -209,13 +273,15 @@ class TlsEndpoint:
         if len(data) > wire.MESSAGE_BYTES_MAX:
             self._refuse("oversized", addr=addr, kind=kind.cls.__name__, bytes=len(data))
             return False
-        if addr.startswith(ANONYMOUS):
+        if addr.startswith(ANONYMOUS) and not node_id:
             connection = self._anonymous_peers.get(addr)
             return connection is not None and connection.put_bytes(lane, data)
         link = self._link(node_id, addr)
         if link is None:
             return False
         if link.connection is not None:
+            if kind.is_for_managers and link.connection not in self._managers:
+                return False
             link.connection.last_message_at = trio.current_time()
             return link.connection.put_bytes(lane, data) or lane < wire.Lane.COMMON
         if not link.dialing:
@@ -305,6 +371,8 @@ class TlsEndpoint:
             assert connection.identity is not None
             if link.node_id and connection.identity.node_id != link.node_id:
                 raise PeerRefused("another node answers there")
+            if connection.is_removed:
+                raise PeerRefused(REMOVED.format(connection.identity.node_id))
         except CONNECT_ERRORS as problem:
             if connection is not None:
                 connection.close()
@@ -321,7 +389,7 @@ class TlsEndpoint:
         link.retry_at = trio.current_time() + max_delay * (0.5 + self._rng.random() / 2)
         if link.connection is None:
             link.queue = SendQueue()
-            self._on_broken(describe_failure(link.addr, problem))
+            self._on_broken(describe_failure(link.addr, problem, link.node_id))
         if isinstance(problem, (PeerRefused, InvalidArgument)):
             self._refuse("dial", addr=link.addr, error=str(problem))
 
@@ -332,7 +400,7 @@ class TlsEndpoint:
         except CONNECT_ERRORS as problem:
             self._refuse("tunnel", addr=addr, error=str(problem))
             return None
-        peer = connection.identity
+        peer = None if connection.is_removed else connection.identity
         if peer is not None and peer.node_id == node_id and connection.channel.protocol:
             return connection.channel
         self._refuse("tunnel", addr=addr, error="another node answers there, or an older version")
@@ -345,6 +413,7 @@ class TlsEndpoint:
             tcp = await trio.open_tcp_stream(address.host, address.port)
             _set_socket_options(tcp)
             connection = PeerConnection(Channel(tcp, context or self._client), dialed=True)
+            connection.root_pem = self.credentials.root_pem
             try:
                 hello = Hello(self._addr, self.identity.node_id)
                 await connection.handshake(hello, now=wall_time())
@@ -363,6 +432,11 @@ class TlsEndpoint:
             )
         if peer.node_id == self.identity.node_id:
             raise PeerRefused("this is the node itself")
+        if self._has_retired_root(connection):
+            raise PeerRefused("the root certificate was replaced during the handshake")
+        if connection.hello.addr.startswith(ANONYMOUS):
+            raise PeerRefused("it claims the address of a caller without a certificate")
+        self._apply_rights(connection)
 
     # -- connections
 
@@ -409,8 +483,8 @@ class TlsEndpoint:
         assert connection.identity is not None
         if connection.dialed is previous.dialed or previous.retired:
             return True
-        if connection.identity != previous.identity:
-            return True  # the peer's role has changed: the new certificate counts
+        if connection.leaf != previous.leaf:
+            return True  # the peer's role may have changed: the new certificate counts
         if connection.hello.addr != previous.hello.addr:
             return True  # the peer has restarted elsewhere, and could not close its old connection
         ours_is_smaller = self.identity.node_id < connection.identity.node_id
@@ -419,8 +493,7 @@ class TlsEndpoint:
     async def _run_connection(self, link: PeerLink | None, connection: PeerConnection) -> None:
         """Run a connection from its handshake to its end."""
         self._members[connection] = None
-        if connection.identity is not None and connection.identity.is_manager:
-            self._managers[connection] = None
+        self._index_manager(connection)
         try:
             await connection.run(self._on_message)
         finally:
@@ -430,7 +503,7 @@ class TlsEndpoint:
                 link.connection = None
                 link.queue = SendQueue()
                 if connection.addr:
-                    self._on_broken(SessionBroken(connection.addr))
+                    self._on_broken(SessionBroken(connection.addr, node_id=link.node_id))
             connection.close()
 
     async def _listen(self, nursery: trio.Nursery) -> None:
@@ -448,6 +521,7 @@ class TlsEndpoint:
             tcp.socket.close()
             return
         connection.own_chain = self.credentials.chain_pem
+        connection.root_pem = self.credentials.root_pem
         scope = trio.CancelScope()
         if len(self._handshakes) >= HANDSHAKES_MAX:
             self._refuse("crowd")
@@ -480,18 +554,28 @@ class TlsEndpoint:
         try:
             self._check_peer(connection)
             if connection.channel.protocol:
-                if self.is_revoked(connection.identity.node_id):
+                if connection.is_removed:
                     raise PeerRefused(REMOVED.format(connection.identity.node_id))
                 self.on_tunnel(connection.channel, connection.identity.node_id)
                 return
-            self._check_claimed_address(connection)
+            if connection.is_removed:
+                self._limit_removed(connection)
+            else:
+                self._check_claimed_address(connection)
             if len(self._members) >= MEMBERS_MAX:
                 raise PeerRefused("too many connections")
         except PeerRefused as problem:
             self._refuse("peer", error=str(problem))
             connection.close()
             return
-        await self._run_connection(self._adopt(connection), connection)
+        link = None if connection.is_removed else self._adopt(connection)
+        await self._run_connection(link, connection)
+
+    def _limit_removed(self, connection: PeerConnection) -> None:
+        """End a removed node's other connections, so that it cannot use up the limit."""
+        for other in self._members:
+            if other.is_removed and other.identity == connection.identity:
+                other.cancel()
 
     def _check_claimed_address(self, connection: PeerConnection) -> None:
         """Refuse a worker that claims a manager's address.
@@ -565,12 +649,10 @@ class TlsEndpoint:
                 self._refuse("no certificate", kind=kind.cls.__name__)
                 raise PeerRefused("unauthorized peer role: none")
             return True
-        if self.is_revoked(peer.node_id):
+        if connection.is_removed:
             self._refuse("removed", node=peer.node_id, kind=kind.cls.__name__)
             if kind.cls in (OpenSession, Heartbeat, ReportStatus):
-                message = wire.decode_content(kind, content)
-                reason = REMOVED.format(peer.node_id)
-                connection.put(SessionRefused(message.session_id, REMOVED_CODE, reason))
+                _notify_of_removal(connection, wire.decode_content(kind, content).session_id)
             return False
         if kind.sender is wire.Sender.MANAGER and not peer.is_manager:
             self._refuse("role", node=peer.node_id, kind=kind.cls.__name__)
@@ -582,7 +664,13 @@ class TlsEndpoint:
         self.on_refused(reason, fields)
 
 
-def describe_failure(addr: str, problem: BaseException) -> SessionBroken:
+def _notify_of_removal(connection: PeerConnection, session_id: str) -> None:
+    assert connection.identity is not None
+    reason = REMOVED.format(connection.identity.node_id)
+    connection.put(SessionRefused(session_id, REMOVED_CODE, reason))
+
+
+def describe_failure(addr: str, problem: BaseException, node_id: str = "") -> SessionBroken:
     """Describe a failed connection, with its underlying cause, for an error message."""
     cause = cause_of(problem)
     is_tls_error = isinstance(cause, ssl.SSLError)
@@ -594,7 +682,7 @@ def describe_failure(addr: str, problem: BaseException) -> SessionBroken:
         reason = f"TLS: {reason}"
     elif isinstance(cause, OSError) and cause.errno is not None and cause.errno > 0:
         reason = os.strerror(cause.errno)  # without the address, which is reported separately
-    return SessionBroken(addr, reason or type(cause).__name__, is_trust_error)
+    return SessionBroken(addr, reason or type(cause).__name__, is_trust_error, node_id)
 
 
 def _set_socket_options(tcp: trio.SocketStream) -> None:

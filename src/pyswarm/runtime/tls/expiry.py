@@ -18,7 +18,7 @@ from pyswarm.ca.certificate import load_bundle
 from pyswarm.ca.keys import is_signature_of, public_key_of, sign_bytes
 from pyswarm.errors import NotFound, PermissionDenied, SwarmError, Unauthenticated, Unavailable
 from pyswarm.model import Identity, NodeState, Role
-from pyswarm.node.certificate_policy import role_for
+from pyswarm.node.rights import earliest_start, role_for
 from pyswarm.node.snapshots import replay_log as replay_log
 from pyswarm.runtime.tls.credentials import Credentials, joining_context
 from pyswarm.runtime.tls.endpoint import REMOVED
@@ -58,7 +58,16 @@ async def renew_from_store(
         raise Unavailable("this node's log does not list it as a manager")
     swarm, (key, csr) = store.swarm, new_key_and_csr()
     identity, expiry_s = Identity(node_id, Role.MANAGER, swarm.id), swarm.spec.ca.node_cert_expiry
-    chain = await issue(swarm.root_ca, csr, identity, now=now, expiry_s=expiry_s, external=external)
+    start = earliest_start(swarm, node_id)
+    chain = await issue(
+        swarm.root_ca,
+        csr,
+        identity,
+        now=now,
+        expiry_s=expiry_s,
+        external=external,
+        not_before=start,
+    )
     renewed = attrs.evolve(current, key_pem=key, chain_pem=chain)
     renewed.check(now)
     return renewed

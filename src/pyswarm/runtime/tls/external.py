@@ -67,14 +67,16 @@ async def issue(
     now: float,
     expiry_s: float,
     external: SigningFunction | None,
+    not_before: float = 0.0,
 ) -> bytes:
-    """Return a certificate from the current authority, with its chain.
+    """Return a certificate from the current authority, with its chain. It is not backdated beyond
+    ``not_before``, unless an external CA does so.
 
     Raises ``InvalidCertificate``, and ``Unavailable`` if another manager may succeed.
     """
     root = signer(state)
     if root.key_pem is not None:
-        return root.sign(csr, identity, now, expiry_s)
+        return root.sign(csr, identity, now, expiry_s, not_before=not_before)
     if external is None:
         raise Unavailable(NO_SIGNER, hint="TlsNetwork(external_ca=…) on every manager")
     return await request_certificate(external, root, csr, identity, now=now, expiry_s=expiry_s)

@@ -46,8 +46,8 @@ KEY, NEXT_KEY = "swarm-node.key", ".swarm-node.key"
 PUBLIC_MODE = 0o644
 WHAT = "the node's certificate"  # the subject of disk errors
 WAS_UNENCRYPTED = "laid-open: yes"
-"""The header of a key that was stored unencrypted before it was encrypted. Such a key must be
-replaced."""
+"""The header of a key that was stored unencrypted, or under an earlier unlock key. Such a key must
+be replaced."""
 
 
 class CertificateStore(Protocol):
@@ -55,7 +55,7 @@ class CertificateStore(Protocol):
 
     @property
     def was_unencrypted(self) -> bool:
-        """Whether the key, now encrypted, was once on the disk in plain text."""
+        """Whether the key, now encrypted, was once stored in plain text or under another key."""
         ...
 
     def load(self) -> Credentials | None:
@@ -92,9 +92,9 @@ def certificate_store(directory: StateDirectory) -> CertificateStore:
 class CertificateRecord:
     """Stores credentials as a state record, for a directory that has no files."""
 
-    was_unencrypted = False
-
     def __init__(self, directory: StateDirectory) -> None:
+        self.was_unencrypted: bool = False
+        self._directory = directory
         self._state = directory.state
 
     def load(self) -> Credentials | None:
@@ -102,6 +102,8 @@ class CertificateRecord:
         return None if blob is None else Credentials.from_bytes(blob)
 
     def put(self, credentials: Credentials) -> None:
+        if self.was_unencrypted and (stored := self.load()) is not None:
+            self.was_unencrypted = stored.key_pem == credentials.key_pem
         self._state.save(BLOB, credentials.to_bytes())
 
     async def save(self, credentials: Credentials) -> None:
@@ -111,7 +113,10 @@ class CertificateRecord:
     async def rewrap_key(
         self, kek: UnlockKey | None, rewrap: Callable[[], Awaitable[bool]]
     ) -> bool:
-        return await rewrap()
+        previous_kek = self._directory.unlock_key
+        needs_snapshot = await rewrap()
+        self.was_unencrypted |= self._directory.unlock_key not in (None, previous_kek)
+        return needs_snapshot
 
     def forget(self) -> None:
         self._state.delete(BLOB)
@@ -242,7 +247,7 @@ class CertificateFiles:
             previous_kek = self._ring.kek
             if not self._key_pem or kek == previous_kek:
                 return await rewrap()
-            was_unencrypted = previous_kek is None
+            was_unencrypted = kek is not None
             await trio.to_thread.run_sync(partial(self._write_next_key, kek, was_unencrypted))
             try:
                 return await rewrap()

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import errno
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 
 import attrs
@@ -102,6 +102,8 @@ class NodeNetwork:
         self.credentials: Credentials | None = None
         self.endpoint: TlsEndpoint | None = None
         self.on_formation: OnFormation | None = None
+        self.secret_keys: Sequence[bytes] = ()
+        """The keys of the secrets of ``Cluster.form``, which a dropped replica must prove."""
         self._listener = listener
 
     def attach(

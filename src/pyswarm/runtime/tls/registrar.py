@@ -29,10 +29,10 @@ from pyswarm.errors import (
 )
 from pyswarm.model import Identity, Swarm, TLSInfo
 from pyswarm.node import FromPeer
-from pyswarm.node.certificate_policy import role_for
 from pyswarm.node.join import JOINED_AND_REMOVED
 from pyswarm.node.machine import NOT_A_MANAGER
 from pyswarm.node.messages import JoinReply, JoinRequest
+from pyswarm.node.rights import earliest_start, role_for
 from pyswarm.runtime.node import RunningNode
 from pyswarm.runtime.tls import expiry
 from pyswarm.runtime.tls.endpoint import TlsEndpoint
@@ -64,27 +64,11 @@ class Registrar:
         self._nursery = nursery
         self._pending_requests = 0
         self._joining: dict[str, JoinRequest] = {}  # by request id, until the machine answers
-        self._revoked: tuple[Any, frozenset[str]] = ((), frozenset())
         node.message_handlers[JoinRequest] = self._on_join_request
         node.message_completers[JoinReply] = self._complete
         node.message_handlers[CertificateRequest] = self._on_renewal_request
         node.message_handlers[ExpiredCertificateRequest] = self._on_expired_request
-        endpoint.is_revoked = self.is_revoked
         endpoint.present_root = self.present_root
-
-    def is_revoked(self, node_id: str) -> bool:
-        """Return whether the node was removed. A manager knows this from its log, and a worker
-        learns it from the leader."""
-        manager = self._node.machine.manager
-        revocations: tuple[Any, ...] = self._node.machine.agent.trust.removed
-        if manager is not None and manager.store.has_swarm:
-            revocations = manager.store.swarm.revoked
-        if revocations is not self._revoked[0]:
-            ids = frozenset(
-                revoked if isinstance(revoked, str) else revoked.node_id for revoked in revocations
-            )
-            self._revoked = (revocations, ids)
-        return node_id in self._revoked[1]
 
     def present_root(self) -> bytes:
         """Return the root for joining nodes: the root whose digest is in the swarm's tokens, even
@@ -95,12 +79,14 @@ class Registrar:
             return self._endpoint.credentials.root_pem
         return manager.store.swarm.root_ca.cert
 
-    def _on_join_request(self, _: Identity | None, addr: str, request: JoinRequest) -> None:
+    def _on_join_request(self, identity: Identity | None, addr: str, request: JoinRequest) -> None:
         """Pass a join request to the machine, with an empty ``TLSInfo`` in the node's description.
 
         The empty value makes a root rotation wait until the node reports its certificate. With
         ``tls=None``, the node would count as a node that needs no certificate.
         """
+        if identity is not None:
+            return  # the reply would go to whatever address this member claims
         if self._node.machine.manager is None:
             self._refuse(addr, request.request_id, Unavailable(NOT_A_MANAGER))
             return
@@ -242,4 +228,5 @@ class Registrar:
             now=self._node.clock.realtime(),
             expiry_s=swarm.spec.ca.node_cert_expiry,
             external=self._endpoint.external_ca,
+            not_before=earliest_start(swarm, identity.node_id),
         )

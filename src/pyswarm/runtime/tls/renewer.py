@@ -23,9 +23,10 @@ from pyswarm.ca.renewal import FORCED_RENEWAL_DELAY_S
 from pyswarm.env import Rng, system_entropy
 from pyswarm.errors import SwarmError, Unavailable
 from pyswarm.ioutil.observe import log_event
-from pyswarm.model.session import SessionRefused
+from pyswarm.model.session import OpenSession, SessionRefused
 from pyswarm.node import FromExecutor, FromPeer
 from pyswarm.node.certificate_policy import needs_new_certificate, own_node, rejection_reason
+from pyswarm.node.rights import earliest_start
 from pyswarm.runtime.network import Network
 from pyswarm.runtime.node import RunningNode
 from pyswarm.runtime.node_disk import Disk
@@ -36,11 +37,15 @@ from pyswarm.runtime.tls.exchange import CertificateRequest, CertificateResponse
 from pyswarm.runtime.tls.joining import check_issued, new_key_and_csr
 from pyswarm.runtime.tls.keyfiles import CertificateStore
 from pyswarm.runtime.tls.network import NodeNetwork
+from pyswarm.runtime.tls.readmission import Readmission
 from pyswarm.runtime.tls.registrar import Registrar
 from pyswarm.runtime.tls.wire import unpack_error
 
 RENEW_ANSWER_S = 5.0
 POLL_S = 0.2  # the interval between two checks of this node's own role
+REDATE_PAUSE_S = 60.0
+"""The pause between two attempts to get a certificate that begins after this node's last demotion.
+An external CA that backdates its certificates issues one only when enough time has passed."""
 
 
 class Renewer:
@@ -64,6 +69,7 @@ class Renewer:
         self._answers: trio.MemorySendChannel[CertificateResponse] | None = None
         node.message_handlers[CertificateResponse] = self._on_message
         self._renewal = Renewal(self._rng)
+        self._redate_at = float("-inf")
         self._parse_certificate(endpoint.credentials)
         self._schedule_renewal()
 
@@ -79,8 +85,20 @@ class Renewer:
 
     async def _adopt(self, credentials: Credentials) -> None:
         await self._store.save(credentials)
-        self._endpoint.use(credentials)
+        was_covered = self._is_covered_by_demotion(self._certificate.not_before)
+        is_covered = self._is_covered_by_demotion(credentials.certificate.not_before)
+        if is_covered and credentials.identity.is_manager:
+            self._redate_at = trio.current_time() + REDATE_PAUSE_S
+        self._endpoint.use(credentials, reconnect=was_covered and not is_covered)
         self._parse_certificate(credentials)
+
+    def _is_covered_by_demotion(self, not_before: float) -> bool:
+        """Return whether peers that have not heard of this manager's latest promotion would take a
+        certificate with this start for a worker's."""
+        manager = self._node.machine.manager
+        if manager is None or not manager.store.has_swarm:
+            return False
+        return not_before < earliest_start(manager.store.swarm, self._node.machine.node_id)
 
     def _on_message(self, _: object, __: str, message: CertificateResponse) -> None:
         if self._answers is not None and message.number == self._number:
@@ -146,12 +164,15 @@ class Renewer:
         self._schedule_renewal()
 
     def _must_renew_early(self) -> bool:
-        """Return whether the certificate must be renewed now, because its role or issuer is
-        outdated, or because its key was once stored unencrypted."""
+        """Return whether the certificate must be renewed now, because its role, date or issuer is
+        outdated, or because its key was stored unencrypted or under an earlier unlock key."""
         node = own_node(self._node.machine)
         if node is None:
             return False
         if self._store.was_unencrypted and self._node.machine.manager is not None:
+            return True
+        is_covered = self._is_covered_by_demotion(self._certificate.not_before)
+        if is_covered and trio.current_time() >= self._redate_at:
             return True
         return needs_new_certificate(
             node, self._endpoint.identity.role, is_outdated=self._is_outdated
@@ -258,4 +279,5 @@ def start_certificates(
 
     endpoint.on_refused = refusal_logger(report)
     registrar = Registrar(node, endpoint, nursery)
+    node.message_handlers[OpenSession] = Readmission(node, network.secret_keys, nursery).on_request
     nursery.start_soon(Renewer(node, endpoint, registrar, disk.certificates, on_renewal_late).run)

@@ -88,6 +88,8 @@ class Kind:
     lane: Choose
     encode: Encode
     decode: Decode
+    is_for_managers: bool = False
+    """Whether it is withheld from a node that has lost the manager role since it asked."""
 
 
 _by_number: dict[int, Kind] = {}
@@ -102,13 +104,15 @@ def register(
     lane: Lane | Choose = Lane.COMMON,
     encode: Encode = wire.encode,
     decode: Decode | None = None,
+    is_for_managers: bool = False,
 ) -> None:
     """Register the message class ``cls``. Its number and class must be new."""
     assert number not in _by_number and cls not in _by_class, (
         f"{cls.__name__} is already registered"
     )
     choose_lane = lane if callable(lane) else _constant_lane(lane)
-    kind = Kind(number, cls, sender, choose_lane, encode, decode or checked_decoder(cls))
+    decode = decode or checked_decoder(cls)
+    kind = Kind(number, cls, sender, choose_lane, encode, decode, is_for_managers)
     _by_number[number] = kind
     _by_class[cls] = kind
 

@@ -13,9 +13,10 @@ import trio
 
 from pyswarm.ca import RootCA
 from pyswarm.model import Identity, Role
-from pyswarm.model.session import Heartbeat, HeartbeatAnswer, SessionRefused, StatusRecorded
+from pyswarm.model.session import Heartbeat, HeartbeatAnswer, SessionRefused, StatusRecorded, Trust
 from pyswarm.node import SessionBroken
 from pyswarm.node.messages import RaftPacket
+from pyswarm.node.rights import Rights
 from pyswarm.raft import Configuration, message as raft
 from pyswarm.runtime.tls import Credentials, NodeNetwork, TlsNetwork, connection, endpoint, wire
 from pyswarm.runtime.tls.endpoint import CONNECT_S, TlsEndpoint
@@ -174,7 +175,7 @@ async def test_unauthorized_worker_message_is_dropped_and_counted() -> None:
 
 async def test_removed_node_is_notified_and_ignored() -> None:
     async with peers(Peer("a"), Peer("w", Role.WORKER)) as (a, worker):
-        a.door.is_revoked = lambda node_id: node_id == "w"
+        a.door.restrict(Rights(Trust(removed=("w",))))
         worker.say(a, Heartbeat("s"))
         await until(lambda: bool(worker.heard))
         (refusal,) = worker.messages

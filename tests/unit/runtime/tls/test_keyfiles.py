@@ -99,7 +99,7 @@ async def test_key_file_follows_locking_rotation_and_unlocking(tmp_path: Path) -
     await disk.certificates.save(OTHER)
     assert not disk.certificates.was_unencrypted
     await disk.wrap_keys(SECOND, 6)
-    assert not disk.certificates.was_unencrypted
+    assert disk.certificates.was_unencrypted, "the first unlock key opens an earlier copy of it"
     await disk.wrap_keys(FIRST, 4)  # an outdated version, which is ignored
     await disk.aclose()
     disk = opened(tmp_path, SECOND)

@@ -24,6 +24,7 @@ from pyswarm.model.session import (
     SessionOpened,
     SessionRefused,
     StatusRecorded,
+    Trust,
 )
 from pyswarm.node.clock import ClockReading
 from pyswarm.node.messages import (
@@ -39,6 +40,7 @@ from pyswarm.node.messages import (
     RaftPacket,
     StopNotice,
 )
+from pyswarm.node.rights import Rights
 from pyswarm.raft.message import VoteRequest
 from pyswarm.runtime.log_broker import LogQuery, LogsCancel, LogsRequest, LogsResponse
 from pyswarm.runtime.tls import connection, wire
@@ -148,7 +150,7 @@ async def test_removed_node_may_send_no_message(role: Role) -> None:
     async with peers(Peer("a"), Peer("w", role)) as (a, member):
         assert member.say(a, Heartbeat("before"))
         await until(lambda: bool(a.heard))
-        a.door.is_revoked = lambda node_id: node_id == "w"
+        a.door.restrict(Rights(Trust(removed=("w",))))
         for message in EVERYTHING:
             assert member.say(a, message)
         await until(

@@ -22,7 +22,7 @@ from pyswarm.storage import MemoryDirectory
 from swarms import until
 from unit.runtime.tls.test_endpoint import NOW, ROOT, Peer, peers
 
-SEAT = object()
+SEAT = SimpleNamespace(store=SimpleNamespace(has_swarm=False))
 
 
 class Member(Peer):

@@ -193,6 +193,7 @@ class ReplicaStartup:
             on_caller = partial(self._note_peer, machine)
             responder = Responder(self._peers.keys, state, self._admit, on_caller, self._recover)
             prepared.network.on_formation = responder.receive
+            prepared.network.secret_keys = self._peers.keys
             return prepared
         raise self._reason
 
