@@ -661,6 +661,25 @@ class Cluster(Block[Cluster]):
         root, signed by the current one) is needed if the swarm lacks the current key. Raises
         ``InvalidArgument``.
         """
+    def rotate_keys(
+        self,
+        *,
+        wait: bool = True,
+        timeout: float | None = None,
+        cert: Pem | None = None,
+        key: Pem | None = None,
+        cross_signed: Pem | None = None,
+    ) -> Rotation:
+        """Replace the root CA, both join tokens, the managers' data keys, the key of the continuous
+        backup and the keys of encrypted networks. The swarm keeps working meanwhile.
+
+        This returns once no node trusts the old root. A node that is down delays that until it is
+        back, or removed. After ``timeout`` seconds it raises ``DeadlineExceeded``, and the rotation
+        continues. With ``wait=False`` it returns at once; follow the result with ``async for``.
+
+        The unlock key and the secret of ``Cluster.form`` stay, because you keep them. A swarm with
+        an external CA needs the other arguments, as for :meth:`rotate_ca`.
+        """
     def ca_rotation(self) -> RotationProgress:
         """Return the progress of the root's rotation; ``is_done`` is true if there is none."""
     def update(self, **settings: Unpack[SwarmSettings]) -> Swarm:

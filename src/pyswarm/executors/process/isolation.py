@@ -33,8 +33,8 @@ NODE_FILES = frozenset(
     | {"backup", "tasks", "volumes"}
 )
 """The names, without extensions, that are hidden in a state directory whatever their mode is, as
-after a careless copy. New names need not be listed: a node creates every entry for its owner alone,
-and tasks see only the entries that the group or others have access to."""
+after a careless copy. New names need not be listed: only the owner can read what a node creates,
+and tasks see only the entries that the group or others can read."""
 
 # the most entries that stay visible in one state directory; each needs a mount
 USER_FILES_MAX = 256
@@ -166,7 +166,7 @@ def _is_user_file(entry: os.DirEntry[str]) -> bool:
     if entry.name.partition(".")[0] in NODE_FILES:
         return False
     with suppress(OSError):  # it was removed meanwhile
-        is_shared = entry.stat(follow_symlinks=False).st_mode & (stat.S_IRWXG | stat.S_IRWXO)
+        is_shared = entry.stat(follow_symlinks=False).st_mode & (stat.S_IRGRP | stat.S_IROTH)
         # A directory with a key ring is a node's state, such as a backup or one that was set aside.
         return bool(is_shared) and not _has_key_ring(entry.path)
     return False

@@ -165,7 +165,7 @@ async def test_a_task_sees_no_file_of_a_daemon(tmp_path: Path) -> None:
                 )
                 await job.wait_converged()
                 assert [line.text async for line in job.logs()] == ["end"]
-                assert not [path for path in state.iterdir() if path.lstat().st_mode & 0o007]
+                assert not [path for path in state.iterdir() if path.lstat().st_mode & 0o004]
         finally:
             daemon.terminate()
             daemon.communicate()
