@@ -665,7 +665,7 @@ class Cluster(Block[Cluster]):
         self,
         *,
         wait: bool = True,
-        timeout: float | None = None,
+        timeout: float | str | None = None,
         cert: Pem | None = None,
         key: Pem | None = None,
         cross_signed: Pem | None = None,
@@ -674,7 +674,7 @@ class Cluster(Block[Cluster]):
         backup and the keys of encrypted networks. The swarm keeps working meanwhile.
 
         This returns once no node trusts the old root. A node that is down delays that until it is
-        back, or removed. After ``timeout`` seconds it raises ``DeadlineExceeded``, and the rotation
+        back, or removed. After ``timeout`` it raises ``DeadlineExceeded``, and the rotation
         continues. With ``wait=False`` it returns at once; follow the result with ``async for``.
 
         The unlock key and the secret of ``Cluster.form`` stay, because you keep them. A swarm with

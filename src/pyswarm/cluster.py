@@ -401,7 +401,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         self,
         *,
         wait: bool = True,
-        timeout: float | None = None,
+        timeout: float | str | None = None,
         cert: sdk.authority.Pem | None = None,
         key: sdk.authority.Pem | None = None,
         cross_signed: sdk.authority.Pem | None = None,
@@ -410,7 +410,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         backup and the keys of encrypted networks. The swarm keeps working meanwhile.
 
         This returns once no node trusts the old root. A node that is down delays that until it is
-        back, or removed. After ``timeout`` seconds it raises ``DeadlineExceeded``, and the rotation
+        back, or removed. After ``timeout`` it raises ``DeadlineExceeded``, and the rotation
         continues. With ``wait=False`` it returns at once; follow the result with ``async for``.
 
         The unlock key and the secret of ``Cluster.form`` stay, because you keep them. A swarm with
@@ -418,8 +418,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """
         if timeout is not None and not wait:
             raise InvalidArgument("a timeout has no effect with wait=False", hint="leave it out")
-        if timeout is not None:
-            checked_timeout(timeout)  # before anything is changed
+        timeout = optional_timeout(timeout)  # checked before anything is changed
         rotation = await self._begin_key_rotation(cert, key, cross_signed)
         if wait:
             await rotation.wait(timeout=timeout)

@@ -12,8 +12,9 @@ NAME = re.compile(r"(tests/[\w/]+\.py)::(\w+)")
 
 
 def cases() -> list[str]:
-    """Return the heading of each case on the page."""
-    return re.findall(r"^### (.+)", PAGE.read_text(), flags=re.MULTILINE)
+    """Return the name of each case in the page's table."""
+    section = PAGE.read_text().partition("## What an attacker gains")[2].partition("\n## ")[0]
+    return re.findall(r"^\| (.+?) \|", section, flags=re.MULTILINE)[2:]
 
 
 def test_every_case_names_tests_that_exist() -> None:
