@@ -194,7 +194,7 @@ async def restore_times(endpoint: str, root: Path, mebibytes: int) -> list[Row]:
         await cluster.wait_ready()
 
     def download():
-        yield Get([*(yield List("snapshots", 1000)), *(yield List("log", 1000))])
+        yield Get([*(yield List("snapshots")), *(yield List("log"))])
 
     began = time.perf_counter()
     await BackupLocation(backup).run(download())

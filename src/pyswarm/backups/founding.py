@@ -9,13 +9,14 @@ owner, or has had no new record for :data:`SILENCE_S` by the node's own monotoni
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 
 import attrs
 
 from pyswarm.backups import layout
 from pyswarm.backups.layout import Codec, Record
-from pyswarm.backups.reader import Reader, State
-from pyswarm.backups.requests import Create, Get, Procedure
+from pyswarm.backups.reader import Expired, Reader, State
+from pyswarm.backups.requests import Create, Procedure, create, retry, retrying
 from pyswarm.env import Rng
 from pyswarm.errors import AlreadyExists, FailedPrecondition
 from pyswarm.ids import new_id
@@ -66,7 +67,7 @@ class Silence:
         return head.is_closed or asked_at >= self._since + SILENCE_S
 
 
-@attrs.frozen
+@attrs.define
 class Restored:
     """A backup's state, as the start of a new epoch."""
 
@@ -74,6 +75,10 @@ class Restored:
     store: Store
     epoch: int
     token_time: float
+
+    def release_store(self) -> None:
+        """Free the memory of :attr:`store`, before a node builds its own from the log."""
+        del self.store
 
     def as_sole_manager(
         self,
@@ -167,12 +172,18 @@ class Founder:
         """Claim the location in order to restore it or, if it is empty, for the new ``swarm``.
         Raises the errors of :class:`~.reader.Reader`, and ``AlreadyExists`` if the location has a
         state and ``may_restore`` is false."""
+        while True:
+            with suppress(Expired):  # the owner is writing again
+                return (yield from retrying(self._attempt(swarm, addr, may_restore)))
+
+    def _attempt(
+        self, swarm: Swarm | None, addr: str, may_restore: bool
+    ) -> Procedure[Restored | Empty | InUse]:
         reader = self._reader
         while True:
             asked_at = self._now()
-            head = yield from reader.head()
+            head = yield from reader.checked_head()
             if head is None:
-                yield from reader.check_empty()
                 head = Record()
             elif head.snapshot is not None and not may_restore:
                 raise AlreadyExists(
@@ -198,7 +209,10 @@ class Founder:
                 # crash before it writes another record.
                 token_time=head.token_time + TOKEN_MARGIN_S,
             )
-            if (yield from create_exclusively(reader.codec, claim, key)):
+            if not (yield from create_exclusively(reader.codec, claim, key)):
+                continue
+            # After a slow download, the name may have been free because its record had expired.
+            if (yield from reader.newest_sequence()) <= claim.sequence:
                 return outcome
 
 
@@ -206,11 +220,17 @@ def create_exclusively(codec: Codec, record: Record, key: bytes) -> Procedure[bo
     """Store a record; return False if another writer was first. Raises ``FailedPrecondition`` for a
     store that overwrites objects instead."""
     request = Create(layout.record_name(record.sequence), codec.encode(record, key))
-    if not (yield request):  # a client that retries after a lost reply finds its own object
-        return bool((yield Get([request.name])) == [request.data])
-    if (yield request):
+    if not (yield from retry(lambda: create(request))):
+        return False
+    yield from retry(lambda: check_conditional(request))
+    return True
+
+
+def check_conditional(stored: Create) -> Procedure[None]:
+    """Repeat a request that has succeeded, and raise ``FailedPrecondition`` unless the store
+    reports a conflict. It is sent twice, in case the object was deleted."""
+    if (yield stored) and (yield stored):
         raise FailedPrecondition(
             "the backup location ignores conditional writes, so two swarms could write to it",
             hint="use a store that supports If-None-Match, or a later version of this one",
         )
-    return True

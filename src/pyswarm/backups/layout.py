@@ -9,7 +9,7 @@
 never changed. Of several writers that have read the same newest record, the *head*, exactly one can
 therefore add the next. Each record describes a whole state: a snapshot, and the records whose log
 entries follow it. It may carry new entries itself; a record without entries is a heartbeat. The
-names count down, so that a listing begins with the head.
+names count down, so that a sorted listing begins with the head.
 
 **Keys.** The *backup key* is derived from the swarm's first sealing key, so every manager has it
 and it never changes. Each record contains it, encrypted with each of the writer's secrets. It
@@ -25,7 +25,9 @@ from __future__ import annotations
 
 import hmac
 import re
+import zlib
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain
 from typing import Any
 
 import attrs
@@ -34,7 +36,8 @@ import msgpack
 from pyswarm.env import Entropy
 from pyswarm.errors import DamagedBackup, NewerFormat, WrongSecret
 from pyswarm.model import Swarm, formats
-from pyswarm.raft import Entry, Snapshot, records
+from pyswarm.raft import Entry, SlicePacker, Snapshot, records
+from pyswarm.raft.configuration import encode_configuration
 
 MAGIC = b"PYSWMBAK"
 FORMAT = 2
@@ -50,8 +53,11 @@ FORMER_OWNERS_MAX = 256
 list cannot detect that it was replaced."""
 
 _SEQUENCE_MAX = 16**12 - 1
-_RECORD_NAME = re.compile(rf"{LOG}/([0-9a-f]{{12}})")
-_PART_NAME = re.compile(rf"{SNAPSHOTS}/([0-9a-f]{{12}})-[0-9a-f]+-[0-9]+")
+# No sequence number reaches the first two digits. They tell our names from dates and hashes.
+_RECORD_NAME = re.compile(rf"{LOG}/(ff[0-9a-f]{{10}})")
+_PART_NAME = re.compile(rf"{SNAPSHOTS}/(00[0-9a-f]{{10}})-[0-9a-f]{{16}}-[0-9]+")
+TEMPORARY_NAME = re.compile(rf"({LOG}|{SNAPSHOTS})/tmp-[0-9a-f]{{16}}")
+"""In a directory, an object has such a name while it is written."""
 _SALT_BYTES = 16
 _NONCE = bytes(12)  # each key encrypts only once
 
@@ -102,6 +108,8 @@ class Record:
     """Whether the owner's last manager has stopped."""
     time: float = 0.0
     """The cluster time at which the state was read."""
+    complete_time: float | None = None
+    """If the backup was lagging, the earlier time up to which the state has every write."""
     token_time: float = 0.0
     """``Swarm.token_time`` at that time, from which fencing tokens are made."""
     age: float = 0.0
@@ -127,6 +135,11 @@ class Record:
     @property
     def swarm_id(self) -> str:
         return self.owner.partition("/")[0]
+
+    @property
+    def state_time(self) -> float:
+        """The time up to which the state has every write."""
+        return self.complete_time or self.time
 
     def segment_sequences(self) -> list[int]:
         return [number for first, last in self.segments for number in range(first, last + 1)]
@@ -263,8 +276,10 @@ class Codec:
     def encode(self, record: Record, key: bytes, sealed_entries: bytes = b"") -> bytes:
         name = record_name(record.sequence)
         wrapped = [_seal(secret, f"{name} key", key, self.entropy) for secret in self.secrets]
-        fields = msgpack.packb(attrs.asdict(record))
-        description = _seal(key, f"{name} description", fields, self.entropy)
+        fields = attrs.asdict(record)
+        if record.complete_time is None:
+            del fields["complete_time"]
+        description = _seal(key, f"{name} description", msgpack.packb(fields), self.entropy)
         content = msgpack.packb([wrapped, description, sealed_entries])
         format = FORMAT if record.format >= formats.STATED_FORMAT else 1
         return b"".join((MAGIC, bytes([format]), _checksum(wrapped), content))
@@ -320,22 +335,55 @@ def _known_fields(cls: type[Any], fields: dict[str, Any]) -> dict[str, Any]:
 # -- snapshots
 
 
+@attrs.frozen
+class Part:
+    """An encrypted part of a snapshot."""
+
+    name: str
+    data: bytes = attrs.field(repr=False)
+    size: int
+    """The bytes of the state in it."""
+    is_last: bool
+
+
 def encode_parts(
-    name: str, snapshot: Snapshot, key: StateKey, entropy: Entropy
-) -> Iterator[tuple[str, bytes]]:
-    """Yield the name and the bytes of each part of a snapshot."""
-    bodies: list[tuple[int, bytes]] = []
-    number = size = 0
-    for body in records.snapshot_records(snapshot):
-        bodies.append(body)
-        size += len(body[1])
-        if size >= PART_BYTES or body[0] == records.RecordType.SNAPSHOT_END:
-            part = f"{name}-{number}"
-            yield (
-                part,
-                MAGIC + b"\1" + _seal(key.key, part, msgpack.packb(bodies), entropy),
-            )
-            bodies, number, size = [], number + 1, 0
+    name: str, header: Snapshot, slices: Iterable[bytes], key: StateKey, entropy: Entropy
+) -> Iterator[Part | None]:
+    """Yield the parts of the snapshot with these slices, and None wherever the caller should let
+    other work run. The chunks of ``header`` are not used.
+
+    The state is encoded while it is uploaded, so it is never in memory twice. Part 0 therefore
+    comes last, because it begins with the number of chunks.
+    """
+    kinds = records.RecordType
+
+    def part(number: int, bodies: list[tuple[int, bytes]]) -> Part:
+        sealed = _seal(key.key, f"{name}-{number}", msgpack.packb(bodies), entropy)
+        size = sum(len(body) for kind, body in bodies if kind == kinds.SNAPSHOT_CHUNK)
+        return Part(f"{name}-{number}", MAGIC + b"\1" + sealed, size, number == 0)
+
+    first: list[tuple[int, bytes]] = []
+    packer, number, size, count, checksum = SlicePacker(), 0, 0, 0, 0
+    for slice_ in chain(slices, [None]):
+        if slice_ is not None:
+            packer.add(slice_)
+            size += len(slice_)
+            if size < PART_BYTES:
+                yield None
+                continue
+        bodies: list[tuple[int, bytes]] = []
+        for chunk in packer.chunks():
+            bodies.append((kinds.SNAPSHOT_CHUNK, chunk))
+            count, checksum = count + 1, zlib.crc32(chunk, checksum)
+        if slice_ is None:
+            bodies.append((kinds.SNAPSHOT_END, msgpack.packb((count, checksum))))
+        if number:
+            yield part(number, bodies)
+        else:
+            first = bodies
+        packer, number, size = SlicePacker(), number + 1, 0
+    meta = (header.index, header.term, count, encode_configuration(header.configuration))
+    yield part(0, [(kinds.SNAPSHOT_META, msgpack.packb(meta)), *first])
 
 
 def decode_part(name: str, data: bytes | None, key: StateKey) -> Iterable[records.Record]:

@@ -14,6 +14,21 @@ from pyswarm.model.parse import parse_duration
 
 SCHEMES = ("s3", "gs", "az", "abfs", "abfss", "azure", "file")
 
+_SCHEME = "|".join((*SCHEMES, "s3a", "gcs", "http", "https"))
+_MANGLED_URL = re.compile(rf"(^|[/\\])[\"']?({_SCHEME}):|^({_SCHEME})//", re.IGNORECASE)
+
+
+def check_not_mangled(path: str) -> None:
+    """Raise ``InvalidArgument`` for a path that was meant as a URL. ``pathlib`` turns ``s3://a/b``
+    into ``s3:/a/b``, and a backup there would be on the disk whose loss it should survive."""
+    if _MANGLED_URL.search(path):
+        name = "the path" if "@" in path or "?" in path else shown(path)  # these may hold a key
+        raise InvalidArgument(
+            f"{name} looks like a mangled URL, and is not accepted as a local directory",
+            hint="pass a URL as a string such as 's3://BUCKET/PREFIX', never as a Path; if this "
+            "directory is really meant, rename it",
+        )
+
 
 def _location(value: str | PathLike[str]) -> str:
     text = value.__fspath__() if isinstance(value, PathLike) else value
@@ -25,11 +40,13 @@ def _location(value: str | PathLike[str]) -> str:
             "a backup URL must not contain a port, a password or a query",
             hint="pass the endpoint and the credentials as options, or in environment variables",
         )
-    if is_url and (scheme not in SCHEMES or not rest):
+    if is_url and (scheme not in SCHEMES or not rest or (scheme != "file" and rest[0] == "/")):
         raise InvalidArgument(
             f"invalid backup location {shown(text)}",
             hint="use s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or a directory",
         )
+    if not is_url:
+        check_not_mangled(text)
     return text
 
 

@@ -2,22 +2,33 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
+from math import inf
 
 import attrs
 
 from pyswarm.backups import layout
 from pyswarm.backups.layout import Codec, OpenedRecord, Record, StateKey, damaged
-from pyswarm.backups.requests import Get, List, Procedure
-from pyswarm.errors import DamagedBackup, Locked
+from pyswarm.backups.requests import BackupUnavailable, Get, List, Procedure
+from pyswarm.errors import DamagedBackup, Locked, NotABackup
 from pyswarm.node.snapshots import restore
 from pyswarm.raft import Entry, EntryKind, Snapshot, records
 from pyswarm.store import Store
 
-READ_BATCH = 32  # the objects that are downloaded at once
-HEAD_LISTING = 16  # more than one name, in case other files were put into the folder
-PAGE_NAMES = 1000  # the most that S3 lists in one request
+RECORD_BATCH, PART_BATCH = 32, 4  # the objects that are downloaded at once
+
+ORDERED_NAMES = 64
+"""A listing that begins with this many consecutive records, newest first, counts as sorted. Any
+other listing is read to its end."""
+
+WALK_MAX = 16  # the records after the newest listed one that are read before listing again
+
+
+class Expired(BackupUnavailable):
+    """A state has expired while it was being read."""
 
 
 @attrs.define
@@ -66,29 +77,36 @@ class Reader:
         self.codec = codec
         self.key: bytes = key
         """The backup key of the last head. It also opens the records of earlier secrets."""
+        self.on_progress: Callable[[int, int, str], None] = lambda done, total, unit: None
+        """Is told how far a download or a verification has come."""
         self._unlock_key = unlock_key
+        self._is_sorted = False  # whether the last listing of the records was
+
+    # -- listings
+
+    def sequences(self, down_to: float = 0) -> Procedure[set[int]]:
+        """List the records from the head to at least ``down_to``."""
+        names = yield List(layout.LOG, is_enough=partial(_counts_down, to=down_to))
+        self._is_sorted = _counts_down(names, to=inf)
+        return _sequences(names)
 
     def newest_sequence(self) -> Procedure[int]:
-        """Return the sequence number of the head, or 0."""
-        names = yield List(layout.LOG, HEAD_LISTING)
-        return max(filter(None, map(layout.sequence_of, names)), default=0)
+        """Return the sequence number of the newest listed record, or 0."""
+        return max((yield from self.sequences(inf)), default=0)
 
-    def sequences(self, down_to: int) -> Procedure[set[int]]:
-        """List the records from the head to at least ``down_to``."""
-        found: set[int] = set()
-        after = ""
-        while True:
-            names = yield List(layout.LOG, PAGE_NAMES, after)
-            found.update(filter(None, map(layout.sequence_of, names)))
-            if len(names) < PAGE_NAMES or min(found, default=down_to + 1) <= down_to:
-                return found
-            after = names[-1]
+    def names(self, folder: str, after: str = "") -> Procedure[list[str]]:
+        """List at least the names in a folder that sort after ``after``."""
+        return list((yield List(folder, after if self._is_sorted else "")))
+
+    def snapshot_sequences(self) -> Procedure[set[int]]:
+        """List the sequence numbers of the snapshots, including those of incomplete uploads."""
+        return _sequences((yield List(layout.SNAPSHOTS)))
 
     def first_missing(self, head: Record, listed: set[int], down_to: int) -> Procedure[str]:
         """Return the name of a missing object of the head's state, or "". ``listed`` is the result
         of :meth:`sequences` for ``down_to``; older records are not checked."""
         assert head.snapshot is not None
-        parts = yield List(layout.SNAPSHOTS, PAGE_NAMES, head.snapshot.name)
+        parts = set((yield from self.names(layout.SNAPSHOTS, head.snapshot.name)))
         unlisted = [name for name in head.snapshot.names if name not in parts]
         first = max(head.snapshot.sequence, min(listed | {down_to}))
         unlisted += [
@@ -101,35 +119,79 @@ class Reader:
                 return name
         return ""
 
-    def has_snapshots(self) -> Procedure[bool]:
-        return any(map(layout.sequence_of, (yield List(layout.SNAPSHOTS, HEAD_LISTING))))
+    # -- records
 
-    def head(self) -> Procedure[Record | None]:
-        """Return the newest record, or None if there is none."""
-        if not (sequence := (yield from self.newest_sequence())):
-            return None
-        while True:  # a listing may lag behind, or be out of order
+    def head(self, known: int = 0, *, is_recent: bool = False) -> Procedure[Record | None]:
+        """Return the newest record, or None if there is none. While a swarm writes, the result is
+        at least as new as the head at the time of the call.
+
+        ``known`` is the number of a record that has existed. If it ``is_recent``, the one after it
+        cannot have expired, so no listing is needed.
+        """
+        listed = 0 if known and is_recent else (yield from self.newest_sequence())
+        sequence, walked = max(known, listed), 0
+        while True:  # a listing may lag behind
             data, following = yield Get([layout.record_name(sequence + i) for i in (0, 1)])
-            if following is None:
-                opened = self.codec.decode(sequence, data, self.key)
-                self.key = opened.key
-                return opened.record
-            sequence += 1
+            if following is not None:
+                sequence, walked = sequence + 1, walked + 1
+                if walked != WALK_MAX:
+                    continue
+                newest = yield from self.newest_sequence()
+                if not listed or newest <= listed:  # the listing only looked sorted
+                    sequence = max({sequence, *(yield from self.sequences())})
+                    continue
+                sequence = max(sequence, newest)  # the writer is faster than this reader
+                (data,) = yield Get([layout.record_name(sequence)])
+            if data is None:
+                if sequence:  # it may have expired since the listing
+                    listed = yield from self.newest_sequence()
+                if not listed:
+                    return None
+                if listed != sequence:
+                    sequence, walked = listed, 0
+                    continue
+            opened = self.codec.decode(sequence, data, self.key)
+            self.key = opened.key
+            return opened.record
 
     def newest_intact(self) -> Procedure[Record | None]:
         """Return the head or, if that is damaged, one of the records shortly before it."""
+        with suppress(DamagedBackup):
+            return (yield from self.head())
         newest = yield from self.newest_sequence()
-        for sequence in range(newest, max(newest - READ_BATCH, 0), -1):
+        for sequence in range(newest, max(newest - RECORD_BATCH, 0), -1):
             with suppress(DamagedBackup):
                 opened = yield from self.read(sequence)
                 self.key = opened.key
                 return opened.record
         return None
 
-    def check_empty(self) -> Procedure[None]:
-        """Raise ``DamagedBackup`` if a location without records has snapshots."""
-        if (yield from self.has_snapshots()):
-            raise damaged(f"{layout.LOG}/", "is missing")
+    def checked_head(self) -> Procedure[Record | None]:
+        """Return the head. If it has no state or does not exist, first make sure that the location
+        holds no part of a state. Also raises ``NotABackup``."""
+        head = yield from self.head()
+        while head is None or head.snapshot is None:
+            newest = max((yield from self.snapshot_sequences()), default=0)
+            if not newest:
+                break
+            before, head = head, (yield from self.head())
+            if head != before:  # a swarm is starting
+                continue
+            if head is None and newest == 1:
+                raise NotABackup(
+                    "the location holds a snapshot but no records: its first upload has not "
+                    f"finished, or {layout.LOG}/ is missing",
+                    hint="let the swarm finish that upload, or repeat the copy; to start empty "
+                    f"instead, delete {layout.SNAPSHOTS}/",
+                )
+            if head is None:
+                raise damaged(f"{layout.LOG}/", "is missing")
+            if newest > head.sequence + 1:
+                raise damaged(layout.record_name(head.sequence + 1), "is missing")
+            if head.sequence > 1 and (yield from self.read(head.sequence - 1)).record.snapshot:
+                raise damaged(layout.record_name(head.sequence))
+            break  # these parts are from a new swarm that never stored a state
+        return head
 
     def read(self, sequence: int) -> Procedure[OpenedRecord]:
         (data,) = yield Get([layout.record_name(sequence)])
@@ -143,32 +205,89 @@ class Reader:
         ``is_early`` must be true for all records up to some point, and false for all later ones.
         Damaged records are skipped, so that earlier states can still be restored.
         """
-        found, low, high = None, head.oldest, head.sequence
-        while low <= high:
-            middle, record = (low + high) // 2, None
-            for sequence in range(middle, high + 1):
-                with suppress(DamagedBackup):
-                    record = (yield from self.read(sequence)).record
-                    break
-            if record is not None and is_early(record):
-                found, low = record, record.sequence + 1
+        found, is_listed = None, False
+        rest: Sequence[int] = range(head.oldest, head.sequence + 1)
+        while rest:
+            middle = len(rest) // 2
+            try:
+                record = (yield from self.read(rest[middle])).record
+            except DamagedBackup:
+                bad, low, high = rest[middle], rest[0], rest[-1]
+                if not is_listed:  # a long gap would otherwise cost a request for each record
+                    rest, is_listed = sorted((yield from self.sequences(low))), True
+                    rest = rest[bisect_left(rest, low) : bisect_right(rest, high)]
+                rest = [sequence for sequence in rest if sequence != bad]
+                continue
+            if is_early(record):
+                found, rest = record, rest[middle + 1 :]
             else:
-                high = middle - 1
+                rest = rest[:middle]
         return found
 
+    def earliest(self, head: Record) -> Procedure[int]:
+        """Return the number of the first record that has not expired.
+
+        That is usually ``head.oldest``. A writer whose store is full cannot announce an expiry, and
+        deletes the oldest records first. A history that lacks its first two is therefore shorter,
+        not damaged.
+        """
+        front = [layout.record_name(head.oldest + i) for i in (0, 1)]
+        if head.snapshot is None or (yield Get(front)) != [None, None]:
+            return head.oldest
+        listed = yield from self.sequences()
+        first = min((number for number in listed if number > head.oldest), default=inf)
+        if first == inf:
+            return head.oldest
+        snapshots = yield from self.snapshot_sequences()
+        floor = min((number for number in snapshots if number >= first), default=inf)
+        if floor > head.snapshot.sequence and first <= head.sequence:
+            return head.oldest
+        lost = yield from self.last_where(
+            head, lambda record: record.snapshot is None or record.snapshot.sequence < floor
+        )
+        return int(first) if lost is None else lost.sequence + 1
+
+    def earliest_now(self) -> Procedure[int]:
+        """Return :meth:`earliest` for the present head. This tells an expiry from damage."""
+        with suppress(DamagedBackup):
+            if (head := (yield from self.head())) is not None:
+                return (yield from self.earliest(head))
+        return 0
+
+    # -- states
+
     def load(self, record: Record) -> Procedure[State]:
-        """Download the state of a record that has one. Also raises ``Locked``."""
+        """Download the state of a record that has one. Also raises ``Locked`` and ``Expired``."""
+        try:
+            return (yield from self._load(record, self.on_progress))
+        except DamagedBackup:
+            if (yield from self.earliest_now()) <= record.sequence:
+                raise
+        raise Expired(
+            "the state expired while it was being downloaded",
+            hint="restore a later time, or give the running swarm a longer `keep`",
+        )
+
+    def _load(
+        self, record: Record, on_progress: Callable[[int, int, str], None]
+    ) -> Procedure[State]:
         assert record.snapshot is not None
         key = self._state_key((yield from self.read(record.sequence)))
-        bodies: list[records.Record] = []
+        parts = record.snapshot.names
+        segments = [layout.record_name(sequence) for sequence in record.segment_sequences()]
+        total, bodies = len(parts) + len(segments), list[records.Record]()
         yield from _each(
-            record.snapshot.names,
+            parts,
+            PART_BATCH,
             lambda name, data: bodies.extend(layout.decode_part(name, data, key)),
+            lambda done: on_progress(done, total, "objects"),
         )
         state = State(record, key, records.decode_snapshot(bodies, record.snapshot.name))
         yield from _each(
-            [layout.record_name(sequence) for sequence in record.segment_sequences()],
+            segments,
+            RECORD_BATCH,
             lambda name, data: state.extend(self._decode(name, data)),
+            lambda done: on_progress(len(parts) + done, total, "objects"),
         )
         state.check_reaches(record)
         return state
@@ -189,36 +308,77 @@ class Reader:
         return key
 
     def verify(self, head: Record) -> Procedure[int]:
-        """Rebuild every state that can be restored. Return the number of earlier records that were
-        left out because they need another unlock key."""
+        """Rebuild every state that can be restored, except for those that expire meanwhile. Return
+        the number of earlier records that were left out because they need another unlock key."""
         state: State | None = None
-        store, locked = Store(), 0
-        for start in range(head.oldest, head.sequence + 1, READ_BATCH):
-            sequences = range(start, min(start + READ_BATCH, head.sequence + 1))
-            names = [layout.record_name(sequence) for sequence in sequences]
-            for opened in map(self._decode, names, (yield Get(names))):
-                record = opened.record
-                if record.snapshot is None:
-                    continue
-                if state is not None and state.record.snapshot == record.snapshot:
-                    _apply(store, state.extend(opened))
-                    state.check_reaches(record)
-                    continue
-                assert head.snapshot is not None
-                try:
-                    self._state_key(opened)
-                except Locked:
-                    if record.snapshot.lock == head.snapshot.lock:
-                        raise
-                    locked += 1
-                    continue
-                state = yield from self.load(record)
-                store = state.replay()
+        store, locked, sequence = Store(), 0, head.oldest
+        while sequence <= head.sequence:
+            batch = range(sequence, min(sequence + RECORD_BATCH, head.sequence + 1))
+            names = [layout.record_name(number) for number in batch]
+            try:
+                for opened in map(self._decode, names, (yield Get(names))):
+                    self.on_progress(
+                        sequence - head.oldest, head.sequence + 1 - head.oldest, "records"
+                    )
+                    record = opened.record
+                    if state is not None and state.record.snapshot == record.snapshot:
+                        _apply(store, state.extend(opened))
+                        state.check_reaches(record)
+                    elif record.snapshot is not None:
+                        state, store = None, Store()  # to hold only one state in memory
+                        if self._has_earlier_lock(opened, head):
+                            locked += 1
+                        else:
+                            state = yield from self._load(record, lambda *progress: None)
+                            store = state.replay()
+                    sequence += 1
+            except DamagedBackup:
+                if (earliest := (yield from self.earliest_now())) <= sequence:
+                    raise
+                if earliest > head.sequence:
+                    raise Expired(
+                        "all states expired before they could be verified",
+                        hint="give the running swarm a longer `keep`",
+                    ) from None
+                state, sequence = None, earliest
         return locked
 
+    def _has_earlier_lock(self, opened: OpenedRecord, head: Record) -> bool:
+        """Return whether a state needs another unlock key than ours and the head's."""
+        assert opened.record.snapshot is not None and head.snapshot is not None
+        try:
+            self._state_key(opened)
+        except Locked:
+            if opened.record.snapshot.lock == head.snapshot.lock:
+                raise
+            return True
+        return False
 
-def _each(names: list[str], use: Callable[[str, bytes | None], object]) -> Procedure[None]:
-    for start in range(0, len(names), READ_BATCH):
-        batch = names[start : start + READ_BATCH]
+
+def _sequences(names: Iterable[str]) -> set[int]:
+    return set(filter(None, map(layout.sequence_of, names)))
+
+
+def _counts_down(names: Sequence[str], *, to: float) -> bool:
+    """Return whether a listing is sorted, and has every record from its first down to ``to``."""
+    first = 0
+    for count, sequence in enumerate(filter(None, map(layout.sequence_of, names)) if to else ()):
+        first = first or sequence
+        if sequence != first - count:
+            return False
+        if count >= ORDERED_NAMES and sequence <= to:
+            return True
+    return False
+
+
+def _each(
+    names: list[str],
+    batch_size: int,
+    use: Callable[[str, bytes | None], object],
+    on_progress: Callable[[int], None],
+) -> Procedure[None]:
+    for start in range(0, len(names), batch_size):
+        on_progress(start)
+        batch = names[start : start + batch_size]
         for name, data in zip(batch, (yield Get(batch)), strict=True):
             use(name, data)

@@ -1,9 +1,10 @@
 """Copies a manager's committed state to the backup location.
 
-A leader runs two procedures side by side, so that a large snapshot does not hold up new entries:
-:meth:`Writer.append_records` and :meth:`Writer.maintain`. A manager that has stopped cleanly runs
-:meth:`Writer.flush`. Each record is derived from the head that it follows. After a conflict or a
-failed request, the writer therefore only has to read the head again.
+A leader runs two procedures side by side, so that snapshots and listings do not hold up new
+entries: :meth:`Writer.append_records` and :meth:`Writer.maintain`. Their duties fail and back off
+separately (:mod:`.duties`). A manager that has stopped cleanly runs :meth:`Writer.flush`. Each
+record is derived from the head that it follows. After a conflict or a failed request, the writer
+therefore only has to read the head again.
 
 Only committed entries are written, so all managers of one owner write the same history. What a
 writer does about a head of another owner is decided in :meth:`Writer._check_owner`.
@@ -14,12 +15,13 @@ from __future__ import annotations
 import zlib
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from math import inf
 
 import attrs
 
-from pyswarm._util.backoff import backoff
-from pyswarm.backups import layout
+from pyswarm.backups import expiry, layout
+from pyswarm.backups.duties import Duties
 from pyswarm.backups.founding import (
     COPY_TOKEN_MARGIN_S,
     HEARTBEAT_S,
@@ -27,21 +29,33 @@ from pyswarm.backups.founding import (
     TOKEN_MARGIN_S,
     Restored,
     Silence,
+    check_conditional,
     create_exclusively,
 )
 from pyswarm.backups.layout import Codec, Record, StateKey, StoredSnapshot
 from pyswarm.backups.policy import BackupPolicy
 from pyswarm.backups.reader import Reader
-from pyswarm.backups.requests import ConfirmLeadership, Create, Delete, Get, List, Pause, Procedure
-from pyswarm.env import Entropy
+from pyswarm.backups.requests import (
+    RETRY_MAX_S,
+    BackupUnavailable,
+    ConfirmLeadership,
+    Create,
+    Get,
+    Procedure,
+    create,
+    delete,
+    retry,
+)
+from pyswarm.backups.uploads import SnapshotUpload
 from pyswarm.errors import AlreadyExists, FailedPrecondition, SwarmError, Unavailable
+from pyswarm.model.formats import STATED_FORMAT
 from pyswarm.model.replicas import has_stopped
 from pyswarm.node.checks import CHECKS_FORMAT
 from pyswarm.node.formation import has_data
 from pyswarm.node.leadership import is_superseded
 from pyswarm.node.manager import Manager
 from pyswarm.node.membership import manager_addresses
-from pyswarm.node.snapshots import LOG_BYTES_MAX, SnapshotTaker
+from pyswarm.node.snapshots import LOG_BYTES_MAX
 from pyswarm.raft import Entry, EntryKind, Snapshot, latest_configuration
 
 BUFFER_BYTES_MAX = 64 * 1024 * 1024
@@ -49,7 +63,14 @@ BUFFER_BYTES_MAX = 64 * 1024 * 1024
 dropped, and the backup continues with a snapshot."""
 ENTRY_OVERHEAD_BYTES = 200
 
-SEGMENT_BYTES_MAX = 2 * layout.PART_BYTES  # the size limit for the entries in one record
+SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX, SEGMENT_S = 128 * 1024, 2 * layout.PART_BYTES, 2.0
+"""The bounds of the size limit for the entries in one record. No heartbeat can overtake a record,
+so the limit follows what the link carries in ``SEGMENT_S``."""
+
+LARGE_RECORD_S, LARGE_RECORD_ATTEMPTS = 12.0, 3
+"""A record above ``SEGMENT_BYTES_MIN`` begins within ``SEGMENT_S`` of another, and is given up
+after this time, so that a heartbeat can follow within ``SILENCE_S``. A single entry that keeps
+failing in this way is uploaded as part of a snapshot."""
 
 SEGMENTS_MIN, REQUEST_COST_BYTES = 600, 32 * 1024
 """A snapshot is due once a restore would read this many records, and these requests would take
@@ -61,9 +82,19 @@ LIST_EVERY_S = 60.0
 The listing detects deleted objects. It also detects an outdated head after a long pause: another
 writer's record may have expired by then, so creating a record with its name would not conflict."""
 
-PRUNE_EVERY_S = 3600.0
-DELETE_BATCH = 1000  # the most that S3 deletes in one request
-RETRY_FIRST_S, RETRY_MAX_S = 0.1, 4.0
+LISTED_NAMES_MAX = 10_000  # for each LIST_EVERY_S; an unsorted store is listed less often
+
+PROBE_EVERY_S = 86_400.0
+EXPIRE_EVERY_MIN_S, EXPIRE_EVERY_MAX_S = 1.0, 3600.0
+MAINTENANCE_RETRY_MAX_S = 30.0  # these attempts cost many requests, or a part's upload
+
+STUCK_S = 5.0
+"""If no record can be written for this long, the store may be full. Expired objects are then
+deleted before a record has announced it."""
+
+SOLE_WRITER_S = 60.0
+"""After this long, the previous leader has finished its last upload or has given it up."""
+
 POLL_S = 0.02
 
 
@@ -83,10 +114,11 @@ class _Deposed(Unavailable):
 
 @attrs.frozen
 class _Upload:
-    """A snapshot at the location that no record refers to yet."""
+    """A snapshot that no record refers to yet."""
 
-    snapshot: StoredSnapshot
+    parts: SnapshotUpload
     term: int
+    time: float
     fingerprint: tuple[int, int] | None
     follows: StoredSnapshot | None  # the head's snapshot when this one was taken
 
@@ -135,7 +167,12 @@ class Writer:
         """The newest record that this writer may append to. Its sequence number is 0 if the
         location is empty."""
         self._is_head_known = False
-        self._listed_at = self._written_at = -inf
+        self._must_list = True  # whether the record after the head may have expired
+        self._written_at = -inf  # when the upload of this writer's last record began
+        self._stored_at = -inf  # when it ended, unless a later one has failed
+        self._last_write: Create | None = None
+        self._segment_bytes = 2 * SEGMENT_BYTES_MIN
+        self._large_failures = (0, 0)  # the index of an entry, and its failed uploads
         self._listed_sequence = 0  # the head at the last listing
         # A snapshot that cannot be restored, because one of its parts or a later record is missing.
         self._broken: StoredSnapshot | None = None
@@ -147,21 +184,10 @@ class Writer:
         self._upload: _Upload | None = None
         self._has_own_snapshot = False
         self._oldest = 1
-        self._complete_at = now()
-        self.errors: dict[str, SwarmError] = {}
-        """The error of each procedure whose last attempt has failed."""
-        self.failures: int = 0
-        self._failing_since = inf
-
-    @property
-    def failing_s(self) -> float:
-        """For how long there have been :attr:`errors`."""
-        return self._now() - self._failing_since if self.errors else 0.0
-
-    @property
-    def has_lasting_error(self) -> bool:
-        """Whether one of the :attr:`errors` needs an operator."""
-        return not all(isinstance(error, Unavailable) for error in self.errors.values())
+        self._expiry_floor = 0  # objects below it have expired, and are about to be deleted
+        self._temporary_files: list[str] = []
+        self._complete_at = self._began_at = now()
+        self.duties: Duties = Duties(now)
 
     @property
     def is_current(self) -> bool:
@@ -221,12 +247,13 @@ class Writer:
         return self._buffer[offset] if is_buffered else self._manager.replica.entry(index)
 
     def _entries_after(self, index: int) -> list[Entry]:
-        entries, size = [], 0
-        while index < self._collected and size < SEGMENT_BYTES_MAX:
-            if (entry := self._entry(index := index + 1)) is None:
+        entries: list[Entry] = []
+        size = 0
+        while index < self._collected and (entry := self._entry(index := index + 1)) is not None:
+            size += _size(entry)
+            if entries and size > self._segment_bytes:
                 break
             entries.append(entry)
-            size += _size(entry)
         return entries
 
     def _continues(self, record: Record | None = None) -> bool:
@@ -236,71 +263,68 @@ class Writer:
             return False
         has_next = record.index >= self._collected or self._entry(record.index + 1) is not None
         is_intact = record.snapshot != self._broken
+        if self._large_failures == (record.index + 1, LARGE_RECORD_ATTEMPTS):
+            return False
         return has_next and is_intact and record.snapshot.lock == self._state_key().lock
 
     # -- records
 
     def append_records(self) -> Procedure[None]:
         """Write new entries and heartbeats. Ends only by raising ``Superseded``."""
-        yield from self._repeat("records", self._append_when_due)
+        yield from self.duties.run({"records": self._append_when_due}, RETRY_MAX_S, (Superseded,))
 
-    def _append_when_due(self) -> Procedure[None]:
+    def _append_when_due(self) -> Procedure[float]:
         began = self._now()
         if not self._is_head_known:
             yield from self._read_head()
-        if began >= self._listed_at + LIST_EVERY_S and not (yield from self._check_objects()):
-            return
         self.collect()
+        collected = self._collected
         if self.is_current:
             self._complete_at = began
-        has_news = self._upload is not None or (self._continues() and not self.is_current)
+        has_news = self._finished_upload is not None or (self._continues() and not self.is_current)
         is_silent = self._head.owner == self._owner and began >= self._written_at + HEARTBEAT_S
-        if (has_news or is_silent) and not (yield from self._append(is_closed=False)):
-            return
+        if has_news or is_silent:
+            yield from self._append(is_closed=False)
+        if not self._is_head_known:
+            return 0.0
         if not self._continues():
-            yield Pause(POLL_S)  # wait for the snapshot to be uploaded
-        elif self._buffer_bytes < SEGMENT_BYTES_MAX:
-            wake_at = min(began + self._policy.interval, self._written_at + HEARTBEAT_S)
-            yield Pause(max(wake_at - self._now(), 0.0))
+            return POLL_S  # wait for the snapshot to be uploaded
+        self._drop_through(self._head.index)
+        if self._head.index < collected or self._buffer_bytes >= SEGMENT_BYTES_MAX:
+            return 0.0
+        return min(began + self._policy.interval, self._written_at + HEARTBEAT_S) - self._now()
 
     def _read_head(self) -> Procedure[None]:
         asked_at, known = self._now(), self.head
-        head = (yield from self._reader.head()) or Record()
+        is_recent = not self._must_list and asked_at < self._written_at + SILENCE_S
+        found = yield from self._reader.head(known.sequence if known else 0, is_recent=is_recent)
+        head = found or Record()
         self.head, self._is_head_known = None, False
+        is_emptied = known is not None and head.sequence < known.sequence
+        if known is not None and head.owner != self._owner and head != known:
+            self._upload = None  # a running owner removes the parts that it does not know
+        if is_emptied:
+            self._oldest, self._listed_sequence, self._expiry_floor = 1, 0, 0
+            self._upload = self._last_write = None
         yield from self._check_owner(head, asked_at)
         # Only wall clocks can measure a period without a writer. They may be wrong, so only a small
         # part of that period counts towards the backup's age.
         idle_s = self._manager.clock.at(self._now()) - head.time if head.time else 0.0
-        age = head.age + min(max(idle_s, 0.0), self._policy.keep / 10)
-        self.head, self._age_offset, self._is_head_known = head, age - self._now(), True
-        if known is not None and head.sequence < known.sequence:  # the location was emptied
-            self._upload, self._oldest, self._listed_sequence = None, 1, 0
+        offset = head.age + min(max(idle_s, 0.0), self._policy.keep / 10) - self._now()
+        is_same = known is not None and head.sequence - known.sequence in (0, 1)
+        self._age_offset = max(offset, self._age_offset) if is_same else offset
+        self.head, self._is_head_known = head, True
+        self._must_list = self._must_list and is_recent
+        if head.owner == self._owner and self._was_restored_from(head):
+            self._has_own_snapshot = True
+        if known is not None and is_emptied:
             self._on_missing(layout.record_name(known.sequence))
 
-    def _check_objects(self) -> Procedure[bool]:
-        """Make a snapshot due if the head's state lacks an object. Return False if the head has
-        changed instead."""
-        asked_at, head = self._now(), self._head
-        snapshot = head.snapshot if head.owner == self._owner else None
-        down_to = max(self._listed_sequence, snapshot.sequence) if snapshot else head.sequence
-        listed = yield from self._reader.sequences(down_to)
-        if max(listed, default=0) != head.sequence:
-            self._is_head_known = False
-            yield from self._read_head()
-            if self._head != head:  # otherwise the listing lags behind
-                return False
-        if (
-            snapshot is not None
-            and snapshot != self._broken
-            and (name := (yield from self._reader.first_missing(head, listed, down_to)))
-        ):
-            older = yield from self._reader.sequences(snapshot.sequence)
-            has_records = min(older, default=inf) <= snapshot.sequence
-            has_history = has_records and (yield from self._reader.has_snapshots())
-            self._broken, self._is_history_lost, self._upload = snapshot, not has_history, None
-            self._on_missing(name)
-        self._listed_at, self._listed_sequence = asked_at, head.sequence
-        return True
+    def _was_restored_from(self, head: Record) -> bool:
+        """Return whether this manager's state was downloaded from ``head``. Only a restore begins a
+        term with a change; a new leader begins it with an empty entry."""
+        entry = self._entry(head.index + 1)
+        return entry is not None and entry.term > head.term and entry.kind is EntryKind.NORMAL
 
     def _check_owner(self, head: Record, asked_at: float) -> Procedure[None]:
         """Raise an error unless this manager may write the record after ``head``."""
@@ -339,15 +363,44 @@ class Writer:
         entry = self._entry(head.fingerprint[0]) if head.fingerprint else None
         return entry is not None and _fingerprint(entry) != head.fingerprint
 
-    def _append(self, *, is_closed: bool) -> Procedure[bool]:
-        """Write the next record. Return False if another writer was first."""
-        manager, now, upload = self._manager, self._now(), self._upload
-        time = manager.clock.at(now)
-        record = self._with_snapshot(upload) if upload is not None else self._head
-        if record.owner != self._owner and record is self._head:
+    def _append(self, *, is_closed: bool) -> Procedure[None]:
+        """Write the next record, unless another writer is first."""
+        base = self._next_base()
+        if base.owner != self._owner:
             self._upload = None
-            return False
-        entries = self._entries_after(record.index) if self._continues(record) else []
+            return
+        entries = self._entries_after(base.index) if self._continues(base) else []
+        size = sum(map(_size, entries))
+        if size <= SEGMENT_BYTES_MIN:
+            yield from self._write(base, entries, is_closed)
+            return
+        if self._now() > self._stored_at + SEGMENT_S:
+            yield from self._write(base, [], is_closed)
+            if not self._is_head_known:
+                return
+            base = self._head
+        began = self._now()
+        try:
+            yield from self._write(base, entries, is_closed, LARGE_RECORD_S)
+        except BackupUnavailable:
+            self._segment_bytes = max(size // 4, SEGMENT_BYTES_MIN)
+            index, failures = self._large_failures
+            if len(entries) == 1:
+                self._large_failures = entries[0].index, failures * (index == entries[0].index) + 1
+            raise
+        carried = int(size * SEGMENT_S / max(self._now() - began, POLL_S))
+        self._segment_bytes = min(max(carried, SEGMENT_BYTES_MIN), SEGMENT_BYTES_MAX)
+
+    def _next_base(self) -> Record:
+        upload = self._finished_upload
+        return self._head if upload is None else self._with_snapshot(upload)
+
+    def _write(
+        self, record: Record, entries: list[Entry], is_closed: bool, limit_s: float = inf
+    ) -> Procedure[None]:
+        """Write the record after the head, with the state of ``record`` and these entries."""
+        manager, now, upload = self._manager, self._now(), self._finished_upload
+        time = manager.clock.at(now)
         is_takeover = self._head.owner not in ("", self._owner)
         token_floor = record.token_time + (TOKEN_MARGIN_S if is_takeover else 0.0)
         record = record.successor(
@@ -364,30 +417,41 @@ class Writer:
             sealed = self._codec.seal_entries(record.sequence, entries, self._state_key())
             record = _with_entries(record, entries)
         is_complete = record.index >= self._collected
+        has_complete_time = manager.store.swarm.format >= STATED_FORMAT
         record = attrs.evolve(
             record,
             time=time,
             format=manager.store.swarm.format,
+            complete_time=record.state_time if has_complete_time and not is_complete else None,
             is_closed=is_closed and is_complete,
             node_id=manager.config.identity.node_id if is_complete else record.node_id,
             has_data=has_data(manager.store) or (record.has_data and not is_complete),
         )
-        self._is_head_known = False  # until this write succeeds
-        name = layout.record_name(record.sequence)
-        if not (yield Create(name, self._codec.encode(record, self._key, sealed))):
-            return False
-        self.head, self._is_head_known, self._written_at = record, True, now
+        self._is_head_known, self._stored_at = False, -inf  # until this write succeeds
+        data = self._codec.encode(record, self._key, sealed)
+        request = Create(layout.record_name(record.sequence), data, limit_s)
+        if not (yield from create(request)):
+            return
+        # After a long silence, the name may have been free because another owner's record has
+        # expired. Only a listing shows that.
+        self._must_list |= self._now() >= self._written_at + SILENCE_S
+        self.head, self._is_head_known = record, not self._must_list
+        self._written_at, self._stored_at, self._last_write = now, self._now(), request
         if upload is self._upload:
             self._upload = None
         if is_complete:
             self._complete_at = now
         self._drop_through(record.index)
-        return True
+
+    @property
+    def _finished_upload(self) -> _Upload | None:
+        return self._upload if self._upload and self._upload.parts.stored else None
 
     def _with_snapshot(self, upload: _Upload) -> Record:
         """Return the head with its snapshot replaced by the uploaded one, unless that would lose
         entries."""
-        head, snapshot = self._head, upload.snapshot
+        head, snapshot = self._head, upload.parts.stored
+        assert snapshot is not None
         if head.snapshot is not None and head.snapshot.sequence > snapshot.sequence:
             return head
         if snapshot.sequence > head.sequence + 1:  # the location was emptied during the upload
@@ -404,6 +468,8 @@ class Writer:
                 segment_bytes=0,
                 index=snapshot.index,
                 term=upload.term,
+                time=upload.time,
+                complete_time=None,
                 fingerprint=upload.fingerprint,
             )
         if head.snapshot != upload.follows or head.snapshot.lock != snapshot.lock:
@@ -414,25 +480,41 @@ class Writer:
         )
         return attrs.evolve(head, snapshot=snapshot, segments=segments, segment_bytes=0)
 
-    # -- snapshots and retention
+    # -- maintenance
 
     def maintain(self) -> Procedure[None]:
-        """Upload snapshots and remove what has expired, forever."""
-        prune_at = -inf
+        """Upload snapshots, check the location, and remove what has expired, forever."""
+        steps = {
+            "probe": self._probe,
+            "leftovers": self._remove_leftovers,
+            "snapshots": self._snapshot_when_due,
+            "checks": self._check_when_due,
+            "expiry": self._expire,
+        }
+        yield from self.duties.run(steps, MAINTENANCE_RETRY_MAX_S)
 
-        def step() -> Procedure[None]:
-            nonlocal prune_at
-            if self.head is None or self._upload is not None:
-                yield Pause(POLL_S if "records" not in self.errors else 1.0)
-            elif self._is_snapshot_due():
-                yield from self._upload_snapshot()
-            elif self._now() >= prune_at:
-                yield from self._prune()
-                prune_at = self._now() + min(PRUNE_EVERY_S, self._policy.keep / 4)
-            else:
-                yield Pause(min(self._policy.interval, 1.0))
+    @property
+    def _own_head(self) -> Record | None:
+        """The head, if it is this owner's and has a state."""
+        head = self.head
+        return head if head and head.owner == self._owner and head.snapshot else None
 
-        yield from self._repeat("snapshots", step)
+    @property
+    def _idle_s(self) -> float:
+        """The pause of a duty that has nothing to do yet. It is shorter for a new writer."""
+        return max(min(self._policy.interval, self._now() - self._began_at, 1.0), POLL_S)
+
+    @property
+    def _expire_every_s(self) -> float:
+        return max(self._policy.keep / 4, EXPIRE_EVERY_MIN_S)
+
+    def _snapshot_when_due(self) -> Procedure[float]:
+        if self.head is None or self._finished_upload is not None:
+            return 1.0 if "records" in self.duties.errors else POLL_S
+        if self._upload is None and not self._is_snapshot_due():
+            return self._idle_s
+        yield from self._upload_part()
+        return 0.0
 
     def _is_snapshot_due(self) -> bool:
         head = self._head
@@ -444,47 +526,120 @@ class Writer:
             head.segment_bytes > max(LOG_BYTES_MAX, size)
             or count > max(SEGMENTS_MIN, size // REQUEST_COST_BYTES)
             # Without a newer snapshot, no record could expire.
-            or head.age > head.snapshot.age + self._policy.keep / 4
+            or head.age > head.snapshot.age + self._expire_every_s
         )
 
-    def _upload_snapshot(self) -> Procedure[None]:
+    def _upload_part(self) -> Procedure[None]:
+        """Upload the next part of the current snapshot, or the first part of a new one."""
         manager, head, key = self._manager, self._head, self._state_key()
         if manager.checks.has_no_majority:
+            self._upload = None
             raise FailedPrecondition("no snapshot is taken while the managers' states differ")
-        self.collect()
-        snapshot = manager.replica.snapshot_at(manager.replica.applied_index, ())
-        fingerprint = _fingerprint(self._entry(manager.store.version))
-        taker = SnapshotTaker(manager.store, snapshot.index)
-        while not taker.step():
-            yield Pause(0.0)
-        snapshot = attrs.evolve(snapshot, chunks=taker.chunks)
-        stored = yield from upload_snapshot(snapshot, head, key, self._codec.entropy)
-        self._upload = _Upload(stored, snapshot.term, fingerprint, head.snapshot)
-        self._has_own_snapshot = True
+        if (upload := self._upload) is None or upload.parts.key != key:
+            self.collect()
+            header = manager.replica.snapshot_at(manager.replica.applied_index, ())
+            upload = self._upload = _Upload(
+                SnapshotUpload(manager.store, header, head, key, self._codec.entropy),
+                header.term,
+                manager.clock.at(self._now()),
+                _fingerprint(self._entry(manager.store.version)),
+                head.snapshot,
+            )
+        yield from upload.parts.step()
+        self._has_own_snapshot |= upload.parts.stored is not None
 
-    def _prune(self) -> Procedure[None]:
-        head = self._head
-        cutoff = head.age - self._policy.keep
-        if cutoff > 0:
-            kept = yield from self._reader.last_where(head, lambda record: record.age <= cutoff)
-            self._oldest = max(self._oldest, kept.sequence if kept is not None else 1)
+    def _probe(self) -> Procedure[float]:
+        """Try what a restore needs, because a swarm that has its disks would not notice a store
+        that cannot do it."""
+        if (request := self._last_write) is None:
+            return self._idle_s
+        (data,) = yield Get([request.name])
+        if data is None:
+            raise BackupUnavailable("the backup's store has lost an object that it had accepted")
+        if data != request.data:
+            raise FailedPrecondition(
+                "the backup's store returns other contents than it was given",
+                hint="check for a cache or a proxy in between, or use another store",
+            )
+        yield from check_conditional(attrs.evolve(request, limit_s=inf))
+        if not (yield from self._reader.newest_sequence()):
+            raise BackupUnavailable("the backup's store does not list the objects that it has")
+        return PROBE_EVERY_S
+
+    def _check_when_due(self) -> Procedure[float]:
+        if (head := self._own_head) is None:
+            return self._idle_s
+        listed = yield from self._check_objects(head)
+        return LIST_EVERY_S * max(listed / LISTED_NAMES_MAX, 1.0)
+
+    def _check_objects(self, head: Record) -> Procedure[int]:
+        """Make a snapshot due if the state of ``head`` lacks an object, and have the head read
+        again if the listing contradicts it. Return the number of records that were listed."""
+        snapshot = head.snapshot
+        assert snapshot is not None
+        down_to = max(self._listed_sequence, snapshot.sequence)
+        listed = yield from self._reader.sequences(down_to)
+        newest = max(listed, default=0)
+        if newest < head.sequence and (yield Get([layout.record_name(head.sequence)])) == [None]:
+            self._is_head_known, self._must_list = False, True
+            return len(listed)
+        if newest > (self.head or head).sequence + 1:
+            self._must_list = True
+        if snapshot != self._broken and (
+            name := (yield from self._reader.first_missing(head, listed, down_to))
+        ):
+            older = yield from self._reader.sequences(snapshot.sequence)
+            has_records = min(older, default=inf) <= snapshot.sequence
+            has_history = has_records and (yield from self._reader.snapshot_sequences())
+            if self.head is not None and self.head.snapshot == snapshot:
+                self._broken, self._is_history_lost, self._upload = snapshot, not has_history, None
+                self._on_missing(name)
+        self._listed_sequence = head.sequence
+        return len(listed)
+
+    def _remove_leftovers(self) -> Procedure[float]:
+        """Delete the parts that earlier leaders have left unfinished. This is done once, as soon as
+        none of them can add a record: they lack the entries of this leader's term."""
+        head = self.head
+        if head is None or head.owner not in ("", self._owner):
+            return self._idle_s
+        if head.term != self._manager.replica.status().term:
+            if self._now() < self._began_at + SOLE_WRITER_S:
+                return self._idle_s
+            if not (yield ConfirmLeadership()):
+                return SOLE_WRITER_S
+        own = self._upload.parts.name if self._upload is not None else ""
+        yield from expiry.delete_unfinished(self._reader, head, own)
+        return inf
+
+    def _expire(self) -> Procedure[float]:
+        if (head := self._own_head) is None:
+            return self._idle_s
+        reader, pause = self._reader, min(self._expire_every_s, EXPIRE_EVERY_MAX_S)
+        if not self._expiry_floor:
+            cutoff = self._now() + self._age_offset - self._policy.keep
+            kept = yield from expiry.first_kept(reader, head, cutoff)
+            if kept is None or kept.snapshot is None or not self._follows(head):
+                return pause
+            self._oldest = max(self._oldest, kept.sequence)
+            self._expiry_floor = kept.snapshot.sequence
         # Objects are deleted only after a record has announced that they have expired.
-        while self.head is None or self.head.oldest < self._oldest:
-            yield Pause(min(self._policy.interval, 1.0))
-        if self.head.oldest == 1:
-            return
-        if (needed := (yield from self._reader.read(self.head.oldest)).record.snapshot) is None:
-            return
-        floor = needed.sequence
-        for folder, after in (layout.SNAPSHOTS, ""), (layout.LOG, layout.record_name(floor)):
-            while names := [
-                name
-                for name in (yield List(folder, DELETE_BATCH, after))
-                if (layout.sequence_of(name) or floor) < floor
-            ]:
-                yield Delete(names)
+        if head.oldest < self._oldest and not (
+            self.duties.failing_s("records") > STUCK_S and self._expiry_floor > head.oldest + 1
+        ):
+            if "records" in self.duties.errors and self._expiry_floor <= head.oldest + 1:
+                self._expiry_floor = 0  # more must expire before it can make room
+                return min(pause, MAINTENANCE_RETRY_MAX_S)
+            return self._idle_s
+        floor, self._expiry_floor = self._expiry_floor, 0
+        self._temporary_files = yield from expiry.delete_below(reader, floor, self._temporary_files)
+        return pause
 
-    # -- stopping, and failures
+    def _follows(self, earlier: Record) -> bool:
+        """Return whether the location still has the history of an earlier head."""
+        return self.head is not None and self.head.sequence >= earlier.sequence
+
+    # -- stopping
 
     def flush(self) -> Procedure[None]:
         """Write what the backup lacks, and close it if no other manager runs."""
@@ -492,70 +647,47 @@ class Writer:
         others = (node for node in self._manager.store.nodes() if node.id != own_id)
         is_last = all(has_stopped(node) for node in others if node.manager is not None)
         self.collect()
-        self._listed_sequence = 0
+        self._listed_sequence, self._is_head_known, is_checked = 0, False, False
         while True:
             try:
-                yield from self._read_head()
-                if not (yield from self._check_objects()):
-                    continue
+                if not self._is_head_known:
+                    yield from self._read_head()
             except _Deposed:
                 return
-            is_closed = is_last or self._head.is_closed
-            if self.is_current and self._head.is_closed == is_closed:
+            is_closed, before = is_last or self._head.is_closed, self._last_write
+            if not self.is_current or self._head.is_closed != is_closed:
+                while not self._continues() and self._finished_upload is None:
+                    yield from self._upload_part()
+                yield from self._append(is_closed=is_closed)
+                if self._last_write is before or not self.is_current:
+                    continue
+            if is_checked:
                 return
-            if not self._continues() and self._upload is None:
-                yield from self._upload_snapshot()
-            if (yield from self._append(is_closed=is_closed)) and self.is_current:
+            # The check comes last, so that a slow listing cannot cost the last writes.
+            is_checked = self._is_head_known = True
+            with suppress(BackupUnavailable):
+                yield from self._check_objects(self._head)
+            if self._is_head_known and self.is_current:
                 return
-
-    def _repeat(self, name: str, step: Callable[[], Procedure[None]]) -> Procedure[None]:
-        retries = 0
-        while True:
-            try:
-                yield from step()
-            except Superseded:
-                raise
-            except SwarmError as error:
-                if not self.errors:
-                    self._failing_since = self._now()
-                # Keep the earlier error if its type is the same, so that the reported message does
-                # not change with each retry.
-                if type(self.errors.get(name)) is not type(error):
-                    self.errors[name] = error.with_traceback(None)
-                self.failures += 1
-            else:
-                self.errors.pop(name, None)
-                retries = 0
-                continue
-            yield Pause(backoff(RETRY_FIRST_S, RETRY_MAX_S, retries))
-            retries += 1
-
-
-def upload_snapshot(
-    snapshot: Snapshot, head: Record, key: StateKey, entropy: Entropy
-) -> Procedure[StoredSnapshot]:
-    """Store a snapshot that includes all entries up to ``head``."""
-    name, parts = layout.snapshot_name(head.sequence + 1, entropy(8)), 0
-    for part, data in layout.encode_parts(name, snapshot, key, entropy):
-        if not (yield Create(part, data)) and (yield Get([part])) != [data]:
-            raise layout.damaged(part)
-        parts += 1
-    return StoredSnapshot(
-        name, parts, snapshot.size, snapshot.index, head.sequence + 1, head.age, key.lock
-    )
 
 
 def write_copy(restored: Restored, target: Reader) -> Procedure[None]:
     """Store a restored state as a closed backup at an empty location. Raises ``AlreadyExists``."""
     state, store, codec = restored.state, restored.store, target.codec
     in_use = AlreadyExists("the target location holds a backup already", hint="choose a new prefix")
-    if (yield from target.newest_sequence()):
+    if (yield from target.newest_sequence()) or (yield from target.snapshot_sequences()) - {1}:
         raise in_use
-    taker = SnapshotTaker(store, state.index)
-    while not taker.step():
-        yield Pause(0.0)
     configuration = latest_configuration(state.snapshot, state.entries)
-    snapshot = Snapshot(state.index, state.record.term, configuration, taker.chunks)
+    header = Snapshot(state.index, state.record.term, configuration)
+    upload = SnapshotUpload(store, header, Record(), state.key, codec.entropy)
+    try:
+        while upload.stored is None:
+            target.on_progress(len(upload.sent), 0, "objects")
+            yield from retry(upload.step)
+    except SwarmError:
+        with suppress(BackupUnavailable):
+            yield from delete(upload.sent)
+        raise
     record = attrs.evolve(
         state.record,
         sequence=1,
@@ -565,11 +697,12 @@ def write_copy(restored: Restored, target: Reader) -> Procedure[None]:
         token_time=restored.token_time + COPY_TOKEN_MARGIN_S,
         age=0.0,
         oldest=1,
-        snapshot=(yield from upload_snapshot(snapshot, Record(), state.key, codec.entropy)),
+        snapshot=upload.stored,
         segments=(),
         segment_bytes=0,
     )
     if not (yield from create_exclusively(codec, record, layout.backup_key(store.swarm))):
+        yield from delete(upload.sent)
         raise in_use
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+import time
 from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING
@@ -10,10 +11,12 @@ from typing import TYPE_CHECKING
 import click
 
 from pyswarm.cli.address import read_secrets
-from pyswarm.cli.output import JSON, print_line, print_result
+from pyswarm.cli.output import JSON, print_line, print_result, print_warning, wants_json
 
 if TYPE_CHECKING:
     from pyswarm.secretstore import UnlockKey
+
+PROGRESS_EVERY_S = 2.0
 
 SECRET_FILE = click.option(
     "--secret-file",
@@ -45,6 +48,18 @@ def _time(ctx: click.Context, param: click.Parameter, text: str | None) -> datet
         raise click.BadParameter(f"{text!r}: expected a time like 2027-01-05T09:30:00Z") from None
 
 
+class _Progress:
+    """Prints the progress of work that takes long on standard error, in lines that suit a log."""
+
+    def __init__(self) -> None:
+        self._due = time.monotonic() + PROGRESS_EVERY_S
+
+    def __call__(self, activity: str, done: int, total: int, unit: str) -> None:
+        if time.monotonic() >= self._due and not wants_json():
+            self._due = time.monotonic() + PROGRESS_EVERY_S
+            print_line(f"{activity}: {done}{f' of {total}' if total else ''} {unit}", err=True)
+
+
 @click.command()
 @click.argument("location")
 @click.option("--verify", is_flag=True, help="Read all of it, and rebuild every state.")
@@ -65,7 +80,9 @@ def backups(
     from pyswarm.sdk.backends.local.restoring import summarize
 
     secrets, key = backup_secrets(secret_file), _unlock_key(unlock_key)
-    found = trio.run(partial(summarize, location, secrets, key, verify=verify))
+    found = trio.run(
+        partial(summarize, location, secrets, key, verify=verify, progress=_Progress())
+    )
     earliest, latest = found.earliest.isoformat(), found.latest.isoformat()
     state = "stopped cleanly" if found.is_closed else "running, or not stopped cleanly"
     lines = [
@@ -120,9 +137,14 @@ def restore(
         click.Path(exists=True, file_okay=False).convert(source, ctx.command.params[0], ctx)
     secrets = backup_secrets(secret_file) if is_continuous(source) else None
     key = _unlock_key(unlock_key)
-    node_id = trio.run(restore_any, source, target, secrets, at, key, advertise_addr)
+    job = partial(restore_any, progress=_Progress())
+    done = trio.run(job, source, target, secrets, at, key, advertise_addr)
+    if done.warning:
+        print_warning(done.warning)
+    if done.time is not None:
+        print_line(f"Restored the state of {done.time.isoformat()}.")
     if is_location(target):
         print_line(f"{target}: a new backup; start replicas without state, with this as backup=")
         return
-    print_line(f"{target}: manager {node_id} of a new cluster; start it with Cluster.open")
+    print_line(f"{target}: manager {done.node_id} of a new cluster; start it with Cluster.open")
     print_line(f"or with `pyswarm daemon --state-dir {shlex.quote(target)}`")

@@ -6,11 +6,11 @@ from contextlib import suppress
 
 import trio
 
+from pyswarm._util.backoff import backoffs
 from pyswarm.backups.layout import Codec
-from pyswarm.backups.requests import BackupUnavailable
-from pyswarm.backups.writer import POLL_S, AwaitsSilence, Superseded, Writer, may_write, must_flush
+from pyswarm.backups.writer import POLL_S, Superseded, Writer, may_write, must_flush
 from pyswarm.env import system_entropy
-from pyswarm.errors import DeadlineExceeded, SwarmError
+from pyswarm.errors import SwarmError, Unavailable
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.node.inputs import AdvanceTokens, Supersede
 from pyswarm.node.manager import Manager
@@ -21,7 +21,6 @@ from pyswarm.runtime.object_store import BackupLocation
 FLUSH_TIMEOUT_S = 24.0
 """How long a stop waits for the backup: longer than a recovered swarm waits to take it over, and
 shorter than the 30 s that Kubernetes allows a process by default."""
-FLUSH_ATTEMPTS = 4
 FIRST_RECORD_S = 5.0
 """How long the start of a leader waits for its first record. A swarm that was replaced while it was
 down then refuses even its first write."""
@@ -44,16 +43,16 @@ class BackupStream:
     @property
     def failures(self) -> int:
         """The number of failed attempts since the node started."""
-        return self._failures + (self._writer.failures if self._writer is not None else 0)
+        return self._failures + (self._writer.duties.failures if self._writer is not None else 0)
 
     def progress(self) -> BackupProgress | None:
         """Return the state of the backup, or None unless this node writes it."""
         if (writer := self._writer) is None:
             return None
         lag_s, problem = writer.lag_s, ""
-        if writer.errors and (writer.failing_s > LATE_AFTER_S or writer.has_lasting_error):
-            error = next(iter(writer.errors.values()))
-            problem = "; ".join(filter(None, (error.message, error.hint)))
+        if errors := writer.duties.problems(LATE_AFTER_S):
+            texts = [*(error.message for error in errors), *(error.hint for error in errors)]
+            problem = "; ".join(dict.fromkeys(filter(None, texts)))
         elif lag_s > self.location.policy.interval + LATE_AFTER_S:
             problem = (
                 f"the backup at {self.location.policy.location} is falling behind; check the "
@@ -147,7 +146,8 @@ class BackupStream:
                 if manager.leadership is not None and not may_write(manager):
                     return
                 if (writer := self._writer) and (
-                    writer.errors or (writer.has_stored_state and writer.owed_token_time is None)
+                    writer.duties.errors
+                    or (writer.has_stored_state and writer.owed_token_time is None)
                 ):
                     return
                 await trio.sleep(POLL_S)
@@ -165,18 +165,16 @@ class BackupStream:
         if not must_flush(manager, has_led=self._last_writer is not None):
             return
         writer = self._last_writer or self._new_writer(manager)
-        problem: SwarmError = DeadlineExceeded(f"it took more than {FLUSH_TIMEOUT_S:g} s")
-        failures = 0
+        reason = late = f"it took more than {FLUSH_TIMEOUT_S:g} s"
         with trio.move_on_after(FLUSH_TIMEOUT_S):
-            while failures < FLUSH_ATTEMPTS:
+            for pause in backoffs(CHECK_EVERY_S / 4, 2 * CHECK_EVERY_S):
                 try:
                     await self.location.run(writer.flush())
                     return
-                except (AwaitsSilence, BackupUnavailable) as error:
-                    problem = error
-                    failures += isinstance(error, BackupUnavailable)
+                except Unavailable as error:
+                    reason = f"{late}; the last failure: {error.message}"
                 except SwarmError as error:
-                    problem = error
+                    reason = error.message
                     break
-                await trio.sleep(CHECK_EVERY_S)
-        node.observe("backup.not-flushed", "error", {"reason": problem.message})
+                await trio.sleep(pause)
+        node.observe("backup.not-flushed", "error", {"reason": reason})

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import errno
 import heapq
 import os
 import secrets
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import closing, suppress
-from datetime import timedelta
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import Any, Protocol, TypeVar
 
@@ -17,6 +18,8 @@ import trio
 from pyswarm.backups.layout import LOG
 from pyswarm.backups.policy import BackupPolicy
 from pyswarm.backups.requests import (
+    PAGE_NAMES,
+    BackupRefused,
     BackupUnavailable,
     ConfirmLeadership,
     Create,
@@ -26,28 +29,44 @@ from pyswarm.backups.requests import (
     Pause,
     Procedure,
     StoreRequest,
+    TimeLimits,
 )
-from pyswarm.errors import FailedPrecondition, InvalidArgument, shown
+from pyswarm.errors import InvalidArgument, shown
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.ioutil.paths import checked_path
 from pyswarm.ioutil.shared_secret import NEW_SECRET, derive_keys
 from pyswarm.runtime.backup import MANIFEST_FILE
+from pyswarm.runtime.cloud_store import CloudStore
 from pyswarm.storage.files import SystemFiles
 
 T = TypeVar("T")
 
-THREADS_MAX = 16  # requests in flight, including those that timed out but still block
-REQUEST_TIMEOUT_S = 60.0
-ERROR_CHARACTERS_MAX = 400
+THREADS_MAX = 16
+"""The downloads in flight, including those that timed out but still block. The other requests have
+as many threads of their own."""
+
+PIECE_BYTES = 64 * 1024  # reading a file reports its progress after this much
+
+_REFUSALS = (
+    *(errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOTDIR, errno.ENOTSUP),
+    *(errno.ENOSPC, errno.EDQUOT),
+)
 
 
 class ObjectStore(Protocol):
-    """The requests of :mod:`pyswarm.backups.requests` as blocking calls."""
+    """The requests of :mod:`pyswarm.backups.requests` as blocking calls. Their caller stops waiting
+    after ``limit_s`` without progress, and they should then end soon."""
 
-    def get(self, name: str) -> bytes | None: ...
-    def create(self, name: str, data: bytes) -> bool: ...
-    def list(self, folder: str, limit: int, after: str) -> Sequence[str]: ...
-    def delete(self, names: Sequence[str]) -> None: ...
+    def get(self, name: str, limit_s: float) -> Iterator[bytes]:
+        """Yield an object's pieces. Raises ``FileNotFoundError``."""
+
+    def create(self, name: str, data: bytes, limit_s: float) -> bool: ...
+    def list(self, folder: str, after: str, limit_s: float) -> Iterator[Sequence[str]]: ...
+    def delete(self, names: Sequence[str], limit_s: float) -> None: ...
+
+    def explain(self, error: BaseException | None) -> tuple[str, bool]:
+        """Return the cause of an error, or of a timeout for None, and whether it needs an
+        operator. The text stays the same for as long as the cause does."""
 
 
 class DirectoryStore:
@@ -57,13 +76,11 @@ class DirectoryStore:
         self._path, self._files = path, SystemFiles()
         self._log_inode: tuple[int, int] | None = None
 
-    def get(self, name: str) -> bytes | None:
-        try:
-            return (self._path / name).read_bytes()
-        except FileNotFoundError:
-            return None
+    def get(self, name: str, limit_s: float) -> Iterator[bytes]:
+        with (self._path / name).open("rb", buffering=0) as file:
+            yield from iter(partial(file.read, PIECE_BYTES), b"")
 
-    def create(self, name: str, data: bytes) -> bool:
+    def create(self, name: str, data: bytes, limit_s: float) -> bool:
         files, path = self._files, self._path / name
         temporary = path.with_name(f"tmp-{secrets.token_hex(8)}")
         files.make_directory(path.parent)
@@ -80,7 +97,7 @@ class DirectoryStore:
         except FileExistsError:
             return False
         finally:
-            temporary.unlink()
+            temporary.unlink(missing_ok=True)
         files.sync_directory(path.parent)
         return True
 
@@ -92,82 +109,25 @@ class DirectoryStore:
         if known not in (None, self._log_inode):
             raise OSError("the directory was replaced while it was in use")
 
-    def list(self, folder: str, limit: int, after: str) -> Sequence[str]:
+    def list(self, folder: str, after: str, limit_s: float) -> Iterator[Sequence[str]]:
         try:
-            names = [f"{folder}/{name}" for name in os.listdir(self._path / folder)]
+            names = os.listdir(self._path / folder)
         except FileNotFoundError:
-            return []
-        return heapq.nsmallest(limit, (name for name in names if name > after))
+            return
+        if after := after.partition("/")[2]:
+            names = [name for name in names if name > after]
+        heapq.heapify(names)  # sorting a week of records would block other threads for 0.3 s
+        while names:
+            yield [f"{folder}/{heapq.heappop(names)}" for _ in range(min(len(names), PAGE_NAMES))]
 
-    def delete(self, names: Sequence[str]) -> None:
+    def delete(self, names: Sequence[str], limit_s: float) -> None:
         for name in names:
             (self._path / name).unlink(missing_ok=True)
 
-
-class CloudStore:
-    """Objects in S3, GCS or Azure."""
-
-    def __init__(self, policy: BackupPolicy) -> None:
-        try:
-            import obstore.exceptions
-            import obstore.store
-        except ImportError:
-            raise FailedPrecondition(
-                f"a backup at {policy.location} needs the package obstore",
-                hint="install the extra `backup`, or: pip install obstore",
-            ) from None
-        self._exists = obstore.exceptions.AlreadyExistsError
-        # The procedures retry by themselves, and report the failure meanwhile.
-        retries = {"max_retries": 2, "retry_timeout": timedelta(seconds=5)}
-        options: dict[str, Any] = {"retry_config": retries, **policy.options}
-        variables = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
-        is_s3 = policy.location.startswith("s3:")
-        endpoints = (options.get("endpoint"), *map(os.environ.get, variables if is_s3 else ()))
-        endpoint = next((str(given) for given in endpoints if given is not None), "https://")
-        if not endpoint.startswith(("http://", "https://")):  # obstore would panic
-            raise InvalidArgument("the backup's endpoint must begin with http:// or https://")
-        if endpoint.startswith("http://"):
-            options["client_options"] = {"allow_http": True, **options.get("client_options", {})}
-        try:
-            self._store: Any = obstore.store.from_url(policy.location, **options)
-        except (obstore.exceptions.BaseError, TypeError, ValueError) as error:
-            # obstore names this cause only in the debugging dump that `_cause` removes.
-            if "No CA certificates" in str(error):
-                raise FailedPrecondition(
-                    "this host has no CA certificates, which the client for the backup at "
-                    f"{policy.location} needs even for an http:// endpoint",
-                    hint="install the package ca-certificates, or set SSL_CERT_FILE",
-                ) from None
-            raise InvalidArgument(
-                f"the location {policy.location} or its options are invalid: {_cause(error)}"
-            ) from None
-
-    def get(self, name: str) -> bytes | None:
-        try:
-            return bytes(self._store.get(name).bytes())
-        except FileNotFoundError:
-            return None
-
-    def create(self, name: str, data: bytes) -> bool:
-        try:
-            self._store.put(name, data, mode="create", use_multipart=False)
-        except self._exists:
-            return False
-        return True
-
-    def list(self, folder: str, limit: int, after: str) -> Sequence[str]:
-        pages = self._store.list(folder, offset=after or None, chunk_size=limit)
-        return [item["path"] for item in next(iter(pages), ())]
-
-    def delete(self, names: Sequence[str]) -> None:
-        with suppress(FileNotFoundError):
-            self._store.delete(list(names))
-
-
-def _cause(error: BaseException) -> str:
-    """Return an error's message without the debugging dump that obstore appends."""
-    text = str(error).partition("Debug source")[0]
-    return " ".join(text.split())[:ERROR_CHARACTERS_MAX] or type(error).__name__
+    def explain(self, error: BaseException | None) -> tuple[str, bool]:
+        if isinstance(error, OSError) and error.strerror:
+            return error.strerror, error.errno in _REFUSALS
+        return str(error or ""), False
 
 
 def as_policy(value: object, secret: str | Sequence[str] | None = None) -> BackupPolicy:
@@ -208,7 +168,9 @@ class BackupLocation:
             else DirectoryStore(Path(policy.directory))
         )
         self.requests: int = 0
+        self._limits = TimeLimits()
         self._threads = trio.CapacityLimiter(THREADS_MAX)
+        self._download_threads = trio.CapacityLimiter(THREADS_MAX)
 
     async def run(
         self, procedure: Procedure[T], confirm: Callable[[], Awaitable[bool]] | None = None
@@ -235,49 +197,110 @@ class BackupLocation:
                         error = failure
 
     async def _perform(self, request: StoreRequest) -> Any:
-        match request:
-            case Create(name, data):
-                return await self._call(self.store.create, name, data)
-            case List(folder, limit, after):
-                return await self._call(self.store.list, folder, limit, after)
-            case Delete(names):
-                return await self._call(self.store.delete, names)
-            case Get(names):
-                return await self._get(names)
+        store, limit_s = self.store, self._limits.seconds(request)
+        result: Any = None
+        with (watch := _Watchdog(limit_s)).scope:
+            match request:
+                case Create(name, data):
+                    result = await self._call(request, partial(store.create, name, data, limit_s))
+                case List():
+                    result = await self._call(request, partial(self._list, request, watch))
+                case Delete(names):
+                    await self._call(request, partial(store.delete, names, limit_s))
+                case Get():
+                    result = await self._get(request, watch)
+        self._limits.note_wait(request, watch.longest_wait_s())
+        if watch.scope.cancelled_caught:
+            raise self._failure(request, None)
+        return result
 
-    async def _get(self, names: Sequence[str]) -> list[bytes | None]:
+    def _list(self, request: List, watch: _Watchdog) -> list[str]:
+        names: list[str] = []
+        for number, page in enumerate(
+            self.store.list(request.folder, request.after, watch.limit_s)
+        ):
+            watch.report_progress()
+            self.requests += bool(number)
+            names += page
+            if request.is_enough(names):
+                break
+        return names
+
+    def _download(self, name: str, watch: _Watchdog) -> bytes | None:
+        pieces = []
+        try:
+            for piece in self.store.get(name, watch.limit_s):
+                watch.report_progress()
+                pieces.append(piece)
+        except FileNotFoundError:
+            watch.report_progress()
+            return None
+        return b"".join(pieces)
+
+    async def _get(self, request: Get, watch: _Watchdog) -> list[bytes | None]:
+        """Download the objects. They share one link, so the progress of any counts for all. Those
+        that fail are requested again for as long as others succeed."""
         found: dict[str, bytes | None] = {}
         failures: list[BackupUnavailable] = []
 
         async def get(name: str) -> None:
             try:
-                found[name] = await self._call(self.store.get, name)
+                found[name] = await self._call(request, partial(self._download, name, watch))
             except BackupUnavailable as failure:
                 failures.append(failure)
-                nursery.cancel_scope.cancel()
 
-        with plain_errors():
-            async with trio.open_nursery() as nursery:
-                for name in names:
-                    nursery.start_soon(get, name)
-        if failures:
-            raise failures[0]
-        return [found[name] for name in names]
+        while missing := [name for name in request.names if name not in found]:
+            failures.clear()
+            with plain_errors():
+                async with trio.open_nursery() as nursery:
+                    for name in missing:
+                        nursery.start_soon(get, name)
+            if len(failures) == len(missing):
+                raise failures[0]
+        return [found[name] for name in request.names]
 
-    async def _call(self, function: Callable[..., T], *args: object) -> T:
+    async def _call(self, request: StoreRequest, function: Callable[[], T]) -> T:
         self.requests += 1
-        cause = f"no answer within {REQUEST_TIMEOUT_S:g} s"
-        with trio.move_on_after(REQUEST_TIMEOUT_S):
-            try:
-                return await trio.to_thread.run_sync(
-                    function, *args, abandon_on_cancel=True, limiter=self._threads
-                )
-            except BaseException as error:
-                # obstore raises its own classes and built-in ones, and panics for some bad URLs.
-                if not isinstance(error, Exception) and type(error).__name__ != "PanicException":
-                    raise
-                cause = _cause(error)
-        raise BackupUnavailable(
-            f"the backup at {self.policy.location} cannot be reached: {cause}",
-            hint="check that the bucket or directory exists, and the endpoint and credentials",
+        threads = self._download_threads if isinstance(request, Get) else self._threads
+        try:
+            return await trio.to_thread.run_sync(function, abandon_on_cancel=True, limiter=threads)
+        except BaseException as error:
+            # obstore raises its own classes and built-in ones, and panics for some bad URLs.
+            if not isinstance(error, Exception) and type(error).__name__ != "PanicException":
+                raise
+            failure = self._failure(request, error)
+        raise failure
+
+    def _failure(self, request: StoreRequest, error: BaseException | None) -> BackupUnavailable:
+        cause, is_refusal = self.store.explain(error)
+        if error is None:
+            cause = "; ".join(filter(None, ("a request has timed out", cause)))
+        action = {Get: "reading", Create: "writing", List: "listing", Delete: "deleting"}
+        return (BackupRefused if is_refusal else BackupUnavailable)(
+            f"the backup at {self.policy.location} cannot be reached for "
+            f"{action[type(request)]}: {cause}",
+            hint="check that the bucket or directory exists and has room, and the endpoint and "
+            "credentials",
         )
+
+
+class _Watchdog:
+    """Cancels a request that makes no progress for ``limit_s``."""
+
+    def __init__(self, limit_s: float) -> None:
+        self.limit_s = limit_s
+        self._token = trio.lowlevel.current_trio_token()
+        self._progress_at, self._longest_s = trio.current_time(), 0.0
+        self.scope: trio.CancelScope = trio.CancelScope(deadline=self._progress_at + limit_s)
+
+    def report_progress(self) -> None:
+        """Extend the deadline. It is called in a request's thread, and ends an abandoned one."""
+        trio.from_thread.check_cancelled()
+        self._token.run_sync_soon(self._extend, idempotent=True)
+
+    def longest_wait_s(self) -> float:
+        return max(self._longest_s, trio.current_time() - self._progress_at)
+
+    def _extend(self) -> None:
+        self._longest_s, self._progress_at = self.longest_wait_s(), trio.current_time()
+        self.scope.deadline = self._progress_at + self.limit_s

@@ -309,6 +309,8 @@ async def test_damage_is_an_error_and_never_an_older_or_empty_state(tmp_path, fa
 @pytest.mark.parametrize("folder", ["", "log", "snapshots"])
 @pytest.mark.parametrize("end", ["stop", "crash"])
 async def test_the_leader_replaces_a_deleted_backup(tmp_path, monkeypatch, caplog, folder, end):
+    if end == "crash":
+        monkeypatch.setattr(writer, "LIST_EVERY_S", 0.05)
     async with node(tmp_path, "first") as cluster:
         await cluster.configs.create("before", b"x")
         await backed_up(cluster)
@@ -316,7 +318,6 @@ async def test_the_leader_replaces_a_deleted_backup(tmp_path, monkeypatch, caplo
         await cluster.configs.create("after", b"x")
         await backed_up(cluster)
         if end == "crash":
-            monkeypatch.setattr(writer, "LIST_EVERY_S", 0.05)
             await until(lambda: "uploading the state again" in caplog.text)
             await backed_up(cluster)
             await cluster.crash()
@@ -411,6 +412,7 @@ async def test_with_autolock_a_restore_needs_the_current_unlock_key(tmp_path):
 async def test_a_failing_store_delays_no_write_and_is_caught_up_later(tmp_path, monkeypatch):
     monkeypatch.setattr(writer, "BUFFER_BYTES_MAX", 2000)
     monkeypatch.setattr(writer, "RETRY_MAX_S", 0.1)
+    monkeypatch.setattr(writer, "MAINTENANCE_RETRY_MAX_S", 0.1)
     monkeypatch.setattr(backup_stream, "LATE_AFTER_S", 0.0)
     location = tmp_path / "backup"
     async with node(tmp_path, "first") as cluster:

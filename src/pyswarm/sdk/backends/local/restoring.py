@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from functools import partial
@@ -12,17 +12,19 @@ from pathlib import Path
 import attrs
 import trio
 
-from pyswarm.backups import founding, layout
+from pyswarm.backups import history, layout
 from pyswarm.backups.founding import Restored
-from pyswarm.backups.layout import Record
-from pyswarm.backups.policy import BackupPolicy
+from pyswarm.backups.policy import BackupPolicy, check_not_mangled
 from pyswarm.backups.reader import Reader
+from pyswarm.backups.requests import retrying
 from pyswarm.backups.writer import write_copy
 from pyswarm.env import Rng, system_entropy
-from pyswarm.errors import InvalidArgument, NotFound, shown
+from pyswarm.errors import InvalidArgument, shown
 from pyswarm.ioutil.addresses import is_ip, split
+from pyswarm.ioutil.observe import log_event
 from pyswarm.model import NodeDescription
 from pyswarm.model.strings import trimmed
+from pyswarm.runtime.backup import MANIFEST_FILE, read_manifest
 from pyswarm.runtime.backup_restore import new_reader
 from pyswarm.runtime.location import issue_credentials
 from pyswarm.runtime.node_disk import open_disk
@@ -33,6 +35,19 @@ from pyswarm.secretstore import UnlockKey
 from pyswarm.storage.staging import new_path, staged_directory
 
 Place = BackupPolicy | str | os.PathLike[str]
+Progress = Callable[[str, int, int, str], None]
+"""Is told an activity, how much of it is done, the total or else 0, and their unit."""
+
+
+@attrs.frozen
+class Restoration:
+    """The outcome of a restore."""
+
+    node_id: str
+    """The id of the restored manager, or "" for a backup location."""
+    time: datetime | None
+    warning: str = ""
+    """Why the state may not be the one that was asked for."""
 
 
 def restore(
@@ -43,7 +58,7 @@ def restore(
     at: datetime | None = None,
     unlock_key: str | None = None,
     advertise_addr: str | None = None,
-) -> None:
+) -> datetime | None:
     """Restore a backup to a new state directory, or to a new backup location. This call blocks.
 
     ``source`` is the location of a continuous backup, or a directory that ``cluster.backup()``
@@ -54,6 +69,9 @@ def restore(
     ``advertise_addr`` or else the former address. A URL or a ``BackupPolicy`` becomes a backup
     location, from which replicas without state start. The source is never changed.
 
+    Returns the time of the restored state, or None for a plain copy of a state directory. If the
+    backup lacks the state at ``at``, the one before it is restored and ``backup.gap`` is logged.
+
     Raises ``AlreadyExists`` for a target that is in use, ``NotFound`` if there is no state for that
     time, ``WrongSecret``, ``Locked``, ``Unavailable``, and ``DamagedBackup`` or ``NotABackup`` for
     a source that cannot be restored.
@@ -61,11 +79,14 @@ def restore(
     job = partial(
         restore_any, source, target, secret, at, resuming(unlock_key).unlock_key, advertise_addr
     )
-    if not trio.lowlevel.in_trio_run():
-        trio.run(job)
-        return
-    with ThreadPoolExecutor(1) as thread:
-        thread.submit(trio.run, job).result()
+    if trio.lowlevel.in_trio_run():
+        with ThreadPoolExecutor(1) as thread:
+            done = thread.submit(trio.run, job).result()
+    else:
+        done = trio.run(job)
+    if done.warning:
+        log_event(done.node_id, "backup.gap", "warning", {"reason": done.warning})
+    return done.time
 
 
 def is_location(place: Place) -> bool:
@@ -87,10 +108,15 @@ async def restore_any(
     at: datetime | None,
     unlock_key: UnlockKey | None,
     advertise_addr: str | None,
-) -> str:
-    """Do the work of :func:`restore`. Return the manager's node id, or "" for a backup location."""
+    *,
+    progress: Progress = lambda *_: None,
+) -> Restoration:
+    """Do the work of :func:`restore`."""
     if not all(isinstance(place, BackupPolicy | str | os.PathLike) for place in (source, target)):
         raise InvalidArgument("the source and the target must each be a URL, a path or a policy")
+    for place in source, target:
+        if not isinstance(place, BackupPolicy) and not is_location(place):
+            check_not_mangled(os.fspath(place))
     if not is_continuous(source):
         assert not isinstance(source, BackupPolicy)
         backup.check_source(Path(source))
@@ -99,23 +125,39 @@ async def restore_any(
                 f"{os.fspath(source)} holds a single state, which can only become a directory",
                 hint="earlier times and new backup locations need a continuous backup",
             )
-        return await backup.restore(
+        node_id = await backup.restore(
             Path(source), Path(target), unlock_key=unlock_key, advertise_addr=advertise_addr
         )
+        return Restoration(node_id, _taken_at(Path(source)))
+    if at is not None and (not isinstance(at, datetime) or at.utcoffset() is None):
+        raise InvalidArgument(f"at must be a datetime with a time zone, not {shown(at)}")
     location = BackupLocation(as_policy(source, secret))
+    reader = new_reader(location, unlock_key)
+    reader.on_progress = partial(progress, "Downloading")
     if not isinstance(target, BackupPolicy) and not is_location(target):
         state_dir = new_path(target, "state_dir")
         _check_outside(location, state_dir)
-        return await _write_directory(
-            await _download(location, at, unlock_key), state_dir, trimmed(advertise_addr)
-        )
+        restored, warning = await _download(location, reader, at)
+        node_id = await _write_directory(restored, state_dir, trimmed(advertise_addr))
+        return Restoration(node_id, _datetime(restored.state.record.state_time), warning)
     if advertise_addr is not None:
         raise InvalidArgument("advertise_addr applies only to a state directory")
     copy = BackupLocation(as_policy(target, location.policy.secret))
     if copy.policy.directory is not None:
         _check_outside(location, Path(copy.policy.directory))
-    await copy.run(write_copy(await _download(location, at, unlock_key), new_reader(copy, None)))
-    return ""
+    restored, warning = await _download(location, reader, at)
+    target_reader = new_reader(copy, None)
+    target_reader.on_progress = partial(progress, "Uploading")
+    await copy.run(retrying(write_copy(restored, target_reader)))
+    return Restoration("", _datetime(restored.state.record.state_time), warning)
+
+
+def _taken_at(source: Path) -> datetime | None:
+    return _datetime(read_manifest(source).taken_at) if (source / MANIFEST_FILE).exists() else None
+
+
+def _datetime(time: float) -> datetime:
+    return datetime.fromtimestamp(time, UTC)
 
 
 def _check_outside(source: BackupLocation, target: Path) -> None:
@@ -126,36 +168,16 @@ def _check_outside(source: BackupLocation, target: Path) -> None:
         )
 
 
-async def _head(location: BackupLocation, reader: Reader) -> Record:
-    head = await location.run(reader.head())
-    if head is None:
-        await location.run(reader.check_empty())
-    if head is None or head.snapshot is None:
-        raise NotFound(f"there is no backup at {location.policy.location}")
-    return head
-
-
 async def _download(
-    location: BackupLocation, at: datetime | None, unlock_key: UnlockKey | None
-) -> Restored:
-    if at is not None and (not isinstance(at, datetime) or at.utcoffset() is None):
-        raise InvalidArgument(f"at must be a datetime with a time zone, not {shown(at)}")
-    reader = new_reader(location, unlock_key)
-    if at is None:
-        record = head = await _head(location, reader)
-    else:
-        intact = await location.run(reader.newest_intact())
-        head = intact or await _head(location, reader)
-        # A datetime is rounded to microseconds.
-        time = at.timestamp() + 1e-6
-        found = await location.run(reader.last_where(head, lambda record: record.time <= time))
-        if found is None or found.snapshot is None:
-            raise NotFound(
-                f"the backup has no state as early as {at.isoformat()}",
-                hint="`pyswarm backups` shows the times that can be restored",
-            )
-        record = found
-    return await location.run(founding.restored(reader, record, head))
+    location: BackupLocation, reader: Reader, at: datetime | None
+) -> tuple[Restored, str]:
+    """Return the state at a time, and a warning if it may not be exactly that."""
+    # A datetime is rounded to microseconds.
+    time = None if at is None else at.timestamp() + 1e-6
+    found = await location.run(retrying(history.restore_at(reader, location.policy.location, time)))
+    state_time = _datetime(found.restored.state.record.state_time).isoformat()
+    warning = found.gap and f"{found.gap}, so writes after {state_time} may be missing"
+    return found.restored, warning
 
 
 async def _write_directory(restored: Restored, state_dir: Path, wanted_addr: str | None) -> str:
@@ -166,6 +188,7 @@ async def _write_directory(restored: Restored, state_dir: Path, wanted_addr: str
     if wanted_addr and wanted_addr != addr:
         addr = backup.restored_address(wanted_addr, has_certificate=has_certificate)
     record, log = restored.as_sole_manager(addr, Rng(int.from_bytes(system_entropy(16))))
+    restored.release_store()
     with staged_directory(state_dir, "the state directory") as staged:
         unlock_key = UnlockKey(swarm.unlock_key) if swarm.unlock_key else None
         disk, _ = open_disk(staged, unlock_key=unlock_key)
@@ -198,22 +221,26 @@ class BackupSummary:
 
 
 async def summarize(
-    source: Place, secret: str | Sequence[str] | None, unlock_key: UnlockKey | None, *, verify: bool
+    source: Place,
+    secret: str | Sequence[str] | None,
+    unlock_key: UnlockKey | None,
+    *,
+    verify: bool,
+    progress: Progress = lambda *_: None,
 ) -> BackupSummary:
     """Describe a continuous backup. With ``verify``, rebuild every state in it first."""
     location = BackupLocation(as_policy(source, secret))
     reader = new_reader(location, unlock_key)
-    head = await _head(location, reader)
+    reader.on_progress = partial(progress, "Verifying")
+    first, head = await location.run(retrying(history.span(reader, location.policy.location)))
     assert head.snapshot is not None
-    stateless = await location.run(reader.last_where(head, lambda record: not record.snapshot))
-    first = await location.run(reader.read(stateless.sequence + 1 if stateless else head.oldest))
     return BackupSummary(
         swarm_id=head.swarm_id,
-        earliest=datetime.fromtimestamp(first.record.time, UTC),
-        latest=datetime.fromtimestamp(head.time, UTC),
+        earliest=_datetime(first.time),
+        latest=_datetime(head.time),
         version=head.index,
         is_closed=head.is_closed,
         is_locked=bool(head.snapshot.lock),
         records=head.sequence - head.oldest + 1,
-        unchecked=await location.run(reader.verify(head)) if verify else None,
+        unchecked=await location.run(retrying(reader.verify(head))) if verify else None,
     )
