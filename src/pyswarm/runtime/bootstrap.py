@@ -70,7 +70,12 @@ from pyswarm.runtime.location import (
 from pyswarm.runtime.network import DefaultNetwork, Network
 from pyswarm.runtime.node_disk import Disk, RecoveredState, open_disk
 from pyswarm.runtime.object_store import BackupLocation, as_policy
-from pyswarm.runtime.recovery import ReopenOptions, check_not_backup, make_new_cluster
+from pyswarm.runtime.recovery import (
+    ReopenOptions,
+    check_not_backup,
+    is_newly_restored,
+    make_new_cluster,
+)
 from pyswarm.runtime.tls import TlsNetwork
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.filters import as_filter
@@ -392,10 +397,11 @@ async def restore_swarm(
             is_forming=is_forming,
             availability=settings.availability,
         )
+        restored.release_store()
         location.use_credentials(disk, await first_credentials(location, swarm, record.identity))
         await disk.install(record, log)
         source = restored.state.record
-        settings.observe("backup.restored", "warning", version=source.index, time=source.time)
+        settings.observe("backup.restored", "warning", version=source.index, time=source.state_time)
         return await _rebuild_node(settings, disk, RecoveredState(record, log), location)
 
 
@@ -738,6 +744,9 @@ def _preferred_address(settings: Settings, record: NodeRecord) -> str:
 async def _rebuild_node(
     settings: Settings, disk: Disk, recovered: RecoveredState, location: Location
 ) -> PreparedNode:
+    assert recovered.record is not None
+    if location.addr != recovered.record.addr and is_newly_restored(recovered):
+        recovered = await make_new_cluster(disk, recovered, location.addr)
     record = recovered.record
     assert record is not None
     if _has_fixed_address(settings, record):

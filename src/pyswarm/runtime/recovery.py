@@ -20,7 +20,7 @@ from pyswarm.ioutil.clock import loop_entropy
 from pyswarm.node import RecoveredLog
 from pyswarm.node.machine import NOT_A_MANAGER
 from pyswarm.node.membership import member_context
-from pyswarm.raft import force_new_cluster, new_epoch
+from pyswarm.raft import force_new_cluster, latest_configuration, new_epoch
 from pyswarm.runtime.backup import MANIFEST_FILE
 from pyswarm.runtime.node_disk import Disk, RecoveredState
 from pyswarm.secretstore import UnlockKey
@@ -59,6 +59,16 @@ def check_not_backup(state_dir: object) -> None:
             f"{os.fspath(state_dir)} is a backup",
             hint="`pyswarm restore` converts it to a state directory",
         )
+
+
+def is_newly_restored(recovered: RecoveredState) -> bool:
+    """Return whether a disk is the only manager of a new epoch, and has never led it. No node
+    depends on its address yet."""
+    log = recovered.log
+    if log is None or not log.hard_state.epoch or log.hard_state.vote is not None:
+        return False
+    members = latest_configuration(log.snapshot, log.entries).members
+    return [member.id for member in members] == [log.member_id]
 
 
 async def make_new_cluster(
