@@ -14,6 +14,7 @@ RING_1 = {
     *("dispatch", "agent", "network", "docker.api", "compose"),
 }
 PURE = RING_0 | RING_1 | {"node", "backups", "invariants", "sim"}  # rings 0-2
+CLOUD = ("obstore", "botocore", "google")  # the backup's client, and the readers of credentials
 IO = VOCABULARY | (PURE - {"sim"}) | {"ioutil", "version", "trio", "msgpack"}  # for all I/O code
 FACADE = IO | {"runtime", "sdk"}  # for code that is built on the SDK
 
@@ -71,7 +72,7 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "docker.registry": IO | {"h11"},
     "dataplane": IO | {"cryptography", "dnslib", "pyroute2"},
     "executors": IO | {"runner", "dataplane", "docker.client", "storage"},
-    "runtime": IO | {"dataplane", "executors", "storage", "cryptography", "obstore"},
+    "runtime": IO | {"dataplane", "executors", "storage", "cryptography", *CLOUD},
     "runner": IO,
     # The SDK knows the backends only by their protocols. Its table of names is the exception.
     "sdk": IO | {"runner", "runtime", "storage", "dataplane", "docker.registry"},
@@ -116,7 +117,7 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "__init__": None,
 }
 # Never imported at module level, so that importing the package does not load them.
-ONLY_INSIDE_FUNCTIONS = {("env", "os"), ("document", "yaml"), ("runtime", "obstore")}
+ONLY_INSIDE_FUNCTIONS = {("env", "os"), ("document", "yaml"), *(("runtime", one) for one in CLOUD)}
 ONLY_INSIDE_FUNCTIONS |= {("backups", "cryptography")}
 
 # The standard modules that the pure packages may import. They do no I/O and never block.
@@ -164,7 +165,7 @@ BANNED_CALLS = {"open", "print", "input", "breakpoint", "eval", "hash", "__impor
 BANNED_MEMBERS = {"datetime": CLOCKS, "date": CLOCKS, "math": INEXACT, "posixpath": DISK}
 
 # Installed by extras. Only the feature that an extra is for may import them.
-OPTIONAL = {"click", "rich", "yaml", "pytest", "pyroute2", "obstore"}
+OPTIONAL = {"click", "rich", "yaml", "pytest", "pyroute2", *CLOUD}
 OPTIONAL |= {"hypothesis", "sphinx"}
 HEAVY = {"trio", "cryptography", "jinja2", "dnslib", "h11"}
 MAY_LOAD = {  # on import, in a fresh process

@@ -101,7 +101,8 @@ def _from_google_file(settings: Mapping[str, object]) -> Credentials:
         is_moved = "CLOUDSDK_CONFIG" in os.environ and "application_credentials" not in settings
         return Credentials({"application_credentials": path} if is_moved else {})
     try:
-        auth, transport = map(import_module, ("google.auth", "google.auth.transport.requests"))
+        auth = import_module("google.auth")
+        transport = import_module("google.auth.transport.requests")
     except ImportError:
         raise FailedPrecondition(
             f"the Google credentials in {path} are of the type {kind}, which needs google-auth",
