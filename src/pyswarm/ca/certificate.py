@@ -15,6 +15,7 @@ import attrs
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import NameOID
+from cryptography.x509.verification import PolicyBuilder
 
 from pyswarm._util.exports import exported_by
 from pyswarm.errors import InvalidCertificate
@@ -26,6 +27,10 @@ from .keys import parse_errors, public_der, public_key_of
 CA_NAME = "swarm-ca"  # the root's CN, and the server name for a node's first contact
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _ROLES = {role.organizational_unit: role for role in Role}
+
+# cryptography accepts only the class of dates that exists when it first reads one. That must be the
+# class of `_EPOCH`, and not a subclass that freezegun installs later.
+PolicyBuilder().time(_EPOCH)
 
 
 def to_datetime(seconds: float) -> datetime:

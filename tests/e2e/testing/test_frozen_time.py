@@ -72,6 +72,15 @@ async def main():
         await use(cluster)
 trio.run(main)
 """,
+    "imported-before-the-freeze": """
+from pyswarm.testing import LocalSwarm
+async def main():
+    async with LocalSwarm(1, 0) as swarm:
+        await use(await swarm.leader())
+with freeze("2024-02-29 12:00"):
+    trio.run(main)
+trio.run(main)
+""",
     "local-swarm": """
 with freeze("2024-02-29 12:00"):
     from pyswarm.testing import LocalSwarm, VirtualEventLoop
