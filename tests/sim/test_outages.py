@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+from itertools import pairwise
 
 import pytest
 
@@ -100,8 +101,13 @@ def write_after_successor(rows):
 
 
 def miss_change(rows):
-    client = rows_of(rows, "change")[0]["client"]
-    rows.remove(rows_of(rows, "change", client=client, register="x")[1])
+    """Remove a change between two others of one watch, which has not reported a gap there."""
+    for first in rows_of(rows, "change"):
+        seen = rows_of(rows, "change", client=first["client"], register=first["register"])
+        for middle, following in pairwise(seen[1:]):
+            if not following["after_gap"]:
+                rows.remove(middle)
+                return
 
 
 def repeat_change(rows):
