@@ -9,18 +9,20 @@ cancellation.
 A health check names a function too: ``Healthcheck(test=("CMD", "ready"))`` calls the function
 registered as ``checks={"ready": …}``. It receives the task and returns True or None for healthy,
 False for unhealthy (or an exit code); an exception is unhealthy, with the traceback in the task's
-log.
+log. In virtual time, where nothing can listen on a port, a TCP or HTTP probe calls the check
+``ready``, and passes if there is none.
 
 In an asyncio application, async functions run in the application's own loop. Otherwise they are
 trio functions and share a second trio loop in a thread, so that a blocking function cannot delay
 the node's heartbeats. Each synchronous function runs in its own thread, and calls
 ``task.wait_stop`` to find out when to return. Under trio with ``own_thread=False``, both async and
 synchronous functions run in the node's loop. The same applies with a simulated clock, because
-another thread would run in real time.
+another thread would run in real time, unless that is a virtual thread.
 """
 
 from __future__ import annotations
 
+import inspect
 import logging
 import os
 import platform
@@ -29,6 +31,7 @@ import threading
 import traceback
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import takewhile
 from typing import Any
@@ -40,7 +43,7 @@ from pyswarm._util.exports import exported_by
 from pyswarm.agent.executor import Exited, LogLine, Started, Stream, TaskContext, Usage
 from pyswarm.agent.health import healthcheck_of
 from pyswarm.dataplane.host_ports import chosen_ports, find_address, on_host
-from pyswarm.errors import TaskFailed, TaskGone, TaskRejected, Unimplemented
+from pyswarm.errors import InvalidArgument, TaskFailed, TaskGone, TaskRejected, Unimplemented
 from pyswarm.executors.field_support import FUNCTIONS, Support, reject_unsupported
 from pyswarm.executors.images import find_image
 from pyswarm.executors.process.logwriter import split_line
@@ -56,9 +59,18 @@ from pyswarm.ioutil.loops import (
     user_loop,
 )
 from pyswarm.ioutil.recreatable import Recreatable
+from pyswarm.ioutil.virtual_threads import (
+    ProcessExit,
+    VirtualThread,
+    current_virtual_thread,
+    run_in_virtual_thread,
+    wait_for_event,
+)
 from pyswarm.model.engine import Image
+from pyswarm.model.functions import RUNNER, SERVE, function_name
 from pyswarm.model.limits import kept_output_bytes
 from pyswarm.model.objects import NodeDescription, Plugin
+from pyswarm.model.probes import is_probe
 from pyswarm.model.resources import NANO, GenericResource, Platform, Resources
 from pyswarm.version import version
 
@@ -150,6 +162,23 @@ class _Run:
     started: bool = False
     cancel: Callable[[], None] | None = None
     probe_output: str = ""
+    stop_requested: trio.Event = attrs.field(factory=trio.Event)
+    interruptible: VirtualThread | None = None
+    """The function's virtual thread, until that shows with ``wait_stop`` that it ends by itself."""
+
+    def wait_stop_virtually(self, timeout: float | None = None) -> bool:
+        """Replace ``task.wait_stop`` where time is simulated. In virtual time a refusal also ends
+        the test, since the task would otherwise only be restarted."""
+        if (thread := current_virtual_thread()) is not None:
+            self.interruptible = None
+            return thread.call(wait_for_event, self.stop_requested, timeout)
+        error = Unimplemented(
+            "task.wait_stop blocks in real time, but this loop has a simulated clock",
+            hint="make the task an `async def` that awaits asyncio.sleep or trio.sleep",
+        )
+        if (clock := virtual_clock()) is not None:
+            clock.fail(error)
+        raise error
 
 
 @exported_by("pyswarm.executors")
@@ -225,13 +254,14 @@ class CallableExecutor(Recreatable):
         if self._closed:
             raise TaskFailed("the executor was closed")
         if task.id not in self._runs:
-            function = find_image(self._images, task.container.image)
+            function = self._function_of(task)
             reject_unsupported(task.container, FUNCTIONS)
             self._health_check_of(task)
             log, stopping = TaskLog(kept_output_bytes(task.task.service_labels)), threading.Event()
-            wait_stop = stopping.wait if simulated_clock() is None else _refuse_to_block
-            context = attrs.evolve(on_host(task), log=log.write, wait_stop=wait_stop)
-            self._runs[task.id] = _Run(context, function, log, trio.Event(), trio.Event(), stopping)
+            run = _Run(on_host(task), function, log, trio.Event(), trio.Event(), stopping)
+            wait_stop = stopping.wait if simulated_clock() is None else run.wait_stop_virtually
+            run.context = attrs.evolve(run.context, log=log.write, wait_stop=wait_stop)
+            self._runs[task.id] = run
 
     async def start(self, task_id: str, /) -> Started:
         run = self._get(task_id)
@@ -371,16 +401,45 @@ class CallableExecutor(Recreatable):
             raise TaskGone(f"No such container: {task_id}")
         return run
 
+    def _function_of(self, task: TaskContext) -> TaskFunction:
+        """Return the function that a task runs. Raises :class:`TaskRejected`."""
+        if task.command[: len(RUNNER)] != RUNNER:
+            return find_image(self._images, task.container.image)
+        if task.command[len(RUNNER) : -1] != (SERVE,):
+            raise TaskRejected(
+                f"the call of the function {task.command[-1]} needs a process of its own, but this "
+                "node runs tasks as functions: use a ProcessExecutor"
+            )
+        return self._named_function(task, task.command[-1])
+
+    def _named_function(self, task: TaskContext, name: str) -> TaskFunction:
+        """Return the function of a service with ``function=``, which must be registered."""
+        if name in self._images:
+            return self._images[name]
+        with suppress(TaskRejected, InvalidArgument):
+            if function_name(function := find_image(self._images, task.container.image)) == name:
+                return function
+        raise TaskRejected(
+            f"the function {name} is not registered with this node's executor: add it to `images` "
+            "under that name, or use a ProcessExecutor"
+        )
+
+    def _simulates_probes(self, task_id: str) -> bool:
+        """Return whether :meth:`probe` also stands in for a task's TCP or HTTP probe."""
+        return virtual_clock() is not None
+
     def _health_check_of(self, task: TaskContext) -> TaskFunction | None:
         """Return the task's health check. Raises :class:`TaskRejected`."""
+        if is_probe(task.container.healthcheck):
+            return self._checks.get("ready", _is_ready)
         check = healthcheck_of(task.container)
         if check is None:
             return None
         words = " ".join(check.test[1:]).split() or [""]
         if words[0] not in self._checks:
             raise TaskRejected(
-                f"No such health check: {words[0]}",
-                hint="register it: CallableExecutor(checks={name: function})",
+                f"No such health check: {words[0]} (this node runs functions, not commands: pass "
+                "checks={name: function} to its CallableExecutor or LocalSwarm)"
             )
         return self._checks[words[0]]
 
@@ -436,11 +495,28 @@ class _Runner:
             exits.append(await call(run.context, function, run.log))
 
         run.log.on_append = lambda: self._host.soon(run.changed.set)
-        run.cancel = self._spawn(work, run.function, lambda: finish(run, exits[-1]))
+        function = run.function
+        # A service with `function=` expects a process of its own, in which it may block.
+        may_block = self._host.has_virtual_threads or run.context.command[: len(RUNNER)] == RUNNER
+        if may_block and virtual_clock() is not None and not is_async(function):
+            function = partial(self._call_in_virtual_thread, run)
+        run.cancel = self._spawn(work, function, lambda: finish(run, exits[-1]))
+
+    async def _call_in_virtual_thread(self, run: _Run, task: TaskContext) -> object:
+        def main() -> object:
+            run.interruptible = current_virtual_thread()
+            return CANCELLED.code if run.stopping.is_set() else run.function(task)
+
+        result = await self._host.run(run_in_virtual_thread, main)
+        return await result if inspect.isawaitable(result) else result
 
     def stop(self, run: _Run) -> None:
         """Cancel the function, or ask a plain one to return."""
         run.stopping.set()
+        run.stop_requested.set()
+        if (thread := run.interruptible) is not None:
+            run.interruptible = None
+            thread.interrupt(ProcessExit())
         if run.cancel is not None:
             run.cancel()
 
@@ -476,6 +552,8 @@ class _Runner:
         loop, adapted = self._async_loop, partial(resolve, function)
         if not is_async(function) and loop is not self._host and simulated_clock() is None:
             loop, adapted = self._own_loop(), partial(call_in_thread, loop, function)
+        elif not is_async(function) and self._host.has_virtual_threads:
+            adapted = partial(call_in_thread, loop, function)
         cancel = loop.spawn(work, adapted, on_done=partial(self._host.soon, done))
         self._calls[ended] = cancel
         return cancel
@@ -496,16 +574,8 @@ class _Runner:
                 await self._thread.aclose()
 
 
-def _refuse_to_block(timeout: float | None = None) -> bool:
-    """Replace ``task.wait_stop`` where time is simulated. In virtual time the error also ends the
-    test, since the task would otherwise only be restarted."""
-    error = Unimplemented(
-        "task.wait_stop blocks in real time, but this loop has a simulated clock",
-        hint="make the task an `async def` that awaits asyncio.sleep or trio.sleep",
-    )
-    if (clock := virtual_clock()) is not None:
-        clock.fail(error)
-    raise error
+async def _is_ready(task: TaskContext) -> None:
+    """Pass as a health check."""
 
 
 def finish(run: _Run, exited: Exited) -> None:

@@ -30,6 +30,7 @@ from pyswarm.agent.health import (
     probe_failure,
 )
 from pyswarm.errors import SwarmError, TaskGone
+from pyswarm.executors.function import CallableExecutor
 from pyswarm.executors.probes import NetworkProbes, OpenSocket
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.model.objects import Task
@@ -190,7 +191,8 @@ class HealthWatch:
 
     async def _probe_once(self, task_id: str, check: Healthcheck) -> tuple[int, str]:
         executor = self._executor
-        if is_probe(check):
+        simulates = isinstance(executor, CallableExecutor) and executor._simulates_probes(task_id)
+        if is_probe(check) and not simulates:
             reason = await self._network_probes.probe(task_id, check)
             return int(bool(reason)), reason
         assert isinstance(executor, Prober)

@@ -247,6 +247,9 @@ _trio_loop = trio.lowlevel.RunVar["TrioLoop"]("pyswarm loop")
 class TrioLoop(Loop):
     """A trio loop. :func:`trio_loop` returns the running one."""
 
+    has_virtual_threads = False
+    """Whether the threads of :meth:`run_in_thread` follow a virtual clock."""
+
     def __init__(self) -> None:
         super().__init__()
         self._token: trio.lowlevel.TrioToken | None = None
@@ -311,6 +314,11 @@ class TrioLoop(Loop):
 
     def interrupter(self) -> Interrupter:
         return _TrioInterrupter()
+
+    async def run_in_thread(self, function: Callable[[], T], *, abandon: bool) -> T:
+        """Call the application's ``function`` in a worker thread, from a task of this loop."""
+        limiter = trio.CapacityLimiter(1)  # trio's shared limit would allow only 40 function tasks
+        return await trio.to_thread.run_sync(function, abandon_on_cancel=abandon, limiter=limiter)
 
 
 class _TrioInterrupter(Interrupter):
@@ -390,7 +398,12 @@ class LoopThread(BackgroundLoop):
     def stop(self, *, wait: bool = True) -> None:
         """Cancel everything that runs in the loop; with ``wait``, block until the thread ends."""
         self.soon(self._end.set)
-        if wait and self._thread.is_alive():
+        if wait:
+            self.join()
+
+    def join(self) -> None:
+        """Block until the thread has ended."""
+        if self._thread.is_alive():
             self._thread.join()
 
     async def aclose(self) -> None:
@@ -482,7 +495,7 @@ class AsyncioLoop(Loop):
 
         task = self._loop.create_task(self._serve(call), context=call.context)
         self._tasks.add(task)
-        task.add_done_callback(finish)
+        task.add_done_callback(finish, context=call.context)
         call.abort = _stop_once(task)
 
     async def _serve(self, call: Call) -> None:
@@ -611,14 +624,14 @@ async def call_user(function: Callable[..., Any], *args: Any, may_block: bool = 
     It runs in the application's own loop. For blocking code, which has none, a coroutine runs in
     this loop and a plain function in a worker thread. With ``may_block``, a plain function always
     runs in a worker thread, which is abandoned if the caller is cancelled. A loop with a simulated
-    clock uses no threads, since its time would pass meanwhile.
+    clock uses only virtual threads, since its time would pass while any other thread runs.
 
     ``SystemExit`` and the like end the block that the caller works for. If nobody would notice that
     (see :data:`is_unattended`), they become an ordinary error, which the caller logs and survives.
     """
     loop = user_loop()
     try:
-        if (may_block or loop is None) and not is_async(function) and simulated_clock() is None:
+        if (may_block or loop is None) and not is_async(function) and can_use_threads():
             return await call_in_thread(loop or trio_loop(), function, *args, abandon=True)
         return await (loop or trio_loop()).run(resolve, function, *args)
     except _TaskCancelled:
@@ -632,16 +645,18 @@ async def call_user(function: Callable[..., Any], *args: Any, may_block: bool = 
         raise
 
 
+def can_use_threads() -> bool:
+    """Return whether the current trio loop can run the application's blocking functions."""
+    return simulated_clock() is None or trio_loop().has_virtual_threads
+
+
 async def call_in_thread(
     loop: Loop, function: Callable[..., Any], *args: Any, abandon: bool = False
 ) -> Any:
     """Call a plain function in a worker thread. If it returns an awaitable, as a lambda that calls
     an async function does, await that in ``loop``."""
-    (result,) = await trio.to_thread.run_sync(
-        lambda: (function(*args),),  # trio would refuse a bare coroutine
-        abandon_on_cancel=abandon,
-        limiter=trio.CapacityLimiter(1),  # trio's shared limit would allow only 40 function tasks
-    )
+    # The result is wrapped, because trio would refuse a bare coroutine.
+    (result,) = await trio_loop().run_in_thread(lambda: (function(*args),), abandon=abandon)
     return await loop.run(resolve, lambda: result) if inspect.isawaitable(result) else result
 
 

@@ -62,6 +62,8 @@ _RUNNER_FIELDS = attrgetter(
     "deadlines.next_deadline",
     "entry_queue.size",
     "runq",
+    "system_nursery._cancel_status.parent",
+    "tasks",
     "waiting_for_idle",
 )
 
@@ -84,8 +86,9 @@ class VirtualClock(trio.abc.Clock, trio.abc.Instrument):
         self.wall_offset: float = epoch - START_S
         """Unix time is ``now`` plus this."""
         self.rng: Rng = Rng(seed)
-        self.watch: Callable[[Any, Effect], None] = lambda machine, effect: None
-        """Called with each effect of each node, before the effect is performed."""
+        self.watch: Callable[[Any, Effect], object] = lambda machine, effect: None
+        """Called with each effect of each node, before the effect is performed. It may return an
+        input, which the node then gets in place of the effect's own outcome."""
         self._runner = runner
         self._outer: trio.abc.Clock = runner.clock
         self._guest = self._outer if isinstance(self._outer, VirtualGuest) else None

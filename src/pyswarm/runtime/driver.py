@@ -15,6 +15,7 @@ from __future__ import annotations
 import threading
 from collections import deque
 from collections.abc import Callable
+from contextvars import copy_context
 from math import inf
 from typing import Any
 
@@ -22,6 +23,7 @@ import trio
 
 from pyswarm.env import Clock
 from pyswarm.ioutil.clock import simulated_clock, virtual_clock
+from pyswarm.ioutil.virtual_process import current_process
 from pyswarm.ioutil.waiter import Wakeup
 from pyswarm.machine import Effect, Machine
 
@@ -222,6 +224,8 @@ class VirtualDriver(Driver):
         clock = virtual_clock()
         assert clock is not None
         self._virtual = clock
+        # The tasks that a step starts belong to the node's process, whoever has caused the step.
+        self._process, self._context = current_process.get(), copy_context()
         self._thread = threading.get_ident()
         self._inbox.appendleft(self._wake())
         self._run_pending()
@@ -242,6 +246,12 @@ class VirtualDriver(Driver):
             self._run_pending()
 
     def _run_pending(self) -> None:
+        if self._process is not None and self._process.pauses:
+            self._process.hold_input(self._run_pending)
+        else:
+            self._context.run(self._run_steps)
+
+    def _run_steps(self) -> None:
         """Handle all inputs and a deadline that is due, then set the timer for the next
         deadline."""
         clock, inbox = self._virtual, self._inbox
@@ -277,8 +287,10 @@ class VirtualDriver(Driver):
     def _step_in_virtual_time(self, input: Any) -> None:
         machine, clock = self._machine, self._virtual
         for effect in machine.step(clock.now, input):
-            clock.watch(machine, effect)
-            self._perform(effect)
+            if (answer := clock.watch(machine, effect)) is None:
+                self._perform(effect)
+            else:
+                self._inbox.append(answer)
 
 
 def driver_class() -> type[Driver]:

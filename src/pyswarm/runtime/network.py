@@ -77,6 +77,7 @@ class MemoryNetwork:
     def __init__(self) -> None:
         self._endpoints: dict[str, MemoryEndpoint] = {}
         self._cuts: dict[tuple[str, str], None] = {}
+        self._isolated: dict[str, None] = {}
         self._next = 0
 
     def attach(
@@ -91,6 +92,8 @@ class MemoryNetwork:
             raise AlreadyExists(f"address {addr} is in use in this network")
         endpoint = MemoryEndpoint(self, addr, identity, receive)
         self._endpoints[addr] = endpoint
+        for isolated in tuple(self._isolated):
+            self._cut(isolated, addr)
         return endpoint
 
     def _free_addr(self) -> str:
@@ -105,19 +108,32 @@ class MemoryNetwork:
         """The addresses at which nodes listen now."""
         return tuple(self._endpoints)
 
-    def cut(self, one: str, other: str) -> None:
-        """Drop all messages between two addresses, in both directions."""
-        self._cuts[one, other] = self._cuts[other, one] = None
+    def cut(self, one: object, other: object) -> None:
+        """Drop all messages between two nodes, in both directions. A node is given as its address
+        or its ``Cluster``, and in a ``LocalSwarm`` in any form that the swarm accepts."""
+        self._cut(self._addr_of(one), self._addr_of(other))
 
-    def isolate(self, addr: str) -> None:
-        """Cut ``addr`` off from all other nodes."""
-        for other in self._endpoints:
-            if other != addr:
-                self.cut(addr, other)
+    def isolate(self, addr: object) -> None:
+        """Cut a node off from all other nodes, including those that start later."""
+        isolated = self._addr_of(addr)
+        self._isolated[isolated] = None
+        for other in tuple(self._endpoints):
+            self._cut(isolated, other)
 
     def heal(self) -> None:
         """Undo every cut."""
+        self._isolated.clear()
         self._cuts.clear()
+
+    def _cut(self, one: str, other: str) -> None:
+        if one != other:
+            self._cuts[one, other] = self._cuts[other, one] = None
+
+    def _addr_of(self, node: object) -> str:
+        addr = node if isinstance(node, str) else getattr(node, "addr", None)
+        if not isinstance(addr, str) or (addr is not node and addr not in self._endpoints):
+            raise InvalidArgument(f"expected an address or a node of this network, not {node!r}")
+        return addr
 
     def deliver(self, sender: MemoryEndpoint, addr: str, message: object) -> bool:
         """Deliver a message to the endpoint that listens at ``addr``."""

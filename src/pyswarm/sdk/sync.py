@@ -211,6 +211,8 @@ class Startable(SyncProxy, Generic[T]):
             raise RuntimeError(f"this {type(self).__name__} was started already: create another")
         if isinstance(block, startable.Startable):
             hosted = block._host(None, self._loop)
+        elif hasattr(block, "_host_for_blocking_code"):  # a LocalSwarm, which may be virtual
+            hosted = block._host_for_blocking_code()
         else:
             hosted = HostedBlock(block, self._loop)
         self._hosted, self._loop = hosted, hosted.loop

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeAlias, Unpack
 import attrs
 import trio
 
+from pyswarm import sdk
 from pyswarm._util.exports import exported_by
 from pyswarm._util.keywords import check_keywords, checks_keywords
 from pyswarm.agent import Executor
@@ -30,16 +31,27 @@ from pyswarm.errors import (
     FailedPrecondition,
     InvalidArgument,
     NotStarted,
-    SwarmError,
+    Unavailable,
     Unimplemented,
+    shown,
 )
 from pyswarm.executors import CallableExecutor
 from pyswarm.ioutil.clock import simulated_clock
 from pyswarm.ioutil.errorgroups import first_error, plain_errors
-from pyswarm.ioutil.loops import LoopThread, TrioLoop, call_user, current_loop, trio_loop
+from pyswarm.ioutil.loops import (
+    AsyncioLoop,
+    LoopThread,
+    TrioLoop,
+    current_loop,
+    trio_loop,
+    user_loop,
+)
 from pyswarm.ioutil.paths import checked_path
 from pyswarm.ioutil.startable import Closeable, HostedBlock, Startable
+from pyswarm.ioutil.virtual_process import adopting_tasks
+from pyswarm.ioutil.virtual_threads import VirtualBlock
 from pyswarm.ioutil.waiter import checked_timeout
+from pyswarm.model import Node
 from pyswarm.model.parse import parse_duration
 from pyswarm.runtime import MemoryNetwork
 from pyswarm.runtime.network import Transport
@@ -48,18 +60,17 @@ from pyswarm.sdk.backends.local.readiness import POLL_S
 from pyswarm.sdk.backends.protocols import Backend
 from pyswarm.sdk.node_options import SharedOptions
 from pyswarm.sdk.operations import ApiObject, InProcess, local
+from pyswarm.sdk.sync import to_async
 from pyswarm.storage import MemoryDirectory
+from pyswarm.testing.local_node import Application, LocalExecutor, LocalNode
 from pyswarm.testing.virtual.event_loop import VirtualEventLoop
+from pyswarm.testing.virtual.network import SwarmNetwork, VirtualNetwork
 
 if TYPE_CHECKING:
     from pyswarm.testing.placement.fleets import Fleet
     from pyswarm.testing.placement.replay import Replay
     from pyswarm.testing.virtual.faults import FaultInjector
     from pyswarm.testing.virtual.world import VirtualWorld
-
-Application: TypeAlias = Callable[
-    [Cluster], Awaitable[object] | AbstractAsyncContextManager[object]
-]
 
 MakeExecutor = Callable[[str], Executor]  # makes the executor of the node with this name
 
@@ -70,7 +81,7 @@ HEARTBEAT_S = 1.0
 """A node that is silent for three heartbeats is down (for six, after an election). Swarm's period
 is 5 s, too long for tests."""
 
-PROMOTION_POLL_S = 1.0  # how often a worker's applications check whether it has become a manager
+NodeLike: TypeAlias = Cluster | sdk.NodeHandle | Node | str  # a string is a name or an id
 
 StateOf = Path | MemoryDirectory
 
@@ -87,11 +98,11 @@ _seeded_runs: list[SeededRun] = []  # not a context variable: plugins run tests 
 
 
 @contextmanager
-def seeded_run(seed: int) -> Iterator[SeededRun]:
-    """Make virtual time, ``seed`` and faults the defaults of swarms created in the block."""
-    _seeded_runs.append(SeededRun(seed))
+def seeded_run(run: SeededRun) -> Iterator[None]:
+    """Make virtual time, the run's seed and faults the defaults of swarms created in the block."""
+    _seeded_runs.append(run)
     try:
-        yield _seeded_runs[-1]
+        yield
     finally:
         _seeded_runs.pop()
 
@@ -123,6 +134,7 @@ class LocalSwarm(ApiObject, Closeable):
 
     ``executor`` is ``"callable"`` (the async functions in ``images``; the default),
     ``"process"`` (OS processes, Linux), or a function that makes a node's executor from its name.
+    ``checks`` are the functions that stand for health checks, as in ``CallableExecutor``.
     ``state_dir`` is a directory for the nodes' state; None keeps it in memory, where it also
     survives a crash of its node. ``labels`` are engine labels by node name.
     ``heartbeat_period`` (seconds) decides how soon a lost node is noticed. Other options go to
@@ -133,8 +145,8 @@ class LocalSwarm(ApiObject, Closeable):
     block, and the same ``seed`` (0 by default) gives the same :attr:`history`. A broken invariant
     ends the block with an ``AssertionError``. Using a real socket, a subprocess or a primitive of
     the wrong event loop ends it with ``Unimplemented``. Virtual time needs function tasks, and
-    either trio or a :class:`VirtualEventLoop`, in which it is the default. It raises
-    ``Unimplemented`` in other asyncio loops, in blocking code and from :meth:`start`.
+    trio, blocking code or a :class:`VirtualEventLoop`, in which it is the default. It raises
+    ``Unimplemented`` in other asyncio loops and from ``await start()``.
     """
 
     @checks_keywords
@@ -145,6 +157,7 @@ class LocalSwarm(ApiObject, Closeable):
         *,
         executor: Literal["callable", "process"] | MakeExecutor = "callable",
         images: Mapping[str, Callable[..., object]] | None = None,
+        checks: Mapping[str, Callable[..., object]] | None = None,
         state_dir: Path | str | None = None,
         labels: Mapping[str, Mapping[str, str]] | None = None,
         default_addr_pools: tuple[str, ...] | None = None,
@@ -165,18 +178,23 @@ class LocalSwarm(ApiObject, Closeable):
         if virtual_time:
             if seed is None:
                 seed = 0 if self._seeded is None else self._seeded.seed
-            self._world = _virtual_world(seed, executor, state_dir, options)
+            network = VirtualNetwork(self._name, self._note)
+            self._world = _virtual_world(seed, network, executor, state_dir, options)
         elif seed is not None:
             raise InvalidArgument("a seed has no effect in real time", hint="add virtual_time=True")
         self._faults: FaultInjector | None = None
         self._uses_processes = executor == "process"
         self._applications: list[Application] = []
-        self.network: MemoryNetwork = self._world.network if self._world else MemoryNetwork()
+        self.network: MemoryNetwork = (
+            self._world.network if self._world else SwarmNetwork(self._name, self._note)
+        )
         self.names: tuple[str, ...] = tuple(
             f"node-{number}" for number in range(1, managers + workers + 1)
         )
         self._manager_count = managers
         self._make_executor = _executor_factory(executor, images or {})
+        self._has_own_executors = callable(executor)
+        self._checks = dict(checks or {})
         self._state_dir = None if state_dir is None else checked_path(state_dir, "state_dir")
         self._states: dict[str, StateOf] = {}
         self._labels = labels or {}
@@ -193,7 +211,9 @@ class LocalSwarm(ApiObject, Closeable):
             if key not in shared and value is not None
         }
         self._heartbeat_period = heartbeat_period
-        self._running: dict[str, _Node] = {}
+        self._running: dict[str, LocalNode] = {}
+        self._stopping: dict[str, LocalNode] = {}  # the nodes that stop, or have stopped
+        self._background: trio.Nursery | None = None
         self._nursery: trio.Nursery | None = None
         self._has_left_block = False
         self._loop: TrioLoop | None = None
@@ -207,6 +227,7 @@ class LocalSwarm(ApiObject, Closeable):
         fleet: Fleet,
         *,
         images: Mapping[str, Callable[..., object]] | None = None,
+        checks: Mapping[str, Callable[..., object]] | None = None,
         heartbeat_period: float = HEARTBEAT_S,
         virtual_time: bool | None = None,
         seed: int | None = None,
@@ -230,6 +251,7 @@ class LocalSwarm(ApiObject, Closeable):
             1,
             0,
             executor=replay.executor,
+            checks=checks,
             heartbeat_period=heartbeat_period,
             virtual_time=virtual_time,
             seed=seed,
@@ -240,9 +262,12 @@ class LocalSwarm(ApiObject, Closeable):
 
     # -- nodes
 
-    def __getitem__(self, name: str) -> Cluster:
-        """Return the node of this name. Raises ``KeyError`` while it is down."""
-        return self._running[name].cluster
+    def __getitem__(self, name: NodeLike) -> Cluster:
+        """Return the running node of this name. Raises ``KeyError`` while it is down."""
+        try:
+            return self._running[self._name(name)].cluster
+        except InvalidArgument:
+            raise KeyError(name) from None
 
     @property
     def nodes(self) -> tuple[Cluster, ...]:
@@ -259,63 +284,119 @@ class LocalSwarm(ApiObject, Closeable):
         """The nodes that are workers now."""
         return tuple(node for node in self.nodes if not node.is_manager)
 
-    def name_of(self, node: Cluster | str) -> str:
-        """Return the name of a running node."""
-        if isinstance(node, str):
+    def name_of(self, node: NodeLike) -> str:
+        """Return the name of a node.
+
+        Like every method of the swarm and its ``network``, this takes a node's name, its id, its
+        ``Cluster``, or its handle or value from ``cluster.nodes``. It raises ``InvalidArgument``
+        for a node that is not part of this swarm.
+        """
+        return self._name(node)
+
+    def _name(self, node: object) -> str:
+        node = to_async(node)
+        if isinstance(node, str) and (node in self.names or node in self._running):
             return node
-        for name, running in self._running.items():
-            if running.cluster is node:
+        if isinstance(node, Cluster):
+            node_id = node.node_id
+        else:
+            node_id = node.id if isinstance(node, sdk.NodeHandle | Node) else node
+        for name, known_id in self._node_ids.items():
+            if known_id == node_id:
                 return name
-        raise InvalidArgument("this node does not run in this swarm")
+        raise InvalidArgument(
+            f"{shown(node)} is not a node of this swarm",
+            hint=f"pass a node's Cluster, handle, id or name: {', '.join(self.names)}",
+        )
+
+    def _running_name(self, node: NodeLike, action: str) -> str:
+        """Return the name of a running node, and note the test's ``action`` on it."""
+        name = self._name(node)
+        if name not in self._running:
+            raise InvalidArgument(f"{name} is not running", hint="restart it first")
+        self._note(action.format(name))
+        return name
 
     @local
     async def leader(self, *, timeout: float = READY_S) -> Cluster:
-        """Wait for a leader and return it."""
+        """Wait for a leader that is not paused, and return it."""
         with trio.move_on_after(checked_timeout(timeout)):
             while True:
                 for node in self.managers:
-                    if node.is_leader:
+                    if node.is_leader and not self._is_paused(node):
                         return node
                 await trio.sleep(0.01)
         raise DeadlineExceeded(f"the swarm has no leader within {timeout:g} s")
 
+    def _is_paused(self, node: Cluster) -> bool:
+        return any(one.process.pauses for one in self._running.values() if one.cluster is node)
+
     @local
-    async def crash(self, node: Cluster | str) -> str:
-        """Crash a node as if its process had died; its tasks die with it. Return its name."""
-        name = self.name_of(node)
-        self._note(f"crash {name}")
-        await self._running.pop(name).crash()
+    async def crash(self, node: NodeLike) -> str:
+        """Crash a node as if its process had died, and return its name.
+
+        Its applications and tasks die with it. Their ``finally`` blocks run, but each ``await``
+        raises a cancellation instead of waiting, even behind a shield.
+        """
+        name = self._running_name(node, "crash {}")
+        await self._end(name, is_crash=True)
         return name
 
     @local
-    async def stop(self, node: Cluster | str) -> str:
+    async def stop(self, node: NodeLike) -> str:
         """Stop a node cleanly; it stays a member. Return its name."""
-        name = self.name_of(node)
-        self._note(f"stop {name}")
-        await self._running.pop(name).stop()
+        name = self._running_name(node, "stop {}")
+        await self._end(name, is_crash=False)
+        return name
+
+    async def _end(self, name: str, *, is_crash: bool) -> None:
+        if (node := self._running.pop(name, None)) is not None:
+            self._stopping[name] = node
+            await (node.crash() if is_crash else node.stop())
+
+    @local
+    async def pause(self, node: NodeLike, duration: float | str) -> str:
+        """Freeze a node with its applications and tasks, as a suspended machine or a long garbage
+        collection does. Return its name when they run again, after ``duration``.
+
+        The applications then take their next step before they learn what they have lost. Messages
+        and calls to the node wait meanwhile. Raises ``FailedPrecondition`` in real time.
+        """
+        world, seconds = self._require_virtual("pause"), _seconds(duration)
+        name = self._running_name(node, f"pause {{}} for {seconds:g} s")
+        await world.pause(name, seconds)
         return name
 
     @local
     async def restart(
-        self, name: str, *, wait: bool = True, **options: Unpack[RestartOptions]
+        self, name: NodeLike, *, wait: bool = True, **options: Unpack[RestartOptions]
     ) -> Cluster:
         """Start a stopped node from its disk. With ``wait``, return only once it is ready. Options
         (``unlock_key``, ``force_new_cluster``) go to ``Cluster.open``."""
         check_keywords(self.restart, options)
-        if name in self._running or name not in self._states:
+        name = self._name(name)
+        if name not in self._stopping:
             raise InvalidArgument(f"{name} is not a stopped node of this swarm")
-        self._note(f"restart {name}")
         if self._world is not None:
             _check_virtual(options)
             if options.get("force_new_cluster"):
                 self._world.stop_checking()
-        all_options: dict[str, Any] = {**self._options_of(name), **options}
-        block = Cluster.open(self._states[name], **all_options)
-        cluster = await self._start(name, block)
+        self._note(f"restart {name}")
+        cluster = await self._restart(name, **options)
         if wait:
             await trio.sleep(POLL_S)  # its applications begin even if the node is ready already
             await cluster.wait_ready(timeout=READY_S)
         return cluster
+
+    async def _restart(self, name: str, **options: Any) -> Cluster:
+        stopped = self._stopping.pop(name)
+        try:
+            await stopped.ended.wait()
+            block = Cluster.open(self._states[name], **{**self._options_of(name), **options})
+            return await self._start(name, block)
+        except BaseException:
+            self._stopping[name] = stopped
+            raise
 
     @local
     async def join(self, name: str, role: str = "worker") -> Cluster:
@@ -323,26 +404,46 @@ class LocalSwarm(ApiObject, Closeable):
         return await self._add(name, role)
 
     async def _add(self, name: str, role: str, **options: object) -> Cluster:
+        if not isinstance(name, str) or not name:
+            raise InvalidArgument(f"a new node needs a name, not {shown(name)}")
         if name in self._states:
             raise InvalidArgument(f"{name} is part of this swarm already")
+        self._note(f"join {name} as a {role}")
         self.names = (*self.names, name)
-        self._states[name] = self._new_state(name)
-        return await self._join(name, role, **options)
+        try:
+            return await self._join(name, role, **options)
+        except BaseException:
+            self._forget(name)
+            raise
 
     async def _discard(self, name: str) -> None:
         """Stop a node for good."""
         await self.stop(name)
+        self._forget(name)
+
+    def _forget(self, name: str) -> None:
         self.names = tuple(other for other in self.names if other != name)
-        del self._states[name]
+        for table in self._states, self._stopping, self._node_ids:
+            table.pop(name, None)
 
     @local
     async def run_on_managers(self, application: Application) -> None:
         """Run ``application(cluster)`` on each manager, and again whenever a manager starts.
 
         ``application`` stands for the program that embeds each node, so it is cancelled when its
-        node crashes or stops. If it returns a context manager, such as ``cluster.controller(…)``,
-        the context stays entered until then. An exception from it ends the swarm's block.
+        node crashes or stops, and so are the tasks that it has started. If it returns a context
+        manager, such as ``cluster.controller(…)``, the context stays entered until then. An
+        exception from it ends the swarm's block.
+
+        In a blocking test, a plain function runs in a thread with a ``pyswarm.blocking.Cluster``.
+        In virtual time, its current call or sleep raises ``SystemExit`` when its node stops, and
+        after a crash so does every later one.
         """
+        if not callable(application):
+            raise InvalidArgument(
+                f"expected a function that takes a cluster, not {shown(application)}",
+                hint="pass the function itself, without calling it",
+            )
         self._applications.append(application)
         for node in self._running.values():
             node.start_application(application)
@@ -353,16 +454,13 @@ class LocalSwarm(ApiObject, Closeable):
     async def advance(self, duration: float | str, *, faults: bool | None = None) -> None:
         """Let ``duration`` pass in virtual time: seconds, or a string such as ``"10m"``.
 
-        With ``faults``, which is the default under the ``swarm_faults`` marker, random crashes,
-        partitions, lost messages and full disks happen meanwhile. They are undone at the end, and
-        the call then waits for the nodes to be ready. A cancelled call undoes them too, but does
-        not wait. A restarted node is a new ``Cluster``, so get nodes and handles again afterwards.
+        With ``faults``, which is the default under the ``swarm_faults`` marker, the random faults
+        in docs/reference/testing.md happen meanwhile. They are undone at the end, and the call then
+        waits for the nodes to be ready. A cancelled call undoes them too, but does not wait. A
+        restarted node is a new ``Cluster``, so get nodes and handles again afterwards.
         Raises ``FailedPrecondition`` in real time.
         """
-        world = self._require_virtual("advance")
-        seconds = parse_duration(duration)
-        if seconds < 0:
-            raise InvalidArgument(f"a duration must not be negative: {duration!r}")
+        world, seconds = self._require_virtual("advance"), _seconds(duration)
         if faults or (faults is None and self._seeded is not None):
             await self._inject_faults(world, seconds)
         else:
@@ -382,6 +480,12 @@ class LocalSwarm(ApiObject, Closeable):
             for node in self.nodes:
                 if not node._backend.has_stopped:
                     await node.wait_ready()
+            await self._faults.wait_for_departures()
+
+    def _in_background(self, work: Callable[[], Awaitable[None]]) -> None:
+        """Run ``work`` until it returns or the swarm's block ends."""
+        if self._background is not None and not self._is_ending:
+            self._background.start_soon(work)
 
     @property
     def history(self) -> tuple[str, ...]:
@@ -389,7 +493,13 @@ class LocalSwarm(ApiObject, Closeable):
 
         Raises ``FailedPrecondition`` in real time.
         """
-        return tuple(self._require_virtual("history").history)
+        return self._require_virtual("history").history.lines()
+
+    @property
+    def timeline(self) -> tuple[str, ...]:
+        """The :attr:`history` without its commits: faults, elections, the holders of locks and the
+        test's own calls. pytest shows it when a test fails."""
+        return self._require_virtual("timeline").history.timeline()
 
     def _require_virtual(self, feature: str) -> VirtualWorld:
         if self._world is None:
@@ -400,8 +510,9 @@ class LocalSwarm(ApiObject, Closeable):
         return self._world
 
     def _note(self, line: str) -> None:
-        if self._world is not None:
-            self._world.note(line)
+        """Add a call of the test to the history."""
+        if self._world is not None and self._nursery is not None:
+            self._world.note(f"test: {line}")
 
     # -- life cycle
 
@@ -419,6 +530,9 @@ class LocalSwarm(ApiObject, Closeable):
         await hosted.aenter()
         hosted.exit_with_interpreter()
         return self
+
+    def _host_for_blocking_code(self) -> HostedBlock[LocalSwarm]:
+        return HostedBlock(self) if self._world is None else VirtualBlock(self)
 
     async def __aenter__(self) -> LocalSwarm:
         self._block: AbstractAsyncContextManager[LocalSwarm]
@@ -446,7 +560,11 @@ class LocalSwarm(ApiObject, Closeable):
     @trio.lowlevel.enable_ki_protection  # nodes must not be left half started or stopped
     async def _run(self) -> AsyncIterator[LocalSwarm]:
         self._check_loop()
-        with plain_errors():
+        caller = user_loop()
+        adopting = (
+            adopting_tasks(caller._loop) if isinstance(caller, AsyncioLoop) else nullcontext()
+        )
+        with plain_errors(), adopting:
             async with (
                 self._world.running() if self._world else nullcontext(),
                 trio.open_nursery() as nursery,
@@ -458,9 +576,14 @@ class LocalSwarm(ApiObject, Closeable):
                     await self._form_swarm()
                     if self._replay is not None:
                         await self._replay.run(self)
+                    self._background = await nursery.start(_serve_nursery)
                     yield self
                 finally:
                     self._has_left_block = True
+                    if self._background is not None:
+                        self._background.cancel_scope.cancel()
+                    if self._world is not None:
+                        self._world.history.end_timeline()
                     with trio.CancelScope(shield=True):
                         await self._stop_all()
 
@@ -471,7 +594,12 @@ class LocalSwarm(ApiObject, Closeable):
         return nursery is None or nursery.cancel_scope.cancel_called or self._has_left_block
 
     def _check_loop(self) -> None:
-        if self._world is not None and isinstance(trio_loop(), LoopThread):
+        loop = trio_loop()
+        if (
+            self._world is not None
+            and isinstance(loop, LoopThread)
+            and not loop.has_virtual_threads
+        ):
             raise _needs_one_thread()
         if self._uses_processes and simulated_clock() is not None:
             raise InvalidArgument(
@@ -499,7 +627,10 @@ class LocalSwarm(ApiObject, Closeable):
 
     @trio.lowlevel.enable_ki_protection
     async def _join(self, name: str, role: str, **extra_options: object) -> Cluster:
-        managers = [node for node in self.managers if node.is_manager]
+        if name not in self._states:
+            self._states[name] = self._new_state(name)
+        if not (managers := sorted(self.managers, key=self._is_paused)):
+            raise Unavailable(f"{name} cannot join, because no manager is running")
         token = await managers[0].join_token(role)
         addrs = [node.addr for node in managers]
         options = {**self._options_of(name), "state_dir": self._states[name], **extra_options}
@@ -507,10 +638,17 @@ class LocalSwarm(ApiObject, Closeable):
 
     def _options_of(self, name: str) -> dict[str, Any]:
         """Return the options of one node."""
+        executor = self._make_executor(name)
+        for check, function in self._checks.items():
+            if not isinstance(executor, CallableExecutor):
+                raise InvalidArgument(
+                    f"checks are for tasks that are functions, not for a {type(executor).__name__}"
+                )
+            executor.register_check(check, function)
         return {
             **self._options,
             "network": self.network,
-            "executor": self._make_executor(name),
+            "executor": executor,
             "advertise_addr": name,
             "name": name,
             "labels": self._labels.get(name, {}),
@@ -523,7 +661,12 @@ class LocalSwarm(ApiObject, Closeable):
 
     async def _start(self, name: str, block: Any) -> Cluster:
         assert self._nursery is not None, "the swarm is not running"
-        node: _Node = await self._nursery.start(_Node.run, block)
+        node: LocalNode = await self._nursery.start(LocalNode.run, block)
+        if self._has_left_block:  # nobody else would stop it any more
+            await node.stop()
+            raise Unavailable(f"the swarm has ended while {name} was starting")
+        if self._world is not None:
+            self._world.network.processes[name] = node.process
         self._running[name], self._node_ids[name] = node, node.cluster.node_id
         for application in self._applications:
             node.start_application(application)
@@ -534,6 +677,7 @@ class LocalSwarm(ApiObject, Closeable):
         running = list(self._running.values())
         self._running.clear()
         for node in running:
+            node.process.begin_stop()
             if isinstance(backend := node.cluster._backend, Member):
                 backend.node.machine.is_swarm_ending = True
         async with trio.open_nursery() as nursery:
@@ -549,67 +693,17 @@ class LocalSwarm(ApiObject, Closeable):
         return f"<LocalSwarm {', '.join(self._running) or 'stopped'}>"
 
 
-class _Node:
-    """One node that runs in the swarm's nursery."""
+@trio.lowlevel.enable_ki_protection
+async def _serve_nursery(*, task_status: trio.TaskStatus[trio.Nursery]) -> None:
+    async with trio.open_nursery() as nursery:
+        task_status.started(nursery)
+        await trio.Event().wait()
 
-    def __init__(self, cluster: Cluster, applications: trio.Nursery) -> None:
-        self.cluster = cluster
-        self._applications = applications
-        self._leave = trio.Event()
-        self._left = trio.Event()
 
-    @classmethod
-    @trio.lowlevel.enable_ki_protection
-    async def run(cls, block: Any, *, task_status: trio.TaskStatus[_Node]) -> None:
-        """Run the node until :meth:`stop` is called."""
-        node: _Node | None = None
-        try:
-            async with block as cluster, trio.open_nursery() as applications:
-                node = cls(cluster, applications)
-                task_status.started(node)
-                await node._leave.wait()
-        finally:
-            if node is not None:
-                node._left.set()
-
-    def start_application(self, application: Application) -> None:
-        """Run ``application`` from when this node is a manager until it stops."""
-        self._applications.start_soon(self._run_application, application)
-
-    async def _run_application(self, application: Application) -> None:
-        while not self.cluster.is_manager:  # noqa: ASYNC110 (a worker has no store to watch)
-            await trio.sleep(PROMOTION_POLL_S)
-
-        async def run() -> None:
-            started = application(self.cluster)
-            if not isinstance(started, AbstractAsyncContextManager):
-                await started
-                return
-            async with started:
-                await self.cluster.wait_stopped()
-
-        try:
-            await call_user(run)
-        except SwarmError:
-            if (
-                not self.cluster._store_backend.has_stopped
-            ):  # a real program would have died with its node
-                raise
-
-    @trio.lowlevel.enable_ki_protection
-    async def stop(self) -> None:
-        """Stop the node cleanly, after its applications."""
-        self._applications.cancel_scope.cancel()
-        self._leave.set()
-        await self._left.wait()
-
-    async def crash(self) -> None:
-        """Crash the node. Its applications are cancelled at the same moment, and cannot clean up
-        through it."""
-        self._applications.cancel_scope.cancel()
-        with trio.CancelScope(shield=True):
-            await self.cluster.crash()
-        await self.stop()
+def _seconds(duration: float | str) -> float:
+    if (seconds := parse_duration(duration)) < 0:
+        raise InvalidArgument(f"a duration must not be negative: {duration!r}")
+    return seconds
 
 
 def _virtual_event_loop() -> VirtualEventLoop | None:
@@ -621,7 +715,7 @@ def _virtual_event_loop() -> VirtualEventLoop | None:
 def _needs_one_thread() -> Unimplemented:
     return Unimplemented(
         "virtual time needs `async with LocalSwarm(…)` under trio or in a VirtualEventLoop: other "
-        "asyncio loops, blocking code and start() run the swarm in another thread, whose timing "
+        "asyncio loops and start() run the swarm in another thread, whose timing "
         "cannot be repeated",
         hint="run the test with asyncio.Runner(loop_factory=VirtualEventLoop) or trio.run, or mark "
         "it with pytest.mark.swarm_faults",
@@ -629,7 +723,11 @@ def _needs_one_thread() -> Unimplemented:
 
 
 def _virtual_world(
-    seed: int, executor: object, state_dir: object, options: Mapping[str, object]
+    seed: int,
+    network: VirtualNetwork,
+    executor: object,
+    state_dir: object,
+    options: Mapping[str, object],
 ) -> VirtualWorld:
     from pyswarm.testing.virtual.world import VirtualWorld
 
@@ -637,7 +735,7 @@ def _virtual_world(
         raise InvalidArgument(f"a seed must be an integer, not {seed!r}")
     processes = {'executor="process"': executor == "process"}
     _check_virtual({**options, "state_dir": state_dir, **processes})
-    return VirtualWorld(seed)
+    return VirtualWorld(seed, network)
 
 
 def _check_virtual(options: Mapping[str, object]) -> None:
@@ -653,7 +751,7 @@ def _check_virtual(options: Mapping[str, object]) -> None:
 
 def _executor_factory(executor: Any, images: Mapping[str, Callable[..., Any]]) -> MakeExecutor:
     if executor == "callable":
-        return lambda name: CallableExecutor(dict(images))
+        return lambda name: LocalExecutor(dict(images))
     if executor == "process":
         return _process_executor
     if callable(executor):

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, cast
 import pytest
 
 from pyswarm.testing.seeds import (
+    creating_swarms,
     pytest_addoption,
     pytest_configure,
     pytest_generate_tests,
@@ -95,14 +96,19 @@ def local_swarm() -> Callable[..., LocalSwarm]:
 
 
 @pytest.fixture
-def blocking_swarm() -> Iterator[Callable[..., Block[Any]]]:
-    """``swarm = blocking_swarm(managers=1, workers=2)``: the same names, blocking calls."""
+def blocking_swarm(request: pytest.FixtureRequest) -> Iterator[Callable[..., Block[Any]]]:
+    """``swarm = blocking_swarm(managers=1, workers=2)``: the same names, blocking calls.
+
+    Under the ``swarm_faults`` marker it runs in virtual time, even if a fixture creates it.
+    """
     from pyswarm.blocking import Block
     from pyswarm.testing.local import LocalSwarm
 
     with ExitStack() as stack:
 
         def make(*args: Any, **options: Any) -> Any:
-            return stack.enter_context(Block(LocalSwarm(*args, **options)))
+            with creating_swarms(request.node):
+                swarm = LocalSwarm(*args, **options)
+            return stack.enter_context(Block(swarm))
 
         yield make

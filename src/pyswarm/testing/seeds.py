@@ -12,11 +12,17 @@ import asyncio
 import inspect
 import os
 import shlex
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Callable, Coroutine, Generator, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
+
+from pyswarm.testing.virtual.history import History, collecting
+
+if TYPE_CHECKING:
+    from pyswarm.testing.local import SeededRun
 
 MARKER = "swarm_faults"
 SEED = "swarm_seed"  # the name of the parameter, which a test may take as an argument
@@ -24,6 +30,8 @@ SEEDS = 10
 
 _AsyncTest = Callable[..., Coroutine[Any, Any, object]]
 _ASYNC_TEST = pytest.StashKey[_AsyncTest]()
+_RUN: pytest.StashKey[SeededRun] = pytest.StashKey()
+_HISTORIES = pytest.StashKey[list[History]]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -80,25 +88,33 @@ def _seed_of(item: pytest.Item) -> int | None:
     return int(item.callspec.params[SEED])
 
 
+@contextmanager
+def creating_swarms(item: pytest.Item) -> Iterator[None]:
+    """Give the swarms that are created in the block the seed of a marked test, and keep their
+    histories for the test's report."""
+    seeded: AbstractContextManager[None] = nullcontext()
+    if (seed := _seed_of(item)) is not None:
+        from pyswarm.testing.local import SeededRun, seeded_run
+
+        seeded = seeded_run(item.stash.setdefault(_RUN, SeededRun(seed)))
+    with seeded, collecting(item.stash.setdefault(_HISTORIES, [])):
+        yield
+
+
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
     """Give the seed to the test's swarms, and fail a test that never met a fault."""
-    seed = _seed_of(item)
-    if seed is None:
-        return (yield)
-    from pyswarm.testing.local import seeded_run
-
-    if isinstance(item, pytest.Function) and inspect.iscoroutinefunction(item.obj):
+    is_marked = _seed_of(item) is not None
+    if is_marked and isinstance(item, pytest.Function) and inspect.iscoroutinefunction(item.obj):
         item.stash[_ASYNC_TEST] = item.obj  # before pytest-asyncio wraps it
-    with seeded_run(seed) as run:
+    with creating_swarms(item):
         yield
-    if not run.had_faults:
+    if is_marked and not item.stash[_RUN].had_faults:
         pytest.fail(
             f"this test is marked {MARKER} but had no faults: they happen only during "
-            "`await swarm.advance(…)`",
+            "`swarm.advance(…)`",
             pytrace=False,
         )
-    return None
 
 
 def _chosen_loop(item: pytest.Function, test: _AsyncTest) -> str | None:
@@ -159,8 +175,13 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
 def pytest_runtest_makereport(
     item: pytest.Item,
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Add the command that replays a failure to its report."""
+    """Add the swarms' timelines, and the command that replays it, to the report of a failure."""
     report = yield
+    for history in item.stash.get(_HISTORIES, []) if report.failed else ():
+        title = f"timeline of the swarm with seed {history.seed}, in virtual seconds"
+        report.sections.append((title, history.report()))
+    if report.when == "teardown":  # pytest keeps its items until the end
+        item.stash[_HISTORIES] = []
     seed = _seed_of(item)
     if seed is not None and report.failed:
         path = os.path.relpath(item.path, item.config.invocation_params.dir)

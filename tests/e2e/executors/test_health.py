@@ -155,7 +155,7 @@ async def test_health_checks_work_for_function_tasks() -> None:
         await harness.until("u", TaskState.REJECTED)
         status = harness.agent.status("u")
         assert status is not None
-        assert status.err == "No such health check: who"
+        assert status.err.startswith("No such health check: who (")
 
         async def who(task: TaskContext) -> bool:
             return True

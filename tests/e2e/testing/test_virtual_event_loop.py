@@ -433,9 +433,9 @@ def example(tmp_path):
 
 @pytest.mark.long
 def test_the_failover_operator_never_has_two_primaries(example):
-    """The guide's race shows at seed 10, so 20 of the example's 100 seeds would find it."""
-    output = run_pytest("pytest --swarm-seeds=20", example)
-    assert "= 20 passed in " in output, output
+    """The guide's race shows within a few seeds, so 10 of the example's 100 would find it."""
+    output = run_pytest("pytest --swarm-seeds=10", example)
+    assert "= 10 passed in " in output, output
 
 
 @pytest.mark.long

@@ -222,7 +222,7 @@ async def test_a_task_that_blocks_is_refused():
             await swarm.advance(1)
 
 
-def test_callers_outside_trio_are_refused(blocking_swarm):
+def test_callers_outside_trio_are_refused():
     async def enter():
         async with virtual():
             pass
@@ -230,7 +230,6 @@ def test_callers_outside_trio_are_refused(blocking_swarm):
     for attempt in (
         lambda: asyncio.run(enter()),
         partial(trio.run, virtual().start),
-        partial(blocking_swarm, virtual_time=True),
     ):
         with pytest.raises(Unimplemented, match="under trio"):
             attempt()

@@ -89,6 +89,9 @@ class FleetExecutor(CallableExecutor):
             task = attrs.evolve(task, container=ContainerSpec(IDLE_IMAGE), files={})
         await super().prepare(task)
 
+    def _simulates_probes(self, task_id: str) -> bool:
+        return task_id in self._idle or super()._simulates_probes(task_id)
+
     async def probe(self, task_id: str, /) -> int:
         return 0 if task_id in self._idle else await super().probe(task_id)
 

@@ -3,6 +3,7 @@ and a crash loses some of the writes that were not confirmed."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from itertools import count
 
 import attrs
@@ -14,12 +15,15 @@ from pyswarm.sim.world import SNAPSHOT_SAVE_S
 from pyswarm.storage import Batch, DiskFull, Identity, MemoryDirectory, MemoryStorage
 from pyswarm.storage.protocol import Done, Recovered
 
+STALL_S = 0.05  # the history counts a write that takes longer as a stall
+
 
 class VirtualStorage(MemoryStorage):
     """The log of one run of a node."""
 
-    def __init__(self, disk: LogDisk, clock: VirtualClock) -> None:
+    def __init__(self, disk: LogDisk, clock: VirtualClock, on_stall: Callable[[], None]) -> None:
         super().__init__()
+        self._on_stall = on_stall
         self._disk = disk
         self._clock = clock
         self._numbers = count()
@@ -50,7 +54,10 @@ class VirtualStorage(MemoryStorage):
                 self._refused = self._refused or (batch, ready)
                 done(DiskFull(outcome.value))
 
-        self._clock.call_at(self._disk.write(self._clock.now, ready), written)
+        ends_at = self._disk.write(self._clock.now, ready)
+        if self._disk.faults.stall and ends_at - self._clock.now > STALL_S:
+            self._on_stall()
+        self._clock.call_at(ends_at, written)
 
     def save_snapshot(self, snapshot: Snapshot, done: Done, *, keep_old: int = 0) -> None:
         def saved() -> None:
@@ -70,9 +77,10 @@ class VirtualDirectory(MemoryDirectory):
 
     disk: LogDisk
     clock: VirtualClock
+    on_stall: Callable[[], None]
 
     def log(self, identity: Identity) -> MemoryStorage:
-        storage = self._logs[identity] = VirtualStorage(self.disk, self.clock)
+        storage = self._logs[identity] = VirtualStorage(self.disk, self.clock, self.on_stall)
         return storage
 
     def drop_log(self, done: Done | None = None) -> None:

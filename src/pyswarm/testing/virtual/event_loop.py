@@ -18,6 +18,7 @@ from collections.abc import AsyncIterator, Callable
 from concurrent import futures
 from contextlib import asynccontextmanager
 from contextvars import Context
+from functools import partial
 from itertools import count
 from queue import Empty, SimpleQueue
 from typing import Any, NoReturn, Self, TypeVar, TypeVarTuple
@@ -33,6 +34,7 @@ from pyswarm.ioutil.determinism import (
 )
 from pyswarm.ioutil.loops import BackgroundLoop, TrioHost, TrioLoop, current_loop, trio_loop
 from pyswarm.ioutil.virtual_clock import START_S, VirtualGuest, spin_step
+from pyswarm.ioutil.virtual_process import current_process
 from pyswarm.testing.virtual.anyio_support import (
     awaited_future,
     busy_workers,
@@ -187,7 +189,14 @@ class VirtualEventLoop(asyncio.BaseEventLoop, TrioHost):
             self._ready.append(heapq.heappop(self._timers)[2])
         for _ in range(len(self._ready)):
             handle = self._ready.popleft()
-            if not handle.cancelled():
+            if handle.cancelled():
+                continue
+            process = handle._context.get(current_process)  # type: ignore[attr-defined]
+            if process is None:
+                handle._run()
+            elif process.pauses:
+                process.hold_step(partial(self._ready.append, handle))
+            elif not (process.is_killed and isinstance(handle, asyncio.TimerHandle)):
                 handle._run()
 
     def _let_time_pass(self) -> None:
@@ -307,6 +316,8 @@ class VirtualEventLoop(asyncio.BaseEventLoop, TrioHost):
         """Call ``func`` in a thread. That takes no virtual time, and results keep their order."""
         if executor is not None and isinstance(executor, futures.ProcessPoolExecutor):
             raise refuse_real_io(SUBPROCESS, "ProcessPoolExecutor")
+        if (process := current_process.get()) is not None and process.is_killed:
+            return Future(loop=self)  # the caller is about to be cancelled
 
         def work() -> T:
             self._worker_threads.add(threading.get_ident())

@@ -4,23 +4,31 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import Any
 
 import attrs
+import trio
 
+from pyswarm.agent import Operation, OperationDone, Perform
 from pyswarm.env import Rng
+from pyswarm.errors import TaskFailed, TaskRejected
 from pyswarm.invariants.state import Violation, check_view
 from pyswarm.invariants.watch import checkers_by_effect
 from pyswarm.ioutil.virtual_clock import START_S, VirtualClock, open_virtual_clock
 from pyswarm.machine import Effect
+from pyswarm.model import Lock, NodeState, Task, TaskState
 from pyswarm.model.formats import FORMAT
-from pyswarm.node import NodeMachine, Observed, Published, SendTo
+from pyswarm.node import FromExecutor, NodeMachine, Observed, PersistLog, Published, SendTo
 from pyswarm.node.messages import RaftPacket
+from pyswarm.orchestrator.moves import is_updating
+from pyswarm.sim.faults import Faults
 from pyswarm.sim.logdisk import DiskFaults, LogDisk
 from pyswarm.sim.network import NetworkFaults, SimulatedNetwork
 from pyswarm.sim.world import EPOCH_S
-from pyswarm.store import Commit
+from pyswarm.store import Change, Commit
 from pyswarm.testing.virtual.disk import VirtualDirectory
+from pyswarm.testing.virtual.history import History
 from pyswarm.testing.virtual.network import VirtualNetwork
 
 
@@ -40,16 +48,22 @@ class VirtualWorld:
 
     clock: VirtualClock  # set by `running`
 
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, network: VirtualNetwork) -> None:
         self.seed = seed
         self.rng: Rng = Rng(seed).child("world")
-        self.network: VirtualNetwork = VirtualNetwork(
-            SimulatedNetwork(NetworkFaults(), self.rng.child("network"))
-        )
+        self.network = network
+        network.simulated = SimulatedNetwork(NetworkFaults(), self.rng.child("network"))
+        network.on_lost = partial(self._count, "lost messages to")
         self.hosts: dict[str, VirtualHost] = {}
-        self.history: list[str] = []
+        self.history: History = History(seed)
         self._checkers = checkers_by_effect(self.hosts.get)
         self._version = 0
+        self._rates = Faults.none()
+        self._task_rng = self.rng.child("tasks")
+        self._names: dict[str, str] = {}  # by node id
+        self._held_locks: dict[str, Lock] = {}
+        self._is_updating: dict[str, bool] = {}  # by service id
+        self._next_write: trio.Event | None = None
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
@@ -64,11 +78,95 @@ class VirtualWorld:
         host = self.hosts[name] = VirtualHost(
             name, LogDisk(DiskFaults(), self.rng.child(f"disk {name}"))
         )
-        return VirtualDirectory(disk=host.disk, clock=self.clock)
+        on_stall = partial(self._count, "stalled writes on", name)
+        return VirtualDirectory(disk=host.disk, clock=self.clock, on_stall=on_stall)
 
-    def note(self, line: str) -> None:
+    def note(self, line: str, *, is_detail: bool = False) -> None:
         """Add a line to the history."""
-        self.history.append(f"{self.clock.now - START_S:12.6f} {line}")
+        self.history.add(self.clock.now - START_S, line, is_detail=is_detail)
+
+    def _count(self, fault: str, name: str) -> None:
+        self.history.count(self.clock.now - START_S, fault, name)
+
+    # -- faults
+
+    def set_rates(self, faults: Faults) -> None:
+        """Set the chances that a message, a write or the start of a task goes wrong."""
+        if faults == self._rates:
+            return
+        self._rates, self.network.simulated.faults = faults, faults.network
+        for host in self.hosts.values():
+            host.disk.faults = faults.disk
+        shares = {
+            "messages lost": faults.network.loss,
+            "messages duplicated": faults.network.duplication,
+            "messages delayed": faults.network.slow,
+            "writes stalled": faults.disk.stall,
+        }
+        rates = [f"{share:.1%} of {what}" for what, share in shares.items() if share]
+        is_end = faults == Faults.none()
+        self.note("random faults end" if is_end else ", ".join(["random faults begin", *rates]))
+
+    async def pause(self, name: str, seconds: float) -> None:
+        """Pause a node's process. The clock ends the pause, since the caller may be paused too."""
+        clock, process, ended = self.clock, self.network.processes[name], trio.Event()
+        began = False
+
+        def begin() -> None:
+            nonlocal began
+            if not (ended.is_set() or process.has_ended):
+                began = True
+                process.pause()
+
+        def end() -> None:
+            if began and process.pauses and not ended.is_set():
+                process.resume()
+                if not process.pauses:
+                    self.note(f"resume {name}")
+            ended.set()
+
+        clock.call_at(clock.now, begin)
+        clock.call_at(clock.now + seconds, end)
+        try:
+            await ended.wait()
+        finally:
+            end()
+
+    async def wait_for_write(self) -> None:
+        """Wait until the leader has proposed an entry, whose outcome no node knows yet."""
+        if self._next_write is None:
+            self._next_write = trio.Event()
+        await self._next_write.wait()
+
+    def leases_of(self, name: str) -> list[float]:
+        """Return the TTLs of the locks that are held through a node."""
+        locks = self._held_locks.values()
+        return [lock.ttl for lock in locks if self._names.get(lock.node_id) == name]
+
+    def tasks_to_kill(self, machine: NodeMachine) -> list[Task]:
+        """Return the running tasks of a node that a fault may end."""
+        agent = machine.agent
+        tasks = (
+            agent.task(id) for id, status in agent.tasks() if status.state is TaskState.RUNNING
+        )
+        return [task for task in tasks if task is not None and self._may_fail(task)]
+
+    def _may_fail(self, task: Task) -> bool:
+        """A failure would pause a rolling update, which the end of the faults could not undo."""
+        return not self._is_updating.get(task.service_id)
+
+    def _task_failure(self, host: VirtualHost, effect: Perform) -> FromExecutor | None:
+        """Return the failure of an executor's operation, if one is drawn."""
+        rates, operation, task = self._rates.executor, effect.operation, effect.task
+        chances = {Operation.PREPARE: rates.rejects, Operation.START: rates.fails_to_start}
+        chance = chances.get(operation)
+        if not (chance and self._may_fail(task) and self._task_rng.chance(chance)):
+            return None
+        kind = TaskRejected if operation is Operation.PREPARE else TaskFailed
+        self.note(f"fail the start of task {task.name} on {host.name}")
+        return FromExecutor(OperationDone(task.id, operation, error=kind("an injected fault")))
+
+    # -- checking
 
     def stop_checking(self) -> None:
         """Stop comparing the nodes' histories, which diverge when a new cluster is forced."""
@@ -80,11 +178,12 @@ class VirtualWorld:
             if host.machine is not None and host.machine.manager is not None:
                 self._report(check_view(host.machine.store))
 
-    def _observe(self, machine: NodeMachine, effect: Effect) -> None:
+    def _observe(self, machine: NodeMachine, effect: Effect) -> FromExecutor | None:
         host = self.hosts.get(machine.config.addr)
         if host is None:
-            return  # a node that the test started by itself
-        host.machine = machine
+            return None  # a node that the test started by itself
+        if host.machine is not machine:
+            host.machine, self._names[machine.node_id] = machine, host.name
         kind: Any = type(effect)
         if type(effect) is SendTo:  # the most common effect
             kind = type(effect.message)
@@ -94,8 +193,15 @@ class VirtualWorld:
             self.note(f"{host.name} {effect.event} {effect.fields.get('term', '')}".rstrip())
         elif type(effect) is Published and effect.commit is not None:
             self._note_commit(host, effect.commit)
+        elif type(effect) is PersistLog:
+            if self._next_write is not None and effect.ready.entries and machine.is_leader:
+                self._next_write.set()
+                self._next_write = None
+        elif type(effect) is Perform and (failure := self._task_failure(host, effect)):
+            return failure
         for checker in self._checkers.get(kind, ()):
             self._report(checker.observe(self.clock.now, host, effect))
+        return None
 
     def _note_commit(self, host: VirtualHost, commit: Commit) -> None:
         if commit.version > self._version:  # every manager publishes it
@@ -103,7 +209,31 @@ class VirtualWorld:
             changes = [
                 f"{change.kind}:{change.id[:6]}:{change.because}" for change in commit.changes
             ]
-            self.note(" ".join([host.name, "commit", str(commit.version), *changes]))
+            line = " ".join([host.name, "commit", str(commit.version), *changes])
+            self.note(line, is_detail=True)
+            for change in commit.changes:
+                if change.kind == "lock":
+                    self._note_lock(change)
+                elif change.kind == "service" and change.new:
+                    self._is_updating[change.id] = is_updating(change.new)
+                elif change.kind == "node" and change.old and change.new:
+                    states = change.old.state, change.new.state
+                    if NodeState.DOWN in states and states[0] is not states[1]:
+                        self.note(f"{self._name(change.id)} is {states[1]}")
+
+    def _note_lock(self, change: Change[Lock | None]) -> None:
+        new = change.new
+        if new is not None and new.is_held:
+            if new.id not in self._held_locks:
+                self._held_locks[new.id] = new
+                self.note(f"{self._name(new.node_id)} holds lock {new.name}, token {new.token}")
+        elif (old := self._held_locks.pop(change.id, None)) is not None:
+            self.note(
+                f"{self._name(old.node_id)} no longer holds lock {old.name}: {change.because}"
+            )
+
+    def _name(self, node_id: str) -> str:
+        return self._names.get(node_id, node_id)
 
     def _report(self, violations: Iterable[Violation]) -> None:
         for violation in violations:

@@ -1,0 +1,242 @@
+"""Pauses and kills the tasks that stand for one process of a ``LocalSwarm``.
+
+The nodes of a ``LocalSwarm``, their applications and their function tasks share the test's event
+loops. :data:`current_process` tells them apart: it is set where a node starts, and every task,
+callback and thread that descends from there inherits it.
+
+A paused process gets no turn in either loop, and its timers do not expire. Each task of a killed
+process is cancelled at every ``await``, whatever it does to shield itself.
+
+Like :mod:`.virtual_clock`, this module uses trio's internals.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from functools import partial
+from math import inf
+from typing import Any
+
+import trio
+
+from pyswarm.ioutil.clock import virtual_clock
+
+HEAD_START_S = 0.1
+"""How long pyswarm's own timers stay overdue after a pause, while the application already runs.
+After a real suspend, the loss of a lease is noticed up to ``SUSPEND_CHECK_S`` late."""
+
+current_process: ContextVar[VirtualProcess | None] = ContextVar("pyswarm process", default=None)
+
+
+class VirtualProcess:
+    """One run of a node, with everything that was started for it. Use it in the node's loop."""
+
+    def __init__(self) -> None:
+        self.pauses: int = 0
+        """The number of pauses in effect, which may overlap."""
+        self.is_killed: bool = False
+        self.has_ended: bool = False
+        """Whether the process has crashed or begun to stop, so that it cannot be paused."""
+        self._held_steps: list[Callable[[], object]] = []
+        self._held_inputs: list[Callable[[], object]] = []
+        self._deadlines: dict[trio.CancelScope, tuple[float, bool]] = {}
+        """Each stopped timer's deadline, and whether it ends a sleep of the application."""
+        self._holder = _TaskHolder(self)
+        self._asyncio_tasks: dict[asyncio.Task[Any], None] = {}
+
+    # -- pausing
+
+    def hold_step(self, schedule: Callable[[], object]) -> None:
+        """Call ``schedule``, which gives a task its turn, as soon as the pause ends."""
+        self._held_steps.append(schedule)
+
+    def hold_input(self, deliver: Callable[[], object]) -> None:
+        """Call ``deliver`` after the pause, once the application has taken its next step."""
+        self._held_inputs.append(deliver)
+
+    def pause(self) -> None:
+        """Begin a pause. Call this from a callback of the virtual clock, when all tasks wait."""
+        self.pauses += 1
+        if self.pauses > 1:
+            return
+        trio.lowlevel.add_instrument(self._holder)
+        for task in self._trio_tasks():
+            scopes = list(_scopes_around(task))
+            for scope in scopes:
+                if scope.deadline < inf and not scope.cancel_called:
+                    is_sleep = scope is scopes[0] and _waits_in_application(task)
+                    self._deadlines[scope], scope.deadline = (scope.deadline, is_sleep), inf
+
+    def resume(self) -> None:
+        """End one pause."""
+        self.pauses -= 1
+        if self.pauses:
+            return
+        clock = virtual_clock()
+        assert clock is not None
+        trio.lowlevel.remove_instrument(self._holder)
+        for schedule in self._held_steps:
+            schedule()
+        for scope, (deadline, is_sleep) in self._deadlines.items():
+            scope.deadline = deadline if is_sleep else max(deadline, clock.now + HEAD_START_S)
+        for deliver in self._held_inputs:
+            clock.call_at(clock.now, deliver)
+        self._held_steps, self._held_inputs, self._deadlines = [], [], {}
+
+    # -- ending
+
+    def begin_stop(self) -> None:
+        """End all pauses, since the process needs to run in order to stop."""
+        self.has_ended = True
+        while self.pauses:
+            self.resume()
+
+    def kill(self) -> None:
+        """Cancel the application and the function tasks at each ``await`` from now on."""
+        if self.is_killed:
+            return
+        self.is_killed = True
+        self._held_inputs.clear()
+        self._for_asyncio_tasks(_cancel_until_done)
+        killer = _TaskKiller(self)
+        trio.lowlevel.add_instrument(killer)
+        for task in self._trio_tasks():
+            killer.after_task_step(task)
+        self.begin_stop()
+
+    def exit(self) -> None:
+        """Cancel what still runs after a clean stop in virtual time, as ``asyncio.run`` would."""
+        self._for_asyncio_tasks(asyncio.Task.cancel)
+        for task in self._trio_tasks():
+            _cancel_system_task(task)
+
+    def adopt(self, task: asyncio.Task[Any]) -> None:
+        """Record a new asyncio task. Call this in the task's loop."""
+        self._asyncio_tasks[task] = None
+        task.add_done_callback(self._asyncio_tasks.pop)
+        if self.is_killed:
+            _cancel_until_done(task)
+
+    def _for_asyncio_tasks(self, action: Callable[[asyncio.Task[Any]], object]) -> None:
+        for task in list(self._asyncio_tasks):
+            if virtual_clock() is not None:  # both loops share this thread
+                action(task)
+            elif not task.get_loop().is_closed():
+                task.get_loop().call_soon_threadsafe(action, task)
+
+    def _trio_tasks(self) -> list[trio.lowlevel.Task]:
+        """Return the tasks of this process, the oldest first."""
+        root: Any = trio.lowlevel.current_root_task()
+        own = (task for task in root._runner.tasks if self.owns(task))
+        return sorted(own, key=lambda task: task._counter)
+
+    def owns(self, task: trio.lowlevel.Task) -> bool:
+        """Return whether a trio task belongs to this process."""
+        return task.context.get(current_process) is self
+
+
+class _TaskHolder(trio.abc.Instrument):
+    """Takes the tasks of a paused process out of trio's run queue."""
+
+    def __init__(self, process: VirtualProcess) -> None:
+        self._process = process
+
+    def task_scheduled(self, task: Any) -> None:
+        if self._process.owns(task):
+            queue = task._runner.runq
+            queue.remove(task)
+            self._process.hold_step(partial(queue.append, task))
+
+
+class _TaskKiller(trio.abc.Instrument):
+    """Removes the shields of a killed application. The node's own tasks keep theirs, because they
+    have to release the node's address and disk."""
+
+    def __init__(self, process: VirtualProcess) -> None:
+        self._process = process
+
+    def after_task_step(self, task: trio.lowlevel.Task) -> None:
+        if not self._process.owns(task):
+            return
+        if virtual_clock() is not None:  # in real time, a thread may still wait for that task
+            _cancel_system_task(task)
+        if not all(map(_is_library, _awaiting_modules(task))):
+            scopes = list(_scopes_around(task))
+            cancelled = next((n for n, scope in enumerate(scopes) if scope.cancel_called), 0)
+            for scope in scopes[:cancelled]:
+                scope.shield = False
+
+    def task_exited(self, task: Any) -> None:
+        if not any(map(self._process.owns, task._runner.tasks)):
+            trio.lowlevel.remove_instrument(self)
+
+
+def _scopes_around(task: Any, within: Any = None) -> Iterator[trio.CancelScope]:
+    """Yield the cancel scopes around a task, innermost first, up to the nursery ``within``."""
+    status, end = task._cancel_status, within and within._cancel_status
+    while status is not None and status is not end:
+        yield status._scope
+        status = status.parent
+
+
+def _cancel_system_task(task: Any) -> None:
+    """Cancel a task that no node encloses: a call from another loop, a block that was started with
+    ``start()``, or a thread."""
+    if task.parent_nursery is task._runner.system_nursery:
+        for scope in list(_scopes_around(task, task.parent_nursery))[-1:]:
+            scope.cancel()
+
+
+def _awaiting_modules(task: trio.lowlevel.Task) -> list[str]:
+    """Return the modules in a waiting task's call stack, outermost first, without trio's own."""
+    frames = (frame for frame, _ in task.iter_await_frames() if frame is not None)
+    modules = (frame.f_globals.get("__name__", "") for frame in frames)
+    return [name for name in modules if name.partition(".")[0] not in ("trio", "contextlib")]
+
+
+def _is_library(module: str) -> bool:
+    return module.startswith("pyswarm.")
+
+
+def _waits_in_application(task: trio.lowlevel.Task) -> bool:
+    return any(
+        not _is_library(module) or module == "pyswarm.ioutil.virtual_threads"
+        for module in _awaiting_modules(task)[-1:]
+    )
+
+
+def _cancel_until_done(task: asyncio.Task[Any]) -> None:
+    """Cancel a task now, and again after each of its steps."""
+    if task.cancel():
+        awaited = getattr(task, "_fut_waiter", None)
+        if awaited is None:
+            task.get_loop().call_soon(_cancel_until_done, task)
+        else:
+            awaited.add_done_callback(lambda _: _cancel_until_done(task))
+
+
+@contextmanager
+def adopting_tasks(loop: asyncio.AbstractEventLoop) -> Iterator[None]:
+    """Let each process know its asyncio tasks. Before Python 3.12, a task hides its context."""
+    previous: Any = loop.get_task_factory()
+
+    def create_task(loop: asyncio.AbstractEventLoop, coro: Any, **options: Any) -> Any:
+        if previous is None:
+            task = asyncio.Task(coro, loop=loop, **options)
+        else:
+            task = previous(loop, coro, **options)
+        context = options.get("context")
+        process = current_process.get() if context is None else context.get(current_process)
+        if process is not None:
+            process.adopt(task)
+        return task
+
+    loop.set_task_factory(create_task)
+    try:
+        yield
+    finally:
+        if loop.get_task_factory() is create_task:
+            loop.set_task_factory(previous)

@@ -1,0 +1,205 @@
+"""What a pause and a crash do to the applications and the tasks of a node."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+import trio
+
+from pyswarm.errors import FailedPrecondition, LeaseLost
+from pyswarm.testing import LocalSwarm, VirtualEventLoop
+
+
+def run(library, main, *, virtual_time=True):
+    if library is trio:
+        return trio.run(main)
+    with asyncio.Runner(loop_factory=VirtualEventLoop if virtual_time else None) as runner:
+        return runner.run(main())
+
+
+both_libraries = pytest.mark.parametrize("library", [asyncio, trio], ids=["asyncio", "trio"])
+
+
+@both_libraries
+def test_a_paused_holder_takes_one_more_step_before_it_learns_of_its_loss(library):
+    steps = []
+
+    async def application(cluster):
+        try:
+            async with cluster.lock("job", ttl=2) as lease:
+                while True:
+                    steps.append((cluster.addr, lease.is_held))
+                    await library.sleep(3)  # this ends after the lease
+        except LeaseLost:
+            steps.append((cluster.addr, "lost"))
+
+    async def main():
+        async with LocalSwarm(3, 0, virtual_time=True) as swarm:
+            await swarm.run_on_managers(application)
+            await swarm.advance(1)
+            ((holder, _),) = steps
+            began = swarm[holder].now()
+            assert await swarm.pause(holder, "6s") == holder
+            await swarm.advance(1)
+            assert swarm[holder].now() - began == pytest.approx(7, abs=0.1)
+        return holder, [line.split(maxsplit=1)[1] for line in swarm.timeline]
+
+    holder, timeline = run(library, main)
+    assert steps[1][0] != holder
+    assert [step for name, step in steps if name == holder] == [True, False, "lost"]
+    taken_over = next(line for line in timeline if line.startswith(f"{steps[1][0]} holds lock job"))
+    order = [f"test: pause {holder} for 6 s", taken_over, f"resume {holder}"]
+    assert [line for line in timeline if line in order] == order
+
+
+@both_libraries
+def test_a_pause_holds_function_tasks_and_wakeups_from_outside(library):
+    async def main():
+        seen, event = [], library.Event()
+
+        async def work(task):
+            await event.wait()
+            seen.append("task")
+
+        async def application(cluster):
+            await event.wait()
+            seen.append("application")
+
+        async def wake_them():
+            await library.sleep(1)
+            event.set()
+            await library.sleep(1)
+            seen.append("test")
+
+        async with LocalSwarm(1, 0, images={"work": work}, virtual_time=True) as swarm:
+            await swarm.run_on_managers(application)
+            await (await swarm["node-1"].services.create("work", image="work")).wait_converged()
+            if library is trio:
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(wake_them)
+                    nursery.start_soon(swarm.pause, "node-1", 1.5)
+                    await swarm.pause("node-1", 3)
+            else:
+                pauses = (swarm.pause("node-1", seconds) for seconds in (1.5, 3))
+                await asyncio.gather(wake_them(), *pauses)
+            await swarm.advance(0.01)
+            return seen
+
+    first, *later = run(library, main)
+    assert first == "test" and sorted(later) == ["application", "task"]
+
+
+@both_libraries
+def test_an_application_can_pause_its_own_node(library):
+    async def main():
+        times = []
+
+        async def application(cluster):
+            times.append(cluster.now())
+            await swarm.pause(cluster, 2)
+            times.append(cluster.now())
+
+        async with LocalSwarm(1, 0, virtual_time=True) as swarm:
+            await swarm.run_on_managers(application)
+            await swarm.advance(3)
+        return times[1] - times[0]
+
+    assert run(library, main) == pytest.approx(2, abs=0.01)
+
+
+@pytest.mark.parametrize("ending", ["crash", "stop", "cancel", "leave"])
+def test_a_pause_ends_early_with_its_node_its_caller_or_its_swarm(ending):
+    async def main():
+        async with LocalSwarm(1, 0) as swarm:
+            await swarm.run_on_managers(lambda cluster: asyncio.sleep(3600))
+            pausing = asyncio.create_task(swarm.pause("node-1", "1h"))
+            await swarm.advance(1)
+            if ending == "cancel":
+                pausing.cancel()
+            elif ending != "leave":
+                await swarm.restart(await getattr(swarm, ending)("node-1"))
+            if ending != "leave":
+                await (await swarm.leader(timeout=5)).configs.create("works", b"again")
+        await asyncio.gather(pausing, return_exceptions=True)
+        assert asyncio.get_running_loop().time() < 1024 + 10
+
+    run(asyncio, main)
+
+
+async def test_a_pause_is_refused_in_real_time():
+    async with LocalSwarm(1, 0) as swarm:
+        with pytest.raises(FailedPrecondition, match="virtual time"):
+            await swarm.pause("node-1", 1)
+
+
+@both_libraries
+@pytest.mark.parametrize("virtual_time", [True, False])
+@pytest.mark.parametrize("ending", ["crash", "stop"])
+def test_clean_up_that_waits_completes_only_after_a_clean_stop(library, virtual_time, ending):
+    began, books, flushed = set(), set(), set()
+
+    async def flush(name):
+        await library.sleep(0)
+        flushed.add(name)
+
+    async def serve(name):
+        began.add(name)
+        try:
+            await library.sleep(3600)
+        finally:
+            books.add(name)
+            if library is trio:
+                with trio.CancelScope(shield=True):
+                    await flush(name)
+            else:
+                with suppress(asyncio.CancelledError):
+                    await asyncio.sleep(0.01)
+                await asyncio.shield(flush(name))
+
+    async def application(cluster):
+        async with cluster.singleton("one", lambda lease: serve("singleton")):
+            if library is trio:
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(serve, "child")
+            else:
+                async with asyncio.TaskGroup() as group:
+                    group.create_task(serve("child"))
+
+    async def main():
+        async with LocalSwarm(1, 0, virtual_time=virtual_time) as swarm:
+            await swarm.run_on_managers(application)
+            while len(began) < 2:
+                await library.sleep(0.01)
+            await getattr(swarm, ending)("node-1")
+            assert books == began
+            await library.sleep(0.05)
+
+    run(library, main, virtual_time=virtual_time)
+    assert flushed == (began if ending == "stop" else set())
+
+
+def test_a_crash_ends_function_tasks_stray_tasks_timers_and_thread_calls():
+    survivors, strays = [], []
+
+    async def flush_at_the_end(name):
+        try:
+            await asyncio.sleep(3600)
+        finally:
+            await asyncio.to_thread(survivors.append, name)
+
+    async def application(cluster):
+        asyncio.get_running_loop().call_later(5, survivors.append, "timer")
+        strays.append(asyncio.create_task(flush_at_the_end("stray")))
+        await cluster.singleton("started", lambda lease: flush_at_the_end("singleton")).start()
+
+    async def main():
+        async with LocalSwarm(1, 0, images={"work": flush_at_the_end}) as swarm:
+            await swarm.run_on_managers(application)
+            await swarm["node-1"].services.create("work", image="work")
+            await swarm.advance(1)
+            await swarm.crash("node-1")
+            await swarm.advance(10)
+            assert strays[0].cancelled() and asyncio.all_tasks() == {asyncio.current_task()}
+
+    run(asyncio, main)
+    assert not survivors
