@@ -198,7 +198,10 @@ class Founder:
                 outcome = yield from restored(reader, head, head)
                 owner, key = layout.owner_name(outcome.store.swarm.id, outcome.epoch), reader.key
             elif swarm is not None:
-                owner, key = layout.owner_name(swarm.id, 0), layout.backup_key(swarm)
+                owner, key = (
+                    layout.owner_name(swarm.id, 0),
+                    layout.backup_key(swarm, reader.codec.seed),
+                )
             else:
                 return outcome
             claim = head.successor(
@@ -209,6 +212,8 @@ class Founder:
                 # crash before it writes another record.
                 token_time=head.token_time + TOKEN_MARGIN_S,
             )
+            if head.sequence:
+                claim = layout.with_earlier_keys(claim, reader.key, key)
             if not (yield from create_exclusively(reader.codec, claim, key)):
                 continue
             # After a slow download, the name may have been free because its record had expired.

@@ -11,9 +11,11 @@ therefore add the next. Each record describes a whole state: a snapshot, and the
 entries follow it. It may carry new entries itself; a record without entries is a heartbeat. The
 names count down, so that a sorted listing begins with the head.
 
-**Keys.** The *backup key* is derived from the swarm's first sealing key, so every manager has it
-and it never changes. Each record contains it, encrypted with each of the writer's secrets. It
-encrypts the record's description. Entries and snapshots are encrypted with the *state key*, which
+**Keys.** The *backup key* is derived from a key of the swarm and from the writer's secrets, so it
+changes with either. Each record contains it, encrypted with each of those secrets. It encrypts the
+record's description, which lists the earlier keys that are still needed. The newest secret thus
+opens the whole history, and a retired one nothing that follows. A new key needs a new snapshot.
+Entries and snapshots are encrypted with the *state key*, which
 also depends on the unlock key while autolock is on. Each ciphertext is AES-256-GCM under a key of
 its own, and is bound to its object's name.
 
@@ -86,6 +88,11 @@ class StoredSnapshot:
     """The backup's :attr:`Record.age` when the snapshot was taken."""
     lock: str
     """The :attr:`StateKey.lock` of the snapshot and of the entries that follow it."""
+    key_id: str = ""
+    """Their :attr:`StateKey.key_id`."""
+
+    def has_key(self, key: StateKey | StoredSnapshot) -> bool:
+        return (self.lock, self.key_id) == (key.lock, key.key_id)
 
     @property
     def names(self) -> list[str]:
@@ -131,6 +138,9 @@ class Record:
 
     format: int = 1
     """The storage format of the swarm, so that an earlier release refuses the backup at once."""
+
+    earlier_keys: tuple[tuple[int, bytes], ...] = attrs.field(default=(), repr=False)
+    """The earlier backup keys, oldest first, each after the number of the last record under it."""
 
     @property
     def swarm_id(self) -> str:
@@ -178,10 +188,39 @@ def sequence_of(name: str) -> int | None:
 # -- keys
 
 
-def backup_key(swarm: Swarm) -> bytes:
-    """Return the key of a swarm's backups."""
+def backup_key(swarm: Swarm, seed: bytes = b"") -> bytes:
+    """Return the key of a swarm's backups, for a writer with this :attr:`Codec.seed`. Earlier
+    releases, and so all swarms before format 6, use no seed."""
     material = b"".join(sealing_key.key for sealing_key in swarm.sealing_keys[:1])
+    if seed and swarm.format >= formats.STATED_FORMAT:
+        material = b"".join((material, *swarm.network_keys, seed))
     return hmac.digest(material, b"pyswarm backup key " + swarm.id.encode(), "sha256")
+
+
+def with_earlier_keys(record: Record, head_key: bytes, key: bytes) -> Record:
+    """Return a new record that will be written under ``key``, with the earlier keys that it needs.
+    The record before it has ``head_key``, if it exists."""
+    if record.format < formats.STATED_FORMAT:
+        return attrs.evolve(record, earlier_keys=())
+    earlier = record.earlier_keys
+    if head_key not in (b"", key):
+        earlier = (*earlier, (record.sequence - 1, head_key))
+    if not earlier:
+        return record
+    in_use = _key_of_snapshot(attrs.evolve(record, earlier_keys=earlier), key)
+    kept = tuple((last, old) for last, old in earlier if last >= record.oldest or old == in_use)
+    return attrs.evolve(record, earlier_keys=kept)
+
+
+def _key_of_snapshot(record: Record, own_key: bytes) -> bytes:
+    """A snapshot from before format 6 names no key, and has the first one."""
+    keys = [*(key for _, key in record.earlier_keys), own_key]
+    wanted = record.snapshot.key_id if record.snapshot is not None else _key_id(own_key)
+    return next((key for key in keys if _key_id(key) == wanted), keys[0])
+
+
+def _key_id(backup_key: bytes) -> str:
+    return hmac.digest(backup_key, b"pyswarm backup key id", "sha256")[:8].hex()
 
 
 @attrs.frozen
@@ -191,11 +230,20 @@ class StateKey:
     key: bytes = attrs.field(repr=False)
     lock: str
     """Identifies the unlock key that is needed; "" without autolock."""
+    key_id: str = ""
+    """Identifies the backup key that is needed; "" before format 6."""
 
     @classmethod
     def derive(cls, backup_key: bytes, unlock_key: bytes) -> StateKey:
         key = hmac.digest(backup_key, b"pyswarm backup state " + unlock_key, "sha256")
         return cls(key, hmac.digest(key, b"check", "sha256")[:8].hex() if unlock_key else "")
+
+    @classmethod
+    def of(cls, swarm: Swarm, seed: bytes) -> StateKey:
+        """Return the key for a swarm's present state."""
+        key = backup_key(swarm, seed)
+        key_id = _key_id(key) if swarm.format >= formats.STATED_FORMAT else ""
+        return attrs.evolve(cls.derive(key, swarm.unlock_key), key_id=key_id)
 
 
 def _cipher(key: bytes, salt: bytes) -> Any:
@@ -256,6 +304,11 @@ class OpenedRecord:
     key: bytes = attrs.field(repr=False)
     sealed_entries: bytes = attrs.field(repr=False)
 
+    @property
+    def snapshot_key(self) -> bytes:
+        """The backup key of the record's snapshot, which may be an earlier one."""
+        return _key_of_snapshot(self.record, self.key)
+
     def entries(self, key: StateKey) -> list[Entry]:
         """Return the entries that the record carries. Raises ``DamagedBackup``."""
         name, entries = record_name(self.record.sequence), []
@@ -272,6 +325,13 @@ class Codec:
 
     secrets: Sequence[bytes] = attrs.field(repr=False)
     entropy: Entropy
+    former_seeds: Sequence[bytes] = attrs.field(default=(), repr=False)
+    """The :attr:`seed` of secrets that this holder has had before."""
+
+    @property
+    def seed(self) -> bytes:
+        """What the secrets contribute to the backup key."""
+        return hmac.digest(b"".join(sorted(self.secrets)), b"pyswarm backup seed", "sha256")
 
     def encode(self, record: Record, key: bytes, sealed_entries: bytes = b"") -> bytes:
         name = record_name(record.sequence)
@@ -279,6 +339,9 @@ class Codec:
         fields = attrs.asdict(record)
         if record.complete_time is None:
             del fields["complete_time"]
+        if record.format < formats.STATED_FORMAT:
+            del fields["earlier_keys"]
+            (fields["snapshot"] or {}).pop("key_id", None)
         description = _seal(key, f"{name} description", msgpack.packb(fields), self.entropy)
         content = msgpack.packb([wrapped, description, sealed_entries])
         format = FORMAT if record.format >= formats.STATED_FORMAT else 1
@@ -288,8 +351,8 @@ class Codec:
         body = msgpack.packb(records.encode_entries(entries))
         return _seal(key.key, record_name(sequence), body, self.entropy)
 
-    def decode(self, sequence: int, data: bytes | None, known_key: bytes = b"") -> OpenedRecord:
-        """Open a record with ``known_key``, or else with a secret. Raises ``DamagedBackup``,
+    def decode(self, sequence: int, data: bytes | None, *known_keys: bytes) -> OpenedRecord:
+        """Open a record with a known key, or else with a secret. Raises ``DamagedBackup``,
         ``NewerFormat`` and ``WrongSecret``."""
         name = record_name(sequence)
         content = _content(name, data)
@@ -300,8 +363,10 @@ class Codec:
             raise damaged(name) from None
         if not is_intact or not (type(description) is type(sealed_entries) is bytes):
             raise damaged(name)
-        key = known_key
-        if (fields := _unseal(key, f"{name} description", description)) is None:
+        for key in known_keys:
+            if (fields := _unseal(key, f"{name} description", description)) is not None:
+                break
+        else:
             key = self._unwrap(name, wrapped)
             if (fields := _unseal(key, f"{name} description", description)) is None:
                 raise damaged(name)

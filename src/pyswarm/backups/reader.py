@@ -76,7 +76,10 @@ class Reader:
     def __init__(self, codec: Codec, key: bytes = b"", unlock_key: bytes = b"") -> None:
         self.codec = codec
         self.key: bytes = key
-        """The backup key of the last head. It also opens the records of earlier secrets."""
+        """The backup key of the last head."""
+        self.likely_keys: Sequence[bytes] = ()
+        """Other keys that the head may have, for a writer whose secrets have changed."""
+        self._earlier_keys: dict[bytes, int] = {}  # each with the last record that it opens
         self.on_progress: Callable[[int, int, str], None] = lambda done, total, unit: None
         """Is told how far a download or a verification has come."""
         self._unlock_key = unlock_key
@@ -150,9 +153,26 @@ class Reader:
                 if listed != sequence:
                     sequence, walked = listed, 0
                     continue
-            opened = self.codec.decode(sequence, data, self.key)
-            self.key = opened.key
+            opened = self._open(sequence, data)
+            self.note_head(opened.record, opened.key)
             return opened.record
+
+    def note_head(self, head: Record, key: bytes) -> None:
+        """Use the keys of a head that was read or written."""
+        self.key = key
+        self._note_earlier_keys(head)
+
+    def _note_earlier_keys(self, record: Record) -> None:
+        for last, key in record.earlier_keys:
+            self._earlier_keys[key] = max(last, self._earlier_keys.get(key, 0))
+
+    def _open(self, sequence: int, data: bytes | None) -> OpenedRecord:
+        # A replaced key may be known to others, so it must not open a later record.
+        earlier = [key for key, last in self._earlier_keys.items() if sequence <= last]
+        likely = [key for key in self.likely_keys if key not in self._earlier_keys]
+        opened = self.codec.decode(sequence, data, self.key, *earlier, *likely)
+        self._note_earlier_keys(opened.record)
+        return opened
 
     def newest_intact(self) -> Procedure[Record | None]:
         """Return the head or, if that is damaged, one of the records shortly before it."""
@@ -195,7 +215,7 @@ class Reader:
 
     def read(self, sequence: int) -> Procedure[OpenedRecord]:
         (data,) = yield Get([layout.record_name(sequence)])
-        return self.codec.decode(sequence, data, self.key)
+        return self._open(sequence, data)
 
     def last_where(
         self, head: Record, is_early: Callable[[Record], bool]
@@ -293,12 +313,12 @@ class Reader:
         return state
 
     def _decode(self, name: str, data: bytes | None) -> OpenedRecord:
-        return self.codec.decode(layout.sequence_of(name) or 0, data, self.key)
+        return self._open(layout.sequence_of(name) or 0, data)
 
     def _state_key(self, opened: OpenedRecord) -> StateKey:
         assert opened.record.snapshot is not None
         lock = opened.record.snapshot.lock
-        key = StateKey.derive(opened.key, self._unlock_key if lock else b"")
+        key = StateKey.derive(opened.snapshot_key, self._unlock_key if lock else b"")
         if key.lock != lock:
             raise Locked(
                 "the backup was written with autolock, and "

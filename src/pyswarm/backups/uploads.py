@@ -49,4 +49,5 @@ class SnapshotUpload:
                 sequence=self._head.sequence + 1,
                 age=self._head.age,
                 lock=self.key.lock,
+                key_id=self.key.key_id,
             )

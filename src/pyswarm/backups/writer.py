@@ -48,6 +48,7 @@ from pyswarm.backups.requests import (
 )
 from pyswarm.backups.uploads import SnapshotUpload
 from pyswarm.errors import AlreadyExists, FailedPrecondition, SwarmError, Unavailable
+from pyswarm.model import Swarm
 from pyswarm.model.formats import STATED_FORMAT
 from pyswarm.model.replicas import has_stopped
 from pyswarm.node.checks import CHECKS_FORMAT
@@ -159,9 +160,12 @@ class Writer:
         self._on_missing = on_missing
         self._manager, self._policy, self._codec, self._now = manager, policy, codec, now
         swarm = manager.store.swarm
-        self._key = layout.backup_key(swarm)
+        self._head_key = b""  # the backup key of the head, if the location has one
+        self._keys_for: Swarm | None = None
         self._owner = layout.owner_name(swarm.id, manager.replica.epoch)
-        self._reader = Reader(codec, self._key)
+        self._reader = Reader(codec)
+        seeds = (codec.seed, *codec.former_seeds, *([] if swarm.keys_version else [b""]))
+        self._reader.likely_keys = [layout.backup_key(swarm, seed) for seed in seeds]
         self._silence = Silence()
         self.head: Record | None = None
         """The newest record that this writer may append to. Its sequence number is 0 if the
@@ -220,7 +224,11 @@ class Writer:
         return self.head
 
     def _state_key(self) -> StateKey:
-        return StateKey.derive(self._key, self._manager.store.swarm.unlock_key)
+        """Return the key for the present state. No entry is newer than that state, so the one that
+        replaces the swarm's keys is never written under the old key."""
+        if (swarm := self._manager.store.swarm) is not self._keys_for:
+            self._keys_for, self._present_key = swarm, StateKey.of(swarm, self._codec.seed)
+        return self._present_key
 
     # -- entries
 
@@ -265,7 +273,7 @@ class Writer:
         is_intact = record.snapshot != self._broken
         if self._large_failures == (record.index + 1, LARGE_RECORD_ATTEMPTS):
             return False
-        return has_next and is_intact and record.snapshot.lock == self._state_key().lock
+        return has_next and is_intact and record.snapshot.has_key(self._state_key())
 
     # -- records
 
@@ -298,7 +306,7 @@ class Writer:
         asked_at, known = self._now(), self.head
         is_recent = not self._must_list and asked_at < self._written_at + SILENCE_S
         found = yield from self._reader.head(known.sequence if known else 0, is_recent=is_recent)
-        head = found or Record()
+        head, self._head_key = found or Record(), self._reader.key if found else b""
         self.head, self._is_head_known = None, False
         is_emptied = known is not None and head.sequence < known.sequence
         if known is not None and head.owner != self._owner and head != known:
@@ -428,14 +436,17 @@ class Writer:
             has_data=has_data(manager.store) or (record.has_data and not is_complete),
         )
         self._is_head_known, self._stored_at = False, -inf  # until this write succeeds
-        data = self._codec.encode(record, self._key, sealed)
+        key = layout.backup_key(manager.store.swarm, self._codec.seed)
+        record = layout.with_earlier_keys(record, self._head_key, key)
+        data = self._codec.encode(record, key, sealed)
         request = Create(layout.record_name(record.sequence), data, limit_s)
         if not (yield from create(request)):
             return
         # After a long silence, the name may have been free because another owner's record has
         # expired. Only a listing shows that.
         self._must_list |= self._now() >= self._written_at + SILENCE_S
-        self.head, self._is_head_known = record, not self._must_list
+        self.head, self._is_head_known, self._head_key = record, not self._must_list, key
+        self._reader.note_head(record, key)
         self._written_at, self._stored_at, self._last_write = now, self._now(), request
         if upload is self._upload:
             self._upload = None
@@ -445,7 +456,9 @@ class Writer:
 
     @property
     def _finished_upload(self) -> _Upload | None:
-        return self._upload if self._upload and self._upload.parts.stored else None
+        upload = self._upload
+        is_finished = upload and upload.parts.stored and upload.parts.key == self._state_key()
+        return upload if is_finished else None
 
     def _with_snapshot(self, upload: _Upload) -> Record:
         """Return the head with its snapshot replaced by the uploaded one, unless that would lose
@@ -472,7 +485,7 @@ class Writer:
                 complete_time=None,
                 fingerprint=upload.fingerprint,
             )
-        if head.snapshot != upload.follows or head.snapshot.lock != snapshot.lock:
+        if head.snapshot != upload.follows or not head.snapshot.has_key(snapshot):
             return head
         start = snapshot.sequence
         segments = tuple(
@@ -679,7 +692,8 @@ def write_copy(restored: Restored, target: Reader) -> Procedure[None]:
         raise in_use
     configuration = latest_configuration(state.snapshot, state.entries)
     header = Snapshot(state.index, state.record.term, configuration)
-    upload = SnapshotUpload(store, header, Record(), state.key, codec.entropy)
+    key = StateKey.of(store.swarm, codec.seed)
+    upload = SnapshotUpload(store, header, Record(), key, codec.entropy)
     try:
         while upload.stored is None:
             target.on_progress(len(upload.sent), 0, "objects")
@@ -697,11 +711,15 @@ def write_copy(restored: Restored, target: Reader) -> Procedure[None]:
         token_time=restored.token_time + COPY_TOKEN_MARGIN_S,
         age=0.0,
         oldest=1,
+        format=store.swarm.format,
+        earlier_keys=(),
         snapshot=upload.stored,
         segments=(),
         segment_bytes=0,
     )
-    if not (yield from create_exclusively(codec, record, layout.backup_key(store.swarm))):
+    if not (
+        yield from create_exclusively(codec, record, layout.backup_key(store.swarm, codec.seed))
+    ):
         yield from delete(upload.sent)
         raise in_use
 

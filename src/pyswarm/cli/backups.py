@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 import time
 from datetime import datetime
@@ -12,8 +13,10 @@ import click
 
 from pyswarm.cli.address import read_secrets
 from pyswarm.cli.output import JSON, print_line, print_result, print_warning, wants_json
+from pyswarm.errors import InvalidArgument
 
 if TYPE_CHECKING:
+    from pyswarm.backups.policy import BackupPolicy
     from pyswarm.secretstore import UnlockKey
 
 PROGRESS_EVERY_S = 2.0
@@ -31,6 +34,16 @@ UNLOCK_KEY = click.option(
 def backup_secrets(path: str | None) -> list[str]:
     """Return the secrets of a continuous backup."""
     return read_secrets(path, "a continuous backup", "the backup's secret")
+
+
+def _with_new_secret(location: str) -> BackupPolicy:
+    from pyswarm.backups.policy import BackupPolicy
+
+    if not (secret := os.environ.get("PYSWARM_NEW_SECRET", "").strip()):
+        raise InvalidArgument(
+            "a clone needs a secret of its own", hint="put a new one in $PYSWARM_NEW_SECRET"
+        )
+    return BackupPolicy(location, secret=secret)
 
 
 def _unlock_key(text: str | None) -> UnlockKey | None:
@@ -113,6 +126,11 @@ def backups(
 @click.option(
     "--advertise-addr", help="The address at which other nodes reach this one (default: unchanged)."
 )
+@click.option(
+    "--clone",
+    is_flag=True,
+    help="Make a swarm of its own, with new keys. A URL gets the secret in $PYSWARM_NEW_SECRET.",
+)
 def restore(
     source: str,
     target: str,
@@ -120,6 +138,7 @@ def restore(
     secret_file: str | None,
     unlock_key: str | None,
     advertise_addr: str | None,
+    clone: bool,
 ) -> None:
     """Restore the backup SOURCE into a new state directory or backup URL.
 
@@ -137,12 +156,15 @@ def restore(
         click.Path(exists=True, file_okay=False).convert(source, ctx.command.params[0], ctx)
     secrets = backup_secrets(secret_file) if is_continuous(source) else None
     key = _unlock_key(unlock_key)
-    job = partial(restore_any, progress=_Progress())
-    done = trio.run(job, source, target, secrets, at, key, advertise_addr)
+    place = _with_new_secret(target) if clone and is_location(target) else target
+    job = partial(restore_any, clone=clone, progress=_Progress())
+    done = trio.run(job, source, place, secrets, at, key, advertise_addr)
     if done.warning:
         print_warning(done.warning)
     if done.time is not None:
         print_line(f"Restored the state of {done.time.isoformat()}.")
+    if clone:
+        print_line("The clone has new keys and autolock off, but the application's secrets.")
     if is_location(target):
         print_line(f"{target}: a new backup; start replicas without state, with this as backup=")
         return

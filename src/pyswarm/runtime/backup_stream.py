@@ -12,9 +12,11 @@ from pyswarm.backups.writer import POLL_S, Superseded, Writer, may_write, must_f
 from pyswarm.env import system_entropy
 from pyswarm.errors import SwarmError, Unavailable
 from pyswarm.ioutil.errorgroups import plain_errors
+from pyswarm.model.formats import STATED_FORMAT
 from pyswarm.node.inputs import AdvanceTokens, Supersede
 from pyswarm.node.manager import Manager
 from pyswarm.runtime.backup_progress import BackupProgress
+from pyswarm.runtime.backup_secrets import former_seeds, save_seed
 from pyswarm.runtime.node import RunningNode
 from pyswarm.runtime.object_store import BackupLocation
 
@@ -35,6 +37,8 @@ class BackupStream:
     def __init__(self, node: RunningNode, location: BackupLocation) -> None:
         self._node = node
         self.location = location
+        self._codec = Codec(location.secrets, system_entropy, former_seeds(node.disk))
+        self._has_saved_seed = False
         self._writer: Writer | None = None
         self._last_writer: Writer | None = None
         self._failures = 0
@@ -61,9 +65,8 @@ class BackupStream:
         return BackupProgress(lag_s, problem)
 
     def _new_writer(self, manager: Manager) -> Writer:
-        codec = Codec(self.location.secrets, system_entropy)
         now = self._node.clock.monotonic
-        return Writer(manager, self.location.policy, codec, now, self._report_missing)
+        return Writer(manager, self.location.policy, self._codec, now, self._report_missing)
 
     def _report_missing(self, name: str) -> None:
         reason = f"{name} is missing at {self.location.policy.location}; uploading the state again"
@@ -83,7 +86,16 @@ class BackupStream:
                     await self._wait_changed()
             await self._flush()
 
+    def _save_seed(self) -> None:
+        manager = self._node.machine.manager
+        if self._has_saved_seed or manager is None or not manager.store.has_swarm:
+            return
+        if manager.store.swarm.format >= STATED_FORMAT:
+            self._has_saved_seed = True
+            save_seed(self._node.disk, self._codec)
+
     async def _wait_changed(self) -> None:
+        self._save_seed()
         with trio.move_on_after(CHECK_EVERY_S):  # an election need not commit a change
             await self._node.wait_changed()
         await trio.sleep(POLL_S)

@@ -401,6 +401,11 @@ class RunningNode:
         return self.endpoint.send(addr, message, node_id)
 
     @property
+    def disk(self) -> Disk:
+        """This node's state."""
+        return self._disk
+
+    @property
     def sync_times(self) -> SyncTimes | None:
         """Durations of the disk's writes; None in memory."""
         return self._disk.sync_times

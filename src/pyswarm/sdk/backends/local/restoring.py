@@ -25,6 +25,7 @@ from pyswarm.ioutil.observe import log_event
 from pyswarm.model import NodeDescription
 from pyswarm.model.strings import trimmed
 from pyswarm.runtime.backup import MANIFEST_FILE, read_manifest
+from pyswarm.runtime.backup_clone import check_other_secret, cloned, read_single_state
 from pyswarm.runtime.backup_restore import new_reader
 from pyswarm.runtime.location import issue_credentials
 from pyswarm.runtime.node_disk import open_disk
@@ -58,6 +59,7 @@ def restore(
     at: datetime | None = None,
     unlock_key: str | None = None,
     advertise_addr: str | None = None,
+    clone: bool = False,
 ) -> datetime | None:
     """Restore a backup to a new state directory, or to a new backup location. This call blocks.
 
@@ -69,6 +71,10 @@ def restore(
     ``advertise_addr`` or else the former address. A URL or a ``BackupPolicy`` becomes a backup
     location, from which replicas without state start. The source is never changed.
 
+    With ``clone``, the result is a swarm of its own, with a new id, new keys, no other nodes, and
+    autolock off. It still contains the application's secrets. A backup location as ``target`` must
+    be a ``BackupPolicy`` with another secret.
+
     Returns the time of the restored state, or None for a plain copy of a state directory. If the
     backup lacks the state at ``at``, the one before it is restored and ``backup.gap`` is logged.
 
@@ -76,9 +82,8 @@ def restore(
     time, ``WrongSecret``, ``Locked``, ``Unavailable``, and ``DamagedBackup`` or ``NotABackup`` for
     a source that cannot be restored.
     """
-    job = partial(
-        restore_any, source, target, secret, at, resuming(unlock_key).unlock_key, advertise_addr
-    )
+    key = resuming(unlock_key).unlock_key
+    job = partial(restore_any, source, target, secret, at, key, advertise_addr, clone=clone)
     if trio.lowlevel.in_trio_run():
         with ThreadPoolExecutor(1) as thread:
             done = thread.submit(trio.run, job).result()
@@ -109,6 +114,7 @@ async def restore_any(
     unlock_key: UnlockKey | None,
     advertise_addr: str | None,
     *,
+    clone: bool = False,
     progress: Progress = lambda *_: None,
 ) -> Restoration:
     """Do the work of :func:`restore`."""
@@ -125,6 +131,11 @@ async def restore_any(
                 f"{os.fspath(source)} holds a single state, which can only become a directory",
                 hint="earlier times and new backup locations need a continuous backup",
             )
+        if clone:
+            state_dir = new_path(target, "state_dir")
+            restored = await read_single_state(Path(source), state_dir, unlock_key)
+            node_id = await _write_directory(restored, state_dir, trimmed(advertise_addr), clone)
+            return Restoration(node_id, _taken_at(Path(source)))
         node_id = await backup.restore(
             Path(source), Path(target), unlock_key=unlock_key, advertise_addr=advertise_addr
         )
@@ -138,14 +149,17 @@ async def restore_any(
         state_dir = new_path(target, "state_dir")
         _check_outside(location, state_dir)
         restored, warning = await _download(location, reader, at)
-        node_id = await _write_directory(restored, state_dir, trimmed(advertise_addr))
+        node_id = await _write_directory(restored, state_dir, trimmed(advertise_addr), clone)
         return Restoration(node_id, _datetime(restored.state.record.state_time), warning)
     if advertise_addr is not None:
         raise InvalidArgument("advertise_addr applies only to a state directory")
     copy = BackupLocation(as_policy(target, location.policy.secret))
     if copy.policy.directory is not None:
         _check_outside(location, Path(copy.policy.directory))
+    if clone:
+        check_other_secret(location, copy)
     restored, warning = await _download(location, reader, at)
+    restored = cloned(restored) if clone else restored
     target_reader = new_reader(copy, None)
     target_reader.on_progress = partial(progress, "Uploading")
     await copy.run(retrying(write_copy(restored, target_reader)))
@@ -180,13 +194,17 @@ async def _download(
     return found.restored, warning
 
 
-async def _write_directory(restored: Restored, state_dir: Path, wanted_addr: str | None) -> str:
-    swarm, source = restored.store.swarm, restored.state.record
+async def _write_directory(
+    restored: Restored, state_dir: Path, wanted_addr: str | None, clone: bool
+) -> str:
+    source = restored.state.record
     writer = restored.store.node(source.node_id)
     addr = writer.addr if writer is not None else source.addrs[0]
     has_certificate = is_ip(split(addr).host) if writer is None else _has_tls(writer.description)
     if wanted_addr and wanted_addr != addr:
         addr = backup.restored_address(wanted_addr, has_certificate=has_certificate)
+    restored = cloned(restored) if clone else restored
+    swarm = restored.store.swarm
     record, log = restored.as_sole_manager(addr, Rng(int.from_bytes(system_entropy(16))))
     restored.release_store()
     with staged_directory(state_dir, "the state directory") as staged:
