@@ -6,7 +6,9 @@ from typing import Any
 
 import attrs
 
+from planted.swarms import Swarm, platform, scenario
 from planted.table import Patch, planted
+from pyswarm.model.requests import AcquireLock, CreateObject
 from pyswarm.node import divergence, peer_watch
 from pyswarm.node.clock import ClusterClock
 from pyswarm.node.formation import PeerState
@@ -15,7 +17,7 @@ from pyswarm.node.voters import StallDetector
 from pyswarm.raft import starts
 
 
-@planted("combined", seed=2, finds="refusals last")
+@planted(platform("old_disk", "old_disk", parts=["calls"], seconds=40), finds="refusals last")
 def forgets_that_its_disk_was_refused(patch: Patch) -> None:
     """An old disk is refused in memory only, and each start announces a higher number."""
     report, announce = starts.report_lost_disks, starts.announce_to
@@ -28,19 +30,24 @@ def forgets_that_its_disk_was_refused(patch: Patch) -> None:
     patch.setattr(starts, "announce_to", lambda s, peer, **_: announce(s, peer, may_advance=True))
 
 
-@planted("combined", seed=23, finds="different states are noticed")
+@planted(
+    platform("damaged_state", parts=["calls"], seconds=70), finds="different states are noticed"
+)
 def never_compares_states(patch: Patch) -> None:
     """The leader reaches no verdict on the digests."""
     patch.setattr(divergence, "verdict_of", lambda digests, configuration, is_final: "")
 
 
-@planted("combined", seed=1, finds="two swarms")
+A_STRAY_SWARM = platform("scale_up", *["stray_swarm"] * 6, managers=1, parts=[], seconds=40)
+
+
+@planted(A_STRAY_SWARM, finds="two swarms")
 def looks_at_its_peers_only_while_it_starts(patch: Patch) -> None:
     """A running replica ignores the peers of another swarm."""
     patch.setattr(peer_watch.PeerWatch, "note", lambda self, own, peer, now: None)
 
 
-@planted("combined", seed=5, finds="data never yields")
+@planted(A_STRAY_SWARM, finds="data never yields")
 def gives_up_a_swarm_with_data(patch: Patch) -> None:
     """The smaller swarm yields, whatever it has stored."""
 
@@ -50,7 +57,16 @@ def gives_up_a_swarm_with_data(patch: Patch) -> None:
     patch.setattr(PeerState, "outranks", is_larger)
 
 
-@planted("combined", seed=22, finds="calls apply once")
+LEADERS_WITH_OTHER_CLOCKS = platform(
+    *["move_each"] * 4,
+    parts=["calls"],
+    seconds=30,
+    clock_jump_every_s=1.0,
+    clock_skew_max_s=6 * 3600.0,
+)
+
+
+@planted(LEADERS_WITH_OTHER_CLOCKS, finds="calls apply once")
 def jumps_to_the_wall_clock_of_a_new_leader(patch: Patch) -> None:
     """Every stored deadline passes at once if the new leader's clock is ahead."""
     lead = ClusterClock.lead
@@ -62,13 +78,39 @@ def jumps_to_the_wall_clock_of_a_new_leader(patch: Patch) -> None:
     patch.setattr(ClusterClock, "lead", trusting)
 
 
-@planted("combined", seed=31, finds="only working replicas vote")
+@planted(
+    platform("scale_up", "full_disk", parts=["calls"], seconds=30),
+    finds="only working replicas vote",
+)
 def counts_a_full_disk_as_working(patch: Patch) -> None:
     """A voter keeps its vote for as long as it answers."""
     patch.setattr(StallDetector, "stalled", lambda self, status, now: [])
 
 
-@planted("combined", seed=15, finds="leases expire")
+@scenario("locks", managers=3)
+def a_restarted_manager_inherits_a_lease(swarm: Swarm) -> None:
+    world, leader = swarm.world, swarm.world.leader()
+
+    def write_for(seconds: int) -> None:
+        """The check counts only the time in which the swarm commits."""
+        for _ in range(2 * seconds):
+            if host := world.leader():
+                world.request(
+                    host, CreateObject("Write", f"at-{world.steps}", b""), lambda *_: None
+                )
+            world.run(0.5)
+
+    swarm.request(AcquireLock("holder", "first", 15.0))
+    write_for(6)
+    for host in [*(host for host in world.hosts.values() if host is not leader), leader]:
+        world.crash(host)
+        write_for(2 if host is leader else 0)
+        world.start(host)
+        write_for(1)
+    write_for(10)
+
+
+@planted(a_restarted_manager_inherits_a_lease, finds="leases expire")
 def restarts_every_lease_with_its_manager(patch: Patch) -> None:
     """A leader that has been restarted gives each lease a full ``ttl`` from its own start."""
     sync = LockTimers.sync_with_store

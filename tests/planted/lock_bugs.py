@@ -4,14 +4,17 @@ from __future__ import annotations
 
 from typing import Any
 
+from planted.swarms import search
 from planted.table import Patch, planted
 from pyswarm.model import replace
 from pyswarm.node import leadership, locks
 from pyswarm.node.locks import LockTimers
 from pyswarm.orchestrator.reasons import because
 
+CALLERS = search("locks", managers=1, workers=0)
 
-@planted("locks", finds="one holder")
+
+@planted(CALLERS, finds="one holder")
 def ignores_renewals_of_a_lease(patch: Patch) -> None:
     """A lease is timed from its creation, so it expires while its holder relies on it."""
     start = LockTimers._start
@@ -23,7 +26,7 @@ def ignores_renewals_of_a_lease(patch: Patch) -> None:
     patch.setattr(LockTimers, "_start", careless)
 
 
-@planted("locks", finds="growing tokens")
+@planted(CALLERS, finds="growing tokens")
 def counts_tokens_per_queue(patch: Patch) -> None:
     """The token starts again whenever nobody holds the lock."""
 
@@ -33,13 +36,13 @@ def counts_tokens_per_queue(patch: Patch) -> None:
     patch.setattr(locks, "_with_token", careless)
 
 
-@planted("locks", finds="fenced writes")
+@planted(CALLERS, finds="fenced writes")
 def trusts_a_former_holder(patch: Patch) -> None:
     """The leader does not check the fence of a write."""
     patch.setattr(leadership, "check_fences", lambda view, scope: None)
 
 
-@planted("locks", finds="order of arrival")
+@planted(CALLERS, finds="order of arrival")
 def grants_a_lock_to_the_last_waiter(patch: Patch) -> None:
     """The queue of a lock is a stack."""
 

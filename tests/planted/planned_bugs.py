@@ -1,26 +1,48 @@
-"""Bugs in planned work, which ``workload="planned"`` must find."""
+"""Bugs in planned work, which the checks of ``planned`` must find."""
 
 from __future__ import annotations
 
+from planted.swarms import Swarm, scenario
 from planted.table import Patch, planted
 from pyswarm.model import replace
+from pyswarm.model.draining import DRAIN_PACE, GRACEFUL
 from pyswarm.orchestrator.rollout import Rollout
 from pyswarm.scheduler import Scheduler
 
 
-@planted("planned", seed=7, finds="was stopped (update-old-task)")
+@scenario("planned")
+def an_update_is_wider_than_the_budget(swarm: Swarm) -> None:
+    swarm.create("web", replicas=6, max_unavailable=1, update_parallelism=3)
+    swarm.update("web", image="newer")
+
+
+@planted(an_update_is_wider_than_the_budget, finds=r"budgets: .* \(update-old-task\)")
 def updates_without_asking_the_budget(patch: Patch) -> None:
     """An update looks only at its own parallelism."""
     patch.setattr(Rollout, "_first_within_budget", lambda self, first, reader: first)
 
 
-@planted("planned", seed=7, finds="was stopped (node-lost)")
+@scenario("planned", workers=1)
+def a_node_with_all_replicas_is_drained(swarm: Swarm) -> None:
+    swarm.update_node(1, "pause")
+    swarm.create("web", replicas=3, max_unavailable=1)
+    swarm.update_node(1, "active")
+    swarm.update_node(2, "drain", labels={DRAIN_PACE: GRACEFUL})
+
+
+@planted(a_node_with_all_replicas_is_drained, finds=r"budgets: .* \(node-lost\)")
 def drains_without_asking_the_budget(patch: Patch) -> None:
     """A paced drain stops all tasks at once."""
     patch.setattr("pyswarm.orchestrator.moves._Pace.may_stop", lambda self, task, node: True)
 
 
-@planted("planned", seed=6, finds="has emptied the slots")
+@scenario("planned")
+def an_update_takes_one_slot_at_a_time(swarm: Swarm) -> None:
+    swarm.create("web", replicas=3, update_parallelism=1)
+    swarm.update("web", image="newer")
+
+
+@planted(an_update_takes_one_slot_at_a_time, finds="update parallelism: .* has emptied the slots")
 def updates_one_slot_too_many(patch: Patch) -> None:
     """An update treats its parallelism as one higher than it is."""
     next_slot = Rollout.next_slot
@@ -36,13 +58,26 @@ def updates_one_slot_too_many(patch: Patch) -> None:
     patch.setattr(Rollout, "next_slot", hasty)
 
 
-@planted("planned", seed=7, finds="limits per label")
+@scenario("planned")
+def a_service_outgrows_its_zone(swarm: Swarm) -> None:
+    swarm.update_node(1, labels={"zone": "a"})
+    swarm.create("web", replicas=3, max_replicas_per={"zone": 1})
+    swarm.kill_tasks()
+
+
+@planted(a_service_outgrows_its_zone, finds="limits per label")
 def ignores_the_limit_per_zone(patch: Patch) -> None:
     """No value of a label is ever full."""
     patch.setattr(Scheduler, "note_full_labels", lambda *_: None)
 
 
-@planted("planned", seed=30, finds="whole gangs")
+@scenario("planned", workers=1)
+def a_gang_without_restarts_loses_a_node(swarm: Swarm) -> None:
+    swarm.create("planned-gang", replicas=2, gang=True, restart_condition="none")
+    swarm.update_node(2, "drain")
+
+
+@planted(a_gang_without_restarts_loses_a_node, finds="whole gangs")
 def keeps_a_gang_whose_member_is_not_replaced(patch: Patch) -> None:
     """The other members run on after a drain."""
     patch.setattr("pyswarm.orchestrator.restart.stop_rest_of_gang", lambda *_: None)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from math import inf
 from typing import Any
 
+from planted.swarms import platform
 from planted.table import Patch, planted
 from pyswarm.node import formation, leadership, shutdown, voters
 from pyswarm.node.machine import NodeMachine
@@ -12,16 +13,16 @@ from pyswarm.node.manager import Manager
 from pyswarm.node.voters import MemberState
 from pyswarm.raft import PromoteMember, RemoveMember, membership
 
-NO_RETURN = "convergence"
+NO_RETURN = "convergence: .*the voters do not return to their number"
 
 
-@planted("replicas", finds=NO_RETURN)
+@planted(platform("scale_up", managers=1, seconds=10), finds=NO_RETURN)
 def lets_every_replica_vote(patch: Patch) -> None:
     """The number of voters follows the number of replicas, not ``managers``."""
     patch.setattr(voters, "wanted_voters", lambda nodes: len(list(nodes)))
 
 
-@planted("replicas", finds="a voter has caught up")
+@planted(platform(*["scale_down", "scale_up"] * 2), finds="a voter has caught up")
 def promotes_a_replica_that_is_behind(patch: Patch) -> None:
     """A new replica gets a vacant vote before it has the log."""
     changes = voters.vote_changes
@@ -36,7 +37,7 @@ def promotes_a_replica_that_is_behind(patch: Patch) -> None:
     patch.setattr(membership, "check_caught_up", lambda state, id: None)
 
 
-@planted("replicas", finds=NO_RETURN)
+@planted(platform("scale_up", "move_each", managers=1), finds=NO_RETURN)
 def ignores_a_changed_number_of_managers(patch: Patch) -> None:
     """The swarm keeps the number of voters with which it began."""
     wanted, first = voters.wanted_voters, []
@@ -49,13 +50,13 @@ def ignores_a_changed_number_of_managers(patch: Patch) -> None:
     patch.setattr(voters, "wanted_voters", stubborn)
 
 
-@planted("replicas", seed=1, finds="a clean stop hands over the vote")
+@planted(platform(*["scale_up", "scale_down"] * 2), finds="a clean stop hands over the vote")
 def stops_without_handing_over_its_vote(patch: Patch) -> None:
     """A replica halts as soon as it has announced its stop."""
     patch.setattr(shutdown, "_hands_over_vote", lambda manager: False)
 
 
-@planted("replicas", seed=3, finds="a clean stop hands over the vote")
+@planted(platform("scale_down"), finds="a clean stop hands over the vote")
 def keeps_its_vote_without_a_spare(patch: Patch) -> None:
     """An elastic replica gives its vote only to a spare, so scaling down costs the quorum."""
     to_change = voters._members_to_change
@@ -68,37 +69,39 @@ def keeps_its_vote_without_a_spare(patch: Patch) -> None:
     patch.setattr(voters, "_members_to_change", reluctant)
 
 
-@planted("replicas", finds="a stopped replica keeps its state")
+@planted(platform("scale_down"), finds="a stopped replica keeps its state")
 def removes_a_replica_that_gives_up_its_vote(patch: Patch) -> None:
     """A stopping voter leaves the Raft group, and so deletes its log."""
     patch.setattr(voters, "DemoteMember", RemoveMember)
 
 
-@planted("replicas", seed=3, finds="a failed voter is replaced")
+@planted(platform("lose_disk", seconds=30), finds="a failed voter is replaced")
 def never_replaces_a_failed_voter(patch: Patch) -> None:
     """A voter that has lost its disk keeps its vote, although a spare is there."""
     patch.setattr(MemberState, "has_failed", False)
 
 
-@planted("replicas", seed=7, finds="no flapping")
+@planted(platform("scale_up", *["restart"] * 3), finds="no flapping")
 def replaces_a_voter_at_once(patch: Patch) -> None:
     """A short silence costs a voter its vote."""
     patch.setattr(voters, "REPLACE_AFTER_S", 0.0)
 
 
-@planted("replicas", seed=1, finds="no host is node")
+@planted(platform("surge", managers=1), finds="convergence: .*no host is node")
 def never_removes_dead_replicas(patch: Patch) -> None:
     """Every deployment leaves its old nodes behind."""
     patch.setattr(voters, "dead_replicas", lambda *_: [])
 
 
-@planted("replicas", finds=NO_RETURN)
+@planted(platform("move_all"), finds="convergence: no leader")
 def knows_members_only_by_their_logged_addresses(patch: Patch) -> None:
     """Replicas that have all moved cannot elect the leader that would record their addresses."""
     patch.setattr(Manager, "update_address", lambda self, peer: None)
 
 
-@planted("replicas", seed=51, finds="a stopped node gets no tasks")
+@planted(
+    platform(*["scale_up", "scale_down"] * 4, managers=1), finds="a stopped node gets no tasks"
+)
 def stops_without_an_announcement(patch: Patch) -> None:
     """The leader learns of a stop only from the missing heartbeats."""
     patch.setattr(
@@ -106,13 +109,13 @@ def stops_without_an_announcement(patch: Patch) -> None:
     )
 
 
-@planted("replicas", seed=8, finds=NO_RETURN)
+@planted(platform(), finds="convergence: no leader")
 def waits_for_an_address_that_has_left_dns(patch: Patch) -> None:
     """The first start never forgets an address."""
     patch.setattr(formation, "FORGET_AFTER_S", inf)
 
 
-@planted("replicas", seed=2, finds="the expected replicas hold a new swarm")
+@planted(platform(), finds="the expected replicas hold a new swarm")
 def acknowledges_before_the_others_have_joined(patch: Patch) -> None:
     """The founder accepts writes that only it has."""
     patch.setattr(leadership, "_ALLOWED_WHILE_FORMING", object)

@@ -6,6 +6,7 @@ from typing import Any
 
 import attrs
 
+from planted.swarms import Swarm, platform, scenario, search
 from planted.table import Patch, planted
 from pyswarm.agent.files import Dependencies
 from pyswarm.agent.worker import Worker
@@ -13,7 +14,21 @@ from pyswarm.dispatch.network_table import NetworkTable
 from pyswarm.dispatch.traffic import TrafficTable
 from pyswarm.ipam import PortAllocator
 from pyswarm.ipam.ports import DYNAMIC_LOW
-from pyswarm.model import NodeState, Resources, Role, TaskState, replace
+from pyswarm.model import (
+    IPAMConfig,
+    IPAMOptions,
+    NetworkSpec,
+    NodeState,
+    PortConfig,
+    Role,
+    Sealed,
+    SecretReference,
+    SecretSpec,
+    TaskState,
+    replace,
+)
+from pyswarm.model.policies import TAINT_PREFIX
+from pyswarm.model.requests import CreateNetwork, CreateSecret, RemoveService
 from pyswarm.node import nodes, supervisor, turn
 from pyswarm.node.clock import ClusterClock
 from pyswarm.node.leadership import Leadership
@@ -27,11 +42,11 @@ from pyswarm.orchestrator.rollout import Rollout, SlotPhase
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.preemption import Preemption
 from pyswarm.scheduler.shape import Shape
-from pyswarm.sim import world
+from pyswarm.sim.workloads import large
 from pyswarm.store import Store, Transaction, transaction
 
 
-@planted("mixed", finds="tasks start once")
+@planted(search("mixed", workers=5, seconds=30), finds="tasks start once")
 def starts_a_task_twice(patch: Patch) -> None:
     """A node that gets all its assignments anew takes its running tasks for new ones."""
     assign = Worker.assign
@@ -44,7 +59,14 @@ def starts_a_task_twice(patch: Patch) -> None:
     patch.setattr(Worker, "assign", careless)
 
 
-@planted("mixed", finds="leases")
+@scenario("mixed", workers=1)
+def a_service_on_a_network_shrinks(swarm: Swarm) -> None:
+    swarm.request(CreateNetwork(NetworkSpec("inner")))
+    swarm.create("web", replicas=4, networks=["inner"], ports=[PortConfig(80)])
+    swarm.update("web", replicas=2)
+
+
+@planted(a_service_on_a_network_shrinks, finds="leases: ")
 def leaks_an_address(patch: Patch) -> None:
     """The address of a task that has ended is never free again."""
 
@@ -54,7 +76,13 @@ def leaks_an_address(patch: Patch) -> None:
     patch.setattr(NetworkLeases, "release", careless)
 
 
-@planted("mixed", finds="ports")
+@scenario("mixed")
+def two_services_publish_a_port(swarm: Swarm) -> None:
+    for name in "ab":
+        swarm.create(name, ports=[PortConfig(80)])
+
+
+@planted(two_services_publish_a_port, finds="ports: ")
 def publishes_a_port_twice(patch: Patch) -> None:
     """A port that one service publishes is given to a second one."""
     allocate = PortAllocator.allocate
@@ -65,14 +93,18 @@ def publishes_a_port_twice(patch: Patch) -> None:
     patch.setattr(PortAllocator, "allocate", careless)
 
 
-@planted("mixed", seed=28, finds="reservations")
+@scenario("capacity")
+def a_service_outgrows_its_node(swarm: Swarm) -> None:
+    swarm.create("web", replicas=2, reserve_cpu=3)
+
+
+@planted(a_service_outgrows_its_node, finds="reservations: .* over-committed")
 def reserves_more_than_there_is(patch: Patch) -> None:
-    """The scheduler does not look at what a node has left; here nodes are small."""
-    patch.setattr(world, "NODE_RESOURCES", Resources(nano_cpus=1_000_000_000))
+    """The scheduler does not look at what a node has left."""
     patch.setattr(Shape, "fits", lambda *_: True)
 
 
-@planted("mixed", seed=2, finds="no lost updates")
+@planted(search("life", managers=1, workers=0), finds="no lost updates")
 def swaps_without_comparing(patch: Patch) -> None:
     """An update replaces what somebody else has changed since it was read."""
     update = Transaction.update
@@ -83,7 +115,14 @@ def swaps_without_comparing(patch: Patch) -> None:
     patch.setattr(Transaction, "update", careless)
 
 
-@planted("life", finds="secrets")
+@scenario("life")
+def a_service_with_a_secret_is_removed(swarm: Swarm) -> None:
+    secret = swarm.request(CreateSecret(SecretSpec("key"), Sealed(1, b"", b"simulated", 9, b"")))
+    swarm.create("web", secrets=[SecretReference(secret.id, "key", "key")])
+    swarm.request(RemoveService(swarm.service("web").id))
+
+
+@planted(a_service_with_a_secret_is_removed, finds="secrets: ")
 def leaves_secrets_on_a_node(patch: Patch) -> None:
     """A node keeps the secrets of tasks that it does not have any more."""
 
@@ -94,7 +133,7 @@ def leaves_secrets_on_a_node(patch: Patch) -> None:
     patch.setattr(Dependencies, "update", careless)
 
 
-@planted("life", finds="update parallelism")
+@planted(search("life", managers=1), finds="update parallelism")
 def replaces_one_task_too_many(patch: Patch) -> None:
     """The window of an update is one slot too wide."""
     next_slot = Rollout.next_slot
@@ -111,7 +150,19 @@ def replaces_one_task_too_many(patch: Patch) -> None:
     patch.setattr(Rollout, "next_slot", careless)
 
 
-@planted("mixed", finds="time")
+@scenario("mixed", managers=3)
+def a_leader_with_a_fast_clock_crashes(swarm: Swarm) -> None:
+    world, leader = swarm.world, swarm.world.leader()
+    for host in world.hosts.values():
+        if host is not leader:
+            host.clock_skew_s = -60.0
+    swarm.create("before")
+    world.crash(leader)
+    world.run(5.0)
+    swarm.create("after")
+
+
+@planted(a_leader_with_a_fast_clock_crashes, finds="time: ")
 def sets_the_clock_back(patch: Patch) -> None:
     """A new leader believes its own wall clock, though the last entry has a later time."""
 
@@ -122,7 +173,7 @@ def sets_the_clock_back(patch: Patch) -> None:
     patch.setattr(ClusterClock, "follow", lambda *_: None)
 
 
-@planted("members", finds="only managers ask")
+@planted(search("members"), finds="only managers ask")
 def takes_workers_for_managers(patch: Patch) -> None:
     """The role in a peer's certificate is not checked, nor whether the store agrees with it."""
     serve = NodeMachine._serve_forwarded
@@ -134,13 +185,13 @@ def takes_workers_for_managers(patch: Patch) -> None:
     patch.setattr(Leadership, "is_manager", lambda *_: True)
 
 
-@planted("members", seed=1, finds="only managers ask")
+@planted(search("members", workers=5, seconds=30), finds="only managers ask")
 def obeys_a_former_manager(patch: Patch) -> None:
     """A manager that was demoted or removed still has its old certificate, and is believed."""
     patch.setattr(Leadership, "is_manager", lambda *_: True)
 
 
-@planted("mixed", seed=2)
+@planted(platform("scale_up", managers=1, parts=["calls"]), finds="calls apply once")
 def applies_a_request_twice(patch: Patch) -> None:
     """A request that comes again under its id is carried out again."""
 
@@ -152,7 +203,7 @@ def applies_a_request_twice(patch: Patch) -> None:
     patch.setattr(turn, "_run", careless)
 
 
-@planted("life", finds="states only grow")
+@planted(search("life", managers=1), finds="states only grow")
 def reports_an_older_state(patch: Patch) -> None:
     """A task that has ended is recorded as starting."""
     record = nodes.record_status
@@ -166,7 +217,7 @@ def reports_an_older_state(patch: Patch) -> None:
     patch.setattr(nodes, "record_status", careless)
 
 
-@planted("mixed", finds="equal digests")
+@planted(search("mixed"), finds="equal digests")
 def applies_something_else_on_followers(patch: Patch) -> None:
     """A follower's store drifts from the leader's."""
     apply = Store.apply
@@ -182,7 +233,7 @@ def applies_something_else_on_followers(patch: Patch) -> None:
     patch.setattr(Store, "apply", careless)
 
 
-@planted("mixed", finds="twins")
+@planted(search("mixed", managers=1), finds="twins")
 def forgets_what_a_new_leader_finds(patch: Patch) -> None:
     """The long-lived scheduler misses every third task; one that is rebuilt finds them."""
     reconcile = Placer.reconcile
@@ -198,7 +249,7 @@ def forgets_what_a_new_leader_finds(patch: Patch) -> None:
     patch.setattr(Placer, "reconcile", careless)
 
 
-@planted("mixed", finds="on purpose")
+@planted(search("mixed", managers=1), finds="turns: .*on purpose")
 def raises_in_a_reconciler(patch: Patch) -> None:
     """A reconciler fails as soon as a task runs."""
 
@@ -209,7 +260,7 @@ def raises_in_a_reconciler(patch: Patch) -> None:
     patch.setattr(Restarts, "reconcile", careless)
 
 
-@planted("mixed", finds="published ports")
+@planted(a_service_on_a_network_shrinks, finds="published ports")
 def leads_connections_to_ended_tasks(patch: Patch) -> None:
     """Nodes are not told of the tasks that take no more connections."""
     difference = TrafficTable.difference
@@ -221,7 +272,7 @@ def leads_connections_to_ended_tasks(patch: Patch) -> None:
     patch.setattr(TrafficTable, "difference", careless)
 
 
-@planted("mixed", seed=7, finds="networks")
+@planted(a_service_on_a_network_shrinks, finds="networks: ")
 def forgets_who_moved_on_a_network(patch: Patch) -> None:
     """Nodes hear of new tasks on their networks, and never of those that have left."""
     between = NetworkTable._difference
@@ -232,13 +283,29 @@ def forgets_who_moved_on_a_network(patch: Patch) -> None:
     patch.setattr(NetworkTable, "_difference", careless)
 
 
-@planted("mixed", finds="old versions")
+@scenario("mixed", format=1)
+def a_swarm_of_the_first_release_updates_a_service(swarm: Swarm) -> None:
+    swarm.create("web", reserve_cpu=1)
+    swarm.update("web", image="newer")
+
+
+@planted(a_swarm_of_the_first_release_updates_a_service, finds="old versions")
 def writes_what_old_managers_cannot_read(patch: Patch) -> None:
     """New fields are written at once, not when all managers know them."""
     patch.setattr(transaction, "within", lambda value, format: value)
 
 
-@planted("capacity", seed=8, finds="stuck update")
+@scenario("capacity", workers=1)
+def a_service_with_a_waiting_slot_is_updated(swarm: Swarm) -> None:
+    """The first slot, with which the update begins, loses its node and fits nowhere else."""
+    swarm.update_node(1, "pause")
+    swarm.create("web", replicas=2, reserve_cpu=3)
+    swarm.update_node(1, "active")
+    swarm.update_node(2, "drain")
+    swarm.update("web", image="newer")
+
+
+@planted(a_service_with_a_waiting_slot_is_updated, finds="stuck update")
 def waits_for_a_slot_without_a_place(patch: Patch) -> None:
     """A slot that cannot be placed takes its turn in an update, and never ends it."""
     phase = Rollout.phase
@@ -251,31 +318,68 @@ def waits_for_a_slot_without_a_place(patch: Patch) -> None:
     patch.setattr(Rollout, "phase", careless)
 
 
-@planted("capacity", seed=56, finds="silent wait")
+@scenario("capacity")
+def an_update_needs_more_than_a_node_has(swarm: Swarm) -> None:
+    swarm.create("web", replicas=2, reserve_cpu=1)
+    swarm.update("web", reserve_cpu=100)
+
+
+@planted(an_update_needs_more_than_a_node_has, finds="silent wait")
 def takes_a_stalled_update_for_progress(patch: Patch) -> None:
     """Slots that an update will never reach count as being on their way."""
     patch.setattr(Rollout, "is_waiting_for_tasks", False)
 
 
-@planted("capacity", seed=2, finds="silent wait")
+@scenario("capacity")
+def a_service_outgrows_its_subnet(swarm: Swarm) -> None:
+    ipam = IPAMOptions(configs=(IPAMConfig("192.168.0.0/29"),))
+    swarm.request(CreateNetwork(NetworkSpec("small", ipam=ipam)))
+    swarm.create("web", replicas=8, networks=["small"])
+
+
+@planted(a_service_outgrows_its_subnet, finds="silent wait")
 def gives_no_reason_for_a_full_subnet(patch: Patch) -> None:
     """A task waits for an address, and nobody can say why."""
     patch.setattr(Allocator, "obstacle", lambda *_: None)
 
 
-@planted("large", finds="is above the limit")
+@scenario("large")
+def large_services_roll_back_together(swarm: Swarm) -> None:
+    """Five specs exceed an entry, and the first task's end is reported in a turn of its own."""
+    for name in "abcdefg":
+        swarm.create(name, env=large.ENV, update_failure_action="rollback", update_monitor=10.0)
+    for name in "abcdefg":
+        swarm.update(name, image="newer")
+    swarm.kill_tasks()
+
+
+@planted(large_services_roll_back_together, finds="turns: .*is above the limit")
 def rolls_back_more_than_an_entry_holds(patch: Patch) -> None:
     """The reconcilers' writes are limited by their number only, not by their size."""
     patch.setattr(supervisor, "reserve_for_reconcilers", lambda tx: None)
 
 
-@planted("policies", seed=3, finds="taints")
+@scenario("policies")
+def the_only_node_is_tainted(swarm: Swarm) -> None:
+    swarm.update_node(1, labels={f"{TAINT_PREFIX}gpu": "true"})
+    swarm.create("web")
+    swarm.kill_tasks()
+
+
+@planted(the_only_node_is_tainted, finds="taints: ")
 def ignores_taints(patch: Patch) -> None:
     """Every task tolerates every taint."""
     patch.setattr("pyswarm.scheduler.shape.untolerated", lambda labels, tolerations: [])
 
 
-@planted("policies", seed=3, finds="gangs")
+@scenario("policies")
+def a_gang_is_too_large(swarm: Swarm) -> None:
+    swarm.create("first", reserve_cpu=4)
+    swarm.create("gang", replicas=3, gang=True, reserve_cpu=2)
+    swarm.request(RemoveService(swarm.service("first").id))
+
+
+@planted(a_gang_is_too_large, finds="gangs: ")
 def places_part_of_a_gang(patch: Patch) -> None:
     """The tasks of a gang are placed like any others."""
 
@@ -288,7 +392,17 @@ def places_part_of_a_gang(patch: Patch) -> None:
     patch.setattr(Scheduler, "_try_gang", place_some)
 
 
-@planted("policies", seed=3, finds="priorities")
+@scenario("policies", workers=1)
+def equals_compete_beside_a_lower_priority(swarm: Swarm) -> None:
+    swarm.update_node(2, "pause")
+    swarm.create("low", reserve_cpu=1)
+    swarm.create("settled", reserve_cpu=3, priority=1)
+    swarm.update_node(2, "active")
+    swarm.create("displaced", reserve_cpu=3, priority=1)
+    swarm.update_node(2, "drain")
+
+
+@planted(equals_compete_beside_a_lower_priority, finds="priorities: ")
 def preempts_its_equals(patch: Patch) -> None:
     """Every running task counts as being of the lowest priority."""
     patch.setattr(
@@ -298,20 +412,36 @@ def preempts_its_equals(patch: Patch) -> None:
     )
 
 
-@planted("policies", seed=4, finds="sticky slots")
+@scenario("policies", workers=1)
+def the_node_of_a_sticky_slot_is_drained(swarm: Swarm) -> None:
+    swarm.create("database", replicas=2, sticky=True)
+    swarm.update_node(2, "drain")
+
+
+@planted(the_node_of_a_sticky_slot_is_drained, finds="sticky slots")
 def forgets_where_slots_were(patch: Patch) -> None:
     """A sticky slot goes to any node."""
     set_policy = Scheduler.set_policy
     patch.setattr(Scheduler, "set_policy", lambda self, id, one, _: set_policy(self, id, one, ()))
 
 
-@planted("policies", seed=14, finds="affinities")
+@scenario("policies", workers=1)
+def a_service_prefers_one_node(swarm: Swarm) -> None:
+    swarm.update_node(2, labels={"disk": "ssd"})
+    swarm.create("web", replicas=2, affinities={"node.labels.disk==ssd": 50})
+    swarm.kill_tasks()
+
+
+@planted(a_service_prefers_one_node, finds="affinities: ")
 def ignores_affinities(patch: Patch) -> None:
     """All nodes have the same affinity."""
     patch.setattr("pyswarm.scheduler.placement.affinity", lambda info, group: 0)
 
 
-@planted("objects", seed=3, finds="watches")
+WATCHED_OBJECTS = search("objects", managers=1, workers=0)
+
+
+@planted(WATCHED_OBJECTS, finds="watches: ")
 def misses_a_removal_during_a_gap(patch: Patch) -> None:
     """A watch that lists the objects again does not report those that were removed meanwhile."""
     apply = ObjectMirror.apply
@@ -322,7 +452,7 @@ def misses_a_removal_during_a_gap(patch: Patch) -> None:
     patch.setattr(ObjectMirror, "apply", careless)
 
 
-@planted("objects", seed=3, finds="watches")
+@planted(WATCHED_OBJECTS, finds="watches: ")
 def repeats_objects_after_a_gap(patch: Patch) -> None:
     """A watch that lists the objects again reports all of them as new."""
     apply = ObjectMirror.apply

@@ -1,48 +1,44 @@
-"""The table of planted bugs, and the search for a history that shows one.
+"""The table of planted bugs, and the search for the violation that each of them causes.
 
 A bug is a function that changes the product through a :class:`pytest.MonkeyPatch`. Its name and its
-docstring say what goes wrong. ``python -m planted`` searches many seeds.
+docstring say what goes wrong. It is entered with the histories that provoke it, which are either a
+scripted scenario or a random search. Both are tried with the seeds 0, 1, 2 and so on, and must
+provoke the bug with a large share of all seeds, because any change of the product changes the
+history of every seed.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable
 
 import attrs
 import pytest
 
-from formation_simulation import FormationSimulation
-from pyswarm.sim import Simulation
-from pyswarm.sim.backups import BackupSimulation
 from pyswarm.sim.campaign import Plan
-from pyswarm.sim.disk import DiskFaults
-from pyswarm.sim.network import NetworkFaults
-from pyswarm.sim.shrinking import Shrinker
-from pyswarm.testing.raft.host import Faults
-from pyswarm.testing.raft.sim import Simulation as RaftSimulation, run_seed
+from pyswarm.sim.simulation import infrequent_gc
 
 Patch = pytest.MonkeyPatch
+Plant = Callable[[Patch], None]
+Report = Callable[[object], None]
+"""Takes each violation that a simulator's checkers find."""
 
-SECONDS = 30.0
-"""How much virtual time the faults of a swarm's history take."""
+SEEDS_MAX = 60
+"""A bug that a quarter of all seeds provoke is missed once in 30 million changes."""
 
-SHORT_REIGNS = Faults(
-    network=NetworkFaults(delay_max_s=0.03, loss=0.25),
-    short_reigns=1.0,
-    partition_ms=3000,
-    compact_entries=500,
-)
-"""The faults of the ``elections`` histories. They find within 100 seeds a bug that needs several
-short leaderships in a row, for which the usual Raft histories take thousands."""
+STALE_PATCH = re.compile(r"\b(Attribute|Import|Name|Type)Error\(")
+"""Matches a failed turn whose cause is a patch that no longer fits the code that it replaces."""
 
-HANDOVERS = Faults(
-    network=NetworkFaults(delay_max_s=0.005), disk=DiskFaults(sync_max_s=0.002), transfer_ms=300
-)
-"""The faults of the ``handovers`` histories. The network and the disks are fast enough for a new
-leader to commit a write before the lease of the previous leader would expire."""
 
-OTHER_SIMULATORS = ("raft", "elections", "handovers", "formation", "backup")
-"""The histories that are not a workload of :class:`Simulation`, and therefore cannot be shrunk."""
+@attrs.frozen
+class Histories:
+    """A way to provoke a bug."""
+
+    play: Callable[[int, Patch, Report], None]
+    """Runs the history of a seed."""
+    is_scripted: bool = False
+    plan: Plan | None = None
+    """The plan of a random search in a whole swarm, whose histories can be shrunk."""
 
 
 @attrs.frozen
@@ -50,81 +46,76 @@ class Bug:
     """One planted bug."""
 
     name: str
-    plant: Callable[[Patch], None]
-    histories: str
-    """One of ``OTHER_SIMULATORS``, or the workload that shows it."""
-    seed: int
-    """A seed that finds it; others do after a change of the histories."""
+    plant: Plant
+    histories: Histories
     finds: str
-    """A part of the violation that it causes."""
+    """A regular expression for the beginning of the violation that it causes."""
 
 
 BUGS: dict[str, Bug] = {}
 
 
-def planted(
-    histories: str, *, seed: int = 0, finds: str = ""
-) -> Callable[[Callable[[Patch], None]], Callable[[Patch], None]]:
+def planted(histories: Histories, *, finds: str) -> Callable[[Plant], Plant]:
     """Enter a bug in the table."""
 
-    def enter(plant: Callable[[Patch], None]) -> Callable[[Patch], None]:
+    def enter(plant: Plant) -> Plant:
         name = plant.__name__.replace("_", "-")
-        BUGS[name] = Bug(name, plant, histories, seed, finds)
+        BUGS[name] = Bug(name, plant, histories, finds)
         return plant
 
     return enter
 
 
-class Found(Exception):
-    """Ends a history at the violation that the bug causes."""
+class Ended(BaseException):
+    """Ends a history early. The product, which catches ``Exception``, lets it pass."""
 
 
 def violation(bug: Bug, seed: int) -> str:
-    """The violation that a history with the bug reports; "" if it reports none."""
+    """Return the bug's own violation in the history of ``seed``, or "" if there is none.
 
-    def violated(self: Simulation, found: object) -> None:
-        if bug.finds in str(found):
-            raise Found(str(found))
+    Other violations do not count, and neither does an exception, which is passed on."""
 
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Simulation, "_violated", violated)
-        bug.plant(patch)
+    def report(found: object) -> None:
+        if re.match(bug.finds, str(found)):
+            raise Ended(str(found))
+        if STALE_PATCH.search(str(found)):
+            raise RuntimeError(f"the patch of {bug.name} does not fit the product: {found}")
+
+    return _play(bug.histories, bug.plant, seed, report)
+
+
+def violation_without_bug(histories: Histories, seed: int) -> str:
+    """Return the first violation of any kind in the unchanged product, or "" if there is none."""
+
+    def report(found: object) -> None:
+        raise Ended(str(found))
+
+    return _play(histories, lambda patch: None, seed, report)
+
+
+def _play(histories: Histories, plant: Plant, seed: int, report: Report) -> str:
+    with Patch.context() as patch, infrequent_gc():
+        plant(patch)
         try:
-            if bug.histories == "raft":
-                run_seed(seed)
-            elif bug.histories == "elections":
-                RaftSimulation(seed, faults=SHORT_REIGNS, duration_ms=60_000).run()
-            elif bug.histories == "handovers":
-                RaftSimulation(seed, faults=HANDOVERS, lease_reads=True).run()
-            elif bug.histories == "formation":
-                FormationSimulation(seed).run()
-            elif bug.histories == "backup":
-                return next(
-                    (str(one) for one in BackupSimulation(seed).run() if bug.finds in str(one)), ""
-                )
-            else:
-                Simulation(seed, workload=bug.histories).run(SECONDS)
-        except Found as found:
-            return str(found)
-        except (TypeError, NameError):
-            raise  # the patch no longer fits the code that it replaces
-        except Exception as broken:  # the product's own checks count, too
-            return f"{type(broken).__name__}: {broken}"
+            histories.play(seed, patch, report)
+        except Ended as ended:
+            return str(ended)
     return ""
 
 
-def small(bug: Bug, seed: int) -> Shrinker:
-    """The history of ``seed`` with the bug, made small."""
-    with pytest.MonkeyPatch.context() as patch:
-        bug.plant(patch)
-        shrinking = Shrinker(Plan(seconds=SECONDS, workload=bug.histories), seed)
-        shrinking.run()
-    return shrinking
-
-
-def hunt(bug: Bug, seeds: Iterable[int]) -> tuple[int, str] | None:
-    """The first of these seeds that finds the bug, and the violation."""
+def hunt(bug: Bug, seeds: Iterable[int] = range(SEEDS_MAX)) -> tuple[int, str] | None:
+    """Return the first of these seeds that finds the bug, and the violation."""
     for seed in seeds:
         if found := violation(bug, seed):
             return seed, found
     return None
+
+
+def check(name: str) -> None:
+    """Assert that a bug is found, and that its script causes no violation without it."""
+    bug = BUGS[name]
+    found = hunt(bug)
+    assert found, f"no history reports {bug.finds!r}: repair the bug's patch or its scenario"
+    if bug.histories.is_scripted:
+        wrong = violation_without_bug(bug.histories, found[0])
+        assert not wrong, f"seed {found[0]} has a violation even without the bug: {wrong}"

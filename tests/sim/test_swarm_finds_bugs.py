@@ -1,15 +1,18 @@
-"""A simulation that cannot fail proves nothing. It finds every planted bug (``python -m planted``
-searches with many seeds), and reports what does not converge."""
+"""A simulation that cannot fail proves nothing. It finds every planted bug (here and in
+``test_planted_*.py``), and reports what does not converge."""
 
 from __future__ import annotations
 
 from typing import Any
 
+import attrs
 import pytest
 
-from planted import BUGS, hunt
-from planted.table import HANDOVERS
+from planted import BUGS, OTHER_BUGS, check, hunt
+from planted.raft_groups import HANDOVERS
 from pyswarm.agent import Operation
+from pyswarm.node import NodeMachine
+from pyswarm.scheduler import Scheduler
 from pyswarm.sim import Faults, Simulation, simulation
 from pyswarm.sim.campaign import Plan
 from pyswarm.sim.executor import SimulatedExecutor
@@ -19,14 +22,25 @@ from pyswarm.testing.raft.sim import Simulation as RaftSimulation
 
 pytestmark = pytest.mark.long
 
-SEEDS_MAX = 200
 
-
-@pytest.mark.parametrize("name", BUGS)
+@pytest.mark.parametrize("name", OTHER_BUGS)
 def test_a_planted_bug_is_found(name: str) -> None:
-    bug = BUGS[name]
-    found = hunt(bug, (bug.seed, *range(SEEDS_MAX)))
-    assert found, f"enter the seed that `PYTHONPATH=tests python -m planted {name}` prints"
+    check(name)
+
+
+def fails_in_a_reconciler(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(Scheduler, "_enqueue", lambda self: self.renamed_attribute)
+
+
+def fails_in_a_node(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(NodeMachine, "step", lambda self, now, input: self.renamed_attribute)
+
+
+@pytest.mark.parametrize("stale", [fails_in_a_reconciler, fails_in_a_node])
+def test_a_stale_patch_does_not_count_as_a_found_bug(stale) -> None:
+    bug = attrs.evolve(BUGS["ignores-taints"], plant=stale)
+    with pytest.raises((AttributeError, RuntimeError), match="renamed_attribute"):
+        hunt(bug)
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -40,9 +54,11 @@ def test_failing_history_is_shrunk() -> None:
     """The shrunk plan reproduces the leaked address with one manager and at most three steps."""
     with pytest.MonkeyPatch.context() as patch:
         BUGS["leaks-an-address"].plant(patch)
-        shrinking = Shrinker(Plan(managers=2, workers=0, seconds=8.0, workload="mixed"), 4)
+        plan = Plan(managers=2, workers=0, seconds=8.0, workload="mixed")
+        seed = next(seed for seed in range(200) if plan.play(seed).violations)
+        shrinking = Shrinker(plan, seed)
         small = shrinking.run()
-        history = small.play(4)
+        history = small.play(seed)
     assert invariants(history.violations) == {"leases"}
     assert history.decisions == shrinking.history.decisions
     assert small.managers == 1

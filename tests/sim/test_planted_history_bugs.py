@@ -1,0 +1,12 @@
+"""The simulators find the bugs in the rules by which a swarm and its backup keep one history."""
+
+import pytest
+
+from planted import HISTORY_BUGS, check
+
+pytestmark = pytest.mark.long
+
+
+@pytest.mark.parametrize("name", HISTORY_BUGS)
+def test_a_planted_bug_is_found(name: str) -> None:
+    check(name)
