@@ -39,12 +39,11 @@ class Duties:
 
     def run(
         self,
-        steps: Mapping[str, Callable[[], Procedure[float]]],
-        retry_max_s: float,
+        steps: Mapping[str, tuple[Callable[[], Procedure[float]], float]],
         fatal: tuple[type[SwarmError], ...] = (),
     ) -> Procedure[None]:
-        """Run these duties in turns, until one raises a ``fatal`` error. Each step returns the
-        seconds until its duty's next step."""
+        """Run these duties in turns, until one raises a ``fatal`` error. Each has a step, which
+        returns the seconds until the next one, and a longest back-off."""
         due, retries = dict.fromkeys(steps, self._now()), dict.fromkeys(steps, 0)
         recoveries = self._recoveries
         while True:
@@ -56,8 +55,9 @@ class Duties:
                 yield Pause(OUTAGE_S)
                 continue
             yield Pause(max(wait_s, 0.0))
+            step, retry_max_s = steps[name]
             try:
-                pause = yield from steps[name]()
+                pause = yield from step()
             except fatal:
                 raise
             except SwarmError as error:

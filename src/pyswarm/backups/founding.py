@@ -225,7 +225,7 @@ def create_exclusively(codec: Codec, record: Record, key: bytes) -> Procedure[bo
     """Store a record; return False if another writer was first. Raises ``FailedPrecondition`` for a
     store that overwrites objects instead."""
     request = Create(layout.record_name(record.sequence), codec.encode(record, key))
-    if not (yield from retry(lambda: create(request))):
+    if (yield from retry(lambda: create(request))) != request.data:
         return False
     yield from retry(lambda: check_conditional(request))
     return True

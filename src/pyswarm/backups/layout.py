@@ -29,6 +29,7 @@ import hmac
 import re
 import zlib
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from itertools import chain
 from typing import Any
 
@@ -376,6 +377,15 @@ class Codec:
         if values["snapshot"] is not None:
             values["snapshot"] = StoredSnapshot(**_known_fields(StoredSnapshot, values["snapshot"]))
         return OpenedRecord(Record(**values), key, sealed_entries)
+
+    def find_sequence(self, data: bytes, sequences: Iterable[int]) -> int | None:
+        """Return the number under which a secret opens a well-formed record, if there is one."""
+        wrapped = msgpack.unpackb(_content(LOG, data)[4:])[0]
+        for sequence in sequences:
+            with suppress(WrongSecret):
+                self._unwrap(record_name(sequence), wrapped)
+                return sequence
+        return None
 
     def _unwrap(self, name: str, wrapped: Sequence[bytes]) -> bytes:
         for secret in self.secrets:

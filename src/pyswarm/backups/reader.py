@@ -13,7 +13,7 @@ import attrs
 from pyswarm.backups import layout
 from pyswarm.backups.layout import Codec, OpenedRecord, Record, StateKey, damaged
 from pyswarm.backups.requests import BackupUnavailable, Get, List, Procedure
-from pyswarm.errors import DamagedBackup, Locked, NotABackup
+from pyswarm.errors import DamagedBackup, Locked, NotABackup, WrongSecret
 from pyswarm.node.snapshots import restore
 from pyswarm.raft import Entry, EntryKind, Snapshot, records
 from pyswarm.store import Store
@@ -23,6 +23,8 @@ RECORD_BATCH, PART_BATCH = 32, 4  # the objects that are downloaded at once
 ORDERED_NAMES = 64
 """A listing that begins with this many consecutive records, newest first, counts as sorted. Any
 other listing is read to its end."""
+
+MISPLACED_RANGE = 1000  # how far the true name of a record that does not open is looked for
 
 WALK_MAX = 16  # the records after the newest listed one that are read before listing again
 
@@ -170,7 +172,15 @@ class Reader:
         # A replaced key may be known to others, so it must not open a later record.
         earlier = [key for key, last in self._earlier_keys.items() if sequence <= last]
         likely = [key for key in self.likely_keys if key not in self._earlier_keys]
-        opened = self.codec.decode(sequence, data, self.key, *earlier, *likely)
+        try:
+            opened = self.codec.decode(sequence, data, self.key, *earlier, *likely)
+        except WrongSecret:
+            # A record's key is bound to its name, so a misplaced record also resists our secret.
+            others = range(max(sequence - MISPLACED_RANGE, 1), sequence + MISPLACED_RANGE)
+            if data is not None and (other := self.codec.find_sequence(data, others)):
+                what = f"has the contents of {layout.record_name(other)}"
+                raise damaged(layout.record_name(sequence), what) from None
+            raise
         self._note_earlier_keys(opened.record)
         return opened
 

@@ -121,18 +121,18 @@ def _work_s(request: StoreRequest) -> float:
     return len(request.names) / DELETE_RATE_MIN if isinstance(request, Delete) else 0.0
 
 
-def create(request: Create) -> Procedure[bool]:
-    """Store an object, and return False if its name holds other bytes.
+def create(request: Create) -> Procedure[bytes]:
+    """Store an object unless its name is taken, and return the bytes under that name.
 
     A conflict alone proves nothing: a client that retries after a lost reply conflicts with its own
     object, and S3 also reports a conflict with a concurrent request that stored nothing.
     """
     if (yield request):
-        return True
+        return request.data
     (stored,) = yield Get([request.name])
     if stored is None:
         raise BackupUnavailable("the backup's store reports a conflict, but has stored nothing")
-    return bool(stored == request.data)
+    return bytes(stored)
 
 
 def delete(names: Sequence[str]) -> Procedure[None]:

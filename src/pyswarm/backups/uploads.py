@@ -35,7 +35,7 @@ class SnapshotUpload:
             self._part = next(self._parts)
             if self._part is not None:
                 self.sent.append(self._part.name)
-        if not (yield from create(Create(part.name, part.data))):
+        if (yield from create(Create(part.name, part.data))) != part.data:
             yield from delete([part.name])
             raise BackupUnavailable("the backup's store has kept a broken upload")
         self._part, self._size = None, self._size + part.size

@@ -3,8 +3,8 @@
 A leader runs two procedures side by side, so that snapshots and listings do not hold up new
 entries: :meth:`Writer.append_records` and :meth:`Writer.maintain`. Their duties fail and back off
 separately (:mod:`.duties`). A manager that has stopped cleanly runs :meth:`Writer.flush`. Each
-record is derived from the head that it follows. After a conflict or a failed request, the writer
-therefore only has to read the head again.
+record is derived from the head that it follows. After a conflict, the writer therefore only has to
+read the head again.
 
 Only committed entries are written, so all managers of one owner write the same history. What a
 writer does about a head of another owner is decided in :meth:`Writer._check_owner`.
@@ -37,6 +37,7 @@ from pyswarm.backups.policy import BackupPolicy
 from pyswarm.backups.reader import Reader
 from pyswarm.backups.requests import (
     RETRY_MAX_S,
+    BackupRefused,
     BackupUnavailable,
     ConfirmLeadership,
     Create,
@@ -87,7 +88,7 @@ LISTED_NAMES_MAX = 10_000  # for each LIST_EVERY_S; an unsorted store is listed 
 
 PROBE_EVERY_S = 86_400.0
 EXPIRE_EVERY_MIN_S, EXPIRE_EVERY_MAX_S = 1.0, 3600.0
-MAINTENANCE_RETRY_MAX_S = 30.0  # these attempts cost many requests, or a part's upload
+MAINTENANCE_RETRY_MAX_S = 60.0  # these attempts cost many requests
 
 STUCK_S = 5.0
 """If no record can be written for this long, the store may be full. Expired objects are then
@@ -175,6 +176,7 @@ class Writer:
         self._written_at = -inf  # when the upload of this writer's last record began
         self._stored_at = -inf  # when it ended, unless a later one has failed
         self._last_write: Create | None = None
+        self._failed_write: tuple[bytes, Record, bytes] | None = None  # it may still take effect
         self._segment_bytes = 2 * SEGMENT_BYTES_MIN
         self._large_failures = (0, 0)  # the index of an entry, and its failed uploads
         self._listed_sequence = 0  # the head at the last listing
@@ -279,7 +281,7 @@ class Writer:
 
     def append_records(self) -> Procedure[None]:
         """Write new entries and heartbeats. Ends only by raising ``Superseded``."""
-        yield from self.duties.run({"records": self._append_when_due}, RETRY_MAX_S, (Superseded,))
+        yield from self.duties.run({"records": (self._append_when_due, RETRY_MAX_S)}, (Superseded,))
 
     def _append_when_due(self) -> Procedure[float]:
         began = self._now()
@@ -304,7 +306,7 @@ class Writer:
 
     def _read_head(self) -> Procedure[None]:
         asked_at, known = self._now(), self.head
-        is_recent = not self._must_list and asked_at < self._written_at + SILENCE_S
+        is_recent = self._trusts_head
         found = yield from self._reader.head(known.sequence if known else 0, is_recent=is_recent)
         head, self._head_key = found or Record(), self._reader.key if found else b""
         self.head, self._is_head_known = None, False
@@ -384,7 +386,7 @@ class Writer:
             return
         if self._now() > self._stored_at + SEGMENT_S:
             yield from self._write(base, [], is_closed)
-            if not self._is_head_known:
+            if not self._is_head_known or self._stored_at == -inf:
                 return
             base = self._head
         began = self._now()
@@ -440,19 +442,37 @@ class Writer:
         record = layout.with_earlier_keys(record, self._head_key, key)
         data = self._codec.encode(record, key, sealed)
         request = Create(layout.record_name(record.sequence), data, limit_s)
-        if not (yield from create(request)):
+        try:
+            stored = yield from create(request)
+        except BackupUnavailable as error:
+            # On a slow link, reading a large head again would delay the next heartbeat too much.
+            self._failed_write = data, record, key
+            self._is_head_known = self._trusts_head and not isinstance(error, BackupRefused)
+            raise
+        failed, self._failed_write = self._failed_write, None
+        if stored != data:
+            if failed is not None and stored == failed[0]:
+                self._note_head(*failed[1:])
             return
-        # After a long silence, the name may have been free because another owner's record has
-        # expired. Only a listing shows that.
-        self._must_list |= self._now() >= self._written_at + SILENCE_S
-        self.head, self._is_head_known, self._head_key = record, not self._must_list, key
-        self._reader.note_head(record, key)
+        self._must_list = not self._trusts_head
+        self._note_head(record, key)
         self._written_at, self._stored_at, self._last_write = now, self._now(), request
         if upload is self._upload:
             self._upload = None
         if is_complete:
             self._complete_at = now
         self._drop_through(record.index)
+
+    def _note_head(self, record: Record, key: bytes) -> None:
+        """Make a record that this writer has stored the head."""
+        self.head, self._is_head_known, self._head_key = record, not self._must_list, key
+        self._reader.note_head(record, key)
+
+    @property
+    def _trusts_head(self) -> bool:
+        """Whether no other owner can have followed the head. After a long silence, the next name
+        may be free only because such a record has expired, which takes a listing to see."""
+        return not self._must_list and self._now() < self._written_at + SILENCE_S
 
     @property
     def _finished_upload(self) -> _Upload | None:
@@ -498,13 +518,13 @@ class Writer:
     def maintain(self) -> Procedure[None]:
         """Upload snapshots, check the location, and remove what has expired, forever."""
         steps = {
-            "probe": self._probe,
-            "leftovers": self._remove_leftovers,
-            "snapshots": self._snapshot_when_due,
-            "checks": self._check_when_due,
-            "expiry": self._expire,
+            "probe": (self._probe, MAINTENANCE_RETRY_MAX_S),
+            "leftovers": (self._remove_leftovers, MAINTENANCE_RETRY_MAX_S),
+            "snapshots": (self._snapshot_when_due, 2 * RETRY_MAX_S),
+            "checks": (self._check_when_due, MAINTENANCE_RETRY_MAX_S),
+            "expiry": (self._expire, MAINTENANCE_RETRY_MAX_S),
         }
-        yield from self.duties.run(steps, MAINTENANCE_RETRY_MAX_S)
+        yield from self.duties.run(steps)
 
     @property
     def _own_head(self) -> Record | None:
@@ -644,8 +664,10 @@ class Writer:
                 self._expiry_floor = 0  # more must expire before it can make room
                 return min(pause, MAINTENANCE_RETRY_MAX_S)
             return self._idle_s
-        floor, self._expiry_floor = self._expiry_floor, 0
-        self._temporary_files = yield from expiry.delete_below(reader, floor, self._temporary_files)
+        self._temporary_files = yield from expiry.delete_below(
+            reader, self._expiry_floor, self._temporary_files
+        )
+        self._expiry_floor = 0
         return pause
 
     def _follows(self, earlier: Record) -> bool:

@@ -92,7 +92,9 @@ def _from_aws_profile(settings: Mapping[str, object]) -> Credentials:
 def _from_google_file(settings: Mapping[str, object]) -> Credentials:
     folder = os.environ.get("CLOUDSDK_CONFIG") or os.path.expanduser("~/.config/gcloud")
     default = Path(folder, "application_default_credentials.json")
-    path = str(settings.get("application_credentials") or default)
+    path = os.environ.get("GOOGLE_APPLICATION_CREDENTIALS") or str(default)
+    if settings.get("application_credentials", path) != path:
+        return Credentials()
     try:
         kind = json.loads(Path(path).read_bytes())["type"]
     except (OSError, ValueError, LookupError, TypeError):
@@ -112,7 +114,7 @@ def _from_google_file(settings: Mapping[str, object]) -> Credentials:
     @cache
     def load() -> Any:
         # With scopes, loading would also look up the project, which needs another permission.
-        credentials = auth.load_credentials_from_file(path)[0]
+        credentials = auth.default()[0]
         return (
             credentials.with_scopes([GOOGLE_SCOPE]) if credentials.requires_scopes else credentials
         )

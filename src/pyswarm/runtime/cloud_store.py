@@ -101,17 +101,27 @@ class CloudStore:
 
     def explain(self, error: BaseException | None) -> tuple[str, bool]:
         text = "" if error is None else _plain_text(error)
+        dump = str(error).partition("Debug source")[2]
         is_refusal = type(error).__name__ in ("InvalidPathError", "NotSupportedError")
         if status := _STATUS.search(text):
             # The rest names the object and the duration, so it would differ in every attempt.
             tags = re.findall(r"<(?:Code|Message)>([^<]*?)(?: RequestId:[^<]*)?<", str(error))
-            details = map(_plain_text, tags) if tags else [text[status.end() :].strip(": ")]
+            details = (
+                dict.fromkeys(map(_plain_text, tags))
+                if tags
+                else [text[status.end() :].strip(": ")]
+            )
             text = ": ".join(filter(None, (f"{status[1]} {status[2].strip()}", *details)))
             number = int(status[1])
             is_refusal = number in (501, 507) or (number < 500 and number not in _PASSING_STATUSES)
             is_refusal &= "RequestTimeout" not in text  # S3 reports it with the status 400
-        elif origin := re.search(r"https?://[^/\s]+", text):
-            text = f"{origin[0]}: {text.rpartition(' - ')[2]}"
+        elif "Error performing" in text:
+            origin = re.findall(r"https?://[^/\s]+", text)[:1]
+            # Only the debugging dump says why a connection has failed.
+            reason = re.findall(r'(?:message: |error: |InvalidCertificate\()"?(\w[\w :-]+)', dump)[
+                -1:
+            ]
+            text = ": ".join([*origin, text.rpartition(" - ")[2], *reason])
         return "; ".join(filter(None, (text, self._advice))), is_refusal
 
 

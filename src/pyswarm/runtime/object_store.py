@@ -49,7 +49,7 @@ PIECE_BYTES = 64 * 1024  # reading a file reports its progress after this much
 
 _REFUSALS = (
     *(errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOTDIR, errno.ENOTSUP),
-    *(errno.ENOSPC, errno.EDQUOT),
+    *(errno.ENOSPC, errno.EDQUOT, errno.ESTALE),
 )
 
 
@@ -102,12 +102,12 @@ class DirectoryStore:
         return True
 
     def _check_same_directory(self) -> None:
-        """Fail once after a volume was mounted or unmounted here. The writer then reads the newest
-        record again, instead of continuing one directory's records in another."""
+        """Refuse once after a volume was mounted or unmounted here. The writer then reads the
+        newest record again, instead of continuing one directory's records in another."""
         status = (self._path / LOG).stat()
         known, self._log_inode = self._log_inode, (status.st_dev, status.st_ino)
         if known not in (None, self._log_inode):
-            raise OSError("the directory was replaced while it was in use")
+            raise OSError(errno.ESTALE, "the directory was replaced while it was in use")
 
     def list(self, folder: str, after: str, limit_s: float) -> Iterator[Sequence[str]]:
         try:

@@ -345,6 +345,48 @@ async def test_replacing_one_deleted_record_keeps_the_earlier_states(tmp_path):
         assert await names(cluster) == ["early"]
 
 
+async def test_a_restore_reports_the_time_of_its_state_and_a_gap_after_it(tmp_path, caplog):
+    async with node(tmp_path, "first") as cluster:
+        await cluster.configs.create("early", b"x")
+        await backed_up(cluster)
+        kept, between = set((tmp_path / "backup/log").iterdir()), cluster.now()
+        await cluster.configs.create("lost", b"x")
+        await backed_up(cluster)
+        lost, at = set((tmp_path / "backup/log").iterdir()) - kept, cluster.now()
+    restore = partial(pyswarm.restore, policy(tmp_path), at=datetime.fromtimestamp(at, UTC))
+    assert between < restore(tmp_path / "whole").timestamp() <= at + 1e-6
+    assert "backup.gap" not in caplog.text
+    for path in lost:
+        path.unlink()
+    assert restore(tmp_path / "older").timestamp() <= between + 1e-6
+    assert "is missing or damaged in the backup, so writes after" in caplog.text
+
+
+async def test_a_restored_leader_does_not_upload_the_state_again(tmp_path):
+    await with_configs(tmp_path, "a")
+    parts = set((tmp_path / "backup/snapshots").iterdir())
+    for name in "bc":
+        async with node(tmp_path, name) as cluster:
+            await cluster.configs.create(name, b"x")
+            await backed_up(cluster)
+    assert set((tmp_path / "backup/snapshots").iterdir()) == parts
+    async with node(tmp_path, "last") as cluster:
+        assert await names(cluster) == ["a", "b", "c"]
+
+
+@pytest.mark.parametrize("source", ["backup", "single"])
+async def test_a_restored_directory_opens_at_any_address_until_it_has_run(tmp_path, source):
+    old, new, third = (f"127.0.0.1:{port}" for port in free_ports(3))
+    async with node(tmp_path, "first", listen_addr=old) as cluster:
+        await cluster.configs.create("kept", b"x")
+        await cluster.backup(tmp_path / "single")
+    assert pyswarm.restore(tmp_path / source, tmp_path / "second", secret=SECRET)
+    reopen = partial(Cluster.open, tmp_path / "second")
+    async with reopen(listen_addr=new, executor=executor()) as cluster:
+        assert await names(cluster) == ["kept"] and cluster.addr == new
+    assert isinstance(await refusal(reopen(listen_addr=third)), pyswarm.errors.ManagerMoved)
+
+
 async def test_the_key_survives_a_rotation_and_any_time_can_be_restored(tmp_path):
     async with node(tmp_path, "first") as cluster:
         await cluster.configs.create("early", b"x")

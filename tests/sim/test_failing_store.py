@@ -1,0 +1,148 @@
+"""The backup keeps its rules on a store that fails, stalls, runs full or lists in any order."""
+
+from __future__ import annotations
+
+import pytest
+
+from pyswarm.backups import history, layout, requests, writer
+from pyswarm.backups.founding import Empty, Founder
+from pyswarm.backups.reader import Reader
+from pyswarm.backups.requests import Create, Delete, Get, List
+from pyswarm.errors import DamagedBackup, NotABackup
+from sim.failing_store import History, run
+
+
+@pytest.mark.parametrize("seeds", [range(12), pytest.param(range(12, 50), marks=pytest.mark.long)])
+def test_the_backup_keeps_its_rules(seeds):
+    failed, counts = run(seeds)
+    assert failed == {}
+    assert counts["reads: done"] and counts["flaky"] and counts["fill"]
+
+
+def started(*, keep=604_800.0, bandwidth=float("inf"), order="sorted", interval=1.0) -> History:
+    one = History(0, interval=interval, keep=keep, order=order, bandwidth=bandwidth)
+    one.start()
+    one.world.run(5.0)
+    return one
+
+
+def restored_names(one: History, time=None) -> list[str]:
+    found = one.store.read(history.restore_at(Reader(one.codec), "", time))
+    return sorted(config.spec.name for config in found.restored.store.all("config"))
+
+
+def test_a_burst_on_a_slow_link_is_backed_up_and_restored_without_a_silence():
+    one, outcomes = started(bandwidth=125_000.0), []
+    for number in range(20):  # at once, so that entries are too large for a record
+        one.create(f"large-{number}", 450_000)
+    one.world.run(5.0)
+    assert one.wait(lambda: one.writer.is_current, 300.0)
+    procedure = requests.retrying(history.restore_at(Reader(one.codec), "", None))
+    one.view.run(one.other, procedure, lambda *outcome: outcomes.append(outcome), lambda: True)
+    assert one.wait(lambda: bool(outcomes), 200.0)
+    assert len(list(outcomes[0][0].restored.store.all("config"))) == 20
+    assert one.violations == []
+
+
+def test_an_entry_that_no_record_can_carry_goes_into_a_snapshot(monkeypatch):
+    monkeypatch.setattr(writer, "LARGE_RECORD_S", 2.0)
+    one = started(bandwidth=125_000.0)
+    one.create("large", 450_000)
+    written_at = one.host.machine.manager.clock.at(one.world.local(one.host))
+    one.world.run(5.0)
+    lagging = one.store.read(history.restore_at(Reader(one.codec), "", None))
+    assert "lagging" in lagging.gap and lagging.restored.state.record.state_time <= written_at
+    assert one.wait(lambda: one.writer.is_current, 60.0)
+    assert restored_names(one) == ["large"] and one.violations == []
+
+
+def test_a_store_that_is_slow_to_answer_is_given_more_time(monkeypatch):
+    one = started()
+    one.healthy_since = float("inf")
+    monkeypatch.setattr(requests, "STALL_S", 0.004)  # below the simulated latency
+    one.world.run(30.0)
+    one.create("late")
+    one.world.run(1.0)
+    assert one.wait(lambda: one.writer.is_current, 60.0)
+
+
+def test_a_full_store_recovers_once_its_history_expires():
+    one = started(keep=20.0)
+    for number in range(30):
+        one.create(f"config-{number}")
+        one.world.run(1.0)
+    one.store.quota, one.healthy_since = one.store.used - 1000, float("inf")
+    one.store.refused = (Create,)  # as if the first deletions had not made room yet
+    one.create("late")
+    one.world.run(60.0)
+    reader = Reader(one.codec)
+    first, head = one.store.read(history.span(reader, ""))
+    assert first.sequence > head.oldest and one.store.read(reader.verify(head)) == 0
+    one.store.refused = ()
+    assert one.wait(lambda: one.writer.is_current, 10.0) and "late" in restored_names(one)
+
+
+@pytest.mark.parametrize("kind", [Get, List, Delete])
+def test_uploads_go_on_while_another_kind_of_request_is_refused(kind):
+    one = started(keep=10.0)
+    one.store.refused = (kind,)
+    one.world.run(70.0)
+    one.create("late")
+    one.world.run(3.0)
+    assert "late" in restored_names(one) and one.violations == []
+    assert one.writer.duties.problems(float("inf")) and one.writer.duties.failures < 40
+
+
+def test_the_next_leader_removes_the_parts_of_an_interrupted_snapshot():
+    one = started()
+    leftover = layout.snapshot_name(max(one.records) + 1, bytes(8)) + "-1"
+    one.store.objects[leftover] = b"part"
+    one.restart(4.0)
+    one.world.run(5.0)
+    assert leftover not in one.store.objects
+
+
+@pytest.mark.parametrize("order", ["sorted", "reversed", "hashed"])
+def test_the_head_is_found_with_few_requests_despite_a_gap(order):
+    one = started(order=order)
+    head = one.records[max(one.records)]
+    for _ in range(200):
+        head = head.successor(head.owner)
+        data = one.codec.encode(head, layout.backup_key(one.host.machine.manager.store.swarm))
+        one.store.objects[layout.record_name(head.sequence)] = data
+    del one.store.objects[layout.record_name(100)]
+    one.view.page_names, outcomes = 80, []
+    one.view.run(
+        one.other, Reader(one.codec).head(), lambda *end: outcomes.append(end), lambda: True
+    )
+    one.writer = None
+    one.world.run(1.0)
+    assert outcomes == [(head, None)] and one.view.requests == 3
+
+
+def test_a_location_with_any_part_of_a_state_is_not_empty():
+    one = started()
+    objects = one.store.objects
+
+    def attempt():
+        return one.store.read(Founder(Reader(one.codec), lambda: 0.0).attempt(None))
+
+    for name in [name for name in objects if name.startswith("log/ff")]:
+        del objects[name]
+    with pytest.raises(NotABackup, match="first upload has not finished"):
+        attempt()
+    objects[layout.snapshot_name(7, bytes(8)) + "-0"] = b"part"
+    with pytest.raises(DamagedBackup, match="log/ is missing"):
+        attempt()
+    objects.clear()
+    objects.update({"log/202701050930": b"foreign", "snapshots/._1": b"foreign"})
+    assert attempt() == Empty()
+
+
+def test_a_record_under_another_name_is_damage_and_not_a_wrong_secret():
+    one = started()
+    one.world.run(10.0)
+    objects = one.store.objects
+    objects[layout.record_name(max(one.records))] = objects[layout.record_name(1)]
+    with pytest.raises(DamagedBackup, match=f"has the contents of {layout.record_name(1)}"):
+        restored_names(one)
