@@ -69,6 +69,11 @@ def format_of(description: NodeDescription | None) -> int:
     return int(label) if label.isdecimal() else 1
 
 
+def release_of(format: int) -> str:
+    """Return the first release that knows ``format``. Those before format 4 have no numbers."""
+    return f"0.{max(format, 4)}.0"
+
+
 def stated(format: int) -> int:
     """Return the number with which data of a swarm in ``format`` is marked."""
     return format if format >= STATED_FORMAT else 1
@@ -137,7 +142,7 @@ def needs_newer_release(
     feature: str, format: int, side: Literal["client", "server"]
 ) -> FailedPrecondition:
     """Return the error for a feature of ``format`` that one side of a connection lacks."""
-    release = f"0.{max(format, 4)}.0"  # the releases before format 4 have no numbers
+    release = release_of(format)
     process = "this client" if side == "client" else "the replica or daemon that serves this client"
     return FailedPrecondition(
         f"{feature} needs pyswarm {release} or later, but the {side} runs an earlier release",

@@ -18,7 +18,7 @@ from typing import Any
 from pyswarm.errors import FailedPrecondition
 from pyswarm.machine import Reason
 from pyswarm.model import Node, replace
-from pyswarm.model.formats import FORMAT, check_within, format_of, version_of
+from pyswarm.model.formats import FORMAT, check_within, format_of, release_of, version_of
 from pyswarm.model.replicas import has_stopped, is_replica
 from pyswarm.store import Commit, Store, Transaction
 
@@ -129,5 +129,5 @@ class UndoWindow:
         minutes = max(ceil(self.remaining_s(cluster_now) / 60), 1)
         return (
             f"the swarm moves to format {FORMAT} in {minutes} min, or when a call needs it; "
-            "until then, the upgrade can be undone"
+            f"until then, it can go back to pyswarm {release_of(FORMAT - 1)}"
         )

@@ -47,9 +47,9 @@ from pyswarm.raft.entry import Entry, EntryKind, HardState, Start, Starts
 from pyswarm.raft.snapshot import Snapshot
 
 FORMAT = 1  # the format written; files in a later format raise `NewerFormat`
-MARKED_FORMAT = 2
-"""The format of a journal that states the storage format of its swarm. Its layout is the same. The
-number makes the releases that would not look for that statement refuse the file."""
+MARKED_FORMAT = 6
+"""The format of a journal that states the storage format of its swarm, which is 6 or later. Its
+layout is the same, but the releases that would not look for that statement refuse the file."""
 HEADER_BYTES = 256
 RECORD_BODY_BYTES_MAX = 1024 * 1024
 """The maximum size in bytes of entries in one record (a larger entry has a record of its own): a

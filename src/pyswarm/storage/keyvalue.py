@@ -26,7 +26,7 @@ from pyswarm.env import system_entropy
 from pyswarm.errors import MissingFile, ReadFailed, StorageLocked, WriteFailed, WrongUnlockKey
 from pyswarm.raft.configuration import decode_configuration, encode_configuration
 from pyswarm.raft.entry import Entry, EntryKind, HardState
-from pyswarm.raft.records import SALT_BYTES, decode_hard_state, encode_hard_state
+from pyswarm.raft.records import MARKED_FORMAT, SALT_BYTES, decode_hard_state, encode_hard_state
 from pyswarm.raft.snapshot import Snapshot
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage.directory import SET_ASIDE, error_collector, unused_aside_name
@@ -37,7 +37,6 @@ from pyswarm.storage.protocol import FORMAT_RECORD, Batch, Done, Identity, Recov
 from pyswarm.storage.writer import DiskThread
 
 FORMAT = 1
-MARKED_FORMAT = 2  # the same layout, while it holds a ``FORMAT_RECORD``
 KEY, STATE, LOG = "key", "state/", "log/"
 HARD_STATE, SNAPSHOT, ENTRY = "log/hard-state", "log/snapshot", "log/entry/"
 
