@@ -211,6 +211,7 @@ if TYPE_CHECKING:
         SwarmSettings as SwarmSettings,
         TaskFilters as TaskFilters,
     )
+    from pyswarm.sdk.partitions import Partitions as Partitions
     from pyswarm.sdk.payloads import (
         ConfigHandle as ConfigHandle,
         Configs as Configs,
@@ -320,6 +321,7 @@ _NAMES_BY_MODULE = {
     "pyswarm.sdk.scaling": "Autoscaler",
     "pyswarm.sdk.services": "ServiceHandle Services",
     "pyswarm.sdk.sources": "PayloadReader",
+    "pyswarm.sdk.partitions": "Partitions",
     "pyswarm.sdk.singletons": "Singleton",
     "pyswarm.sdk.stacks": "StackHandle StackOutcome Stacks",
     "pyswarm.sdk.status": "ManagerState Status",

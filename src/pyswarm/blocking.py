@@ -48,6 +48,7 @@ __all__ = [  # noqa: F822 - __getattr__ creates most of these classes
     "ObjectHandle",
     "ObjectWrites",
     "Objects",
+    "Partitions",
     "PayloadWrites",
     "Rotation",
     "SecretHandle",

@@ -159,6 +159,7 @@ __all__ = [
     "ObjectHandle",
     "ObjectWrites",
     "Objects",
+    "Partitions",
     "PayloadWrites",
     "Rotation",
     "SecretHandle",
@@ -796,9 +797,10 @@ class Cluster(Block[Cluster]):
     def singleton(
         self,
         name: str,
-        function: Callable[[Lease], object],
+        function: Callable[[Lease], object] | None = None,
         *,
         ttl: float | str = 10.0,
+        command: Sequence[str | PathLike[str]] | None = None,
     ) -> Startable[Singleton]:
         """Run ``await function(lease)`` in one of the processes that have entered this block.
 
@@ -809,6 +811,31 @@ class Cluster(Block[Cluster]):
 
         In blocking code, a plain function runs in a thread, and must return when ``lease.is_held``
         becomes false. A worker stands by until it is promoted.
+
+        In place of a function, ``command`` runs as a child process, with this process's streams and
+        with the token in ``PYSWARM_LOCK_TOKEN``. An exit status other than 0 counts as raising
+        ``subprocess.CalledProcessError``. At the end of the block, the command gets SIGTERM and
+        ``ttl`` seconds to exit. If the lease expires, the command and its descendants are killed
+        before anyone else gets the lock, even if this process was killed or stopped.
+        """
+    def partitions(
+        self,
+        name: str,
+        count: int,
+        function: Callable[[int, Lease], object],
+        *,
+        ttl: float | str = 10.0,
+    ) -> Startable[Partitions]:
+        """Spread the partitions 0 to ``count - 1`` over the processes that have entered this block,
+        and run ``await function(partition, lease)`` for each one that this process owns.
+
+        Each partition is like a :meth:`singleton`: it has at most one owner and its own fencing
+        token, and it moves only after its function has ended or its lease has expired. Shares
+        differ by at most one, and a process that comes or goes moves as few partitions as possible.
+        A process renews one lease for all its partitions.
+
+        If processes pass different counts, the count that most of them pass is used, and the others
+        stand by. All partitions of one count end before any of another count starts.
         """
     def controller(
         self,
@@ -1185,6 +1212,18 @@ class Objects(SyncProxy, Generic[S]):
         own copy, sets ``stale_since``, and catches up by itself. A node that has no copy yet still
         waits.
         """
+
+class Partitions(Singleton):
+    """The partitions of this process, as :meth:`Cluster.partitions` returns them."""
+    @property
+    def held(self) -> frozenset[int]:
+        """The partitions that this process owns now. Any thread may read this."""
+    @property
+    def is_active(self) -> bool:
+        """Whether this process currently owns a partition."""
+
+class _PartitionLease(Lease):
+    """The ownership of one partition. It has its own token, and depends on the process's lease."""
 
 class ObjectWrites(SyncProxy, Generic[S]):
     """Records changes to an application's objects, as ``tx.objects(cls)``."""

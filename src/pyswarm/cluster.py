@@ -595,7 +595,12 @@ class Cluster(ApiObject, Closeable, target="cluster"):
 
     @checks_keywords
     def singleton(
-        self, name: str, function: Callable[[sdk.Lease], object], *, ttl: float | str = 10.0
+        self,
+        name: str,
+        function: Callable[[sdk.Lease], object] | None = None,
+        *,
+        ttl: float | str = 10.0,
+        command: Sequence[str | os.PathLike[str]] | None = None,
     ) -> Startable[sdk.Singleton]:
         """Run ``await function(lease)`` in one of the processes that have entered this block.
 
@@ -606,11 +611,44 @@ class Cluster(ApiObject, Closeable, target="cluster"):
 
         In blocking code, a plain function runs in a thread, and must return when ``lease.is_held``
         becomes false. A worker stands by until it is promoted.
+
+        In place of a function, ``command`` runs as a child process, with this process's streams and
+        with the token in ``PYSWARM_LOCK_TOKEN``. An exit status other than 0 counts as raising
+        ``subprocess.CalledProcessError``. At the end of the block, the command gets SIGTERM and
+        ``ttl`` seconds to exit. If the lease expires, the command and its descendants are killed
+        before anyone else gets the lock, even if this process was killed or stopped.
         """
-        sdk.singletons.check_function(function)
+        work = sdk.singletons.work_of(function, command)
         seconds = sdk.locks.checked_ttl(self, name, ttl)
-        block = sdk.singletons.singleton(self, name, function, seconds)
+        block = sdk.singletons.singleton(self, name, work, seconds)
         return Startable("Singleton", block, self._backend.loop)
+
+    @checks_keywords
+    def partitions(
+        self,
+        name: str,
+        count: int,
+        function: Callable[[int, sdk.Lease], object],
+        *,
+        ttl: float | str = 10.0,
+    ) -> Startable[sdk.Partitions]:
+        """Spread the partitions 0 to ``count - 1`` over the processes that have entered this block,
+        and run ``await function(partition, lease)`` for each one that this process owns.
+
+        Each partition is like a :meth:`singleton`: it has at most one owner and its own fencing
+        token, and it moves only after its function has ended or its lease has expired. Shares
+        differ by at most one, and a process that comes or goes moves as few partitions as possible.
+        A process renews one lease for all its partitions.
+
+        If processes pass different counts, the count that most of them pass is used, and the others
+        stand by. All partitions of one count end before any of another count starts.
+        """
+        need = "partitions need a function that takes the partition and the lease"
+        sdk.singletons.check_function(function, need)
+        seconds = sdk.locks.checked_ttl(self, name, ttl)
+        sdk.partitions.check_count(self, count)
+        block = sdk.partitions.partitions(self, name, count, function, seconds)
+        return Startable("Partitions", block, self._backend.loop)
 
     def controller(
         self,

@@ -31,7 +31,7 @@ INTERNAL_MEMBERS = {
     *("Locks.__init__", "Lease.__init__", "Singleton.__init__", "Controller.__init__"),
     *("Chained.__init__", "PendingTask.__init__", "ExecutorBridge.__init__", "open_bridge"),
     *("Objects.__init__", "ObjectHandle.__init__", "ClusterTransaction.__init__"),
-    "ObjectCache.__init__",
+    *("ObjectCache.__init__", "Partitions.__init__"),
     # Members that only other parts of pyswarm use. They keep their released names.
     *("Collection.handle", "ExecutorBridge.perform", "ExecutorBridge.context"),
     *("ContainerExecutor.attach", "ContainerExecutor.execute", "ProcessExecutor.execute"),

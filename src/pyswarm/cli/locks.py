@@ -1,7 +1,12 @@
-"""``pyswarm lock``: lists the holders and waiters of locks, and releases locks by force."""
+"""``pyswarm lock``: runs a command under a lock, lists locks, and releases them by force."""
 
 from __future__ import annotations
 
+import os
+import signal
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any
 
 import click
@@ -9,14 +14,18 @@ import click
 from pyswarm.cli.address import CONTROL, ON, STALE, connected
 from pyswarm.cli.completion import names_of
 from pyswarm.cli.formatting import FORMAT
-from pyswarm.cli.output import JSON, print_result, print_rows
+from pyswarm.cli.output import JSON, print_failure, print_result, print_rows, wants_json
 from pyswarm.cli.payloads import created
+from pyswarm.cli.waiting import waiting_for
+from pyswarm.errors import FailedPrecondition
+
+CANNOT_RUN, NOT_FOUND = 126, 127  # the exit statuses that shells use
 
 
 @click.group()
 @ON
 def lock() -> None:
-    """List and release the locks of applications."""
+    """Run a command under a lock, and list or release locks."""
 
 
 @lock.command()
@@ -59,3 +68,79 @@ def release(name: str, control: str, as_json: bool) -> None:
     with connected(control, write=True) as cluster:
         cluster.locks.release(name)
     print_result({"released": name}, f"{name}: released")
+
+
+@lock.command()
+@click.argument("name", shell_complete=names_of("locks"))
+@click.argument("command", nargs=-1, required=True)
+@click.option(
+    "--ttl",
+    "lease_ttl",
+    default="10s",
+    show_default=True,
+    metavar="DURATION",
+    help="How long the lock stays held if this process dies.",
+)
+@click.option("--timeout", metavar="DURATION", help="Give up if the lock is not free by then.")
+@CONTROL
+def run(
+    name: str, command: tuple[str, ...], lease_ttl: str, timeout: str | None, control: str
+) -> None:
+    """Wait for the lock NAME, run COMMAND on this host, and exit with its status.
+
+    The command has this process's streams, receives its signals, and finds the fencing token in
+    PYSWARM_LOCK_TOKEN. If the lease expires, the command and its descendants are killed before
+    anyone else gets the lock.
+
+    \b
+    Example:
+      pyswarm lock run migrate -- python manage.py migrate
+    """
+    from pyswarm.sdk.leased_command import LeasedCommand, checked_command
+
+    arguments, in_foreground = checked_command(command), _has_terminal()
+    with connected(control, write=True) as cluster:
+        waiting_for(f"the lock {name}")
+        with cluster.lock(name, ttl=lease_ttl, timeout=timeout) as lease:
+            waiting_for("", needs_leader=False)
+            child = LeasedCommand(lease._wrapped, arguments, in_foreground=in_foreground)
+            try:
+                with _passing_signals(
+                    lambda number: lease._loop.soon(partial(child.signal, number))
+                ):
+                    status = lease._loop.call(child.run)
+            except OSError as error:
+                failure = FailedPrecondition(f"cannot run {arguments[0]}: {error.strerror}")
+                print_failure(failure, as_json=wants_json())
+                status = NOT_FOUND if isinstance(error, FileNotFoundError) else CANNOT_RUN
+    click.get_current_context().exit(status)
+
+
+def _has_terminal(*, as_foreground: bool = False) -> bool:
+    """Return whether this process has a controlling terminal, or is even its foreground job."""
+    with suppress(OSError), open("/dev/tty", "rb", buffering=0) as terminal:
+        return not as_foreground or os.tcgetpgrp(terminal.fileno()) == os.getpgrp()
+    return False
+
+
+@contextmanager
+def _passing_signals(send: Callable[[int], object]) -> Iterator[None]:
+    """Pass signals on during the block, except those that were ignored, as under ``nohup``."""
+
+    def handle(number: int, _: object) -> None:
+        # The terminal sends the signals of its keys to the command too.
+        if number not in (signal.SIGINT, signal.SIGQUIT) or not _has_terminal(as_foreground=True):
+            send(number)
+
+    names = ("SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM", "SIGUSR1", "SIGUSR2")
+    numbers = [signal.Signals[name] for name in names]
+    former = {
+        number: signal.signal(number, handle)
+        for number in numbers
+        if signal.getsignal(number) != signal.SIG_IGN
+    }
+    try:
+        yield
+    finally:
+        for number, handler in former.items():
+            signal.signal(number, handler)

@@ -116,6 +116,8 @@ LOCKS = Limit("holders and waiters of locks", 100_000, "use fewer locks at the s
 """Each holder or waiter writes to the log four times per ``ttl``."""
 LOCK_QUEUE = Limit("callers of one lock", 4096, "let the tasks of a process share one lease")
 """Each request about a lock reads its whole queue."""
+PARTITIONS = Limit("partitions", 16_384, "let each partition stand for several keys or shards")
+"""A holder's partitions are written to the log whenever one of them moves."""
 LOCK_NAME_CHARACTERS = Limit("characters in a lock's name", 255)
 LOCK_SECONDS = Limit("seconds in a lock's ttl", 86_400, "a lease is renewed, so it can be short")
 """Nobody can take the lock of a dead holder for this long."""

@@ -821,6 +821,14 @@ class Lock(Serializable):
     rank: int = attrs.field(default=0, metadata=since(5))
     """The precedence of a controller's claim, which is higher for a newer version of its class. A
     controller releases the lock when a waiter has a higher rank."""
+    partitions: int = attrs.field(default=0, metadata=since(6))
+    """The number of partitions that this caller shares out with the other holders, or 0."""
+    owned: tuple[tuple[int, int], ...] = attrs.field(default=(), metadata=since(6))
+    """The partitions that it owns, each with its fencing token, in the order of their grants."""
+    surplus: tuple[int, ...] = attrs.field(default=(), metadata=since(6))
+    """The owned partitions that it has been asked to release."""
+    declined: tuple[int, ...] = attrs.field(default=(), metadata=since(6))
+    """The partitions that it does not accept for now, because their function has failed."""
 
     @property
     def is_held(self) -> bool:

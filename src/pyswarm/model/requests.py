@@ -67,6 +67,7 @@ __all__ = [
     "AcquireLock",
     "RenewLock",
     "ReleaseLock",
+    "ReleasePartitions",
     "Step",
     "Together",
     "RegisterNode",
@@ -428,6 +429,7 @@ class AcquireLock:
     wait: bool = attrs.field(default=True, metadata=since(3))
     limit: int = attrs.field(default=1, metadata=since(4))
     rank: int = attrs.field(default=0, metadata=since(5))
+    partitions: int = attrs.field(default=0, metadata=since(6))
 
 
 @value
@@ -449,6 +451,18 @@ class ReleaseLock:
     id: str = attrs.field(default="", metadata=since(3))
     error: str = attrs.field(default="", metadata=since(3))
     name: str = attrs.field(default="", metadata=since(4))
+
+
+@value
+@attrs.frozen(weakref_slot=False)
+class ReleasePartitions:
+    """Release some partitions of the holder ``id``, each given with its token, and replace the list
+    of those that it declines. ``error`` is an exception of their function."""
+
+    id: str = attrs.field(default="", metadata=since(6))
+    released: tuple[tuple[int, int], ...] = attrs.field(default=(), metadata=since(6))
+    declined: tuple[int, ...] = attrs.field(default=(), metadata=since(6))
+    error: str = attrs.field(default="", metadata=since(6))
 
 
 Step = (
@@ -588,6 +602,7 @@ UserBody = (
     | AcquireLock
     | RenewLock
     | ReleaseLock
+    | ReleasePartitions
 )
 """A request that a client or a joining node may send."""
 InternalBody = (
@@ -605,6 +620,8 @@ class Fence:
 
     name: str
     token: int
+    partition: int | None = attrs.field(default=None, metadata=since(6))
+    """If set, ``token`` is that of this partition, which must still be owned under it."""
 
 
 @value

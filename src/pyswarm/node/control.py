@@ -132,6 +132,7 @@ HANDLERS: dict[type, Callable[[Transaction, Any, Context], Any]] = {
     requests.AcquireLock: locks.acquire_lock,
     requests.RenewLock: locks.renew_lock,
     requests.ReleaseLock: locks.release_lock,
+    requests.ReleasePartitions: locks.release_partitions,
     requests.CreateObject: objects.create_object,
     requests.UpdateObject: objects.update_object,
     requests.RemoveObject: objects.remove_object,

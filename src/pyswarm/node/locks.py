@@ -3,7 +3,7 @@
 Every caller that holds or waits for a lock has one :class:`~pyswarm.model.Lock` object in the
 store. The objects with one name form a queue in order of creation. The objects at the front of the
 queue are the holders, and only they have tokens. A lock has a single holder, unless every holder
-has asked for a greater ``limit``.
+has asked for a greater ``limit``. Such holders may share out :mod:`~pyswarm.node.partitions`.
 
 Expiry does not depend on wall clocks. Each manager notes on its own monotonic clock when it applied
 an object's last renewal, and the leader removes the object ``ttl`` seconds later. The holder counts
@@ -18,9 +18,25 @@ from math import inf
 from typing import TYPE_CHECKING
 
 from pyswarm.errors import DeadlineExceeded, InvalidArgument, LeaseLost, NotFound, shown
+from pyswarm.machine import Reason
 from pyswarm.model import Lock, replace
-from pyswarm.model.limits import LOCK_NAME_CHARACTERS, LOCK_QUEUE, LOCK_SECONDS, LOCKS, truncated
-from pyswarm.model.requests import AcquireLock, ReleaseLock, RenewLock, RequestScope
+from pyswarm.model.limits import (
+    LOCK_NAME_CHARACTERS,
+    LOCK_QUEUE,
+    LOCK_SECONDS,
+    LOCKS,
+    PARTITIONS,
+    truncated,
+)
+from pyswarm.model.requests import (
+    AcquireLock,
+    Fence,
+    ReleaseLock,
+    ReleasePartitions,
+    RenewLock,
+    RequestScope,
+)
+from pyswarm.node.partitions import share_out
 from pyswarm.orchestrator.reasons import because
 from pyswarm.store import Change, Reader, Transaction
 
@@ -60,6 +76,15 @@ def check_lock(name: object, ttl: float = TTL_MIN_S, limit: int = 1) -> None:
     LOCK_QUEUE.check(limit)
 
 
+def check_partitions(count: object) -> None:
+    """Raise ``InvalidArgument`` for an invalid number of partitions."""
+    if type(count) is not int or count < 1:
+        raise InvalidArgument(
+            f"the number of partitions must be an integer, 1 or more, not {shown(count)}"
+        )
+    PARTITIONS.check(count)
+
+
 def queue_of(view: Reader, name: str) -> list[Lock]:
     """Return the holders of a lock, followed by its waiters in order of arrival."""
     return view.select("lock", "queue", name)
@@ -69,9 +94,11 @@ def acquire_lock(tx: Transaction, request: AcquireLock, context: Context) -> Loc
     """Grant a lock if it is free, and otherwise add the caller to its queue."""
     name = request.name
     check_lock(name, request.ttl, request.limit)
+    if request.partitions:
+        check_partitions(request.partitions)
     queue = queue_of(tx, name)
     lock = Lock(request.id, name, request.ttl, request.node_id, request.pid, limit=request.limit)
-    lock = replace(lock, rank=request.rank)
+    lock = replace(lock, rank=request.rank, partitions=request.partitions)
     must_wait = bool(queue) and not (queue[-1].is_held and _has_room(queue, lock))
     if must_wait and not request.wait:
         raise DeadlineExceeded(
@@ -82,7 +109,11 @@ def acquire_lock(tx: Transaction, request: AcquireLock, context: Context) -> Loc
     LOCKS.check(tx.count("lock") + 1)
     if must_wait:
         return tx.create(lock, because("lock-awaited", len(queue)))
-    return tx.create(_with_token(tx, lock, queue), because("lock-granted"))
+    lock = tx.create(_with_token(tx, lock, queue), because("lock-granted"))
+    if lock.partitions:
+        _share_out(tx, name)
+        lock = tx.need("lock", lock.id)
+    return lock
 
 
 def renew_lock(tx: Transaction, request: RenewLock, context: Context) -> Lock:
@@ -90,10 +121,39 @@ def renew_lock(tx: Transaction, request: RenewLock, context: Context) -> Lock:
     lock: Lock | None = tx.get("lock", request.id)
     if lock is None:
         raise LeaseLost("the lease has expired")
-    # A grant in the same turn must keep its reason, or it would not be reported.
-    earlier_change = tx.overlays["lock"].get(lock.id)
-    reason = because(RENEWED) if earlier_change is None else earlier_change.because
-    return tx.update(replace(lock, renewals=lock.renewals + 1), reason)
+    return tx.update(replace(lock, renewals=lock.renewals + 1), _reason(tx, lock, RENEWED))
+
+
+def _reason(tx: Transaction, lock: Lock, code: str) -> Reason:
+    """Return the reason for a routine change. An earlier change in the same turn, such as a grant,
+    must keep its reason, or it would not be reported."""
+    earlier = tx.overlays["lock"].get(lock.id)
+    reason: Reason = because(code) if earlier is None else earlier.because
+    return because(code) if reason.code == RENEWED else reason
+
+
+def release_partitions(tx: Transaction, request: ReleasePartitions, context: Context) -> None:
+    """Take back partitions from a holder, and grant them again. Raises ``LeaseLost``."""
+    lock: Lock | None = tx.get("lock", request.id)
+    if lock is None:
+        raise LeaseLost("the lease has expired")
+    released = frozenset(request.released)
+    owned = tuple(grant for grant in lock.owned if grant not in released)
+    declined = tuple(sorted({one for one in request.declined if 0 <= one < lock.partitions}))
+    if request.error:
+        reason = because("partition-failed", truncated(request.error, ERROR_CHARACTERS_MAX))
+    else:
+        reason = _reason(tx, lock, "partitions-assigned")
+    if (owned, declined) != (lock.owned, lock.declined):
+        tx.update(replace(lock, owned=owned, declined=declined), reason)
+        _share_out(tx, lock.name)
+
+
+def _share_out(tx: Transaction, name: str) -> None:
+    holders = {lock.id: lock for lock in queue_of(tx, name) if lock.is_held and lock.partitions}
+    for lock in share_out([*holders.values()], _token_of_turn(tx)):
+        if lock != holders[lock.id]:
+            tx.update(lock, _reason(tx, lock, "partitions-assigned"))
 
 
 def release_lock(tx: Transaction, request: ReleaseLock, context: Context) -> None:
@@ -139,7 +199,9 @@ def _grant_next(tx: Transaction, removed: Lock) -> None:
             granted = _with_token(tx, lock, [removed, *holders[-1:]])
             holders.append(tx.update(granted, because("lock-granted")))
         else:
-            return
+            break
+    if any(holder.partitions for holder in holders):
+        _share_out(tx, removed.name)
 
 
 def _has_room(holders: list[Lock], lock: Lock) -> bool:
@@ -148,18 +210,27 @@ def _has_room(holders: list[Lock], lock: Lock) -> bool:
 
 
 def _with_token(tx: Transaction, lock: Lock, earlier: list[Lock]) -> Lock:
+    # Further grants in the same turn increment the token.
+    return replace(lock, token=max([_token_of_turn(tx), *(other.token + 1 for other in earlier)]))
+
+
+def _token_of_turn(tx: Transaction) -> int:
     # The version makes the token increase from turn to turn. The time, in microseconds, keeps it
-    # increasing after a recovery or a restore, which lowers the version. Further grants in the same
-    # turn increment the token.
+    # increasing after a recovery or a restore, which lowers the version.
     time, version = tx.as_of
-    token = int(time * 1_000_000) + version
-    return replace(lock, token=max([token, *(other_lock.token + 1 for other_lock in earlier)]))
+    return int(time * 1_000_000) + version
+
+
+def _satisfies(lock: Lock, fence: Fence) -> bool:
+    if fence.partition is None:
+        return lock.token == fence.token > 0
+    return (fence.partition, fence.token) in lock.owned
 
 
 def check_fences(view: Reader, scope: RequestScope) -> None:
     """Raise ``LeaseLost`` unless the caller still holds every lock that its request depends on."""
     for fence in scope.fences:
-        if not any(lock.token == fence.token > 0 for lock in queue_of(view, fence.name)):
+        if not any(_satisfies(lock, fence) for lock in queue_of(view, fence.name)):
             raise LeaseLost(
                 f"the write was refused, because lock {fence.name} is no longer held",
                 hint="acquire the lock again, and read the current state before writing",

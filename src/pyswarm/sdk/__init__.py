@@ -80,6 +80,7 @@ if TYPE_CHECKING:
         holds as holds,
         jobs as jobs,
         locks as locks,
+        partitions as partitions,
         resolution as resolution,
         scaling as scaling,
         singletons as singletons,
@@ -123,6 +124,7 @@ if TYPE_CHECKING:
     from pyswarm.sdk.object_requests import ObjectRequests as ObjectRequests
     from pyswarm.sdk.objects import ObjectHandle as ObjectHandle, Objects as Objects
     from pyswarm.sdk.options import SwarmSettings as SwarmSettings
+    from pyswarm.sdk.partitions import Partitions as Partitions
     from pyswarm.sdk.payloads import (
         ConfigHandle as ConfigHandle,
         Configs as Configs,
@@ -186,8 +188,8 @@ else:
             "pyswarm.runtime.tls": "TlsNetwork",
             "pyswarm.scheduler": "Explanation Filter FilterFunction Strategy",
             "pyswarm.sdk": """
-                authority controllers events health_checks holds jobs locks resolution scaling
-                singletons swarm
+                authority controllers events health_checks holds jobs locks partitions resolution
+                scaling singletons swarm
             """,
             "pyswarm.sdk.addresses": "address",
             "pyswarm.sdk.autolock": "rotate_unlock_key unlock_key",
@@ -210,6 +212,7 @@ else:
             "pyswarm.sdk.object_requests": "ObjectRequests",
             "pyswarm.sdk.objects": "ObjectHandle Objects",
             "pyswarm.sdk.options": "SwarmSettings",
+            "pyswarm.sdk.partitions": "Partitions",
             "pyswarm.sdk.payloads": "ConfigHandle Configs SecretHandle Secrets",
             "pyswarm.sdk.rebalancing": "Rebalanced rebalance",
             "pyswarm.sdk.recovery_plan": "Recovery",

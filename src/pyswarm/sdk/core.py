@@ -84,6 +84,7 @@ if TYPE_CHECKING:
         RENEW_FRACTION as RENEW_FRACTION,
         RENEWED as RENEWED,
         check_lock as check_lock,
+        check_partitions as check_partitions,
     )
     from pyswarm.node.lookup import (
         find as find,
@@ -108,6 +109,7 @@ if TYPE_CHECKING:
         object_problem as object_problem,
         objects_of as objects_of,
     )
+    from pyswarm.node.partitions import count_in_use as count_in_use
     from pyswarm.node.plugins import without_plugin as without_plugin
     from pyswarm.node.rebalancing import (
         plan_moves as plan_moves,
@@ -259,6 +261,7 @@ else:
             "pyswarm.node.explain": "explain_service explain_task",
             "pyswarm.node.locks": """
                 ERROR_CHARACTERS_MAX HOLD_FRACTION RENEWED RENEW_FRACTION check_lock
+                check_partitions
             """,
             "pyswarm.node.lookup": "find has_label list_objects task_named",
             "pyswarm.node.object_watch": "Bookmark ObjectCursor ObjectMirror Update",
@@ -266,6 +269,7 @@ else:
                 RELEASES_FORMAT RESERVED_PREFIX check_kind controller_lock controller_rank
                 find_object object_name object_problem objects_of
             """,
+            "pyswarm.node.partitions": "count_in_use",
             "pyswarm.node.plugins": "without_plugin",
             "pyswarm.node.rebalancing": "plan_moves skipped_services",
             "pyswarm.node.rotations": """

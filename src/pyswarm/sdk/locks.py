@@ -9,7 +9,7 @@ from __future__ import annotations
 import builtins
 import os
 import sys
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from functools import cached_property, partial
 from math import inf
@@ -31,7 +31,14 @@ from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.model import Lock
 from pyswarm.model.limits import truncated
 from pyswarm.model.parse import parse_duration
-from pyswarm.model.requests import AcquireLock, Fence, ReleaseLock, RenewLock, RequestScope
+from pyswarm.model.requests import (
+    AcquireLock,
+    Fence,
+    ReleaseLock,
+    ReleasePartitions,
+    RenewLock,
+    RequestScope,
+)
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import Backend, require, with_timeout
 from pyswarm.sdk.object_requests import check_not_worker, has_format
@@ -98,7 +105,15 @@ class Locks(ApiObject, target="locks"):
 
     @writes
     async def _acquire(
-        self, id: str, name: str, ttl: float, pid: int, wait: bool, limit: int = 1, rank: int = 0
+        self,
+        id: str,
+        name: str,
+        ttl: float,
+        pid: int,
+        wait: bool,
+        limit: int = 1,
+        rank: int = 0,
+        partitions: int = 0,
     ) -> Lock | None:
         check_not_worker(self._store_backend, "locks")
         if rank:
@@ -106,7 +121,9 @@ class Locks(ApiObject, target="locks"):
                 self._store_backend.barrier()
             )  # a node that has just started may not know the format yet
             rank = rank if has_format(self._store_backend, core.RELEASES_FORMAT) else 0
-        body = AcquireLock(id, name, ttl, self._store_backend.node_id, pid, wait, limit, rank)
+        body = AcquireLock(
+            id, name, ttl, self._store_backend.node_id, pid, wait, limit, rank, partitions
+        )
         lock: Lock | None = await self._store_backend.request(body)
         return lock
 
@@ -120,6 +137,30 @@ class Locks(ApiObject, target="locks"):
     @writes
     async def _release(self, id: str, error: str) -> None:
         await self._store_backend.request(ReleaseLock(id, error))
+
+    @writes
+    async def _release_partitions(
+        self, id: str, released: tuple[tuple[int, int], ...], declined: tuple[int, ...], error: str
+    ) -> None:
+        await self._store_backend.request(ReleasePartitions(id, released, declined, error))
+
+    @reads
+    async def _wait_share(self, id: str, known: Lock | None) -> tuple[Lock | None, int]:
+        """Wait until the partitions of the holder ``id`` differ from those in ``known``. Return the
+        holder, or None if it is gone, and the number of partitions that is in use."""
+        await self._store_backend.barrier()
+        before = known and (known.owned, known.surplus, known.declined)
+
+        def read_share(store: Store) -> tuple[Lock | None, int] | None:
+            lock: Lock | None = store.get("lock", id)
+            if lock is None:
+                return None, 0
+            if (lock.owned, lock.surplus, lock.declined) == before:
+                return None
+            holders = [one for one in store.select("lock", "queue", lock.name) if one.is_held]
+            return lock, core.count_in_use(holders)
+
+        return await self._store_backend.wait_until(read_share)
 
     @reads
     async def _wait_granted(self, id: str, version: int) -> int:
@@ -167,6 +208,7 @@ class Lease(ApiObject):
         self._is_lost = False  # whether the lease has expired or was revoked
         self._is_revoked = False  # whether an operator has released the lock
         self._refuses_writes = False  # see `_refuse_writes`
+        self._on_renewal: Callable[[], object] = nothing
         self._ended = StopSignal(self._backend.loop)  # set when the lease is lost or released
 
     @property
@@ -314,12 +356,13 @@ async def hold_lock(
     *,
     limit: int = 1,
     rank: int = 0,
+    partitions: int = 0,
     reports_errors: bool = False,
 ) -> AsyncIterator[Lease]:
     """Hold a lock during this block; see :meth:`Cluster.lock`. With ``reports_errors``, the event
     of the release names the exception that ended the block."""
     locks = unfenced_locks(cluster)
-    lease = await _acquire(cluster, locks, name, ttl, limit, rank, timeout)
+    lease = await _acquire(cluster, locks, name, ttl, limit, rank, partitions, timeout)
     async with hold_lease(locks, lease, reports_errors=reports_errors):
         yield lease
 
@@ -377,6 +420,7 @@ async def _acquire(
     ttl: float,
     limit: int,
     rank: int,
+    partitions: int,
     timeout: float | None,
 ) -> Lease:
     """Wait for a lock. If the caller loses its place in the queue, as in a network partition, it
@@ -395,7 +439,7 @@ async def _acquire(
                 raise Unavailable(f"lock {name} was not acquired, because its cluster was closed")
             lease = Lease(cluster, name, ttl, limit)
             try:
-                if await _join_queue(locks, lease, rank, wait=wait):
+                if await _join_queue(locks, lease, rank, partitions, wait=wait):
                     return lease
             except (Unavailable, DeadlineExceeded) as error:
                 if error.details.get("outcome") == "unknown":
@@ -420,11 +464,15 @@ async def _acquire(
     return await with_timeout(acquire_with_retries, time_limit, timeout_error)
 
 
-async def _join_queue(locks: Locks, lease: Lease, rank: int, *, wait: bool) -> bool:
+async def _join_queue(
+    locks: Locks, lease: Lease, rank: int, partitions: int, *, wait: bool
+) -> bool:
     """Join a lock's queue; return whether the lock was granted before the lease expired."""
     options = {"limit": lease._limit} if lease._limit > 1 else {}  # older daemons lack these
     if rank and locks._backend.peer_format >= core.RELEASES_FORMAT:
         options["rank"] = rank
+    if partitions:
+        options["partitions"] = partitions
     lock = await locks._acquire(lease._id, lease.name, lease.ttl, os.getpid(), wait, **options)
     if lock is None:
         return False
@@ -541,6 +589,7 @@ async def _renew_until_lost(locks: Locks, lease: Lease, block: trio.CancelScope)
                     if not lease._has_expired():
                         lease._renewed_at = sent_at
                         block.deadline = lease._deadline
+                        lease._on_renewal()
         except LeaseLost:
             lease._mark_lost()
             return

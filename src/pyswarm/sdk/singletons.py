@@ -7,8 +7,10 @@ a faulty node.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+import os
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
+from subprocess import CalledProcessError
 from typing import TYPE_CHECKING, Any
 
 import trio
@@ -26,6 +28,7 @@ from pyswarm.errors import (
 from pyswarm.ioutil.errorgroups import run_alongside
 from pyswarm.ioutil.observe import log_event
 from pyswarm.sdk.callbacks import Callback
+from pyswarm.sdk.leased_command import LeasedCommand, checked_command
 from pyswarm.sdk.locks import Lease, hold_lock
 from pyswarm.sdk.operations import ApiObject
 
@@ -44,7 +47,8 @@ STANDBY_S = 1.0
 class Singleton(ApiObject):
     """The state of a singleton in this process, as :meth:`Cluster.singleton` returns it."""
 
-    _rank = 0  # the rank of its lock
+    _noun = "singleton"  # how log events begin
+    _rank, _limit, _partitions = 0, 1, 0  # the options of its lock
 
     def __init__(
         self, cluster: Cluster, name: str, run: Callable[[Lease], Any], ttl: float
@@ -78,11 +82,18 @@ class Singleton(ApiObject):
             self._lease, began = None, 0.0
             try:
                 block = hold_lock(
-                    self._cluster, self.name, self._ttl, None, rank=self._rank, reports_errors=True
+                    self._cluster,
+                    self.name,
+                    self._ttl,
+                    None,
+                    limit=self._limit,
+                    rank=self._rank,
+                    partitions=self._partitions,
+                    reports_errors=True,
                 )
                 async with block as self._lease:
                     began, standby_reason = trio.current_time(), ""
-                    self._log("singleton.started", "info", token=self._lease.token)
+                    self._log(f"{self._noun}.started", "info", token=self._lease.token)
                     await self._run(self._lease)  # a controller returns in order to yield the lock
             except Exception as error:
                 if self._lease is None:
@@ -92,10 +103,10 @@ class Singleton(ApiObject):
                     await self._back_off(error, backoff(BACKOFF_FIRST_S, BACKOFF_MAX_S, retries))
                     retries += 1
 
-    async def _back_off(self, error: Exception, pause: float) -> None:
+    async def _back_off(self, error: Exception, pause: float, **fields: object) -> None:
         self.failures, self.last_error = self.failures + 1, error
         text = exception_text(error)
-        self._log("singleton.failed", "error", error=text, retry_s=pause, exc=error)
+        self._log(f"{self._noun}.failed", "error", **fields, error=text, retry_s=pause, exc=error)
         await trio.sleep(pause)
 
     async def _stand_by(self, error: Exception, last_logged_reason: str) -> str:
@@ -108,35 +119,54 @@ class Singleton(ApiObject):
         if self._backend.has_stopped or self._cluster._closed.is_set():
             await trio.sleep_forever()  # the application gets this error from its own calls
         if error.message != last_logged_reason:
-            level = "info" if isinstance(error, FailedPrecondition) else "warning"
-            self._log("singleton.standby", level, reason=error.message)
+            is_worker = isinstance(error, FailedPrecondition) and "format" not in error.details
+            level = "info" if is_worker else "warning"
+            self._log(f"{self._noun}.standby", level, reason=error.message)
         await trio.sleep(STANDBY_S)
         return error.message
 
     def _log(self, event: str, level: str, **fields: object) -> None:
-        log_event(self._backend.log_name, event, level, {"singleton": self.name, **fields})
+        log_event(self._backend.log_name, event, level, {self._noun: self.name, **fields})
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name} {'active' if self.is_active else 'standby'}>"
 
 
-def check_function(function: object) -> None:
+def check_function(function: object, need: str) -> None:
     """Raise ``InvalidArgument`` unless ``function`` can be called."""
     if not callable(function):
         raise InvalidArgument(
-            f"a singleton needs a function that takes the lease, not {shown(function)}",
-            hint="pass the function itself, without calling it",
+            f"{need}, not {shown(function)}", hint="pass the function itself, without calling it"
         )
+
+
+def work_of(
+    function: Callable[[Lease], Any] | None, command: Sequence[str | os.PathLike[str]] | None
+) -> Callable[[Lease], Awaitable[object]]:
+    """Check the arguments of :meth:`Cluster.singleton`, and return what its holder runs."""
+    if command is None:
+        check_function(function, "a singleton needs a command, or a function that takes the lease")
+        assert function is not None
+        return lambda lease: Callback(lease._ended, lease.ttl).run(function, lease)
+    if function is not None:
+        raise InvalidArgument("a singleton takes either a function or a command, not both")
+    arguments = checked_command(command)
+
+    async def run(lease: Lease) -> None:
+        if code := await LeasedCommand(lease, arguments).run():
+            raise CalledProcessError(code, arguments[0])  # the others may hold a secret
+
+    return run
 
 
 @asynccontextmanager
 async def singleton(
-    cluster: Cluster, name: str, function: Callable[[Lease], Any], ttl: float
+    cluster: Cluster, name: str, work: Callable[[Lease], Awaitable[object]], ttl: float
 ) -> AsyncIterator[Singleton]:
     """Take part in a singleton during this block; see :meth:`Cluster.singleton`."""
 
     async def run(lease: Lease) -> None:
-        await Callback(lease._ended, lease.ttl).run(function, lease)
+        await work(lease)
         await trio.sleep_forever()  # the work is done, and no other node repeats it
 
     candidate = Singleton(cluster, name, run, ttl)

@@ -15,7 +15,7 @@ import trio
 from pyswarm import CallableExecutor, Cluster, blocking
 
 host, way = sys.argv[1:]
-running, ALL = set(), {"singleton", "reconcile", "finalize", "task", "lock"}
+running, ALL = set(), {"singleton", "partition", "reconcile", "finalize", "task", "lock"}
 
 @dataclass(frozen=True)
 class Item:
@@ -43,6 +43,8 @@ async def clean_up(name, cluster):
 
 async def single(lease):
     await work("singleton", lease.cluster)
+async def consume(partition, lease):
+    await work("partition", lease.cluster)
 async def reconcile(item, cluster):
     await work("reconcile", cluster)
 async def finalize(item, cluster):
@@ -74,7 +76,8 @@ async def main():
     if host == "asyncio":
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, sys.exit)
     async with node() as cluster, cluster.singleton("singleton", single):
-        async with cluster.controller(Item, reconcile_kept, finalize=finalize):
+        controller = cluster.controller(Item, reconcile_kept, finalize=finalize)
+        async with controller, cluster.partitions("orders", 1, consume):
             await prepare(cluster)
             if way == "sigterm-sibling":
                 await asyncio.wait([asyncio.create_task(locked(cluster))])
@@ -90,6 +93,7 @@ async def main():
 async def notebook():
     cluster = await node().start()
     await cluster.singleton("singleton", single).start()
+    await cluster.partitions("orders", 1, consume).start()
     await cluster.controller(Item, reconcile_kept, finalize=finalize).start()
     await prepare(cluster)
     while running != ALL - {"lock"}:
@@ -113,6 +117,7 @@ def script():
     executor = CallableExecutor({"task": lambda task: work("task", task.wait_stop, None)})
     cluster = blocking.Cluster.init(executor=executor).start()
     cluster.singleton("one", lambda it: work("singleton", it.wait_lost, it.cluster)).start()
+    cluster.partitions("p", 1, lambda _, it: work("partition", it.wait_lost, it.cluster)).start()
     finalize = lambda item, cluster: work("finalize", item.wait_cancelled, cluster)
     cluster.controller(Item, reconcile, finalize=finalize).start()
     cluster.services.create("task", image="task")
@@ -148,7 +153,7 @@ OTHER_WAYS = ["asyncio ctrl-c", "asyncio aclose", "trio sigterm", "trio ctrl-c",
 def test_every_function_finishes_its_clean_up_with_a_fenced_write(way):
     command = [sys.executable, "-c", PROGRAM, *way.split()]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
-    expected = {"singleton", "reconcile", "finalize", "task"} | (
+    expected = {"singleton", "partition", "reconcile", "finalize", "task"} | (
         set() if "aclose" in way else {"lock"}
     )
     assert sorted(done.stdout.split()) == sorted(expected), done.stderr
