@@ -42,6 +42,11 @@ class Flag:
 
 
 @dataclass(frozen=True)
+class Access:
+    admins: list[str]
+
+
+@dataclass(frozen=True)
 class Stamp:
     written_at: float
 
@@ -53,10 +58,12 @@ class Stamp:
 delays: list[float] = []
 
 
-def read_ratio(cache: Mapping[str, Flag], statement: str) -> tuple[float, str]:
+def read_ratio(
+    cache: Mapping[str, object], statement: str, reads: int = 100_000
+) -> tuple[float, str]:
     """Return the cost of a statement on the cache, relative to a dict, and both times."""
     timers = [timeit.Timer(statement, globals={"m": one}) for one in (cache, dict(cache.items()))]
-    rounds = [[timer.timeit(100_000) * 1e4 for timer in timers] for _ in range(15)]
+    rounds = [[timer.timeit(reads) * 1e9 / reads for timer in timers] for _ in range(15)]
     cached, plain = map(min, zip(*rounds, strict=True))
     return cached / plain, f"{cached:.0f} ns, dict {plain:.0f} ns"
 
@@ -88,6 +95,14 @@ async def read_and_fill(objects: int) -> list[Row]:
         ratio, times = read_ratio(cache, statement)
         rows.append(row(f"{statement} / dict", ratio, "x", times))
     return rows
+
+
+def mutable_read() -> Row:
+    with blocking.Cluster.init(executor=CallableExecutor()) as cluster:
+        cluster.objects(Access).create("shop", Access(["ada", "grace", "linus"]))
+        with cluster.objects(Access).cache() as cache:
+            ratio, times = read_ratio(cache, "m['shop']", 1000)
+    return row("m['shop'] / dict, a spec with a list", ratio, "x", times)
 
 
 def blocking_read() -> Row:
@@ -190,6 +205,7 @@ def requests(seconds: float) -> Row:
 def measure(objects: int = 100_000, writes: int = 200, seconds: float = 8.0) -> Iterator[Row]:
     yield from asyncio.run(read_and_fill(objects))
     yield blocking_read()
+    yield mutable_read()
     yield from visibility(writes)
     if shutil.which("wrk"):
         yield requests(seconds)

@@ -6,14 +6,14 @@ workload   what it does
 registers  reads, replaces and watches values, which are objects or the label of a service
 bank       moves money between accounts in transactions, and reads all balances
 members    adds objects to a set, and lists it
-locks      holds a lock and a singleton, and writes through their leases, also after their end
+locks      holds a lock, a singleton and partitions, and writes through current and former leases
 jobs       applies and removes objects, whose controller creates children for them
 ========== ====================================================================================
 """
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import count
@@ -30,6 +30,7 @@ REGISTERS = (*OBJECT_REGISTERS, SERVICE_REGISTER)
 ACCOUNTS = ("a", "b", "c", "d")
 FIRST_BALANCE = 100
 LOCK, SINGLETON = "mutex", "singleton"
+PARTITIONS = ("partition-0", "partition-1")
 JOBS = 4
 TTL_S = 5.0
 
@@ -106,6 +107,7 @@ class Client:
         self._busy = len(workloads)
         async with (
             cluster.singleton(SINGLETON, self._run_singleton, ttl=TTL_S),
+            self._partitions(),
             self._loop.background(self._watch, self._control, *workloads),
         ):
             while self._busy:
@@ -259,34 +261,45 @@ class Client:
     async def _run_singleton(self, lease):
         await self._hold(Random(f"{self._settings.seed} {self._unique()}"), lease, inf)
 
-    async def _hold(self, rng, lease, seconds):
-        self._leases = [*self._leases[-1:], lease]
-        self._record("granted", lock=lease.name, token=lease.token)
+    def _partitions(self):
+        async def own(number, lease):
+            rng = Random(f"{self._settings.seed} {self._unique()}")
+            await self._hold(rng, lease, rng.uniform(0, 20), PARTITIONS[number])
+            raise RuntimeError("this partition has to move")
+
+        if not hasattr(self._cluster, "partitions"):  # an earlier release
+            return nullcontext()
+        return self._cluster.partitions("partitions", len(PARTITIONS), own, ttl=TTL_S)
+
+    async def _hold(self, rng, lease, seconds, lock=""):
+        lock = lock or lease.name
+        self._leases = [*self._leases[-2:], (lease, lock)]
+        self._record("granted", lock=lock, token=lease.token)
         end = self._loop.now() + seconds
-        async with self._loop.background(partial(self._sample_lease, lease)):
+        async with self._loop.background(partial(self._sample_lease, lease, lock)):
             while self._loop.now() < end:
                 if self._phase() == "work":
-                    await self._write_fenced(rng, lease)
+                    await self._write_fenced(rng, lease, lock)
                 await self._loop.sleep(rng.uniform(0.1, 1.5))
 
-    async def _sample_lease(self, lease):
+    async def _sample_lease(self, lease, lock):
         late_samples = count(1)
         while True:
             before = self._loop.now()
             if lease.is_held:
-                self._record("held", lock=lease.name, token=lease.token, at=before)
+                self._record("held", lock=lock, token=lease.token, at=before)
             elif next(late_samples) == SAMPLES_UNTIL_CANCELLED:
-                self._record("uncancelled", lock=lease.name)
+                self._record("uncancelled", lock=lock)
             await self._loop.sleep(SAMPLE_S)
 
     async def _use_old_lease(self, rng):
         if self._leases:
-            await self._write_fenced(rng, rng.choice(self._leases))
+            await self._write_fenced(rng, *rng.choice(self._leases))
 
-    async def _write_fenced(self, rng, lease):
+    async def _write_fenced(self, rng, lease, lock):
         name = self._unique()
         create = partial(lease.cluster.objects(Number, kind="Fenced").create, name, Number(0))
-        await self._perform("fenced", rng, create, name=name, lock=lease.name, token=lease.token)
+        await self._perform("fenced", rng, create, name=name, lock=lock, token=lease.token)
 
     # -- jobs and their controller
 

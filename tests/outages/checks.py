@@ -13,6 +13,7 @@ from outages.application import (
     FIRST_BALANCE,
     LOCK,
     OBJECT_REGISTERS,
+    PARTITIONS,
     REGISTERS,
     SAMPLE_S,
     SINGLETON,
@@ -25,7 +26,7 @@ def violations(history):
     found = [*_check_bank(history), *_check_members(history), *_check_controller(history)]
     for register in REGISTERS:
         found += _check_register(history, register)
-    for lock in (LOCK, SINGLETON):
+    for lock in (LOCK, SINGLETON, *PARTITIONS):
         found += [*_check_holders(history, lock), *_check_fences(history, lock)]
     for action, key in (("transfer", "transfers"), ("add", "members"), ("fenced", "fenced")):
         found += _check_presence(history, action, key)
