@@ -208,6 +208,7 @@ class Lease(ApiObject):
         self._is_lost = False  # whether the lease has expired or was revoked
         self._is_revoked = False  # whether an operator has released the lock
         self._refuses_writes = False  # see `_refuse_writes`
+        self._renews_in_step = False  # see `_renewal_at`
         self._on_renewal: Callable[[], object] = nothing
         self._ended = StopSignal(self._backend.loop)  # set when the lease is lost or released
 
@@ -289,6 +290,15 @@ class Lease(ApiObject):
     def _expires_at(self) -> float:
         """The time, by the lease's clock, at which this process considers the lease lost."""
         return self._renewed_at + self._ttl * core.HOLD_FRACTION
+
+    @property
+    def _renewal_at(self) -> float:
+        """When to renew, by the lease's clock. Leases that renew in step do so at the same moments
+        of the swarm's time, so that their renewals share a commit."""
+        period = self._ttl * core.RENEW_FRACTION
+        until_step = -self._backend.cluster_time() % period if self._renews_in_step else 0.0
+        is_same_step = until_step < period / 10  # the last renewal may have been slightly early
+        return min(self._renewed_at + period, inf if is_same_step else self._now() + until_step)
 
     @property
     def _deadline(self) -> float:
@@ -576,7 +586,7 @@ async def _renew_until_lost(locks: Locks, lease: Lease, block: trio.CancelScope)
         attempt.cancel()
 
     while True:
-        await lease._sleep_until(lease._renewed_at + lease.ttl * core.RENEW_FRACTION)
+        await lease._sleep_until(lease._renewal_at)
         if lease._has_expired():
             return
         sent_at = lease._now()

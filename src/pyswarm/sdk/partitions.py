@@ -36,7 +36,6 @@ if TYPE_CHECKING:
 class Partitions(Singleton):
     """The partitions of this process, as :meth:`Cluster.partitions` returns them."""
 
-    _noun = "partitions"
     _limit = LOCK_QUEUE.maximum
 
     def __init__(
@@ -93,6 +92,7 @@ class _Share:
     def __init__(self, owner: Partitions, lease: Lease) -> None:
         self._owner = owner
         self._lease = lease
+        lease._renews_in_step = True
         self._locks = unfenced_locks(owner._cluster)
         self._lock = Lock(lease._id, lease.name, lease.ttl)  # as it was last read
         self._tokens: dict[int, int] = {}  # the latest grant of each partition that was acted on
@@ -121,7 +121,7 @@ class _Share:
                 raise self._lease._lost_error()
             if count != known.partitions and not known.owned:
                 reason = f"most processes use {count} partitions, not {known.partitions}"
-                self._owner._log("partitions.standby", "warning", reason=reason)
+                self._owner._log("singleton.standby", "warning", reason=reason)
             self._lock = known
             self._start_and_cancel(nursery)
             self._changed.set()

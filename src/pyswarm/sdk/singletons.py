@@ -47,7 +47,6 @@ STANDBY_S = 1.0
 class Singleton(ApiObject):
     """The state of a singleton in this process, as :meth:`Cluster.singleton` returns it."""
 
-    _noun = "singleton"  # how log events begin
     _rank, _limit, _partitions = 0, 1, 0  # the options of its lock
 
     def __init__(
@@ -93,7 +92,7 @@ class Singleton(ApiObject):
                 )
                 async with block as self._lease:
                     began, standby_reason = trio.current_time(), ""
-                    self._log(f"{self._noun}.started", "info", token=self._lease.token)
+                    self._log("singleton.started", "info", token=self._lease.token)
                     await self._run(self._lease)  # a controller returns in order to yield the lock
             except Exception as error:
                 if self._lease is None:
@@ -106,7 +105,7 @@ class Singleton(ApiObject):
     async def _back_off(self, error: Exception, pause: float, **fields: object) -> None:
         self.failures, self.last_error = self.failures + 1, error
         text = exception_text(error)
-        self._log(f"{self._noun}.failed", "error", **fields, error=text, retry_s=pause, exc=error)
+        self._log("singleton.failed", "error", **fields, error=text, retry_s=pause, exc=error)
         await trio.sleep(pause)
 
     async def _stand_by(self, error: Exception, last_logged_reason: str) -> str:
@@ -121,12 +120,12 @@ class Singleton(ApiObject):
         if error.message != last_logged_reason:
             is_worker = isinstance(error, FailedPrecondition) and "format" not in error.details
             level = "info" if is_worker else "warning"
-            self._log(f"{self._noun}.standby", level, reason=error.message)
+            self._log("singleton.standby", level, reason=error.message)
         await trio.sleep(STANDBY_S)
         return error.message
 
     def _log(self, event: str, level: str, **fields: object) -> None:
-        log_event(self._backend.log_name, event, level, {self._noun: self.name, **fields})
+        log_event(self._backend.log_name, event, level, {"singleton": self.name, **fields})
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name} {'active' if self.is_active else 'standby'}>"
