@@ -34,7 +34,8 @@ ADDITIONS = {
         services.create:max_replicas_per services.create:max_unavailable
     """,
     6: """
-        cluster._begin_key_rotation configs.get:default networks.get:default nodes.get:default
+        cluster._begin_key_rotation configs.get:default locks._acquire:partitions
+        locks._release_partitions locks._wait_share networks.get:default nodes.get:default
         objects._remove:generation objects._updates:stale objects._wait_changed secrets.get:default
         services.get:default stacks.get:default tasks.get:default
     """,
