@@ -71,6 +71,21 @@ class CarriesTraffic(Protocol):
     on_tunnel: Callable[[Channel, str], None]
     """Called with each tunnel that another node opens to reach this node's tasks, and with that
     node's id."""
+
+    @property
+    def host(self) -> str:
+        """The address at which the node listens."""
+        ...
+
+    async def open_tunnel(self, node_id: str, addr: str) -> Channel | None:
+        """Open a connection to another node for traffic only, or return None."""
+        ...
+
+
+@runtime_checkable
+class ChecksTunnels(Protocol):
+    """An endpoint that can tell whether a tunnel's peer is still a member."""
+
     on_trust_changed: Callable[[bool], None]
     """Called when tunnels must be checked again, with whether this node's own certificate or roots
     have changed."""
@@ -81,15 +96,6 @@ class CarriesTraffic(Protocol):
 
     def tunnel_check(self, channel: Channel) -> Callable[[], bool]:
         """Return a function that tells whether the certificate of a new tunnel is still valid."""
-        ...
-
-    @property
-    def host(self) -> str:
-        """The address at which the node listens."""
-        ...
-
-    async def open_tunnel(self, node_id: str, addr: str) -> Channel | None:
-        """Open a connection to another node for traffic only, or return None."""
         ...
 
 
@@ -142,7 +148,9 @@ class Mesh:
             self._own_host = connect_address(endpoint.host)
             self._endpoint = endpoint
             endpoint.on_tunnel = self._serve
-            endpoint.on_trust_changed = self._review_tunnels
+        self._checks = endpoint if isinstance(endpoint, ChecksTunnels) else None
+        if self._checks is not None:
+            self._checks.on_trust_changed = self._review_tunnels
         self._observe = observe
         self._agent = agent
         self._on_host: dict[Port, Forward] = {}
@@ -408,7 +416,7 @@ class Mesh:
 
     def is_revoked(self, node_id: str) -> bool:
         """Return whether the node was removed from the swarm."""
-        return self._endpoint is not None and self._endpoint.is_revoked(node_id)
+        return self._checks is not None and self._checks.is_revoked(node_id)
 
     def _drain(self, task_id: str, limit: float, done: Callable[[], None]) -> None:
         assert self._loop is not None
@@ -477,8 +485,9 @@ class Mesh:
             self._nursery.start_soon(function, *args)
 
     def _serve(self, channel: Channel, peer: str) -> None:
-        if self._token is not None and self._endpoint is not None:
-            self._post(self._accept_tunnel, channel, peer, self._endpoint.tunnel_check(channel))
+        if self._token is not None:
+            is_valid = self._checks.tunnel_check(channel) if self._checks else lambda: True
+            self._post(self._accept_tunnel, channel, peer, is_valid)
         else:
             channel.close()
 
