@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from types import UnionType
+from typing import Any
 
 from pyswarm.errors import InvalidArgument
 
@@ -20,8 +21,24 @@ def check_type(name: str, value: object, accepted: type | UnionType, expected: s
 
 def as_strings(name: str, value: str | Iterable[str]) -> tuple[str, ...]:
     """Return an argument that is one string or several as a tuple. Raises ``InvalidArgument``."""
-    is_many = isinstance(value, Iterable) and not isinstance(value, str)
-    items = tuple(value) if is_many else (value,)
+    items = as_tuple(value)
     for item in items:
         check_type(name, item, str, "a string or a list of strings")
-    return items  # type: ignore[return-value]
+    return items
+
+
+def as_tuple(value: object, single: type | UnionType = str) -> tuple[Any, ...]:
+    """Return an argument that is one item or several as a tuple. An instance of ``single`` is one
+    item even if it is iterable. The caller checks the items."""
+    if isinstance(value, Iterable) and not isinstance(value, single):
+        return tuple(value)
+    return (value,)
+
+
+def as_bytes(name: str, value: bytes | bytearray | memoryview | str) -> bytes:
+    """Return an argument as bytes; a string is encoded in UTF-8. Raises ``InvalidArgument``."""
+    check_type(name, value, bytes | bytearray | memoryview | str, "bytes or a string")
+    try:
+        return value.encode() if isinstance(value, str) else bytes(value)
+    except UnicodeEncodeError:
+        raise InvalidArgument(f"{name} is a string that is not valid Unicode") from None

@@ -15,6 +15,7 @@ from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
 
+from pyswarm._util.arguments import as_bytes
 from pyswarm.env import Entropy, system_entropy
 from pyswarm.errors import InvalidCertificate, SwarmError, Unauthenticated
 
@@ -55,7 +56,7 @@ def load_key(key_pem: bytes) -> PrivateKey:
         InvalidCertificate: it is malformed or of an unsupported kind.
     """
     with parse_errors("the private key"):
-        key = serialization.load_pem_private_key(key_pem, None)
+        key = serialization.load_pem_private_key(as_bytes("the key", key_pem), None)
     check_public_key(key.public_key())
     assert isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey)
     return key
@@ -154,7 +155,7 @@ def lock_key(key_pem: bytes, passphrase: bytes) -> bytes:
     return load_key(key_pem).private_bytes(
         serialization.Encoding.PEM,
         serialization.PrivateFormat.PKCS8,
-        serialization.BestAvailableEncryption(passphrase),
+        serialization.BestAvailableEncryption(as_bytes("passphrase", passphrase)),
     )
 
 
@@ -165,6 +166,7 @@ def unlock_key(locked_pem: bytes, passphrase: bytes) -> bytes:
         Unauthenticated: the passphrase is wrong.
         InvalidCertificate: it is not an encrypted key.
     """
+    locked_pem, passphrase = as_bytes("the key", locked_pem), as_bytes("passphrase", passphrase)
     if b"ENCRYPTED" not in locked_pem:
         raise InvalidCertificate("the private key is not encrypted")
     try:

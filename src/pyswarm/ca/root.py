@@ -18,6 +18,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID, SignatureAlgorithmOID as Signature
 
+from pyswarm._util.arguments import as_bytes, check_type
 from pyswarm._util.exports import exported_by
 from pyswarm.env import Entropy, system_entropy
 from pyswarm.errors import (
@@ -150,6 +151,7 @@ class RootCA:
     @classmethod
     def create(cls, now: float, *, entropy: Entropy = system_entropy) -> RootCA:
         """Create a root: ECDSA P-256, CN ``swarm-ca``, valid for 20 years from ``now``."""
+        check_type("now", now, float | int, "a number of seconds")
         key = load_key(create_key(entropy))
         begin = (now - BACKDATE_S) // 60 * 60
         name = _swarm_name(CA_NAME)
@@ -180,6 +182,8 @@ class RootCA:
             InvalidCertificate: a part is malformed or unsupported, or the key does not belong to
                 the certificate (``certificate key mismatch``).
         """
+        cert_pem = as_bytes("cert_pem", cert_pem)
+        key_pem = None if key_pem is None else as_bytes("key_pem", key_pem)
         bundle = load_bundle(cert_pem)
         for certificate in bundle:
             check_ca_certificate(certificate)
@@ -236,8 +240,11 @@ class RootCA:
             InvalidCertificate: the request is malformed or not signed with its key.
             FailedPrecondition: this root has no key.
         """
+        check_type("identity", identity, Identity, "an Identity")
+        check_type("now", now, float | int, "a number of seconds")
+        check_type("expiry_s", expiry_s, float | int, "a number of seconds")
         key = self._key()
-        public = self._requested_key(csr_pem)
+        public = self._requested_key(as_bytes("csr_pem", csr_pem))
         signer = self._signer()
         if expiry_s < NODE_EXPIRY_MIN_S:
             expiry_s = NODE_EXPIRY_S
@@ -311,6 +318,8 @@ class RootCA:
             CertificateRejected: no chain leads to the trusted root, or it is not valid at ``now``.
             InvalidCertificate: it is malformed, or has no node's identity.
         """
+        check_type("now", now, float | int, "a number of seconds")
+        chain_pem = as_bytes("chain_pem", chain_pem)
         leaf, *rest = load_bundle(chain_pem)
         if len(rest) >= CHAIN_MAX:
             raise CertificateRejected("the certificate chain is too long")

@@ -15,6 +15,7 @@ from typing import Protocol
 
 import attrs
 
+from pyswarm._util.arguments import as_bytes, check_type
 from pyswarm.env import Entropy, system_entropy
 from pyswarm.errors import FingerprintMismatch, InvalidJoinToken, WrongJoinToken
 from pyswarm.ids import base36
@@ -38,7 +39,10 @@ class HasDigest(Protocol):
 
 def digest_of(cert_pem: bytes) -> str:
     """Return the digest of a certificate bundle, byte for byte: 50 digits in base 36."""
-    return base36(int.from_bytes(hashlib.sha256(cert_pem).digest(), "big"), DIGEST_LENGTH)
+    return base36(
+        int.from_bytes(hashlib.sha256(as_bytes("cert_pem", cert_pem)).digest(), "big"),
+        DIGEST_LENGTH,
+    )
 
 
 @attrs.frozen(eq=False, repr=False)
@@ -59,6 +63,7 @@ class JoinToken:
         cls, root: HasDigest, *, entropy: Entropy = system_entropy, fips: bool = False
     ) -> JoinToken:
         """Create a token for ``root`` with a new secret."""
+        check_type("root", getattr(root, "digest", root), str, "a RootCA")
         number = int.from_bytes(entropy(SECRET_BYTES), "big")
         return cls(root.digest, base36(number, SECRET_LENGTH), "2-1" if fips else "1")
 
@@ -69,6 +74,7 @@ class JoinToken:
         Raises:
             InvalidJoinToken: it is malformed; the message does not repeat it.
         """
+        check_type("a join token", text, str, "a string")
         parts = trimmed(text).split("-")
         form = parts[1] if len(parts) > 1 else ""
         if form == "2" and len(parts) == 5 and parts[2] in ("0", "1"):
@@ -88,7 +94,7 @@ class JoinToken:
 
     def matches(self, text: str) -> bool:
         """Return whether ``text`` is this token, compared in constant time."""
-        return compare_digest(str(self).encode(), text.encode(errors="replace"))
+        return compare_digest(str(self).encode(), str(text).encode(errors="replace"))
 
     def check_root(self, cert_pem: bytes) -> None:
         """Check the root bundle of the remote manager.

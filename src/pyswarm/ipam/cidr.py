@@ -9,14 +9,30 @@ from __future__ import annotations
 
 import re
 from functools import lru_cache
-from ipaddress import AddressValueError, IPv4Address, IPv6Address
+from ipaddress import AddressValueError, IPv4Address, IPv4Network, IPv6Address, IPv6Network
 
+from pyswarm._util.arguments import check_type
 from pyswarm.errors import InvalidArgument
 
 IPV4_BITS = 32
 IPV6_BITS = 128
 
+AddressLike = str | IPv4Address | IPv6Address
+SubnetLike = str | IPv4Network | IPv6Network
+
 _IPV4 = re.compile(r"\.".join([r"(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])"] * 4))
+
+
+def address_text(name: str, address: AddressLike) -> str:
+    """Return the argument ``name``, an address, as a string. Raises ``InvalidArgument``."""
+    check_type(name, address, AddressLike, "a string or an ip_address")
+    return str(address)
+
+
+def subnet_text(name: str, subnet: SubnetLike) -> str:
+    """Return the argument ``name``, a subnet, as a string. Raises ``InvalidArgument``."""
+    check_type(name, subnet, SubnetLike, "a CIDR string or an ip_network")
+    return str(subnet)
 
 
 @lru_cache(maxsize=4096)  # an address is parsed when it is leased, checked and released
@@ -61,19 +77,21 @@ def _contains(outer: tuple[int, int, int], bits: int, number: int) -> bool:
     return outer[0] == bits and outer[1] >> shift == number >> shift
 
 
-def check_ipam_config(subnet: str, gateway: str | None = None, range: str | None = None) -> None:
+def check_ipam_config(
+    subnet: SubnetLike, gateway: AddressLike | None = None, range: SubnetLike | None = None
+) -> None:
     """Check the IPAM settings of a network.
 
     Raises:
         InvalidArgument: a setting is invalid; the message is Docker's, ``ipam configuration: …``.
     """
     try:
-        outer = parse_cidr(subnet)
+        outer = parse_cidr(subnet_text("subnet", subnet))
     except ValueError:
         raise InvalidArgument(f"ipam configuration: invalid subnet {subnet}") from None
     if range:
         try:
-            inner = parse_cidr(range)
+            inner = parse_cidr(subnet_text("range", range))
         except ValueError:
             raise InvalidArgument(f"ipam configuration: invalid range {range}") from None
         if not _contains(outer, *inner[:2]) or inner[2] < outer[2]:
@@ -82,7 +100,7 @@ def check_ipam_config(subnet: str, gateway: str | None = None, range: str | None
             )
     if gateway:
         try:
-            bits, number = parse_address(gateway)
+            bits, number = parse_address(address_text("gateway", gateway))
         except ValueError:
             raise InvalidArgument(f"ipam configuration: invalid gateway {gateway}") from None
         if not _contains(outer, bits, number):

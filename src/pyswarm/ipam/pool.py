@@ -19,10 +19,11 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 
+from pyswarm._util.arguments import as_tuple, check_type
 from pyswarm.errors import InvalidArgument, InvalidPool, NotLeased, PoolExhausted, PoolOverlap
 from pyswarm.model import saved
 
-from .cidr import IPV4_BITS, IPV6_BITS, format_cidr, parse_cidr
+from .cidr import IPV4_BITS, IPV6_BITS, SubnetLike, format_cidr, parse_cidr, subnet_text
 from .journal import Journal
 from .ranges import Ranges
 
@@ -42,17 +43,22 @@ INGRESS_POOL_PREFIX = 12
 networks, and gives ``ingress`` one subnet of the usual size."""
 
 
-def check_pools(pools: Iterable[str], subnet_size: int = 0) -> None:
+def check_pools(pools: SubnetLike | Iterable[SubnetLike], subnet_size: int = 0) -> None:
     """Check the default address pools for ``swarm init``; size 0 means 24.
 
     Raises:
         InvalidPool: a pool or the size is invalid; the message is Docker's.
     """
     subnet_size = subnet_size or DEFAULT_SUBNET_SIZE
+    check_type("subnet_size", subnet_size, int, "a prefix length such as 24")
     if not 0 < subnet_size <= SUBNET_SIZE_MAX:
         raise InvalidPool(f"subnet size is out of range: {subnet_size}")
-    for pool in pools:
+    for pool in _pool_texts(pools):
         _parse_pool(pool, subnet_size)
+
+
+def _pool_texts(pools: SubnetLike | Iterable[SubnetLike]) -> tuple[str, ...]:
+    return tuple(subnet_text("a pool", pool) for pool in as_tuple(pools, SubnetLike))
 
 
 def _parse_pool(text: str, subnet_size: int) -> tuple[int, int, int]:
@@ -152,7 +158,8 @@ class AddressSpace:
 
 
 class AddressPool:
-    """Leases subnets from pools. Subnets are CIDR strings.
+    """Leases subnets from pools. Subnets are CIDR strings; arguments may also be ``ip_network``
+    objects.
 
     ``pools`` are used in the given order (default: Docker's 10.0.0.0/8) and may overlap.
     ``subnet_size`` is the prefix length of the subnets chosen here, from the prefix length of the
@@ -168,13 +175,13 @@ class AddressPool:
 
     def __init__(
         self,
-        pools: Iterable[str] = DEFAULT_POOLS,
+        pools: SubnetLike | Iterable[SubnetLike] = DEFAULT_POOLS,
         subnet_size: int = DEFAULT_SUBNET_SIZE,
         *,
         journal: Journal | None = None,
     ) -> None:
-        assert not isinstance(pools, str), "pools must be a sequence of CIDR strings"
-        self.pools: tuple[str, ...] = tuple(pools) or DEFAULT_POOLS
+        check_type("subnet_size", subnet_size, int, "a prefix length such as 24")
+        self.pools: tuple[str, ...] = _pool_texts(pools) or DEFAULT_POOLS
         self.subnet_size: int = subnet_size
         self.journal: Journal = journal if journal is not None else Journal()
         self._spaces = {bits: AddressSpace(bits, subnet_size) for bits in (IPV4_BITS, IPV6_BITS)}
@@ -184,7 +191,7 @@ class AddressPool:
             space = self._spaces[bits]
             self._spans.append((space, space.add_pool(first, prefix)))
 
-    def allocate(self, subnet: str | None = None) -> str:
+    def allocate(self, subnet: SubnetLike | None = None) -> str:
         """Lease the lowest free subnet, or the given one, which may lie outside the pools.
 
         Raises:
@@ -227,7 +234,7 @@ class AddressPool:
                 return self._take(self._spaces[bits], start, INGRESS_PREFIX)
         return self.allocate_last()
 
-    def release(self, subnet: str) -> None:
+    def release(self, subnet: SubnetLike) -> None:
         """Release a subnet, which is then free at once.
 
         Raises:
@@ -258,7 +265,7 @@ class AddressPool:
         """Return the number of subnets that :meth:`allocate` can still choose."""
         return sum(space.free_blocks() for space in self._spaces.values())
 
-    def __contains__(self, subnet: str) -> bool:
+    def __contains__(self, subnet: SubnetLike) -> bool:
         bits, first, prefix = self._parse(subnet)
         return self._spaces[bits].holds(first, prefix)
 
@@ -276,13 +283,13 @@ class AddressPool:
         return f"<AddressPool {' '.join(self.pools)} /{self.subnet_size}: {len(self)} leased>"
 
     @staticmethod
-    def _parse(subnet: str) -> tuple[int, int, int]:
+    def _parse(subnet: SubnetLike) -> tuple[int, int, int]:
         try:
-            return parse_cidr(subnet)
+            return parse_cidr(subnet_text("subnet", subnet))
         except ValueError:
             raise InvalidArgument(f"ipam configuration: invalid subnet {subnet}") from None
 
-    def _take_given(self, subnet: str) -> str:
+    def _take_given(self, subnet: SubnetLike) -> str:
         bits, first, prefix = self._parse(subnet)
         space = self._spaces[bits]
         other = space.overlapping(first, prefix)

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 
 import attrs
 
+from pyswarm._util.arguments import as_tuple, check_type
 from pyswarm.errors import InvalidArgument, NotLeased, PortInUse, PortsExhausted
 from pyswarm.model import saved
 
@@ -54,8 +55,9 @@ class PortAllocator:
         }
         self._leases: dict[tuple[str, int], PortLease] = {}
 
-    def allocate(self, protocol: str, port: int = 0, *, holder: Holder) -> int:
-        """Lease ``port``, or for 0 the next free one of the dynamic range.
+    def allocate(self, protocol: str, port: int = 0, *, holder: Holder | str) -> int:
+        """Lease ``port``, or for 0 the next free one of the dynamic range. A string as ``holder``
+        is both its name and its id.
 
         Raises:
             PortInUse: the port is leased; the message names its service.
@@ -63,6 +65,10 @@ class PortAllocator:
             InvalidArgument: the protocol is unknown, or the port is outside 1-65535.
         """
         serial = self._serial(protocol)
+        check_type("port", port, int, "a number")
+        check_type("holder", holder, Holder | str, "a Holder or a name")
+        if isinstance(holder, str):
+            holder = Holder(holder, holder)
         if port == 0:
             port_number = serial.take_next()
             if port_number is None:
@@ -84,6 +90,7 @@ class PortAllocator:
         Raises:
             NotLeased: it is not leased.
         """
+        check_type("port", port, int, "a number")
         if not self._serial(protocol).release(port):
             raise NotLeased(f"port {port}/{protocol} is not leased")
         lease = self._leases.pop((protocol, port))
@@ -97,7 +104,8 @@ class PortAllocator:
         Raises:
             PortInUse: two services have the same port.
         """
-        for lease in leases:
+        for lease in as_tuple(leases, PortLease):
+            check_type("a lease", lease, PortLease, "a PortLease")
             self.allocate(lease.protocol, lease.port, holder=lease.holder)
             if lease.dynamic:
                 self._leases[lease.protocol, lease.port] = lease
@@ -124,6 +132,7 @@ class PortAllocator:
 
     def search_after(self, protocol: str, port: int) -> None:
         """Continue the search for a dynamic port after this one."""
+        check_type("port", port, int, "a number")
         self._serial(protocol).cursor = port + 1
 
     def holder_of(self, protocol: str, port: int) -> Holder | None:

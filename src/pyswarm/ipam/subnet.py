@@ -14,10 +14,20 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
+from pyswarm._util.arguments import as_tuple
 from pyswarm.errors import AddressesExhausted, AddressInUse, AddressOutOfRange, NotLeased
 from pyswarm.model import saved
 
-from .cidr import IPV4_BITS, check_ipam_config, format_address, parse_address, parse_cidr
+from .cidr import (
+    IPV4_BITS,
+    AddressLike,
+    SubnetLike,
+    address_text,
+    check_ipam_config,
+    format_address,
+    parse_address,
+    parse_cidr,
+)
 from .journal import Journal
 from .serial import Serial
 
@@ -46,18 +56,19 @@ class Subnet:
 
     def __init__(
         self,
-        cidr: str,
-        gateway: str | None = None,
-        range: str | None = None,
+        cidr: SubnetLike,
+        gateway: AddressLike | None = None,
+        range: SubnetLike | None = None,
         *,
         journal: Journal | None = None,
     ) -> None:
         check_ipam_config(cidr, gateway, range)
-        self._bits, self._base, self._prefix = parse_cidr(cidr)
+        gateway, range = str(gateway or ""), str(range or "")
+        self._bits, self._base, self._prefix = parse_cidr(str(cidr))
         self._size = 1 << (self._bits - self._prefix)
         self.cidr: str = f"{format_address(self._bits, self._base)}/{self._prefix}"
         low, high = self._window(range)
-        self._range = (range or "") if high - low < self._size else ""
+        self._range = range if high - low < self._size else ""
         self._serial = Serial(low, high, journal)
         self._fixed = self._reserved()
         if gateway:
@@ -71,13 +82,13 @@ class Subnet:
             )
             offset = next(candidates, fallback)
         if offset in self._fixed:
-            raise AddressInUse(gateway or "", self.cidr)
+            raise AddressInUse(gateway, self.cidr)
         self._fixed = (*self._fixed, offset)
         for reserved in self._fixed:
             self._serial.take(reserved)
         self.gateway: str = format_address(self._bits, self._base + offset)
 
-    def allocate(self, address: str | None = None) -> str:
+    def allocate(self, address: AddressLike | None = None) -> str:
         """Lease the next free address, or the given one.
 
         Raises:
@@ -92,10 +103,10 @@ class Subnet:
             return format_address(self._bits, self._base + free_offset)
         offset = self._offset(address)
         if not self._serial.take(offset):
-            raise AddressInUse(address, self.cidr)
+            raise AddressInUse(str(address), self.cidr)
         return format_address(self._bits, self._base + offset)
 
-    def release(self, address: str) -> None:
+    def release(self, address: AddressLike) -> None:
         """Release an address. It is leased again only when the search reaches it.
 
         Raises:
@@ -105,7 +116,7 @@ class Subnet:
         if offset in self._fixed or not self._serial.release(offset):
             raise NotLeased(f"address {address} of {self.cidr} is not leased")
 
-    def restore(self, addresses: Iterable[str]) -> None:
+    def restore(self, addresses: AddressLike | Iterable[AddressLike]) -> None:
         """Lease stored addresses again. Pass them in the order in which their holders were created.
 
         A new leader calls this with the addresses in its store. The search then continues after the
@@ -116,7 +127,7 @@ class Subnet:
             AddressInUse: two holders have the same address.
             AddressOutOfRange: an address is not in this subnet.
         """
-        for address in addresses:
+        for address in as_tuple(addresses, AddressLike):
             self.allocate(address)
             self.search_after(address)
 
@@ -134,7 +145,7 @@ class Subnet:
             self._serial.cursor = self._offset(fields["next_from"])
         return self
 
-    def search_after(self, address: str) -> None:
+    def search_after(self, address: AddressLike) -> None:
         """Continue the search after this address."""
         self._serial.cursor = self._offset(address) + 1
 
@@ -162,7 +173,7 @@ class Subnet:
         """Return the address as objects store it: ``10.0.1.2/24``."""
         return f"{address}/{self._prefix}"
 
-    def __contains__(self, address: str) -> bool:
+    def __contains__(self, address: AddressLike) -> bool:
         """Return whether the address is leased or reserved."""
         return self._offset(address) in self._serial
 
@@ -186,7 +197,9 @@ class Subnet:
             return ()
         return (0, self._size - 1) if self._bits == IPV4_BITS else (0,)
 
-    def _offset(self, address: str) -> int:
+    def _offset(self, address: AddressLike) -> int:
+        if not isinstance(address, str):
+            address = address_text("address", address)
         try:
             bits, number = parse_address(address.partition("/")[0])
         except ValueError:

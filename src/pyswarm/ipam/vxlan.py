@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from pyswarm._util.arguments import check_type
 from pyswarm.errors import InvalidArgument, NotLeased, VxlanIdsExhausted
 from pyswarm.model import saved
 
@@ -38,6 +39,7 @@ class VxlanIds:
             if next_id is None:
                 raise VxlanIdsExhausted
             return next_id
+        check_type("vxlan_id", vxlan_id, int, "a number")
         if not 0 < vxlan_id <= VXLAN_ID_LAST:
             raise InvalidArgument(f"VXLAN id {vxlan_id} is not between 1 and {VXLAN_ID_LAST}")
         if not self._serial.take(vxlan_id):
@@ -50,6 +52,7 @@ class VxlanIds:
         Raises:
             NotLeased: it is not leased.
         """
+        check_type("vxlan_id", vxlan_id, int, "a number")
         if vxlan_id < 0 or not self._serial.release(vxlan_id):
             raise NotLeased(f"VXLAN id {vxlan_id} is not leased")
 

@@ -9,8 +9,16 @@ from __future__ import annotations
 import attrs
 
 from pyswarm._util.exports import exported_by
+from pyswarm.errors import InvalidArgument, shown
 
 from .states import Role
+
+
+def _as_role(role: Role | str) -> Role:
+    for known in Role:
+        if role is known or role == str(known):
+            return known
+    raise InvalidArgument(f"role must be {' or '.join(map(str, Role))}, not {shown(role)}")
 
 
 @exported_by("pyswarm.model")
@@ -19,7 +27,7 @@ class Identity:
     """A node in its role in a swarm."""
 
     node_id: str
-    role: Role
+    role: Role = attrs.field(converter=_as_role)
     swarm_id: str
 
     @property

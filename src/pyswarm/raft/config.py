@@ -33,6 +33,8 @@ delays all entries after it."""
 
 
 def _positive(config: RaftConfig, field: attrs.Attribute[Any], value: int) -> None:
+    if not isinstance(value, int | float):
+        raise InvalidArgument(f"raft: {field.name} must be a number, not {type(value).__name__}")
     if value < 1:
         raise InvalidArgument(f"raft: {field.name} must be at least 1, not {value}")
 

@@ -21,6 +21,7 @@ import hmac
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from pyswarm._util.arguments import as_bytes, check_type
 from pyswarm.env import Entropy, system_entropy
 from pyswarm.errors import PayloadDamaged, UnknownSealingKey
 from pyswarm.model import saved
@@ -87,10 +88,10 @@ class Sealer:
                 raise ValueError(f"expected keys of {KEY_BYTES} bytes, with positive ids")
         return cls([SealingKey(id, key) for id, key in keys.items()], entropy)
 
-    def seal(self, data: bytes, *, purpose: str = "") -> Sealed:
+    def seal(self, data: bytes | str, *, purpose: str = "") -> Sealed:
         """Encrypt ``data``. It can be opened only for the same ``purpose``, so that it cannot be
         passed off as something else that these keys have sealed."""
-        key_id = self.key_id
+        data, key_id = as_bytes("data", data), self.key_id
         nonce = self._entropy(NONCE_BYTES)
         assert len(nonce) == NONCE_BYTES
         length = len(data)
@@ -108,6 +109,7 @@ class Sealer:
         modified or sealed for another ``purpose``."""
         from cryptography.exceptions import InvalidTag
 
+        check_type("sealed", sealed, Sealed, "the result of seal()")
         cipher = self._cipher(sealed.key_id)
         if len(sealed.nonce) != NONCE_BYTES:
             raise PayloadDamaged(sealed.key_id)
@@ -120,7 +122,7 @@ class Sealer:
             raise PayloadDamaged(sealed.key_id)
         return data
 
-    def digest(self, data: bytes, key_id: int | None = None) -> bytes:
+    def digest(self, data: bytes | str, key_id: int | None = None) -> bytes:
         """Return the keyed digest (HMAC-SHA256) for ``Sealed.digest``."""
         key_id = self.key_id if key_id is None else key_id
         prepared = self._digests.get(key_id)
@@ -128,11 +130,12 @@ class Sealer:
             digest_key = hmac.digest(self._key(key_id).key, _DIGEST_PURPOSE, "sha256")
             prepared = self._digests[key_id] = hmac.new(digest_key, digestmod="sha256")
         digest = prepared.copy()  # three times as fast as a new HMAC
-        digest.update(data)
+        digest.update(as_bytes("data", data))
         return digest.digest()
 
-    def holds(self, sealed: Sealed, data: bytes) -> bool:
+    def holds(self, sealed: Sealed, data: bytes | str) -> bool:
         """Return whether ``sealed`` contains ``data``, by digest. Raises ``UnknownSealingKey``."""
+        data = as_bytes("data", data)
         same = hmac.compare_digest(sealed.digest, self.digest(data, sealed.key_id))
         return same and sealed.length == len(data)
 

@@ -21,6 +21,7 @@ from typing import Any
 
 import attrs
 
+from pyswarm._util.arguments import as_bytes, check_type
 from pyswarm.env import Entropy, Rng, system_entropy
 from pyswarm.errors import InvalidArgument, NotFound, PermissionDenied, SwarmError
 from pyswarm.ids import new_id
@@ -64,13 +65,21 @@ class SecretStore:
         return len(self._secrets)
 
     def create(
-        self, name: str, data: bytes, *, labels: Mapping[str, str] | None = None, now: float = 0.0
+        self,
+        name: str,
+        data: bytes | str,
+        *,
+        labels: Mapping[str, str] | None = None,
+        now: float = 0.0,
     ) -> Secret:
-        """Encrypt and store ``data``. ``now`` is the value for ``created_at``.
+        """Encrypt and store ``data``, a string as UTF-8. ``now`` is the value for ``created_at``.
 
         Raises ``InvalidArgument`` (name, size) and ``AlreadyExists``.
         """
+        check_type("name", name, str, "a string")
+        check_type("labels", labels or {}, Mapping, "a dict")
         check_name(name)
+        data = as_bytes("data", data)
         check_payload_size("secret", len(data))
         if name.lower() in self._id_by_name:
             raise already_exists_error("secret", name)
@@ -94,6 +103,7 @@ class SecretStore:
 
     def get(self, id_or_name: str) -> Secret:
         """Return the secret with this id or name, still sealed. Raises ``NotFound``."""
+        check_type("id_or_name", id_or_name, str, "the id or name of a secret")
         id = self._id_by_name.get(id_or_name.lower(), id_or_name)
         secret = self._secrets.get(id)
         if secret is None:
@@ -106,6 +116,7 @@ class SecretStore:
 
     def set_labels(self, id_or_name: str, labels: Mapping[str, str], *, now: float = 0.0) -> Secret:
         """Replace the labels, the only part of a secret that can change. Raises ``NotFound``."""
+        check_type("labels", labels, Mapping, "a dict")
         before = self.get(id_or_name)
         self._version += 1
         spec = attrs.evolve(before.spec, labels=dict(labels))
@@ -146,6 +157,7 @@ class SecretStore:
         The returned reference has the file that the task gets. Raises ``NotFound``, and
         ``InvalidArgument`` if the grantee has a different grant with this file.
         """
+        check_type("grantee", grantee, str, "one name or id")
         if not grantee:
             raise InvalidArgument("a grant needs the name of a service or the id of a task")
         secret = self.get(id_or_name)
@@ -179,6 +191,7 @@ class SecretStore:
 
         Raises ``NotFound``, ``PermissionDenied``, ``UnknownSealingKey`` and ``PayloadDamaged``.
         """
+        check_type("task", task, Task | str, "a Task or the name of a grantee")
         secret = self.get(id_or_name)
         if not self._may_open(secret.id, task):
             raise PermissionDenied(
