@@ -35,8 +35,9 @@ ADDITIONS = {
     """,
     6: """
         cluster._begin_key_rotation configs.get:default locks._acquire:partitions
-        locks._release_partitions locks._wait_share networks.get:default nodes.get:default
-        objects._remove:generation objects._updates:stale objects._wait_changed secrets.get:default
-        services.get:default stacks.get:default tasks.get:default
+        locks._release_partitions locks._wait_share networks.get:default node._set_maintenance
+        node._wait_empty nodes.get:default objects._remove:generation objects._updates:stale
+        objects._wait_changed secrets.get:default services.get:default stacks.get:default
+        tasks.get:default
     """,
 }

@@ -92,7 +92,7 @@ def _check_budget(
     assert isinstance(service.spec.mode, Replicated)
     node, code = view.node(change.new.node_id), change.because.code
     is_drain = code == "node-lost" and node and is_draining(node) and paces(node, service)
-    if not is_drain and code not in ("update-old-task", "moved"):
+    if not is_drain and code not in ("update-old-task", "moved", "unfit"):
         return
     wanted, replicas = _wanted(view, service), service.spec.mode.replicas
     limit = max_unavailable(service.spec, replicas)

@@ -16,16 +16,29 @@ from pyswarm._util.exports import exported_by
 from pyswarm.env import Rng
 from pyswarm.ipam.cidr import parse_address
 from pyswarm.machine import Effect
-from pyswarm.model import Availability, Global, NodeState, Replicated, Service, Task, TaskState
+from pyswarm.model import (
+    Availability,
+    Global,
+    Node,
+    NodeState,
+    Replicated,
+    Service,
+    Task,
+    TaskState,
+)
 from pyswarm.model.draining import is_graceful
 from pyswarm.model.policies import policy_of
+from pyswarm.model.references import names_in, with_names
+from pyswarm.model.replace import replace
 from pyswarm.model.resources import UNIT
 from pyswarm.model.serializable import Serializable
-from pyswarm.model.states import PublishMode
+from pyswarm.model.states import PublishMode, UpdateState
 from pyswarm.node import Observed, Published
 from pyswarm.node.reconcilers import Reconcilers
 from pyswarm.orchestrator.allocate import Allocator
 from pyswarm.store import Change, Commit, Digest, Reader, Store
+
+_COMPLETED = (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
 
 
 @exported_by("pyswarm")
@@ -147,6 +160,7 @@ def check_view(view: Reader) -> list[Violation]:
         *_check_references(view),
         *_check_reservations(view),
         *_check_units(view),
+        *_check_completed_updates(view),
     ]
 
 
@@ -233,6 +247,41 @@ def _check_units(view: Reader) -> Iterator[Violation]:
     for (node_id, kind, name), thousandths in promised.items():
         if thousandths > UNIT:
             yield Violation("reservations", f"{kind} {name} of node {node_id} is over-committed")
+
+
+def _check_completed_updates(view: Reader) -> Iterator[Violation]:
+    """Check that no slot has a live task of an earlier spec after an update or rollback has
+    completed. An update leaves out a global service's tasks on nodes that are not active."""
+    for service in view.services():
+        status = service.update_status
+        if status is None or status.state not in _COMPLETED:
+            continue
+        for task in wanted_tasks(view, service):
+            if not _is_alive(task) or not _has_earlier_spec(task, service):
+                continue
+            node = view.node(task.node_id)
+            # The task of a node that has just become active may be replaced only in a later turn.
+            if task.slot or (node and _was_active(node, service)):
+                text = f"task {task.name} has an earlier spec, but the status is {status.state}"
+                yield Violation("completed updates", text)
+
+
+def _was_active(node: Node, service: Service) -> bool:
+    is_active = node.spec.availability is Availability.ACTIVE and node.state is not NodeState.DOWN
+    return is_active and node.version < service.version
+
+
+def _has_earlier_spec(task: Task, service: Service) -> bool:
+    """Return whether a task differs from its service's spec in something that replaces tasks."""
+    old, new = task.spec, service.spec.task
+    if old is new or old == new:
+        return False
+    names = names_in(new)
+    old = with_names(old, lambda kind, id: names.get((kind, id), ""))
+    if old.container is not None and new.container is not None:
+        container = replace(old.container, registry_auth=new.container.registry_auth)
+        old = replace(old, container=container)
+    return replace(old, placement=new.placement, given=new.given) != new
 
 
 def _check_slots(view: Reader) -> Iterator[Violation]:

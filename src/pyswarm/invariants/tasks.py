@@ -26,6 +26,7 @@ from pyswarm.model import (
     UpdateState,
 )
 from pyswarm.model.assignment_parts import join_parts
+from pyswarm.model.budgets import rollback_config
 from pyswarm.model.session import Assignments
 from pyswarm.node import Published, SendTo
 from pyswarm.store import Change, Commit, Reader
@@ -129,7 +130,7 @@ def _update_settings(service: Service | None) -> UpdateConfig | None:
     if state not in _UNDER_WAY:
         return None
     rolls_back = state is UpdateState.ROLLBACK_STARTED
-    return (service.spec.rollback if rolls_back else service.spec.update) or UpdateConfig()
+    return (rollback_config(service.spec) if rolls_back else service.spec.update) or UpdateConfig()
 
 
 def _is_coming_up(task: Task, service: Service) -> bool:

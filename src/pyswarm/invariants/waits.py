@@ -17,7 +17,7 @@ from pyswarm.model import (
     UpdateOrder,
     UpdateState,
 )
-from pyswarm.model.budgets import max_unavailable
+from pyswarm.model.budgets import max_unavailable, rollback_config
 from pyswarm.node.convergence import ConvergenceWatcher
 from pyswarm.store import Reader
 
@@ -45,7 +45,9 @@ def _is_stalled(view: Reader, service: Service) -> bool:
     if status is None or not status.state.is_under_way:
         return False
     is_rollback = status.state is UpdateState.ROLLBACK_STARTED
-    config = (service.spec.rollback if is_rollback else service.spec.update) or UpdateConfig()
+    config = (
+        rollback_config(service.spec) if is_rollback else service.spec.update
+    ) or UpdateConfig()
     live = wanted_tasks(view, service)
     old = [
         task

@@ -14,8 +14,8 @@ import attrs
 
 from pyswarm.errors import InvalidArgument, shown
 from pyswarm.model.objects import Node, Task
-from pyswarm.model.specs import Global, Replicated, ServiceSpec
-from pyswarm.model.states import NodeState
+from pyswarm.model.specs import Global, Replicated, ServiceSpec, UpdateConfig
+from pyswarm.model.states import NodeState, UpdateOrder
 
 MAX_UNAVAILABLE = "pyswarm.max-unavailable"
 BUDGETS_FORMAT = 5  # older managers would ignore budgets, graceful drains and limits per label
@@ -56,6 +56,16 @@ def max_unavailable(spec: ServiceSpec, replicas: int) -> int | None:
         return int(match[1])
     percent = int(match[2])
     return max(replicas * percent // 100, min(percent, 1))
+
+
+def rollback_config(spec: ServiceSpec) -> UpdateConfig:
+    """Return the settings of a rollback to ``spec``. With a budget of 0, a stop-first rollback
+    could never proceed, so it then has the order of the updates."""
+    config = spec.rollback or UpdateConfig()
+    is_start_first = spec.update is not None and spec.update.order is UpdateOrder.START_FIRST
+    if is_start_first and max_unavailable(spec, 1) == 0:
+        return attrs.evolve(config, order=UpdateOrder.START_FIRST)
+    return config
 
 
 @attrs.frozen

@@ -11,13 +11,15 @@ labels::
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 import attrs
 
 from pyswarm.errors import FailedPrecondition, InvalidArgument
 from pyswarm.model.budgets import BUDGETS_FORMAT, MAX_UNAVAILABLE
-from pyswarm.model.objects import Node, Service, Task
-from pyswarm.model.specs import NodeSpec, Replicated
-from pyswarm.model.states import Availability, NodeState, TaskState, UpdateOrder
+from pyswarm.model.objects import Node, Service
+from pyswarm.model.specs import NodeSpec
+from pyswarm.model.states import Availability, NodeState, UpdateOrder
 
 DRAIN_ORDER = "pyswarm.drain.order"
 DRAIN_PACE = "pyswarm.drain.pace"
@@ -72,6 +74,47 @@ def with_checked_pace(spec: NodeSpec, before: NodeSpec, format: int) -> NodeSpec
     return spec
 
 
+def drained(spec: NodeSpec, pace: str | None = None, order: str | None = None) -> NodeSpec:
+    """Return a node's spec for a drain. An order from an earlier drain still applies, unless there
+    is a new order or the drain is graceful."""
+    labels = {DRAIN_PACE: pace}
+    if order is not None or pace == GRACEFUL:
+        labels[DRAIN_ORDER] = order
+    return with_labels(attrs.evolve(spec, availability=Availability.DRAIN), labels)
+
+
+def with_maintenance(spec: NodeSpec, id: str) -> NodeSpec:
+    """Return a node's spec after the maintenance with this id has begun."""
+    order, pace = spec.labels.get(DRAIN_ORDER, ""), spec.labels.get(DRAIN_PACE, "")
+    former = f"{spec.availability},{order},{pace}".rstrip(",")
+    if spec.availability is Availability.DRAIN:
+        former = next(iter(_maintenances(spec)), former)
+    return with_labels(drained(spec, GRACEFUL), {MAINTENANCE + id: former})
+
+
+def without_maintenance(spec: NodeSpec, id: str) -> NodeSpec:
+    """Return a node's spec after the maintenance with this id has ended. The last maintenance
+    restores the former settings, unless somebody has ended or replaced the drain meanwhile."""
+    former = spec.labels.get(MAINTENANCE + id)
+    spec = with_labels(spec, {MAINTENANCE + id: None})
+    is_same_drain = DRAIN_PACE in spec.labels and spec.availability is Availability.DRAIN
+    if former is None or not is_same_drain or _maintenances(spec):
+        return spec
+    availability, order, pace, *_ = f"{former},,".split(",")
+    restored = attrs.evolve(spec, availability=Availability[availability.upper()])
+    return with_labels(restored, {DRAIN_ORDER: order or None, DRAIN_PACE: pace or None})
+
+
+def _maintenances(spec: NodeSpec) -> list[str]:
+    return [text for key, text in spec.labels.items() if key.startswith(MAINTENANCE)]
+
+
+def with_labels(spec: NodeSpec, labels: Mapping[str, str | None]) -> NodeSpec:
+    """Return a node's spec with these changes to its labels; None removes a label."""
+    merged = {**spec.labels, **labels}
+    return attrs.evolve(spec, labels={k: text for k, text in merged.items() if text is not None})
+
+
 def is_draining(node: Node | None) -> bool:
     """Return whether the node is drained and may still run tasks."""
     is_drained = node is not None and node.spec.availability is Availability.DRAIN
@@ -83,31 +126,16 @@ def is_graceful(node: Node | None) -> bool:
     return node is not None and is_draining(node) and node.spec.labels.get(DRAIN_PACE) == GRACEFUL
 
 
-def _can_stay(task: Task, service: Service, node: Node) -> bool:
-    is_running = task.state is TaskState.RUNNING and task.desired_state is TaskState.RUNNING
-    return is_running and is_draining(node) and isinstance(service.spec.mode, Replicated)
-
-
 def paces(node: Node, service: Service) -> bool:
     """Return whether a drain of the node takes the tasks of the service only a few at a time."""
     pace = node.spec.labels.get(DRAIN_PACE)
     return pace == GRACEFUL or (pace != FORCED and MAX_UNAVAILABLE in service.spec.labels)
 
 
-def is_paced(task: Task, service: Service, node: Node | None) -> bool:
-    """Return whether the task stays on its drained node until its service's budget lets it go."""
-    return node is not None and _can_stay(task, service, node) and paces(node, service)
-
-
-def stays_for_successor(task: Task, service: Service | None, node: Node | None) -> bool:
-    """Return whether the task stays on its drained node until its successor runs elsewhere."""
-    if service is None or node is None or not _can_stay(task, service, node):
-        return False
-    return starts_first(node, service)
-
-
 def starts_first(node: Node, service: Service) -> bool:
-    """Return whether a drain of the node has the order start-first for the service."""
+    """Return whether the tasks of the service leave the node in the order start-first."""
     update = service.spec.update
     service_order = UpdateOrder.STOP_FIRST if update is None else update.order
-    return node.spec.labels.get(DRAIN_ORDER, str(service_order)) == str(UpdateOrder.START_FIRST)
+    is_drained = node.spec.availability is Availability.DRAIN
+    order = node.spec.labels.get(DRAIN_ORDER) if is_drained else None
+    return (order or str(service_order)) == str(UpdateOrder.START_FIRST)

@@ -62,10 +62,15 @@ class Policy:
 NO_POLICY = Policy()
 
 
+def has_policy_labels(labels: Iterable[str]) -> bool:
+    """Return whether any of a service's labels sets a policy."""
+    return any(label.startswith(_PREFIXES) for label in labels)
+
+
 def policy_of(spec: ServiceSpec) -> Policy:
     """Return a service's policies. If an older version has stored a malformed label, the service
     has no policies."""
-    if spec.labels and any(label.startswith(_PREFIXES) for label in spec.labels):
+    if spec.labels and has_policy_labels(spec.labels):
         with suppress(InvalidArgument):
             return parse_policy(spec)
     return NO_POLICY

@@ -6,10 +6,10 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Protocol
 
-from pyswarm.model.budgets import max_unavailable
+from pyswarm.model.budgets import max_unavailable, rollback_config
 from pyswarm.model.objects import Node, Service, Task
 from pyswarm.model.policies import policy_of
-from pyswarm.model.specs import Replicated, ServiceSpec
+from pyswarm.model.specs import Replicated, ServiceSpec, UpdateConfig
 from pyswarm.model.states import TaskState, UpdateOrder
 
 
@@ -22,30 +22,30 @@ class _Swarm(Protocol):
 
 
 def unmet_limits(spec: ServiceSpec, swarm: _Swarm) -> Iterator[str]:
-    """Yield a warning if a service's budget can never be met, and if its tasks already exceed a
-    limit per label."""
+    """Yield a warning if a service's settings would block updates, rollbacks or drains, and if its
+    tasks already exceed a limit per label."""
     policy = policy_of(spec)
-    if max_unavailable(spec, 1) is None and not policy.max_replicas_per:
+    if policy.is_sticky and _starts_first(spec.update):
+        yield (
+            f"service {spec.name}: a sticky task cannot start on another node, so a start-first "
+            "drain will wait for ever; use the update order stop-first, or drain with that order"
+        )
+    per_node = spec.task.placement.max_replicas if _starts_first(spec.update) else 0
+    if max_unavailable(spec, 1) is None and not policy.max_replicas_per and not per_node:
         return
     nodes = {node.id: node.spec.labels for node in swarm.nodes()}
     replicas = spec.mode.replicas if isinstance(spec.mode, Replicated) else len(nodes)
-    limit = max_unavailable(spec, replicas)
-    stops_first = spec.update is None or spec.update.order is UpdateOrder.STOP_FIRST
-    if limit is not None and stops_first and replicas:
+    if isinstance(spec.mode, Replicated) and 0 < per_node * len(nodes) <= replicas:
+        yield (
+            f"service {spec.name}: max_replicas_per_node leaves no node for a further task, so "
+            "start-first updates and drains will wait; add a node, or raise the limit"
+        )
+    if (limit := max_unavailable(spec, replicas)) is not None and replicas:
         room = [replicas, (spec.task.placement.max_replicas or replicas) * len(nodes)]
         for label, most in policy.max_replicas_per:
             room.append(most * len({labels.get(label, "") for labels in nodes.values()}))
-        if not limit:
-            yield (
-                f"service {spec.name}: max_unavailable allows no replica to stop, so updates and "
-                "drains will wait for ever; raise it, or use the update order start-first"
-            )
-        elif replicas - min(room) >= limit:
-            yield (
-                f"service {spec.name}: its limits of replicas leave room for only {min(room)} of "
-                f"{replicas} on these nodes, which uses up max_unavailable, so updates and drains "
-                "will wait; add nodes, or raise a limit"
-            )
+        problems = _budget_problems(spec, limit, replicas, min(room))
+        yield from (f"service {spec.name}: {problem}" for problem in problems)
     service = swarm.by_name("service", spec.name)
     tasks = swarm.tasks_of_service(service.id) if service is not None else ()
     wanted = (task for task in tasks if task.desired_state <= TaskState.RUNNING)
@@ -57,3 +57,28 @@ def unmet_limits(spec: ServiceSpec, swarm: _Swarm) -> Iterator[str]:
                     f"service {spec.name}: {count} replicas already run where {label}={value}, and "
                     "max_replicas_per stops no running task; rebalance the service"
                 )
+
+
+def _starts_first(config: UpdateConfig | None) -> bool:
+    return config is not None and config.order is UpdateOrder.START_FIRST
+
+
+def _budget_problems(spec: ServiceSpec, limit: int, replicas: int, room: int) -> Iterator[str]:
+    """Yield what a budget of ``limit`` prevents, if only ``room`` of the replicas can be placed."""
+    starts_first = _starts_first(spec.update)
+    if not limit and not starts_first:
+        yield (
+            "max_unavailable allows no replica to stop, so updates and drains will wait for ever; "
+            "raise it, or use the update order start-first"
+        )
+    elif not limit and spec.rollback is not None and not _starts_first(spec.rollback):
+        yield (
+            "max_unavailable allows no replica to stop, so rollbacks will use the order "
+            "start-first instead of stop-first; set the rollback order, or raise the budget"
+        )
+    elif replicas - room >= limit and not (starts_first and _starts_first(rollback_config(spec))):
+        blocked = "rollbacks" if starts_first else "updates and drains"
+        yield (
+            f"its limits of replicas leave room for only {room} of {replicas} on these nodes, "
+            f"which uses up max_unavailable, so {blocked} will wait; add nodes, or raise a limit"
+        )

@@ -17,6 +17,7 @@ from pyswarm.model import (
     UpdateOrder,
     replace,
 )
+from pyswarm.model.budgets import rollback_config
 from pyswarm.model.host_ports import fixed_host_ports
 from pyswarm.model.specs import UpdateConfig
 from pyswarm.orchestrator.global_ import needs_task_on
@@ -29,12 +30,12 @@ def check_update_order(view: Reader, service: Service, spec: ServiceSpec) -> Non
     finish, or if the automatic rollback after its failure would never finish."""
     _check(view, service, spec, spec.update, "update")
     if spec.update is not None and spec.update.failure_action is FailureAction.ROLLBACK:
-        _check(view, service, spec, service.spec.rollback, "rollback")
+        _check(view, service, spec, rollback_config(service.spec), "rollback")
 
 
 def check_rollback_order(view: Reader, service: Service, spec: ServiceSpec) -> None:
     """Refuse a manual rollback to ``spec`` if it would never finish."""
-    _check(view, service, spec, spec.rollback, "rollback")
+    _check(view, service, spec, rollback_config(spec), "rollback")
 
 
 def _check(

@@ -5,12 +5,20 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable
 from typing import TYPE_CHECKING
 
-from pyswarm.model.budgets import MAX_UNAVAILABLE, Budget, budget_of, max_unavailable, slot_of
-from pyswarm.model.draining import is_draining, is_graceful, is_paced, stays_for_successor
+from pyswarm.model.budgets import (
+    MAX_UNAVAILABLE,
+    Budget,
+    budget_of,
+    max_unavailable,
+    rollback_config,
+    slot_of,
+)
+from pyswarm.model.draining import is_draining, is_graceful
 from pyswarm.model.objects import Node, Service, Task
 from pyswarm.model.policies import policy_of
 from pyswarm.model.specs import Replicated, UpdateConfig
 from pyswarm.model.states import TaskState, UpdateOrder, UpdateState
+from pyswarm.orchestrator.leaving import is_paced, stays_for_successor
 
 if TYPE_CHECKING:
     from pyswarm.store import Reader
@@ -80,7 +88,9 @@ def budget_waits(service: Service, tasks: Collection[Task], node_of: NodeOf) -> 
     for task in running:
         node = nodes.get(task.node_id)
         if node and is_paced(task, service, node) and not stays_for_successor(task, service, node):
-            operation = f"the drain of {node.hostname or node.id}"
+            name = node.hostname or node.id
+            unfit = f"the move from {name}, which no longer meets the constraints,"
+            operation = f"the drain of {name}" if is_draining(node) else unfit
         else:
             operation = update if _is_dirty(task, service) else ""
         if operation and not budget.allows_stopping([task]):
@@ -98,7 +108,7 @@ def _stop_first_operation(service: Service) -> str:
     if status is None or not status.state.is_under_way:
         return ""
     is_rollback = status.state is UpdateState.ROLLBACK_STARTED
-    config = (service.spec.rollback if is_rollback else service.spec.update) or _DEFAULT
+    config = (rollback_config(service.spec) if is_rollback else service.spec.update) or _DEFAULT
     if config.order is UpdateOrder.START_FIRST:
         return ""
     return "the rollback" if is_rollback else "the update"

@@ -7,17 +7,20 @@ stay. Paused and drained nodes are left alone.
 
 A task passes if the node meets the constraints that the task was created with, or the service's
 current constraints. So relaxing a constraint never loses a task, and stricter constraints are
-applied by the rolling update instead.
+applied by the rolling update instead. If a replicated service has a budget, the tasks that
+violate its constraints are not rejected, but leave as in a drain (see ``leaving``).
 """
 
 from __future__ import annotations
 
 from pyswarm.env import Rng
 from pyswarm.model.backoff import NODE_UNFIT
+from pyswarm.model.budgets import MAX_UNAVAILABLE
 from pyswarm.model.objects import Node, Task
 from pyswarm.model.replace import replace
 from pyswarm.model.states import Availability, TaskState
-from pyswarm.orchestrator.fit import meets_constraints
+from pyswarm.orchestrator.fit import is_allowed_on
+from pyswarm.orchestrator.leaving import must_leave
 from pyswarm.orchestrator.reasons import because
 from pyswarm.scheduler.units import Units, units_of
 from pyswarm.store import Change, Changes, Reader, Transaction
@@ -51,7 +54,7 @@ class Enforcer:
             if change.kind == "node" and change.new is not None:
                 if change.old is None or _is_relevant(change.old, change.new):
                     self._due[change.new.id] = None
-            elif change.kind == "service" and _constraints_changed(change):
+            elif change.kind == "service" and _rules_changed(change):
                 tasks = tx.tasks_of_service(change.id)
                 self._due.update((task.node_id, None) for task in tasks if task.node_id)
         for node_id in list(self._due):
@@ -77,11 +80,14 @@ def _is_relevant(old: Node, new: Node) -> bool:
     )
 
 
-def _constraints_changed(change: Change) -> bool:
+def _rules_changed(change: Change) -> bool:
+    """Return whether a service has new constraints, or has lost its budget."""
     if change.old is None or change.new is None:
         return False
-    old, new = change.old.spec.task, change.new.spec.task
-    return bool(old.placement.constraints != new.placement.constraints)
+    old, new = change.old.spec, change.new.spec
+    if MAX_UNAVAILABLE in old.labels and MAX_UNAVAILABLE not in new.labels:
+        return True
+    return bool(old.task.placement.constraints != new.task.placement.constraints)
 
 
 def unfit_tasks(view: Reader, node: Node) -> list[Task]:
@@ -98,9 +104,7 @@ def unfit_tasks(view: Reader, node: Node) -> list[Task]:
     if not tasks:
         return []
     free = _FreeResources(node)
-    return [
-        task for task in tasks if not (_meets_constraints(view, node, task) and free.take(task))
-    ]
+    return [task for task in tasks if not (_fits(view, node, task) and free.take(task))]
 
 
 def _has_requirements(task: Task) -> bool:
@@ -115,11 +119,12 @@ def _has_requirements(task: Task) -> bool:
     )
 
 
-def _meets_constraints(view: Reader, node: Node, task: Task) -> bool:
-    if meets_constraints(node, task.spec.placement.constraints):
-        return True
+def _fits(view: Reader, node: Node, task: Task) -> bool:
+    """Return whether the task may be on the node, or ``moves`` takes it away within its budget."""
     service = view.service(task.service_id)
-    return service is not None and meets_constraints(node, service.spec.task.placement.constraints)
+    if is_allowed_on(node, task, service):
+        return True
+    return service is not None and must_leave(task, service, node)
 
 
 class _FreeResources:

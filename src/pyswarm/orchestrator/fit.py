@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from pyswarm.model.labels import NAMESPACE
-from pyswarm.model.objects import Node, Service
+from pyswarm.model.objects import Node, Service, Task
 from pyswarm.model.policies import policy_of, untolerated
 from pyswarm.model.states import TaskState
 from pyswarm.scheduler.constraint import parse_all
@@ -36,6 +36,14 @@ def meets_constraints(node: Node, constraints: Sequence[str]) -> bool:
         return True
     parsed = parse_all(constraints)
     return parsed is None or all(constraint.matches(node) for constraint in parsed)
+
+
+def is_allowed_on(node: Node, task: Task, service: Service | None) -> bool:
+    """Return whether a placed task's node meets the constraints that the task was created with, or
+    its service's current constraints."""
+    if meets_constraints(node, task.spec.placement.constraints):
+        return True
+    return service is not None and meets_constraints(node, service.spec.task.placement.constraints)
 
 
 def neighbours_fit(view: Reader, service: Service, node: Node) -> bool:

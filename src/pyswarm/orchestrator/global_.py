@@ -13,8 +13,8 @@ A task that ended, and that the restart policy does not restart, still occupies 
 that was shut down because its node no longer fitted does not occupy the node: when the node fits
 again, it gets a new task.
 
-In a graceful drain, a running task stays until the node's replicated tasks have ended, because they
-may depend on it until they exit, for example if it is a log shipper or a proxy.
+In a graceful drain, a task stays, and is restarted if it fails, until the node's replicated tasks
+have ended.
 
 A node that was paused during a rolling update comes back with an outdated task. As the update is
 over by then, that task is replaced at once.
@@ -27,16 +27,18 @@ from collections.abc import Iterable, Sequence
 from pyswarm.env import Rng
 from pyswarm.model.draining import is_graceful
 from pyswarm.model.objects import Node, Service, Task
-from pyswarm.model.states import Availability, TaskState
+from pyswarm.model.states import Availability, TaskOrigin, TaskState
 from pyswarm.orchestrator.approval import approved_service
 from pyswarm.orchestrator.backlog import Backlog, service_order
 from pyswarm.orchestrator.fit import may_change_fit, meets_constraints, neighbours_fit
+from pyswarm.orchestrator.leaving import serves_drain
 from pyswarm.orchestrator.reasons import because
 from pyswarm.orchestrator.task import (
     Outdated,
     has_ended,
     is_global,
     is_invalid_node,
+    is_unplaced,
     is_wanted,
     may_hold_node,
     new_task,
@@ -222,10 +224,8 @@ def _reconcile_node(
             tx.delete("task", task.id, because("node-unfit", node_id))
         return
     if not wants_task_on(tx, service, node, tasks):
-        if is_graceful(node) and any(
-            t.slot and may_hold_node(t) for t in tx.tasks_of_node(node_id)
-        ):
-            tasks = [task for task in tasks if task.state is not TaskState.RUNNING]
+        if serves_drain(tx, service, node):
+            tasks = [t for t in tasks if is_unplaced(t) and t.origin is not TaskOrigin.RESTARTED]
         _shut_down(tx, tasks, node_id)
         return
     if node.spec.availability is not Availability.ACTIVE:

@@ -1,7 +1,7 @@
 """Moves: a running task gets a successor on another node, and is shut down once the successor runs.
 
-A task moves for one of two reasons. Either its node is drained and the order is start-first
-(:mod:`~pyswarm.model.draining`), or a rebalance request has marked it with a destination node
+A task moves for one of two reasons. Either it must leave its node and the order is start-first
+(:mod:`~pyswarm.orchestrator.leaving`), or a rebalance request has marked it with a destination node
 (``move_to``). The swarm never rebalances without such a request.
 
 All state is in the tasks, so a new leader continues where the previous leader stopped. The
@@ -12,7 +12,7 @@ A drain is *paced* if it is graceful or the service has a disruption budget. It 
 many tasks at once as the budget allows (:mod:`~pyswarm.orchestrator.budget`). If its order is
 stop-first, each task is restarted as soon as the budget allows. A member of a gang with a budget
 stops only once its successor has a node or a reservation, because a successor that cannot be placed
-would stop the whole gang.
+would stop the whole gang. A task whose node no longer meets its constraints is treated as drained.
 
 A rebalance moves as many tasks of a service at once as the ``parallelism`` of its updates and its
 budget allow, and none during an update. If a successor fails, or its node has no room any more, all
@@ -24,28 +24,32 @@ from __future__ import annotations
 
 from pyswarm.env import Rng
 from pyswarm.model.backoff import failures_in_row
-from pyswarm.model.budgets import Budget
+from pyswarm.model.budgets import MAX_UNAVAILABLE, Budget
 from pyswarm.model.defaults import restart_delay
-from pyswarm.model.draining import is_draining, is_graceful, is_paced
+from pyswarm.model.draining import is_draining, is_graceful
 from pyswarm.model.objects import Node, Service, Task
-from pyswarm.model.policies import policy_of
 from pyswarm.model.replace import replace
-from pyswarm.model.states import TaskState
+from pyswarm.model.states import TaskOrigin, TaskState
 from pyswarm.orchestrator.approval import service_for_successor
 from pyswarm.orchestrator.backlog import Backlog
 from pyswarm.orchestrator.budget import about_to_stop, current_budget
+from pyswarm.orchestrator.fit import may_change_fit
 from pyswarm.orchestrator.gangs import prepare_successor
+from pyswarm.orchestrator.leaving import (
+    holds_gang_together,
+    is_paced,
+    must_leave,
+    waits_for_successor,
+)
 from pyswarm.orchestrator.reasons import because
-from pyswarm.orchestrator.restart import restart
+from pyswarm.orchestrator.restart import continuing_wait, restart, why_stopped
 from pyswarm.orchestrator.rollout import settings
 from pyswarm.orchestrator.task import (
     has_ended,
-    is_invalid_node,
     is_replicated,
     is_wanted,
     new_task,
-    outlasts_drain,
-    waits_for_successor,
+    successor_origin,
     with_desired,
 )
 from pyswarm.store import Change, Changes, Reader, Transaction
@@ -67,7 +71,7 @@ class Moves:
         """Create the reconciler, tracking every task that may have to move."""
         self = cls()
         for task in view.tasks():
-            if task.move_to or task.takes_over or is_invalid_node(view.node(task.node_id)):
+            if task.move_to or task.takes_over or _must_leave(view, task):
                 self._track(task)
         return self
 
@@ -80,11 +84,13 @@ class Moves:
         for change in changed:
             if change.kind == "task":
                 self._on_task(tx, change)
-            elif change.kind == "service" and self._leaving and change.id in self._leaving:
-                self._due.add(change.id)
-            elif change.kind == "node" and _may_drain(change):
-                for task in tx.tasks_of_node(change.id):
-                    self._track(task)
+            elif change.kind == "service":
+                if change.id in self._leaving:
+                    self._due.add(change.id)
+                if _has_budget_and_new_constraints(change):
+                    self._track_leaving(tx, tx.tasks_of_service(change.id))
+            elif change.kind == "node" and may_change_fit(change.old, change.new):
+                self._track_leaving(tx, tx.tasks_of_node(change.id))
             if change.kind == "node" and self._leaving:
                 # Its tasks may now stay, or count differently against their budgets.
                 ids = (task.service_id for task in tx.tasks_of_node(change.id))
@@ -93,16 +99,18 @@ class Moves:
             self._check(tx, service_id, rng)
 
     def _on_task(self, tx: Transaction, change: Change) -> None:
-        old: Task | None = change.old
         new: Task | None = change.new
         if (service_id := (new or change.old).service_id) in self._leaving:
             self._due.add(service_id)  # any task can change the budget, or end a replacement
         if new is not None and (new.move_to or new.takes_over):
             self._track(new)
-        elif new is not None and old is not None and old.state is not new.state:
-            has_started = new.state is TaskState.RUNNING
-            if has_started and is_invalid_node(tx.node(new.node_id)):
-                self._track(new)
+        elif new is not None and change.old is None and new.state >= TaskState.ASSIGNED:
+            self._track_leaving(tx, [new])  # a fleet has adopted an existing task
+
+    def _track_leaving(self, view: Reader, tasks: list[Task]) -> None:
+        for task in tasks:
+            if _must_leave(view, task):
+                self._track(task)
 
     def _track(self, task: Task) -> None:
         if task.service_id:
@@ -128,7 +136,7 @@ class Moves:
             if current is None or not is_wanted(current) or has_ended(current):
                 continue
             node = tx.node(current.node_id)
-            if node is not None and is_draining(node) and current.state is TaskState.RUNNING:
+            if node is not None and must_leave(current, service, node):
                 self._keep_watching(current)
                 _drain(tx, service, current, node, pace, rng)
             elif _is_replaced_by_update(tx, current):
@@ -154,7 +162,7 @@ class Moves:
                 old is None
                 or not is_wanted(old)
                 or bool(old.move_to)
-                or outlasts_drain(tx, service, old, tx.node(old.node_id))
+                or must_leave(old, service, tx.node(old.node_id))
             )
             can_start = task.state is not TaskState.NEW and not task.replaces
             if is_needed or (can_start and _is_placeable(tx, task)):
@@ -166,12 +174,15 @@ class Moves:
             tx.update(with_desired(old, TaskState.SHUTDOWN), because("moved", task.node_id))
 
 
-def _may_drain(change: Change) -> bool:
-    """Return whether a node's change may be a drain, or may change the order (start-first or
-    stop-first) of a drain."""
-    old: Node | None = change.old
-    new: Node | None = change.new
-    return new is not None and is_invalid_node(new) and (old is None or old.spec != new.spec)
+def _must_leave(view: Reader, task: Task) -> bool:
+    service = view.service(task.service_id)
+    return service is not None and must_leave(task, service, view.node(task.node_id))
+
+
+def _has_budget_and_new_constraints(change: Change) -> bool:
+    if change.old is None or change.new is None or MAX_UNAVAILABLE not in change.new.spec.labels:
+        return False
+    return bool(change.old.spec.task.placement != change.new.spec.task.placement)
 
 
 class _Pace:
@@ -212,18 +223,21 @@ class _Pace:
 def _drain(
     tx: Transaction, service: Service, task: Task, node: Node, pace: _Pace, rng: Rng
 ) -> None:
-    """Take the next step for a task that still runs on a drained node."""
+    """Take the next step for a task that must leave its node."""
     successor = next(filter(is_wanted, successors(tx, task)), None)
     if successor is not None and successor.replaces:
         if _has_room(successor) and pace.may_stop(task, node):
-            tx.update(with_desired(task, TaskState.SHUTDOWN), because("node-lost", node.id))
-            tx.update(replace(successor, start_after=tx.now), because("restart", task.id))
+            tx.update(with_desired(task, TaskState.SHUTDOWN), why_stopped(tx, task))
+            successor = replace(successor, start_after=tx.now)
+            if task.desired_state is TaskState.READY:
+                successor = continuing_wait(tx, successor, task)
+            tx.update(successor, because("restart", task.id))
             pace.note_stop()
     elif waits_for_successor(tx, service, task, node):
         if not (successor or _is_replaced_by_update(tx, task)) and pace.may_move(task, node):
             pace.note_move()
             _replace_drained(tx, service, task, rng)
-    elif successor is None and _needs_room_first(task, service, node):
+    elif successor is None and holds_gang_together(tx, service, task, node):
         if pace.may_move(task, node) and pace.may_stop(task, node):
             template = prepare_successor(tx, service, task)
             if not _is_replaced_by_update(tx, task):
@@ -232,15 +246,6 @@ def _drain(
     elif pace.may_stop(task, node):
         restart(tx, service, task, tx.now, rng)
         pace.note_stop()
-
-
-def _needs_room_first(task: Task, service: Service, node: Node) -> bool:
-    """Return whether the task belongs to a gang whose budget does not let all members stop."""
-    policy = policy_of(service.spec)
-    is_protected = (
-        policy.is_gang and policy.budget is not None and policy.budget[0] < policy.gang_size
-    )
-    return is_protected and is_paced(task, service, node)
 
 
 def _has_room(task: Task) -> bool:
@@ -277,13 +282,15 @@ def _replace_drained(
         rng,
         slot=task.slot,
         desired=TaskState.READY,
+        origin=TaskOrigin.CREATED if task.running_at else successor_origin(task, service),
         start_after=tx.now + delay,
         replaces=task.id if stops_first else "",
         failed_before=failed,
         takes_over=task.id,
         succeeds=[task],
     )
-    tx.create(successor, because("drained", task.node_id))
+    is_drained = is_draining(tx.node(task.node_id))
+    tx.create(successor, because("drained" if is_drained else "unfit", task.node_id))
 
 
 def _is_pending_successor(task: Task) -> bool:

@@ -30,6 +30,7 @@ NEVER_PLACED = because("never-placed")
 
 def load_scheduler(scheduler: Scheduler, view: Reader, tasks: Iterable[Task]) -> Scheduler:
     """Give ``scheduler`` the networks, nodes and services of ``view``, and ``tasks``; return it."""
+    scheduler.infers_policies = False  # a task without a service is about to be removed
     for network in view.networks():
         scheduler.upsert_network(network)
     for node in view.nodes():

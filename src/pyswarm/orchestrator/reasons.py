@@ -30,6 +30,7 @@ CODES: dict[str, str] = {
     "update-progress": "task {0} failed under the update",
     "update-paused": "task {0} failed or ended early",
     "update-held": "the update is to pause after its first {0} slots",
+    "update-behind": "{0} replicas keep an earlier spec, because their new tasks failed",
     "update-rolled-back": "task {0} failed or ended early",
     "update-completed": "all replicas are done, and the last monitor period is over",
     # restarts

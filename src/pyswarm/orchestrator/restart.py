@@ -15,7 +15,8 @@ ended by themselves, so a drain or the loss of a node uses up no attempt.
 The first tasks of a service that starts after other services wait in the same way (see
 ``depends_on``).
 
-If a drain is start-first or paced, :mod:`~pyswarm.orchestrator.moves` replaces the tasks.
+If a drain is start-first or paced, :mod:`~pyswarm.orchestrator.moves` replaces the tasks. A task
+that waits for its start leaves a drained node at once, and its successor continues the wait.
 
 A completed job task is not restarted. A global service's task is restarted on its own node, unless
 the node accepts no tasks or no longer fits.
@@ -27,7 +28,7 @@ from collections.abc import Sequence
 
 from pyswarm.env import Rng
 from pyswarm.machine import Reason
-from pyswarm.model.backoff import crash_counts_until, ended_by_itself, failures_in_row
+from pyswarm.model.backoff import NODE_UNFIT, crash_counts_until, ended_by_itself, failures_in_row
 from pyswarm.model.defaults import OLD_TASK_TIMEOUT, restart_delay
 from pyswarm.model.objects import Node, Service, Task
 from pyswarm.model.replace import replace
@@ -38,6 +39,7 @@ from pyswarm.orchestrator.deadlines import Deadlines
 from pyswarm.orchestrator.depends_on import awaited_services
 from pyswarm.orchestrator.fit import meets_constraints, neighbours_fit
 from pyswarm.orchestrator.gangs import prepare_successor, stop_rest_of_gang
+from pyswarm.orchestrator.leaving import must_leave, serves_drain, stays_for_now
 from pyswarm.orchestrator.reasons import because
 from pyswarm.orchestrator.schedules import may_overlap
 from pyswarm.orchestrator.task import (
@@ -50,7 +52,6 @@ from pyswarm.orchestrator.task import (
     is_unplaced,
     is_wanted,
     new_task,
-    outlasts_drain,
     resources_to_keep,
     should_restart,
     successor_origin,
@@ -119,7 +120,7 @@ class Restarts:
         if new is None or new.desired_state > TaskState.COMPLETE:
             self._delays.discard(change.id)
             return
-        # A task that waits to start stays on a drained node, and may then be told to start there.
+        # A task that waits to start stays on a lost node, and may then be told to start there.
         moved = old is None or (old.node_id, old.desired_state) != (new.node_id, new.desired_state)
         misplaced = moved and new.node_id and is_invalid_node(tx.node(new.node_id))
         if has_ended(new) or new.desired_state is TaskState.READY or misplaced:
@@ -142,19 +143,22 @@ class Restarts:
 
     def _check_task(self, tx: Transaction, task: Task, now: float, rng: Rng) -> None:
         """Start the task, restart it, or set a deadline to check it again."""
+        service = tx.service(task.service_id)
+        node = tx.node(task.node_id) if task.node_id else None
+        stays = service is not None and (
+            stays_for_now(tx, service, task, node) or serves_drain(tx, service, node)
+        )
         if task.desired_state is TaskState.READY:
             if _is_lost_in_advance(tx, task):  # the update or drain that created it tries again
-                tx.update(with_desired(task, TaskState.SHUTDOWN), _why_ended(task))
+                tx.update(with_desired(task, TaskState.SHUTDOWN), why_stopped(tx, task))
                 return
-            if not self._may_start(tx, task, now):
+            leaves = _is_drained(node) and not stays and not has_ended(task)
+            if not leaves and not self._may_start(tx, task, now):
                 return
-        service = tx.service(task.service_id)
+            service = tx.service(task.service_id)  # its first start changes it
         if service is None:
             return  # the reaper removes it
-        node = tx.node(task.node_id) if task.node_id else None
-        if outlasts_drain(tx, service, task, node):
-            return  # `moves` replaces it
-        if has_ended(task) or (task.node_id and is_invalid_node(node)):
+        if has_ended(task) or (task.node_id and is_invalid_node(node) and not stays):
             restart(tx, service, task, now, rng)
         elif task.desired_state is TaskState.READY:
             desired = TaskState.COMPLETE if is_job(service) else TaskState.RUNNING
@@ -186,9 +190,11 @@ class Restarts:
 def restart(tx: Transaction, service: Service, task: Task, now: float, rng: Rng) -> None:
     """Shut the task down, and create its successor if the policy wants one."""
     node = tx.node(task.node_id) if task.node_id else None
-    if not _is_policy_applicable(service, task, node):
+    if not _is_policy_applicable(tx, service, task, node):
         return
-    ended = tx.update(with_desired(task, TaskState.SHUTDOWN), _why_ended(task))
+    is_moved = not has_ended(task) and (_is_drained(node) or must_leave(task, service, node))
+    was_waiting = is_moved and task.desired_state is TaskState.READY
+    ended = tx.update(with_desired(task, TaskState.SHUTDOWN), why_stopped(tx, task))
     if not _allows_successor(tx, service, node):
         return
     siblings = tasks_of_slot(tx, service, task.slot, task.node_id)
@@ -199,16 +205,18 @@ def restart(tx: Transaction, service: Service, task: Task, now: float, rng: Rng)
     kept_room = resources_to_keep(tx, [task])
     if (existing := _successor(tx, service, siblings)) is not None:
         if kept_room is not None and is_unplaced(existing) and existing.kept_room is None:
-            tx.update(replace(existing, kept_room=kept_room), _why_ended(task))
+            tx.update(replace(existing, kept_room=kept_room), why_stopped(tx, task))
         return
-    if not should_restart(ended, siblings):
+    if not was_waiting and not should_restart(ended, siblings):
         if not ended_by_itself(task):
             stop_rest_of_gang(tx, service, ended)
         return
-    is_planned = node is not None and (
-        node.spec.availability is Availability.DRAIN or node.state is NodeState.DISCONNECTED
+    is_planned = is_moved or (
+        node is not None
+        and (node.state is NodeState.DISCONNECTED or (_is_drained(node) and not is_pinned(service)))
     )
-    stopped = has_stopped(ended, tx)
+    # A successor that names its predecessor preempts only within budgets.
+    is_failure = has_stopped(ended, tx) and task.err != NODE_UNFIT
     # Failures of another spec do not count.
     is_current = task.spec_version == service.spec_version
     failed = failures_in_row(task) if is_current else 0
@@ -223,7 +231,7 @@ def restart(tx: Transaction, service: Service, task: Task, now: float, rng: Rng)
         desired=TaskState.READY,
         origin=origin,
         start_after=now + delay,
-        replaces="" if stopped and origin is TaskOrigin.RESTARTED else task.id,
+        replaces="" if is_failure and origin is TaskOrigin.RESTARTED else task.id,
         failures=()
         if is_pinned(service)
         else failures_to_record(siblings, service.spec_version, now),
@@ -232,14 +240,38 @@ def restart(tx: Transaction, service: Service, task: Task, now: float, rng: Rng)
         succeeds=[task],
         kept_room=kept_room,
     )
+    if was_waiting:
+        successor = continuing_wait(tx, successor, task)
     reason = ("retry", failed, round(delay)) if failed > 1 else ("restart", task.id)
     tx.create(successor, because(*reason))
 
 
-def _why_ended(task: Task) -> Reason:
+def continuing_wait(view: Reader, successor: Task, task: Task) -> Task:
+    """Return a successor that waits for whatever ``task``, which has not started, still waits for:
+    its restart delay, and the end of its predecessor."""
+    has_predecessor = not has_stopped(view.task(task.replaces), view)
+    successor = replace(successor, replaces=task.replaces if has_predecessor else task.id)
+    if successor.spec_version != task.spec_version:
+        return successor  # failures of another spec do not count
+    return replace(
+        successor,
+        start_after=max(successor.start_after, task.start_after),
+        failed_before=task.failed_before,
+        crash_counts_until=task.crash_counts_until,
+    )
+
+
+def why_stopped(view: Reader, task: Task) -> Reason:
+    """Return the reason for shutting down a task that has ended or must leave its node."""
     if has_ended(task):
         return because("task-ended", str(task.state))
-    return because("node-lost", task.node_id)
+    return because(
+        "node-lost" if is_invalid_node(view.node(task.node_id)) else "unfit", task.node_id
+    )
+
+
+def _is_drained(node: Node | None) -> bool:
+    return node is not None and node.spec.availability is Availability.DRAIN
 
 
 def _is_lost_in_advance(view: Reader, task: Task) -> bool:
@@ -273,7 +305,7 @@ def _needs_check(task: Task, view: Reader) -> bool:
     return bool(task.node_id) and is_invalid_node(view.node(task.node_id))
 
 
-def _is_policy_applicable(service: Service, task: Task, node: Node | None) -> bool:
+def _is_policy_applicable(view: Reader, service: Service, task: Task, node: Node | None) -> bool:
     """Return whether the restart policy applies to the end of this task."""
     if is_job(service):
         assert service.job_status is not None
@@ -281,7 +313,7 @@ def _is_policy_applicable(service: Service, task: Task, node: Node | None) -> bo
         if task.state is TaskState.COMPLETE or not (is_current or may_overlap(service)):
             return False  # complete, or of an earlier iteration: the job reconciler decides
     # The reconciler that put a task on a node also shuts it down when the node becomes invalid.
-    return not (is_pinned(service) and is_invalid_node(node))
+    return not (is_pinned(service) and is_invalid_node(node)) or serves_drain(view, service, node)
 
 
 def _successor(view: Reader, service: Service, siblings: Sequence[Task]) -> Task | None:
@@ -300,7 +332,8 @@ def _allows_successor(view: Reader, service: Service, node: Node | None) -> bool
     if not is_pinned(service):
         return True
     assert node is not None
-    if node.spec.availability is not Availability.ACTIVE or node.state is NodeState.DOWN:
+    is_active = node.spec.availability is Availability.ACTIVE and node.state is not NodeState.DOWN
+    if not is_active and not serves_drain(view, service, node):
         return False
     constraints = service.spec.task.placement.constraints
     return meets_constraints(node, constraints) and neighbours_fit(view, service, node)

@@ -8,6 +8,10 @@ without ever running. Then the slot is UP, and for ``delay`` seconds it still co
 ``parallelism``. When no slot is dirty, busy or delayed, the final monitoring period begins. It
 lasts ``monitor`` seconds, or ``delay`` + 1 seconds if ``delay`` is at least ``monitor``.
 
+An update never completes while a slot has a live task of an earlier spec. A slot that is UP is
+*behind* if its new task has failed in a start-first update, so that the old task still runs. The
+update waits for the restarts of such a slot, and pauses if there are none.
+
 Containers take seconds to replace, so an update notices a version that crashes early before it has
 started many slots. Processes and functions take only milliseconds. An update without a ``delay``
 therefore gives the first new process or function a *trial* period: the update starts no more slots
@@ -37,6 +41,7 @@ from heapq import heapify, heappop, heappush
 import attrs
 
 from pyswarm.model.backoff import ended_by_itself
+from pyswarm.model.budgets import rollback_config
 from pyswarm.model.defaults import UPDATE_TRIAL, monitor
 from pyswarm.model.draining import is_draining, is_graceful, paces, starts_first
 from pyswarm.model.label_settings import pause_after
@@ -77,7 +82,6 @@ Key = tuple[int, str]
 Order = tuple[str, Key]
 """The sort key of a slot in an update. The order can decide which task gets freed resources, so the
 slots of a global service are sorted by host name and not by their random node ids."""
-_FAILURES = (TaskState.COMPLETE, TaskState.FAILED, TaskState.REJECTED)
 _DEFAULT = UpdateConfig()
 
 
@@ -100,7 +104,7 @@ def is_rollback(service: Service) -> bool:
 def settings(service: Service) -> UpdateConfig:
     """Return the settings of the service's update or rollback; ``monitor`` is never None."""
     rollback = is_rollback(service)
-    config = (service.spec.rollback if rollback else service.spec.update) or _DEFAULT
+    config = (rollback_config(service.spec) if rollback else service.spec.update) or _DEFAULT
     return attrs.evolve(config, monitor=monitor(config, rollback=rollback))
 
 
@@ -190,6 +194,7 @@ class Rollout:
         "_trial_s",
         "_trials",
         "_unplaced",
+        "behind",
         "busy",
         "outdated",
         "service",
@@ -203,6 +208,7 @@ class Rollout:
         self.outdated: Outdated = Outdated(service)
         self.busy: dict[Key, None] = {}
         self.up: dict[Key, float] = {}  # when the slot's task came up
+        self.behind: dict[Key, bool] = {}  # whether a task of the new spec is still to come
         self._delayed: Deadlines[Key] = Deadlines()
         self._trial_s = _trial_seconds(service, self.settings)
         self._trials: Deadlines[Key] = Deadlines()  # when each running new process passes its trial
@@ -244,6 +250,7 @@ class Rollout:
         phase, up_at = self.phase(tasks, reader)
         self.busy.pop(key, None)
         self.up.pop(key, None)
+        self.behind.pop(key, None)
         self._delayed.discard(key)
         self._trials.discard(key)
         self._drained.pop(key, None)
@@ -260,6 +267,9 @@ class Rollout:
             self.busy[key] = None
         elif phase is SlotPhase.UP:
             self.up[key] = up_at
+            old, new = self._old_and_new(tasks, reader)
+            if old:
+                self.behind[key] = bool(new)
             if self.settings.delay:
                 self._delayed.set(key, up_at + self.settings.delay)
             elif self._trial_s and any(map(self._is_on_trial, tasks)):
@@ -293,6 +303,8 @@ class Rollout:
             # If a task lost its node before it ran, the update waits for its successor.
             awaits_successor = is_wanted(task) and not ended_by_itself(task)
             if task.running_at or (has_ended(task) and not awaits_successor):
+                if self._must_start_again(task, tasks, reader):
+                    break
                 running_since = task.running_at or reported_at(task)
                 if self.has_created(task):
                     return SlotPhase.UP, running_since
@@ -302,14 +314,36 @@ class Rollout:
                 is_lost = is_empty and _lost_its_node(task, self.service, reader)
                 return SlotPhase.UNPLACED if is_lost else SlotPhase.BUSY, 0.0
         live = live_tasks(tasks, self.service, reader)
+        has_outdated = any(self.outdated(task, reader) for task in live)
         if len(live) > 1:  # a moving task and its successor count as one
             ids = {task.id for task in live}
             live = [task for task in live if task.takes_over not in ids]
-        if len(live) > 1 or (live and self.outdated(live[0], reader)):
+        if len(live) > 1 or has_outdated:
             # Until an update is approved, only its first slots may get the new spec.
             is_unplaced_slot = not self._pause_after and all(map(is_unplaced, live))
             return SlotPhase.UNPLACED if is_unplaced_slot else SlotPhase.DIRTY, 0.0
         return SlotPhase.SETTLED, 0.0
+
+    def _old_and_new(self, tasks: list[Task], reader: Reader) -> tuple[list[Task], list[Task]]:
+        """Return the outdated live tasks of a slot, and its other live tasks."""
+        live = live_tasks(tasks, self.service, reader)
+        old = [task for task in live if self.outdated(task, reader)]
+        return old, [task for task in live if task not in old] if old else live
+
+    def _must_start_again(self, task: Task, tasks: list[Task], reader: Reader) -> bool:
+        """Return whether a slot in which ``task`` came up still has an outdated task, which nothing
+        is going to replace. A slot whose new task has failed waits until the update is resumed."""
+        old, new = self._old_and_new(tasks, reader)
+        if not old or any(other.state is not TaskState.RUNNING for other in new):
+            return False
+        return bool(new) or not self._is_new_failure(task)
+
+    def _is_new_failure(self, task: Task) -> bool:
+        """Return whether a task of this update has ended by itself since it was last resumed."""
+        status = self.service.update_status
+        # The user who resumed the update knew of earlier failures.
+        is_known = status is not None and 0.0 < status.resumed_at >= reported_at(task)
+        return ended_by_itself(task) and self.has_created(task) and not is_known
 
     @property
     def is_paused_for_approval(self) -> bool:
@@ -330,20 +364,20 @@ class Rollout:
             return False
         if self.has_created(task):
             return True
-        kept = task.created_at <= self.started_at <= task.start_after
+        # A task of an earlier update may have been shut down before its restart delay was over.
+        has_served = is_wanted(task) or bool(task.running_at) or ended_by_itself(task)
+        kept = has_served and task.created_at <= self.started_at <= task.start_after
         return kept and not self.outdated(task, reader)
 
     def has_failed(self, task: Task) -> bool:
         """Return whether the task counts as a failure of this update.
 
         That is the case if this update created it, and it ended by itself, either before it ran or
-        within ``monitor`` seconds of starting.
+        within ``monitor`` seconds of starting. A task that was lost with its node is no failure,
+        and neither is a task that was told to stop, whatever its node reports afterwards.
         """
-        if task.state not in _FAILURES or not self.has_created(task):
+        if not is_wanted(task) or not self._is_new_failure(task):
             return False
-        status = self.service.update_status
-        if status is not None and status.resumed_at and reported_at(task) <= status.resumed_at:
-            return False  # the user who resumed the update knew of this failure
         assert self.settings.monitor is not None
         return not task.running_at or reported_at(task) - task.running_at <= self.settings.monitor
 

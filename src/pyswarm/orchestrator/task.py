@@ -15,8 +15,7 @@ import attrs
 from pyswarm.env import Rng
 from pyswarm.ids import new_id
 from pyswarm.model.backoff import ended_by_itself
-from pyswarm.model.draining import MOVES_FORMAT, is_paced, stays_for_successor
-from pyswarm.model.objects import Endpoint, Failure, KeptRoom, Node, Service, Task
+from pyswarm.model.objects import Endpoint, Failure, KeptRoom, Service, Task
 from pyswarm.model.references import names_in, reference_parts, references, with_names
 from pyswarm.model.replace import replace
 from pyswarm.model.specs import EndpointSpec, Global, Replicated, RestartPolicy, TaskSpec
@@ -341,14 +340,6 @@ class Outdated:
         return self.DIFFERENT
 
 
-def waits_for_successor(view: Reader, service: Service, task: Task, node: Node | None) -> bool:
-    """Return whether a task of a drained node keeps running until its successor runs; see
-    ``moves``."""
-    if not stays_for_successor(task, service, node):
-        return False
-    return view.has_swarm and view.swarm.format >= MOVES_FORMAT
-
-
 def successor_origin(task: Task, service: Service) -> TaskOrigin:
     """Return the origin of the task that follows ``task`` in its slot. If a task of an update lost
     its node or its room before it ran, the update must wait for its successor instead."""
@@ -358,12 +349,6 @@ def successor_origin(task: Task, service: Service) -> TaskOrigin:
     is_of_update = task.origin is TaskOrigin.UPDATED and task.spec_version == service.spec_version
     has_come_up = task.running_at or ended_by_itself(task)
     return TaskOrigin.UPDATED if is_of_update and not has_come_up else TaskOrigin.RESTARTED
-
-
-def outlasts_drain(view: Reader, service: Service, task: Task, node: Node | None) -> bool:
-    """Return whether a task of a drained node keeps running for now, because it waits for its
-    successor or for its service's budget; see ``moves``."""
-    return is_paced(task, service, node) or waits_for_successor(view, service, task, node)
 
 
 def with_desired(task: Task, desired: TaskState) -> Task:

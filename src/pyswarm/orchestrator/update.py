@@ -247,11 +247,11 @@ class Updates:
             return None
         rollout = Rollout(service, tx)
         if status is None or not status.slots_total:
-            if not rollout.dirty:
+            if not (slots := rollout.dirty + len(rollout.behind) + len(rollout.busy)):
                 if status is not None:
                     _complete(tx, service, status, now)
                 return None
-            rollout = Rollout(_record_start(tx, service, rollout.dirty, now), tx)
+            rollout = Rollout(_record_start(tx, service, slots, now), tx)
         self._rollouts[service.id] = rollout
         return rollout
 
@@ -264,6 +264,11 @@ class Updates:
             assert status is not None
             if rollout.is_paused_for_approval:
                 _pause_for_approval(tx, rollout, status, now)
+            elif any(rollout.behind.values()):
+                self._deadlines.discard(service.id)
+                return
+            elif rollout.behind:
+                _pause_behind(tx, rollout, status)
             else:
                 _complete(tx, service, status, now)
             self._rollouts.pop(service.id)
@@ -335,6 +340,21 @@ def _pause_for_approval(
         status, state=UpdateState.PAUSED, message=message, slots_done=done, held_at=now
     )
     tx.update(replace(rollout.service, update_status=paused), because("update-held", done))
+
+
+def _pause_behind(tx: Transaction, rollout: Rollout, status: UpdateStatus) -> None:
+    """Pause an update that has left old tasks running, and has no further task to wait for."""
+    rolls_back, slots = is_rollback(rollout.service), len(rollout.behind)
+    paused = attrs.evolve(
+        status,
+        state=UpdateState.ROLLBACK_PAUSED if rolls_back else UpdateState.PAUSED,
+        message=(
+            f"{'rollback' if rolls_back else 'update'} paused with an earlier spec in {slots} of "
+            f"{status.slots_total} slots, whose new tasks failed and are not restarted"
+        ),
+        slots_done=len(rollout.up) - slots,
+    )
+    tx.update(replace(rollout.service, update_status=paused), because("update-behind", slots))
 
 
 def _complete(tx: Transaction, service: Service, status: UpdateStatus, now: float) -> None:

@@ -13,13 +13,14 @@ from collections.abc import Hashable, Iterable, Sequence
 from itertools import chain, groupby, islice, takewhile
 from math import inf
 
+from pyswarm.model.draining import is_graceful
 from pyswarm.model.objects import KeptRoom, Task
 from pyswarm.model.replace import replace
 from pyswarm.model.states import TaskOrigin, TaskState
 from pyswarm.scheduler.backfill import Backfill
 from pyswarm.scheduler.filters import Filter, FilterFunction
 from pyswarm.scheduler.group import TaskGroup, Turn, queue_time, succeeds_stopped_task
-from pyswarm.scheduler.node import NodeInfo, host_ports, is_invalid_node
+from pyswarm.scheduler.node import NodeInfo, host_ports, is_invalid_node, is_up
 from pyswarm.scheduler.placement import MESSAGE_ASSIGNED, NO_LIMIT, Decision, GroupPlacement
 from pyswarm.scheduler.preemption import Preemption, Waiting
 from pyswarm.scheduler.reservations import KEPT, is_placeholder, is_reservation, room_of, without
@@ -49,6 +50,8 @@ class Contention(GroupPlacement):
         """The shapes and priorities for which neither a node nor a reservation was found. Each
         value is the end position of the change log ``freed`` at that moment, and the time at which
         the refused task began to wait."""
+        self._held_back: dict[str, str] = {}
+        """The tasks that could preempt only beyond a budget, each with that budget's service."""
         self._lowest_placed: int | None = None  # the lowest priority on any node, computed lazily
 
     # Groups
@@ -181,6 +184,9 @@ class Contention(GroupPlacement):
         is_returning = self.reservations.lift_kept(task.id)
         if is_returning and _fits_kept_room(task):
             info = without(info, is_reservation)
+        if _restarts_during_drain(task, info):
+            info = without(info, is_reservation)
+            info.ready = is_up(info.node)
         rejected = self.rejected_by(info, group)
         if rejected is None:
             self._assign(task, info, group.shape, MESSAGE_CONFIRMED, decisions)
@@ -264,6 +270,7 @@ class Contention(GroupPlacement):
         if waiting and (may_preempt or own):
             search = Preemption(self, policy.priority, own)
             search.search(waiting, (self.by_id[node_id] for node_id in own.values()))
+            self._held_back |= search.held_back
             is_ready = len(search.reservations) == len(waiting)
             if (is_ready or not policy.is_gang) and not self._has_read_more():
                 placeholders = search.reservations
@@ -309,9 +316,13 @@ class Contention(GroupPlacement):
 
     def _is_plain(self, group: TaskGroup) -> bool:
         """Return whether the shape of a group is all that decides which nodes can take it."""
-        if group.policy.is_gang or group.has_limits:
+        if group.policy.is_gang or group.has_limits or self._awaited_budget(group):
             return False
         return self.reservations.owners.keys().isdisjoint(group.tasks)
+
+    def _awaited_budget(self, group: TaskGroup) -> str:
+        """Return the name of a service whose budget keeps tasks of the group from preempting."""
+        return min((name for id, name in self._held_back.items() if id in group.tasks), default="")
 
     def _may_preempt(self, group: TaskGroup) -> bool:
         """Return whether any task is stopping, or has a lower priority than ``group``."""
@@ -486,6 +497,13 @@ class Contention(GroupPlacement):
         new = replace(task, desired_state=TaskState.SHUTDOWN, err=reason)
         self.upsert_task(new)
         decisions.append(Decision(task, new))
+
+
+def _restarts_during_drain(task: Task, info: NodeInfo) -> bool:
+    """Return whether a task replaces a global service's failed task on a gracefully drained node,
+    where the remaining tasks may still depend on it."""
+    is_global = not task.slot and not is_job(task)
+    return is_global and task.origin is TaskOrigin.RESTARTED and is_graceful(info.node)
 
 
 def _shape_of(room: KeptRoom) -> Shape:

@@ -45,6 +45,12 @@ def succeeds_stopped_task(task: Task) -> bool:
     return bool(task.replaces) and task.origin is TaskOrigin.UPDATED
 
 
+def is_planned(task: Task) -> bool:
+    """Return whether the task exists because the swarm has stopped or will stop its predecessor on
+    purpose, as in an update or a drain. Such a task preempts others only within their budgets."""
+    return bool(task.replaces or task.takes_over) or task.origin is TaskOrigin.UPDATED
+
+
 def queued_at(task: Task) -> float:
     """Return when the task's slot first asked for room."""
     return task.queued_at or task.created_at

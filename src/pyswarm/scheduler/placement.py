@@ -25,7 +25,7 @@ from pyswarm.scheduler.filters import FILTERS, Filter, FilterFunction, as_filter
 from pyswarm.scheduler.group import GroupKey, TaskGroup
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.plugins import GuardedFilter, GuardedStrategy, Reads, Scope
-from pyswarm.scheduler.rankings import Rankings
+from pyswarm.scheduler.rankings import Rankings, limit_levels, view_key
 from pyswarm.scheduler.shape import Shape
 from pyswarm.scheduler.state import ClusterState
 from pyswarm.scheduler.strategy import (
@@ -262,7 +262,8 @@ class GroupPlacement(Rankings):
             self.note_full_labels(group)
         if group.levels:
             group.replaced = self.replaced_by(tasks)
-        if self._watches_load or group.policy.affinities or group.full or self._has_read_more():
+        needs_scan = group.full and not (self.spreads and limit_levels(group))
+        if self._watches_load or group.policy.affinities or needs_scan or self._has_read_more():
             placed = self._place_by_score(group, tasks, decisions)
         elif self.spreads:
             placed = self._spread(group, tasks, decisions)
@@ -348,7 +349,7 @@ class GroupPlacement(Rankings):
         """Place tasks with the strategy ``spread``. Return how many were placed."""
         penalties = self.failures.penalties.get(group.key[:2])
         placed = 0
-        if not group.levels and not penalties and group.key not in self.views:
+        if not (group.levels or penalties or group.full or view_key(group) in self.views):
             placed, exhausted = self._from_pool(group, tasks, decisions)
             if exhausted:
                 return placed
@@ -359,7 +360,11 @@ class GroupPlacement(Rankings):
                 view.count(index, -1)
                 view.refresh(index)
         for task in tasks[placed:]:
-            info = view.top()
+            if isinstance(view, Tree) and (group.full or not group.levels):
+                full = [value for _, value in group.full]
+                info = view.top_outside(full, spreads=bool(group.levels))
+            else:
+                info = view.top()
             if info is None:
                 break
             self._assign(task, info, shape, MESSAGE_ASSIGNED, decisions)

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 import attrs
 
+from pyswarm._util.arguments import as_tuple, check_type
 from pyswarm._util.notebook import table
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.objects import Endpoint, Network, NetworkAttachment, Node, Service, Task
@@ -344,7 +345,8 @@ def plan(
     scheduler = Scheduler(strategy=strategy, filters=filters)
     for network in networks:
         scheduler.upsert_network(network)
-    for node in nodes:
+    for node in as_tuple(nodes):
+        check_type("a node", node, Node, "a Node")
         if node.id in scheduler.by_id:
             raise InvalidArgument(f"node {node.id} is defined twice", details={"node": node.id})
         scheduler.upsert_node(node)
@@ -352,7 +354,8 @@ def plan(
     tasks: dict[str, Task] = {}
     lost: list[Task] = []
     latest = 0.0  # the creation time of the newest task
-    for task in existing:
+    for task in as_tuple(existing):
+        check_type("an existing task", task, Task, "a Task")
         latest = max(latest, task.created_at)
         info = scheduler.by_id.get(task.node_id)
         if task.node_id and _is_alive(task) and is_invalid_node(info.node if info else None):
@@ -425,7 +428,8 @@ def _is_excluded_by_neighbours(scheduler: Scheduler, task: Task) -> bool:
 
 
 def _as_services(services: Iterable[Service | ServiceSpec]) -> Iterator[Service]:
-    for service in services:
+    for service in as_tuple(services):
+        check_type("a service", service, Service | ServiceSpec, "a Service or a ServiceSpec")
         if not isinstance(service, Service):
             service = Service(service.name, service, spec_version=1)
         spec = shares_from_labels(service.spec)

@@ -8,7 +8,7 @@ names are optional::
 
     {"nodes": [{"name", "id", "labels", "engine_labels", "cpus", "memory", "availability", "state",
                 "role", "os", "arch", "addr", "plugins": ["Volume/NAME"], "generic": {"gpu": 2},
-                "taints": [NAME]}],
+                "taints": [NAME], "graceful"}],
      "existing": [{"service", "node", "count", reservations, "generic", "ports"}],
      "services": [{"name", "replicas", "mode", "constraints", "preferences": ["spread=LABEL"],
                    "reserve_cpu", "reserve_memory", "generic", "max_replicas_per_node",
@@ -37,6 +37,7 @@ import attrs
 from pyswarm.document import Place
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.build import service_spec
+from pyswarm.model.draining import GRACEFUL, drained, is_graceful
 from pyswarm.model.objects import Endpoint, Network, Node, NodeDescription, Plugin, Task
 from pyswarm.model.parse import (
     parse_bytes,
@@ -222,6 +223,7 @@ NODE_KEYS: dict[str, Callable[[Place], Any]] = {
     "cpus": _amount(parse_cpus),
     "memory": _amount(parse_bytes),
     "availability": _member(Availability),
+    "graceful": Place.flag,
     "state": _member(NodeState),
     "role": _member(Role),
     "os": Place.text,
@@ -252,8 +254,20 @@ class PlanInput:
     networks: tuple[Network, ...] = ()
     strategy: str = "spread"
 
+    @property
+    def has_graceful_drain(self) -> bool:
+        """Whether an existing task is on a node that is being drained gracefully."""
+        graceful = {node.id: None for node in self.nodes if is_graceful(node)}
+        return any(task.node_id in graceful for task in self.existing)
+
     def run(self, *, now: float = 0.0) -> Plan:
-        """Place the services."""
+        """Place the services. Raises ``InvalidArgument`` if there is a graceful drain, which takes
+        several steps that the scheduler cannot follow alone."""
+        if self.has_graceful_drain:
+            raise InvalidArgument(
+                "the scheduler alone cannot plan a graceful drain",
+                hint="load the file as a fleet, with pyswarm.testing.placement",
+            )
         return plan(
             self.nodes,
             self.services,
@@ -331,13 +345,18 @@ def _node(place: Place) -> Node:
     given = _fields(place, NODE_KEYS, "name")
     role = given.get("role", Role.WORKER)
     offer = Resources(given.get("cpus", 0), given.get("memory", 0), given.get("generic", ()))
+    spec = NodeSpec(
+        labels={**given.get("labels", {}), **dict.fromkeys(given.get("taints", ()), "true")},
+        desired_role=role,
+        availability=given.get("availability", Availability.ACTIVE),
+    )
+    if given.get("graceful"):
+        if spec.availability is not Availability.DRAIN:
+            raise place.at("graceful").refuse("a graceful drain needs the availability drain")
+        spec = drained(spec, GRACEFUL)
     return Node(
         id=given.get("id", given["name"]),
-        spec=NodeSpec(
-            labels={**given.get("labels", {}), **dict.fromkeys(given.get("taints", ()), "true")},
-            desired_role=role,
-            availability=given.get("availability", Availability.ACTIVE),
-        ),
+        spec=spec,
         role=role,
         state=given.get("state", NodeState.READY),
         addr=given.get("addr", ""),

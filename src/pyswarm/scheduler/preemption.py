@@ -7,6 +7,7 @@ frees enough room. A gang is one victim, which frees room on all its nodes.
 
 A victim is *protected* if stopping it would exceed its service's budget. Protected tasks are put
 back before all others, and a node that needs such a victim is used only if no other node has room.
+A task that results from planned work never uses such a node, and waits instead.
 
 Apart from that, the best node is the node whose most important victim has the lowest priority, so a
 node that needs no victims comes first. Ties are broken by the service's placement preferences,
@@ -26,7 +27,7 @@ from pyswarm.model.budgets import Budget, budget_of
 from pyswarm.model.objects import Task
 from pyswarm.scheduler.answers import NodeAnswers
 from pyswarm.scheduler.filters import FILTERS
-from pyswarm.scheduler.group import TaskGroup, queued_at
+from pyswarm.scheduler.group import TaskGroup, is_planned, queued_at
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.placement import GroupPlacement
 from pyswarm.scheduler.reservations import is_reservation, reservation_for, without
@@ -92,6 +93,8 @@ class Preemption:
         self.reservations: dict[str, Task] = {}
         """The placeholders of the tasks that have found room, by task id."""
         self.victims: list[Victim] = []
+        self.held_back: dict[str, str] = {}
+        """For each task that waits only because of a budget, the name of that budget's service."""
         self._state, self._priority, self._own = state, priority, own
         self._stopped: dict[str, None] = {}  # the ids of the victims' tasks
         self._taken: dict[int, list[tuple[TaskGroup, Task]]] = {}  # by node index
@@ -120,7 +123,7 @@ class Preemption:
     def _fill(self, waiting: Waiting) -> None:
         """Find room for each task, first on the node where it has room set aside already."""
         state = self._state
-        self.reservations, self._taken = {}, {}
+        self.reservations, self._taken, self.held_back = {}, {}, {}
         self._counts = state.counts_without(waiting[0][0].service_id, self._own)
         remaining: dict[TaskGroup, list[Task]] = {}
         for group, task in waiting:
@@ -177,7 +180,12 @@ class Preemption:
             if not heaps:
                 return
             branch = min(heaps, key=rank_of)
-            changed = self._take(group, task, heaps[branch][0][4])
+            best = heaps[branch][0][4]
+            if best.priority > self._priority and is_planned(task):
+                protected = max(best.victims, key=attrgetter("priority"))
+                self.held_back[task.id] = protected.tasks[0].service_name
+                continue
+            changed = self._take(group, task, best)
             for path in branch:
                 levels[path] = levels.get(path, 0) + 1
             for index in changed if task is not tasks[-1] else ():

@@ -15,7 +15,7 @@ from pyswarm.scheduler.group import GroupKey, TaskGroup
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.plugins import Reads
 from pyswarm.scheduler.pools import Pool, ServicePool
-from pyswarm.scheduler.shape import FITS, Needs, Shape, direct_key
+from pyswarm.scheduler.shape import FITS, Level, Needs, Shape, direct_key
 from pyswarm.scheduler.state import ClusterState
 from pyswarm.scheduler.strategy import ScoredPool
 from pyswarm.scheduler.tree import Tree
@@ -34,6 +34,23 @@ CLASSES_SLACK = 1024  # verdicts on deleted classes that a shape may keep
 RANKINGS_PER_SKIP = 8
 EXCLUSIONS_MAX = 64  # kinds of services whose custom filters' answers are kept
 FILTERED_SHAPES_MAX = 256  # for each of these kinds
+
+
+def limit_levels(group: TaskGroup) -> tuple[Level, ...]:
+    """Return the levels of a tree whose first branches are the values that ``max_replicas_per``
+    limits, so that full values can be skipped. The result is empty if there is no such tree."""
+    if len(limits := group.policy.max_replicas_per) != 1:
+        return ()
+    first = (Level(False, limits[0][0]),)
+    return group.levels or first if group.levels[:1] in ((), first) else ()
+
+
+def view_key(group: TaskGroup) -> GroupKey:
+    """Return the key of a group's ranking. With a limit per label each task is a group of its own,
+    but all tasks of one spec share a ranking, since building it visits every node."""
+    service_id, spec_version, _ = group.key
+    is_shared = spec_version and group.policy.max_replicas_per
+    return (service_id, spec_version, "") if is_shared else group.key
 
 
 class Exclusions:
@@ -129,11 +146,13 @@ class Rankings(ClusterState):
 
     def _view(self, group: TaskGroup, penalties: dict[str, int]) -> ServicePool | Tree:
         """Return the ranking for this group alone, created or brought up to date."""
-        view = self.views.pop(group.key, None)
+        view = self.views.pop(key := view_key(group), None)
+        levels = limit_levels(group) or group.levels
         is_current = (
             view is not None
             and view.shape is group.shape
             and view.counts is group.counts
+            and (view.levels if isinstance(view, Tree) else ()) == levels
             and view.penalties is penalties
             and (
                 view.catch_up(self.freed)
@@ -144,20 +163,20 @@ class Rankings(ClusterState):
         if view is None or not is_current:
             if isinstance(view, Tree):
                 self._drop_tree(group.service_id, view)
-            view = self._new_view(group, penalties)
-        self.views[group.key] = view
+            view = self._new_view(group, levels, penalties)
+        self.views[key] = view
         return view
 
-    def _new_view(self, group: TaskGroup, penalties: dict[str, int]) -> ServicePool | Tree:
+    def _new_view(
+        self, group: TaskGroup, levels: tuple[Level, ...], penalties: dict[str, int]
+    ) -> ServicePool | Tree:
         admitted = self._pool(group.shape).live()
-        if not group.levels:
+        if not levels:
             pool = ServicePool(self.nodes, group.shape, group.counts, penalties, group.max_replicas)
             pool.fill_with(admitted)
             pool.position = self.freed.end
             return pool
-        tree = Tree(
-            self.nodes, group.shape, group.levels, group.counts, penalties, group.max_replicas
-        )
+        tree = Tree(self.nodes, group.shape, levels, group.counts, penalties, group.max_replicas)
         tree.fill(admitted, self.freed.end, self.layout)
         self.trees.setdefault(group.service_id, []).append(tree)
         return tree

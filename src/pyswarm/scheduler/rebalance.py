@@ -11,7 +11,8 @@ gives away a task and then receives one. A *branch* is a group of nodes with the
 placement preferences, such as a zone.
 
 A task that moves holds its resources on the old node until its successor runs, so no move relies on
-resources that another move frees. A task with data on its node never moves.
+resources that another move frees. A task with data on its node never moves, and neither does a task
+on a node that keeps its tasks but takes no new ones, such as a paused or tainted node.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from itertools import groupby
 import attrs
 
 from pyswarm.model.objects import Task
+from pyswarm.model.policies import untolerated
 from pyswarm.model.replace import replace
 from pyswarm.model.specs import VolumeOptions
 from pyswarm.model.states import MountType, TaskState
@@ -150,6 +152,8 @@ def _find_move(scheduler: Scheduler, task: Task, now: float, last: int) -> Move 
     """Place one task again and return its move; None if no other node is better by the criteria up
     to ``last``."""
     info = scheduler.by_id[task.node_id]
+    if not info.ready or untolerated(info.labels, scheduler.policy(task.service_id).tolerations):
+        return None
     scheduler.remove_task(task.id)
     pending = replace(task, node_id="", state=TaskState.PENDING, err="", assigned_generic=())
     scheduler.upsert_task(pending)

@@ -23,10 +23,12 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from operator import attrgetter
 
+from pyswarm._util.arguments import as_tuple, check_type
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import saved
 from pyswarm.model.objects import Service
 from pyswarm.model.replace import replace
+from pyswarm.model.specs import ServiceSpec
 from pyswarm.model.states import TaskState
 from pyswarm.scheduler import saving
 from pyswarm.scheduler.backfill import Backfill
@@ -58,7 +60,7 @@ class Scheduler(Contention):
         strategy: Strategy | str = STRATEGIES["spread"],
         filters: Iterable[Filter | FilterFunction] = (),
     ) -> None:
-        super().__init__(strategy, filters)
+        super().__init__(strategy, as_tuple(filters))
         self._seen = 0  # the position in the log `freed` up to which pending groups were woken
         self.queue: list[Turn] = []
         """The turns of the due groups, in reverse order. Some entries may be out of date."""
@@ -77,7 +79,12 @@ class Scheduler(Contention):
         self.scored.clear()
         self.regroup()
 
-    def upsert_service(self, service: Service) -> None:
+    def upsert_service(self, service: Service | ServiceSpec) -> None:
+        """Add or update a service, whose labels hold its scheduling policies. The id of a service
+        that is given as a spec is its name."""
+        check_type("service", service, Service | ServiceSpec, "a Service or a ServiceSpec")
+        if isinstance(service, ServiceSpec):
+            service = Service(service.name, service, spec_version=1)
         labels = self.service_labels.get(service.id, service.spec.labels)
         super().upsert_service(service)
         if self._has_plugins and labels != service.spec.labels:
@@ -138,7 +145,13 @@ class Scheduler(Contention):
         ``now`` is cluster time in seconds. Assigned tasks get ``version``; if that is None, their
         version is unchanged. Decisions take effect in the scheduler at once; reporting them again,
         as changes of the store, does nothing.
+
+        A service's policies come from :meth:`upsert_service`, or else from the ``service_labels``
+        of its tasks. Raises ``InvalidArgument`` if those are malformed, or make it sticky.
         """
+        check_type("now", now, float | int, "a number of seconds")
+        if self._unreported:
+            self.infer_policies()
         self.now = now
         self.version = version
         decisions: list[Decision] = []
@@ -148,6 +161,7 @@ class Scheduler(Contention):
         self._lowest_placed = None
         self._refused.clear()
         self.regroup_changed()
+        self._wake_held_back()
         while len(decisions) < limit:
             self._serve_queue(self._wake(), decisions, limit)
             if not (self._has_freed_room or self._has_stopped_tasks):
@@ -202,6 +216,15 @@ class Scheduler(Contention):
             reservations.must_renew, self._last_reserved = False, None
         due = (self.preassigned[task_id] for task_id in self.preassigned_due)
         return sorted(((self.turn_of(task), task.id) for task in due), reverse=True)
+
+    def _wake_held_back(self) -> None:
+        """Queue the tasks that wait for a budget, since any change may have freed it."""
+        held_back, self._held_back = self._held_back, {}
+        for task_id in held_back:
+            if task_id in self.preassigned:
+                self.preassigned_due[task_id] = None
+            elif (group := self.waiting.get(task_id)) is not None and group.key not in self.due:
+                self.make_due(group)
 
     def _wake_pending(self, is_repeated: bool) -> Sequence[NodeInfo]:
         """Queue the pending groups that may get room; return the nodes with newly freed room."""
@@ -496,6 +519,8 @@ class Scheduler(Contention):
             explanation = sentence(numbers)
         if group.policy.is_gang:
             explanation = "; ".join(filter(None, (MESSAGE_GANG, explanation)))
+        if name := self._awaited_budget(group):
+            explanation += f"; preemption would exceed the budget max_unavailable of {name}"
         return f"no suitable node ({explanation})" if explanation else "no suitable node"
 
 

@@ -12,12 +12,15 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from math import inf
+from operator import attrgetter
 
 import attrs
 
+from pyswarm._util.arguments import check_type
+from pyswarm.errors import InvalidArgument
 from pyswarm.model.objects import Network, Node, Service, Task
-from pyswarm.model.policies import NO_POLICY, Policy, policy_of
-from pyswarm.model.specs import GlobalJob
+from pyswarm.model.policies import NO_POLICY, Policy, has_policy_labels, parse_policy, policy_of
+from pyswarm.model.specs import GlobalJob, Replicated, ReplicatedJob, ServiceSpec
 from pyswarm.model.states import NodeState, TaskState
 from pyswarm.scheduler.changelog import ChangeLog
 from pyswarm.scheduler.constraint import fold
@@ -99,6 +102,9 @@ class ClusterState:
         self.slot_nodes: dict[str, tuple[str, ...]] = {}  # of sticky services
         self.service_labels: dict[str, Mapping[str, str]] = {}
         self.cluster: ClusterView = ClusterView(self.by_id, self.service_labels)
+        self.infers_policies: bool = True
+        """Whether the ``service_labels`` of tasks apply if their service was never reported."""
+        self._unreported: dict[str, Task] = {}  # the latest task of each such service
         self.global_jobs: dict[str, None] = {}
         self.by_task: bool = False  # whether every task is a group of its own
         self.reservations: Reservations = Reservations(self.by_id, self.tasks, self._touch_reserved)
@@ -118,6 +124,7 @@ class ClusterState:
     def upsert_service(self, service: Service) -> None:
         """Add or update a service, whose labels hold its scheduling policies."""
         self.service_labels[service.id] = service.spec.labels
+        self._unreported.pop(service.id, None)
         if isinstance(service.spec.mode, GlobalJob):
             self.global_jobs[service.id] = None
         policy = policy_of(service.spec)
@@ -126,7 +133,9 @@ class ClusterState:
 
     def remove_service(self, service_id: str) -> None:
         """Forget a service's labels and policies. Its tasks are removed separately."""
+        check_type("service_id", service_id, str, "the id of a service")
         self.service_labels.pop(service_id, None)
+        self._unreported.pop(service_id, None)
         self.global_jobs.pop(service_id, None)
         self._slots.pop(service_id, None)
         if service_id in self.policies:
@@ -154,6 +163,33 @@ class ClusterState:
         if old[0] != policy:  # this may change which tasks other services can preempt
             for task in self.room_holders_of(service_id):
                 self.touch_freed(self.by_id[task.node_id])
+
+    def _note_unreported(self, task: Task) -> None:
+        if has_policy_labels(task.service_labels) or task.service_id in self._unreported:
+            known = self._unreported.get(task.service_id, task)
+            self._unreported[task.service_id] = max(task, known, key=attrgetter("created_at"))
+
+    def infer_policies(self) -> None:
+        """Give each service that was never reported the policies in the labels of its latest task.
+        Its replicas are the slots that are known. Raises ``InvalidArgument``."""
+        slots: dict[str, dict[int, None]] = {id: {} for id in self._unreported}
+        waiting = (task for group in self.groups.values() for task in group.tasks.values())
+        for task in (*self.tasks.values(), *waiting, *self.preassigned.values()) if slots else ():
+            if task.service_id in slots and task.desired_state <= COMPLETE:
+                slots[task.service_id][task.slot] = None
+        for id, task in list(self._unreported.items()):
+            if not slots[id]:
+                self.remove_service(id)
+                continue
+            mode = ReplicatedJob() if is_job(task) else Replicated(len(slots[id]))
+            policy = parse_policy(ServiceSpec(id, task.spec, labels=task.service_labels, mode=mode))
+            if policy.is_sticky:
+                raise InvalidArgument(
+                    f"service {task.service_name or id} is sticky, but the scheduler does not know "
+                    "the nodes of its slots",
+                    hint="pass the service, with its slot_nodes, to upsert_service()",
+                )
+            self.set_policy(id, policy, ())
 
     def regroup_changed(self) -> None:
         """Form the groups again of the services whose policies have changed."""
@@ -217,10 +253,11 @@ class ClusterState:
             return
         placeholders = self.reservations.placeholders_of(group.service_id)
         slots: dict[tuple[str, str], dict[tuple[int, int | None], None]] = {}
+        own = group.task.slot, group.task.job_iteration
         for task in (*self.tasks_of(group.service_id), *placeholders, *planned):
             node, slot = self.by_id[task.node_id].node, (task.slot, task.job_iteration)
             is_lost = node.state is NodeState.DOWN and task.desired_state > COMPLETE
-            if not is_lost and slot != (group.task.slot, group.task.job_iteration):
+            if not is_lost and slot != own:
                 for label, _ in limits:
                     slots.setdefault((label, node.spec.labels.get(label, "")), {})[slot] = None
         most = dict(limits)
@@ -275,6 +312,7 @@ class ClusterState:
 
     def upsert_node(self, node: Node) -> None:
         """Add a node, or replace it by its new version."""
+        check_type("node", node, Node, "a Node")
         self.cluster.demand.forget_nodes()
         info = self.by_id.get(node.id)
         class_id = self._enter_class(node, len(self.nodes) if info is None else info.index)
@@ -299,6 +337,7 @@ class ClusterState:
 
     def remove_node(self, node_id: str) -> None:
         """Remove a node. Its tasks stay until they are removed themselves."""
+        check_type("node_id", node_id, str, "the id of a node")
         info = self.by_id.get(node_id)
         if info is None:
             return
@@ -387,6 +426,7 @@ class ClusterState:
 
     def upsert_network(self, network: Network) -> None:
         """Add or update a network, which decides what its tasks need of a node."""
+        check_type("network", network, Network, "a Network")
         needs = network_needs(network)
         if self.drivers.get(network.id) == needs:
             return
@@ -405,10 +445,14 @@ class ClusterState:
 
     def upsert_task(self, task: Task) -> None:
         """Add a task, or replace it by its new version."""
+        if not isinstance(task, Task):  # saves a call for each task
+            check_type("task", task, Task, "a Task")
         old = self.tasks.get(task.id)
         if old is task:
             return
         state = task.state
+        if self.infers_policies and task.service_id not in self.service_labels:
+            self._note_unreported(task)
         if task.failures and task.id not in self.failures.by_task:
             self.failures.record(task)
         if old is not None:
@@ -444,6 +488,7 @@ class ClusterState:
             self.failures.record(task)
 
     def remove_task(self, task_id: str) -> None:
+        check_type("task_id", task_id, str, "the id of a task")
         old = self.tasks.get(task_id)
         if old is not None:
             self.untrack(old)

@@ -19,7 +19,7 @@ that grew are corrected at the top of a heap, and keys that shrank are added as 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from heapq import heapify, heappop, heappush, heapreplace
 
 from pyswarm.scheduler.changelog import ChangeLog
@@ -207,3 +207,14 @@ class Tree:
         if key is None:
             return None
         return self.nodes[key[-1] & INDEX_MASK]
+
+    def top_outside(self, values: Collection[str], *, spreads: bool) -> NodeInfo | None:
+        """Return the best node outside the first level's branches with these values. Unless
+        ``spreads``, the numbers of tasks in those branches do not matter."""
+        keys = (
+            (child.tasks * spreads, *below)
+            for value, child in self.root.children.items()
+            if value not in values and (below := child.best()) is not None
+        )
+        key = min(keys, default=None)
+        return None if key is None else self.nodes[key[-1] & INDEX_MASK]

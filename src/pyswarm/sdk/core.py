@@ -169,7 +169,6 @@ if TYPE_CHECKING:
         may_hold_node as may_hold_node,
         slot_key as slot_key,
         tasks_of_slot as tasks_of_slot,
-        waits_for_successor as waits_for_successor,
     )
     from pyswarm.orchestrator.work_queue import WorkQueue as WorkQueue
     from pyswarm.raft import RaftConfig as RaftConfig
@@ -294,7 +293,6 @@ else:
             "pyswarm.orchestrator.rollout": "Rollout",
             "pyswarm.orchestrator.task": """
                 has_ended is_on_down_node is_unplaced is_wanted may_hold_node slot_key tasks_of_slot
-                waits_for_successor
             """,
             "pyswarm.orchestrator.work_queue": "WorkQueue",
             "pyswarm.raft": "RaftConfig",

@@ -36,7 +36,14 @@ from pyswarm.model import (
     UpdateOrder,
 )
 from pyswarm.model.budgets import max_unavailable
-from pyswarm.model.draining import DRAIN_ORDER, DRAIN_PACE, FORCED, GRACEFUL, MAINTENANCE
+from pyswarm.model.draining import (
+    FORCED,
+    GRACEFUL,
+    drained,
+    with_labels,
+    with_maintenance,
+    without_maintenance,
+)
 from pyswarm.model.labels import with_user_labels
 from pyswarm.model.policies import TAINT_PREFIX, taint_name
 from pyswarm.sdk import core
@@ -132,17 +139,19 @@ class NodeHandle(Handle[Node], target="node"):
             )
         if order is not None or graceful:
             require(self._backend, "drain_order")
-        labels = {DRAIN_PACE: GRACEFUL if graceful else FORCED if force else None}
-        if order is not None or graceful:
-            labels[DRAIN_ORDER] = None if order is None else str(order)
+        pace = GRACEFUL if graceful else FORCED if force else None
         await self._update_spec(
-            lambda spec: {"availability": Availability.DRAIN, "labels": _merged(spec, labels)}
+            lambda spec: drained(spec, pace, None if order is None else str(order))
         )
         if wait:
-            watcher = DrainWatcher(self.value, self._store_backend.make_scheduler)
-            await self._store_backend.wait_until(
-                watcher.check, timeout=timeout, late=lambda: watcher.timeout_error(timeout or 0.0)
-            )
+            await self._wait_empty(timeout)
+
+    @reads
+    async def _wait_empty(self, timeout: float | None) -> None:
+        watcher = DrainWatcher(self.value, self._store_backend.make_scheduler)
+        await self._store_backend.wait_until(
+            watcher.check, timeout=timeout, late=lambda: watcher.timeout_error(timeout or 0.0)
+        )
 
     def maintenance(self, *, timeout: float | str | None = None) -> Startable[NodeHandle]:
         """Empty the node gracefully for a block: ``async with node.maintenance(timeout="10m"):``.
@@ -157,21 +166,20 @@ class NodeHandle(Handle[Node], target="node"):
 
     @asynccontextmanager
     async def _maintenance(self, timeout: float | None) -> AsyncIterator[NodeHandle]:
-        await self.refresh()
-        own = MAINTENANCE + uuid4().hex
-        order, pace = self.labels.get(DRAIN_ORDER, ""), self.labels.get(DRAIN_PACE, "")
-        former = next(iter(self._maintenances()), f"{self.availability},{order},{pace}".rstrip(","))
+        id = uuid4().hex
         try:
             # A cancelled request could still take effect after the cleanup.
             with trio.CancelScope(shield=True):
-                await self.label(**{own: former})
-                await self.drain(graceful=True)
-            await self.drain(graceful=True, wait=True, timeout=timeout)
+                is_served = await self._set_maintenance_anywhere(id, True)
+            if is_served:
+                await self._wait_empty(timeout)
+            else:
+                await self.drain(graceful=True, wait=True, timeout=timeout)
             yield self
         finally:
             with trio.CancelScope(shield=True), suppress(NotFound):
                 try:
-                    await self._end_maintenance(own, former)
+                    await self._set_maintenance_anywhere(id, False)
                 except Unavailable as error:
                     name = self.hostname or self.id
                     error.add_note(
@@ -179,20 +187,33 @@ class NodeHandle(Handle[Node], target="node"):
                     )
                     raise
 
-    async def _end_maintenance(self, label: str, former: str) -> None:
-        """Remove a maintenance's label, and restore the node unless another one is going on."""
-        await self.label(**{label: None})
-        # Otherwise the drain never began, or somebody else has changed the node since.
-        is_ours = DRAIN_PACE in self.labels and self.availability is Availability.DRAIN
-        if is_ours and not self._maintenances():
-            availability, _, labels = former.partition(",")
-            order, _, pace = labels.partition(",")
-            await self.update(availability=availability)
-            await self.label(**{DRAIN_ORDER: order or None, DRAIN_PACE: pace or None})
+    @writes
+    async def _set_maintenance(self, id: str, is_open: bool) -> None:
+        """Begin or end a maintenance in one write, so that no other one can come in between."""
+        if is_open:
+            require(self._backend, "drain_order")
+        change = with_maintenance if is_open else without_maintenance
+        await self._update_spec(lambda spec: change(spec, id))
 
-    def _maintenances(self) -> list[str]:
-        """Return the settings to restore for each maintenance of the node that is going on."""
-        return [text for key, text in self.labels.items() if key.startswith(MAINTENANCE)]
+    async def _set_maintenance_anywhere(self, id: str, is_open: bool) -> bool:
+        """Call :meth:`_set_maintenance`. Return False if the node's process is of a release before
+        0.6.0, which lacks that method and needs separate writes."""
+        try:
+            await self._set_maintenance(id, is_open)
+            return True
+        except FailedPrecondition as error:
+            if "release" not in error.details:
+                raise
+        old = (await self.refresh()).spec
+        new = (with_maintenance if is_open else without_maintenance)(old, id)
+        if not is_open and new.availability is not old.availability:
+            await self.update(availability=new.availability)
+        keys = (*old.labels, *new.labels)
+        changed = {k: new.labels.get(k) for k in keys if new.labels.get(k) != old.labels.get(k)}
+        await self.label(**changed)
+        if is_open:
+            await self.drain(graceful=True)
+        return False
 
     @writes
     async def pause(self) -> None:
@@ -218,7 +239,7 @@ class NodeHandle(Handle[Node], target="node"):
     async def label(self, **labels: str | None) -> None:
         """Set labels, or remove those whose value is None. Pass a key that is not an identifier as
         ``label(**{"a.b": "1"})``."""
-        await self._update_spec(lambda spec: {"labels": _merged(spec, labels)})
+        await self._update_spec(lambda spec: with_labels(spec, labels))
 
     @writes
     async def taint(self, name: str) -> None:
@@ -239,20 +260,17 @@ class NodeHandle(Handle[Node], target="node"):
         New labels replace the old ones, but taints and other settings stay. Raises
         ``InvalidArgument``, ``FailedPrecondition``."""
 
-        def new_fields(spec: NodeSpec) -> Mapping[str, Any]:
-            if "labels" not in fields:
-                return fields
-            return {**fields, "labels": with_user_labels(spec.labels, fields["labels"])}
+        def changed(spec: NodeSpec) -> NodeSpec:
+            changes: dict[str, Any] = dict(fields)
+            if "labels" in fields:
+                changes["labels"] = with_user_labels(spec.labels, fields["labels"])
+            return attrs.evolve(spec, **changes)
 
-        await self._update_spec(new_fields)
+        await self._update_spec(changed)
 
-    async def _update_spec(self, fields: Callable[[NodeSpec], Mapping[str, Any]]) -> None:
-        """Change the fields that ``fields`` returns for the current spec."""
-        await self._change(
-            lambda node: core.UpdateNode(
-                node.id, node.version, attrs.evolve(node.spec, **fields(node.spec))
-            )
-        )
+    async def _update_spec(self, change: Callable[[NodeSpec], NodeSpec]) -> None:
+        """Replace the current spec with the result of ``change``, in one write."""
+        await self._change(lambda node: core.UpdateNode(node.id, node.version, change(node.spec)))
 
     @writes
     async def remove(self, *, force: bool = False) -> None:
@@ -268,11 +286,6 @@ class NodeHandle(Handle[Node], target="node"):
         if "node" in filters:
             raise InvalidArgument("the tasks of a node cannot be filtered by node")
         return await Tasks(self._store_backend)._list({**filters, "node": self.id}, stale)
-
-
-def _merged(spec: NodeSpec, labels: Mapping[str, str | None]) -> dict[str, str]:
-    """Return the node's labels with these changes; None removes a label."""
-    return {key: text for key, text in {**spec.labels, **labels}.items() if text is not None}
 
 
 @exported_by("pyswarm")

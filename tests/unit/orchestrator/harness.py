@@ -47,7 +47,7 @@ from pyswarm.node.context import Context
 from pyswarm.node.services import update_service
 from pyswarm.orchestrator.leases import Leases
 from pyswarm.orchestrator.order import RECONCILERS
-from pyswarm.store import Store, Transaction
+from pyswarm.store import Commit, Store, Transaction
 
 WHY = Reason("test")
 ROUNDS_MAX = 32
@@ -135,8 +135,11 @@ class ReconcilerHarness:
         self.turns += 1
         for change in tx.changes():
             self._remember(change)
-        self.store.install(tx)
+        self._installed(self.store.install(tx))
         return answer
+
+    def _installed(self, commit: Commit) -> None:
+        """Called after each commit, for subclasses."""
 
     def _begin(self, version: int) -> Transaction:
         tx = self.store.begin(version, self.now)

@@ -1,0 +1,256 @@
+"""Each planned operation, begun while one replica is in each state between two running tasks."""
+
+import attrs
+import pytest
+
+from pyswarm import service_spec
+from pyswarm.invariants import check_view
+from pyswarm.invariants.planned import check_planned_work
+from pyswarm.model import Availability, NodeState, TaskState, UpdateState, replace
+from pyswarm.model.backoff import NODE_RESTARTED
+from pyswarm.model.draining import DRAIN_PACE
+
+from .harness import WHY, Program, ReconcilerHarness
+
+SSD = {"disk": "ssd"}
+DONE = (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
+
+
+class Swarm(ReconcilerHarness):
+    """Five nodes and the service web, with a check of the invariants after each turn."""
+
+    def __init__(self, *, twins=False, **keys):
+        super().__init__(0, twins=twins, ingress=False)
+        for number in range(1, 6):
+            self.node(f"n{number}", labels=SSD)
+        keys = {"replicas": 3, "update_monitor": 1, "rollback_monitor": 1} | keys
+        self.web = self.create(service_spec("web", image="v1", **keys))
+        self.run(2)
+
+    def _installed(self, commit):
+        assert not [*check_view(self.store), *check_planned_work(self.store, commit)]
+
+    def serving(self):
+        return [task for task in self.tasks(self.web) if task.takes_traffic]
+
+    def images(self):
+        return sorted(task.spec.container.image for task in self.serving())
+
+    def latest(self, slot=1):
+        return max(self.tasks(self.web, slot), key=lambda task: task.created_at)
+
+    def holds_tasks(self, node_id):
+        tasks = self.store.tasks_of_node(node_id)
+        return any(TaskState.ASSIGNED <= task.state <= TaskState.RUNNING for task in tasks)
+
+    def drain(self, node_id, pace=None):
+        labels = SSD | ({DRAIN_PACE: pace} if pace else {})
+        self.node(node_id, availability=Availability.DRAIN, labels=labels)
+
+
+def pending(swarm):
+    for number in range(1, 6):
+        swarm.node(f"n{number}", availability=Availability.PAUSE)
+    swarm.report(swarm.latest(), TaskState.FAILED)
+    swarm.run(6)
+
+
+def starting(swarm):
+    swarm.report(swarm.latest(), TaskState.FAILED)
+    swarm.run(5.05)
+
+
+def waiting(swarm):
+    swarm.report(swarm.latest(), TaskState.FAILED)
+    swarm.run(1)
+
+
+def stopping(swarm):
+    swarm.drain(swarm.latest().node_id, "forced")
+    swarm.run(0.5)
+
+
+def lost(swarm):
+    swarm.node(swarm.latest().node_id, state=NodeState.DOWN)
+
+
+def update(swarm, node_id):
+    swarm.change(swarm.web, image="v2")
+    return "v2"
+
+
+def rollback(swarm, node_id):
+    swarm.change(swarm.web, image="v2")
+    swarm.run(0.4)
+    swarm.rollback(swarm.web)
+
+
+def drain(swarm, node_id):
+    swarm.drain(node_id)
+
+
+def graceful_drain(swarm, node_id):
+    swarm.drain(node_id, "graceful")
+
+
+def forced_drain(swarm, node_id):
+    swarm.drain(node_id, "forced")
+
+
+def label_change(swarm, node_id):
+    swarm.node(node_id, labels={}, availability=Availability.ACTIVE)
+
+
+def rebalance(swarm, node_id):
+    task = swarm.latest(2)
+    swarm.turn(lambda tx: tx.update(replace(task, move_to="n5"), WHY))
+
+
+SETTINGS = {
+    "stop-first": {"max_unavailable": 1},
+    "start-first": {"max_unavailable": 0, "update_order": "start-first"},
+    "gang": {"max_unavailable": 1, "gang": True},
+}
+MOVES = (drain, graceful_drain, forced_drain, label_change)
+
+
+@pytest.mark.parametrize("operation", [update, rollback, *MOVES, rebalance])
+@pytest.mark.parametrize("state", [pending, starting, waiting, stopping, lost])
+@pytest.mark.parametrize(
+    "settings",
+    ["stop-first", *(pytest.param(s, marks=pytest.mark.long) for s in ("start-first", "gang"))],
+)
+def test_planned_work_finishes_whatever_state_a_task_is_in(settings, state, operation):
+    swarm = Swarm(constraints=["node.labels.disk==ssd"], **SETTINGS[settings])
+    state(swarm)
+    node_id = swarm.latest().node_id or swarm.latest(2).node_id or "n2"
+    swarm.twins = True
+    image = operation(swarm, node_id) or "v1"
+    swarm.run(1.5)
+    swarm.twins = False
+    if operation in MOVES and state is not pending:
+        assert not swarm.holds_tasks(node_id) or settings == "gang"
+    for node in swarm.store.nodes():
+        if node.spec.availability is Availability.PAUSE:
+            swarm.node(node.id, availability=Availability.ACTIVE)
+    swarm.run(30)
+    assert swarm.images() == [image] * 3
+    assert operation not in MOVES or not swarm.holds_tasks(node_id)
+    assert swarm.status(swarm.web) is None or swarm.status(swarm.web).state in DONE
+
+
+def test_a_task_that_waits_for_its_restart_keeps_its_delay_on_another_node():
+    swarm = Swarm(twins=True, restart_delay=60)
+    waiting(swarm)
+    before = swarm.latest()
+    swarm.drain(before.node_id)
+    after = swarm.latest()
+    assert after.node_id != before.node_id
+    assert after.start_after == before.start_after
+
+
+def test_a_moved_task_still_waits_for_the_end_of_its_predecessor():
+    swarm = Swarm(twins=True, replicas=1, stop_grace_period=60, restart_condition="none")
+    swarm.programs["v1"] = Program(stop=20)
+    swarm.change(swarm.web, force=True)
+    swarm.run(0.1)
+    old, new = swarm.tasks(swarm.web)
+    swarm.drain(new.node_id)
+    swarm.run(19)
+    assert (swarm.latest().replaces, swarm.latest().desired_state) == (old.id, TaskState.READY)
+    swarm.run(2)
+    assert swarm.images() == ["v1"]
+
+
+def test_an_update_replaces_a_slot_whose_task_of_an_earlier_update_never_started():
+    swarm = Swarm(twins=True, restart_delay=60, update_parallelism=0, rollback_parallelism=0)
+    swarm.change(swarm.web, image="v2")
+    lost(swarm)
+    swarm.run(5)
+    swarm.rollback(swarm.web)
+    swarm.run(5)
+    swarm.change(swarm.web, image="v2")
+    swarm.run(70)
+    assert swarm.images() == ["v2"] * 3
+
+
+@pytest.mark.parametrize("condition", ["any", "none"])
+def test_an_update_whose_failures_are_tolerated_is_not_complete_while_old_tasks_run(condition):
+    keys = {"update_order": "start-first", "update_failure_action": "continue"}
+    swarm = Swarm(twins=True, replicas=2, restart_condition=condition, **keys)
+    swarm.programs["v2"] = Program(rejected=True)
+    swarm.change(swarm.web, image="v2")
+    swarm.run(4)
+    status = swarm.status(swarm.web)
+    assert swarm.images() == ["v1"] * 2
+    assert status.state is (UpdateState.PAUSED if condition == "none" else UpdateState.UPDATING)
+    del swarm.programs["v2"]
+    if condition == "none":
+        assert "earlier spec in 2 of 2 slots" in status.message
+        swarm.resume(swarm.web)
+    swarm.run(15)
+    assert (swarm.images(), swarm.status(swarm.web).state) == (["v2"] * 2, UpdateState.COMPLETED)
+
+
+def test_the_check_reports_a_completed_update_that_has_left_a_slot_out():
+    swarm = Swarm()
+    swarm.change(swarm.web, image="v2")
+    tx, service = swarm.store.fork(swarm.now), swarm.service(swarm.web)
+    status = attrs.evolve(service.update_status, state=UpdateState.COMPLETED)
+    tx.update(replace(service, update_status=status), WHY)
+    assert [violation.invariant for violation in check_view(tx)] == ["completed updates"] * 2
+
+
+@pytest.mark.parametrize("is_declared_down", [False, True])
+def test_a_new_task_that_is_lost_with_its_node_does_not_pause_the_update(is_declared_down):
+    swarm = Swarm(twins=True, update_monitor=30)
+    swarm.change(swarm.web, image="v2")
+    swarm.run(2)
+    task = swarm.latest()
+    if is_declared_down:
+        swarm.node(task.node_id, state=NodeState.DOWN)
+        swarm.node(task.node_id, state=NodeState.READY)
+    err = "task: non-zero exit (255)" if is_declared_down else NODE_RESTARTED
+    swarm.report(task, TaskState.FAILED, err)
+    swarm.run(50)
+    assert (swarm.images(), swarm.status(swarm.web).state) == (["v2"] * 3, UpdateState.COMPLETED)
+
+
+@pytest.mark.parametrize("keys, left", [({}, 0), ({"max_unavailable": 1}, 2)])
+def test_a_change_of_labels_stops_only_as_many_tasks_as_the_budget_allows(keys, left):
+    swarm = Swarm(twins=True, constraints=["node.labels.disk==ssd"], **keys)
+    for number in range(1, 6):
+        swarm.node(f"n{number}", labels={})
+    swarm.run(10)
+    assert len(swarm.serving()) == left
+    swarm.node("n5", labels=SSD)
+    swarm.run(10)
+    assert [task.node_id for task in swarm.serving()] == ["n5"] * 3
+
+
+def test_removing_the_budget_stops_the_tasks_that_violate_their_constraints():
+    swarm = Swarm(twins=True, constraints=["node.labels.disk==ssd"], max_unavailable=0)
+    for number in range(1, 6):
+        swarm.node(f"n{number}", labels={})
+    assert len(swarm.serving()) == 3
+    swarm.change(swarm.web, labels={})
+    assert not swarm.serving()
+
+
+def test_a_global_task_is_restarted_while_a_graceful_drain_leaves_other_tasks_there():
+    swarm = Swarm(twins=True, max_unavailable=0)
+    proxy, node_id = swarm.create(service_spec("proxy", image="v1", mode="global")), "n1"
+    swarm.run(1)
+    swarm.drain(node_id, "graceful")
+
+    def running():
+        return [task for task in swarm.live(proxy) if task.node_id == node_id]
+
+    swarm.report(*running(), TaskState.FAILED)
+    swarm.run(4)
+    assert not running()  # the restart delay applies
+    swarm.run(2)
+    swarm.report(*running(), TaskState.FAILED)
+    swarm.drain(node_id, "forced")
+    swarm.run(1.5)
+    assert not swarm.holds_tasks(node_id)
