@@ -263,11 +263,20 @@ def plan(file: str, as_json: bool) -> None:
             hint=f"`pyswarm stack diff -c {shlex.quote(file)} NAME` shows where its tasks would "
             "start in your swarm, without changing anything",
         )
-    result = parse_plan(data, name).run()
+    parsed, drains = parse_plan(data, name), None
+    if parsed.has_graceful_drain:
+        from pyswarm.testing.placement import document
+
+        fleet = document(data, name)
+        result, drains = fleet.plan, dict(fleet.unfinished_drains)
+    else:
+        result = parsed.run()
     if as_json:
-        print_json(plan_to_dict(result))
+        print_json(plan_to_dict(result) | ({} if drains is None else {"unfinished_drains": drains}))
         return
     print_report(result)
+    for waiting, reason in (drains or {}).items():
+        print_report(f"{waiting}: {reason}", err=True)
     for waiting in dict.fromkeys(pending.service for pending in result.pending):
         print_report(f"{waiting}: {result.explain(waiting)}", err=True)
 

@@ -143,6 +143,7 @@ def explanation_to_dict(one: Any, name: str) -> dict[str, Any]:
     shell_complete=NODES,
     help="Simulate draining a node (repeatable).",
 )
+@click.option("--graceful", is_flag=True, help="Simulate the drains as `node drain --graceful`.")
 @click.option(
     "--lose",
     multiple=True,
@@ -168,6 +169,7 @@ def explanation_to_dict(one: Any, name: str) -> dict[str, Any]:
 @JSON
 def whatif(
     drain: tuple[str, ...],
+    graceful: bool,
     lose: tuple[str, ...],
     scale: tuple[str, ...],
     remove: tuple[str, ...],
@@ -183,6 +185,12 @@ def whatif(
         "scale": counts(scale, "--scale"),
         "remove": list(remove),
     }
+    if graceful:
+        from pyswarm.node.whatif import hypotheses
+
+        if not drain:
+            raise click.UsageError("--graceful needs --drain")
+        changes = {"change": hypotheses(**changes, graceful=True)}
     with connected(control) as cluster:
         plan: WhatIf = cluster.plan(**changes)
         nodes = {node.id: node.hostname for node in cluster.nodes.list()}
@@ -220,6 +228,7 @@ def plan_to_dict(plan: WhatIf, nodes: Mapping[str, str]) -> dict[str, Any]:
             for service, count, reason in plan.placement.pending_counts()
         ],
         "warning": plan.warning,
+        "unfinished_drains": dict(plan.unfinished_drains),
     }
 
 

@@ -19,7 +19,6 @@ from pyswarm._util.exports import exported_by
 from pyswarm.env import Rng
 from pyswarm.errors import InvalidArgument, NotFound
 from pyswarm.model import (
-    Availability,
     Node,
     NodeState,
     Replicated,
@@ -29,6 +28,7 @@ from pyswarm.model import (
     TaskState,
     replace,
 )
+from pyswarm.model.draining import GRACEFUL, drained
 from pyswarm.model.label_settings import pause_after
 from pyswarm.model.labels import FrozenDict
 from pyswarm.model.objects import StoreObject
@@ -74,6 +74,15 @@ class _Nodes:
 class Drain(_Nodes):
     """The hypothesis that these nodes are drained: ``Drain("node-2", "node-3")``, or all nodes that
     satisfy constraints: ``Drain(where="node.labels.rack==3")``."""
+
+    graceful: bool = attrs.field(default=False, metadata=since(6))
+    """Whether the drain is graceful, as in ``node.maintenance()``."""
+
+    def __init__(
+        self, *nodes: str, where: str | Sequence[str] = (), graceful: bool = False
+    ) -> None:
+        check_type("graceful", graceful, bool, "True or False")
+        self.__attrs_init__(nodes, (where,) if isinstance(where, str) else tuple(where), graceful)
 
 
 @exported_by("pyswarm")
@@ -142,6 +151,7 @@ def hypotheses(
     lose: str | Sequence[str] = (),
     scale: Mapping[str, int] | None = None,
     remove: str | Sequence[str] = (),
+    graceful: bool = False,
 ) -> tuple[Hypothesis, ...]:
     """Return all changes as one tuple, with the changes from keyword arguments last. ``drain`` and
     ``lose`` take names of nodes or constraints."""
@@ -149,10 +159,11 @@ def hypotheses(
     given: Any = change if is_iterable else [change]  # a string is refused later
     all_changes: list[Any] = list(given)
     check_type("scale", scale or {}, Mapping, "a dict from service names to replica counts")
-    for kind, values in ((Drain, as_strings("drain", drain)), (Lose, as_strings("lose", lose))):
-        all_changes += [
-            kind(where=value) if _is_constraint(value) else kind(value) for value in values
-        ]
+    for value in as_strings("drain", drain):
+        names, where = ((), value) if _is_constraint(value) else ((value,), ())
+        all_changes.append(Drain(*names, where=where, graceful=graceful))
+    for value in as_strings("lose", lose):
+        all_changes.append(Lose(where=value) if _is_constraint(value) else Lose(value))
     all_changes += [Scale(service, replicas) for service, replicas in (scale or {}).items()]
     all_changes += [Remove(service) for service in as_strings("remove", remove)]
     return tuple(all_changes)
@@ -348,7 +359,7 @@ def _apply_hypothesis(
     match change:
         case Drain():
             for node in _selected_nodes(tx, change):
-                spec = replace(node.spec, availability=Availability.DRAIN)
+                spec = drained(node.spec, GRACEFUL if change.graceful else None)
                 control.run(tx, UpdateNode(node.id, node.version, spec), context)
         case Lose():
             for node in _selected_nodes(tx, change):

@@ -6,9 +6,10 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from pyswarm import Blocked, CallableExecutor, Converged
+from pyswarm import Blocked, CallableExecutor, Converged, Drain, NodeHandle
 from pyswarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, Unavailable
 from pyswarm.model import Availability, TaskState
+from pyswarm.model.formats import needs_newer_release
 from pyswarm.testing import LocalSwarm
 
 CHECK = {"test": ["CMD", "ready"], "interval": "1s", "start_period": "30s"}
@@ -399,3 +400,97 @@ async def test_an_update_can_begin_while_a_drained_gang_waits_for_room(caplog):
         await converged(gang)
         assert world.zones() == {"b": 2, "c": 2}
         assert world.fewest >= 2
+
+
+async def test_a_maintenance_begins_and_ends_with_one_write_each():
+    async with running("a1") as world:
+        node, specs = world.nodes["a1"], []
+        change = node._change
+
+        async def record(make):
+            await change(make)
+            specs.append(node.spec)
+
+        before, node._change = node.spec, record
+        async with node.maintenance():
+            assert [spec.availability for spec in specs] == [Availability.DRAIN]
+        assert specs[1:] == [before]
+
+
+async def test_a_maintenance_works_through_a_daemon_of_an_earlier_release(monkeypatch):
+    async def refuse(self, id, is_open):
+        raise needs_newer_release("node._set_maintenance", 6, "server")
+
+    monkeypatch.setattr(NodeHandle, "_set_maintenance", refuse)
+    async with running("a1", "b1") as world:
+        await world.create(replicas=2)
+        before = world.nodes["a1"].spec
+        async with world.nodes["a1"].maintenance() as node:
+            assert "a1" not in world.alive.values()
+        assert node.spec == before
+
+
+async def test_a_gang_keeps_a_starting_member_until_there_is_room_for_it():
+    async with running("a1", "b1", "c1") as world:
+        gang = await world.create(replicas=2, gang=True, max_unavailable=1, reserve_cpu=4)
+        await world.nodes["a1"].drain(wait=True)
+        with pytest.raises(FailedPrecondition, match="replacement cannot be placed"):
+            await world.nodes["c1"].drain(wait=True)
+        await world.nodes["a1"].activate()
+        await world.nodes["c1"].drain(wait=True)
+        await converged(gang)
+        assert (world.fewest, world.zones()) == (1, {"a": 1, "b": 1})
+
+
+async def test_a_drained_task_preempts_only_when_the_budget_of_its_victim_allows_it():
+    async with running("a1", "b1") as world:
+        db = await world.create("db", reserve_cpu=4, priority=10)
+        web = await world.create(reserve_cpu=1, max_unavailable=0, update_order="start-first")
+        await world.nodes["a1"].drain(wait=True)
+        assert "exceed the budget max_unavailable of web" in (await db.wait_converged()).reason
+        assert len(await web.running()) == 1
+        await web.update(max_unavailable=1)
+        await converged(db)
+
+
+async def test_a_budget_of_zero_with_start_first_updates_can_be_rolled_back():
+    async with running("a1") as world:
+        web = await world.create(replicas=2, max_unavailable=0, update_order="start-first")
+        assert not web.warnings
+        await web.update(env_add="MODE=fast")
+        await converged(web)
+        await web.rollback()
+        await converged(web)
+        assert world.fewest == 2
+
+
+@pytest.mark.parametrize(
+    "options, warning",
+    [
+        ({"max_unavailable": 0, "rollback_order": "stop-first"}, "rollbacks will use"),
+        ({"sticky": True}, "drain will wait for ever"),
+        ({"max_replicas_per_node": 1, "replicas": 2}, "no node for a further task"),
+    ],
+)
+async def test_start_first_settings_that_cannot_work_produce_a_warning(options, warning):
+    async with running("a1") as world:
+        services = world.cluster.services
+        web = await services.create("web", image="app", update_order="start-first", **options)
+        assert warning in " ".join(web.warnings)
+
+
+@pytest.mark.parametrize("taints", [False, True])
+async def test_a_rebalance_leaves_a_paused_or_tainted_node_alone(taints):
+    async with running("a1", "b1") as world:
+        await world.create(replicas=4)
+        await (world.nodes["a1"].taint("gpu") if taints else world.nodes["a1"].pause())
+        assert not (await world.cluster.rebalance()).made
+
+
+async def test_a_plan_shows_where_a_graceful_drain_would_wait():
+    async with running("a1") as world:
+        await world.create(replicas=2)
+        assert not (await world.cluster.plan(Drain("a1"))).unfinished_drains
+        plan = await world.cluster.plan(Drain("a1", graceful=True))
+        assert len(plan.stopped) == 1
+        assert "waits for the update parallelism" in plan.unfinished_drains["web"]

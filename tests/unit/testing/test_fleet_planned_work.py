@@ -1,13 +1,18 @@
 """Fleets with budgets and limits per zone, and the proof for the loss of a few nodes."""
 
+import json
 import random
 from contextlib import suppress
 from itertools import combinations
 
 import pytest
+from click.testing import CliRunner
 
 from pyswarm import service_spec
+from pyswarm.cli.commands import pyswarm
+from pyswarm.errors import InvalidArgument
 from pyswarm.node.preview import missing_tasks
+from pyswarm.scheduler import parse_plan
 from pyswarm.testing import placement as p
 from pyswarm.testing.placement import survival, timing
 from pyswarm.testing.placement.few_losses import FewLosses
@@ -145,3 +150,42 @@ def test_the_update_settings_of_a_service_decide_whether_a_node_drains():
     p.fleet(zones(1, "ab"), [p.service("web", update_parallelism=2, **four)]).assert_drains()
     with pytest.raises(AssertionError, match="update parallelism"):
         p.fleet(zones(1, "ab"), [p.service("web", **four)]).assert_drains()
+
+
+def test_a_maintenance_that_loses_replicas_for_good_fails_the_assertion():
+    web = service_spec("web", image="web", replicas=2, restart_condition="none")
+    with pytest.raises(AssertionError, match="after the maintenance of a-1, web lacks 1"):
+        p.fleet(zones(2, "a"), [web]).assert_drains()
+
+
+def test_a_maintenance_that_preempts_too_many_replicas_fails_the_assertion():
+    db = p.service("db", reserve_cpu=4, priority=10)
+    fleet = p.fleet(zones(2, "a"), [db, p.service("web", replicas=3, reserve_cpu=1)])
+    with pytest.raises(AssertionError, match="web: 3 replicas would be unavailable"):
+        fleet.assert_drains()
+
+
+def test_later_zones_are_checked_from_where_a_drain_node_by_node_leaves_the_tasks():
+    sizes = {"a-1": 4, "b-1": 6, "a-2": 3, "b-2": 3}
+    nodes = [p.node(name, cpus=cpus, labels={"zone": name[0]}) for name, cpus in sizes.items()]
+    keys = {"update_order": "start-first", "max_unavailable": 1, "preferences": SPREAD}
+    services = [database(2, reserve_cpu=1), p.service("web", replicas=2, reserve_cpu=3, **keys)]
+    with pytest.raises(AssertionError, match="cannot be emptied: web"):
+        p.fleet(nodes, services).assert_drains(any_of="zone")
+
+
+def test_fleets_and_plan_files_show_a_graceful_drain(tmp_path):
+    document = {
+        "nodes": [{"name": "a", "availability": "drain", "graceful": True}],
+        "services": [{"name": "web", "replicas": 2}],
+        "existing": [{"service": "web", "node": "a", "count": 2}],
+    }
+    fleet = p.fleet([p.node("a")], [p.service("web", replicas=2)]).settled()
+    waits = fleet.drain("a", graceful=True).unfinished_drains
+    assert "waits for the update parallelism" in waits["web"]
+    assert not fleet.drain("a", graceful=True).restore("a").drain("a").unfinished_drains
+    (path := tmp_path / "plan.json").write_text(json.dumps(document))
+    output = CliRunner().invoke(pyswarm, ["plan", "--json", str(path)]).stdout
+    assert json.loads(output)["unfinished_drains"] == waits
+    with pytest.raises(InvalidArgument, match="cannot plan a graceful drain"):
+        parse_plan(document).run()

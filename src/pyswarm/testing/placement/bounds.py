@@ -28,10 +28,21 @@ from collections.abc import Collection, Iterable, Mapping
 from functools import cached_property
 from ipaddress import ip_network
 from itertools import chain
+from math import inf
 
 import attrs
 
-from pyswarm.model import Network, Node, Replicated, Service, Task, TaskState, UpdateOrder, replace
+from pyswarm.model import (
+    Network,
+    Node,
+    Replicated,
+    Service,
+    ServiceSpec,
+    Task,
+    TaskState,
+    UpdateOrder,
+    replace,
+)
 from pyswarm.model.budgets import max_unavailable
 from pyswarm.model.draining import is_draining, paces, starts_first
 from pyswarm.model.policies import Policy, policy_of
@@ -42,8 +53,10 @@ from pyswarm.orchestrator.place import load_scheduler
 from pyswarm.orchestrator.rollout import settings
 from pyswarm.orchestrator.task import is_pinned, is_unplaced, should_restart
 from pyswarm.scheduler import NodeInfo, Scheduler
+from pyswarm.scheduler.group import is_planned
 from pyswarm.scheduler.neighbours import on_neighbours
 from pyswarm.scheduler.node import is_invalid_node
+from pyswarm.scheduler.shape import Shape
 from pyswarm.store import Store
 from pyswarm.testing.placement.headroom import Demand, Headroom, Size, size_of
 
@@ -84,6 +97,8 @@ class ServiceBounds:
     """An upper bound for the floating tasks that were lost with a node and still hold addresses."""
     is_updated: bool = False
     """Whether the last change started a rolling update of the service."""
+    is_moved: bool = False
+    """Whether a task may result from planned work, and so preempts others only within budgets."""
     is_disrupted: bool = False
     """Whether the last change may have preempted tasks, or stopped them with their gang."""
 
@@ -147,8 +162,8 @@ class Bounds:
     def _reset_caches(self) -> None:
         """Forget what was derived from the fixed tasks."""
         self.headroom: Headroom = Headroom(self.scheduler)
+        self._nodes: dict[tuple[Shape, str], frozenset[str]] = {}  # of the demands
         self._templates: dict[str, Demand | None] = {}
-        self._blockers: dict[Demand, tuple[dict[str, int], int]] = {}
         vars(self).pop("floating", None)
 
     # Deriving the bounds after one change
@@ -166,6 +181,7 @@ class Bounds:
             new.fixed, new.slot_nodes = list(filter(is_placed, tasks)), stored.slot_nodes
             new.least = new.most = len(new.fixed)
             new.has_gaps = len(tasks) < wanted
+            new.is_moved = any(is_unplaced(task) and is_planned(task) for task in tasks)
             _require(len(tasks) <= wanted and all(t.node_id in self.valid for t in new.fixed))
             return new
         if (old := self.before.services.get(stored.id)) is None:
@@ -179,8 +195,10 @@ class Bounds:
         new.floating_nodes, new.slot_nodes = old.floating_nodes & self.valid, old.slot_nodes
         displaced = self.before.count(stored.id, self.lost)[1] if self.lost else 0
         new.least = max(min(old.least - displaced, wanted), 0)
-        new.has_gaps = old.has_gaps or (displaced > 0 and not _is_restarted(old))
+        new.has_gaps = old.has_gaps or (displaced > 0 and not is_restarted(old))
         new.lost_addresses = old.lost_addresses
+        is_drained = displaced > 0 and bool(self._drained)
+        new.is_moved = old.is_moved or old.is_disrupted or new.is_updated or is_drained
         is_shrunk = wanted < old.wanted and not is_pinned(stored)
         if new.is_updated or is_shrunk:
             reserved = old_spec.task.resources.reservations
@@ -253,7 +271,7 @@ class Bounds:
             _require(not service.is_updated)
             _require(not self._unowned or service.policy.priority <= 0)
             for other in self.services.values():
-                is_victim = self._may_preempt(service, other) or (
+                is_victim = self.may_preempt(service, other) or (
                     other is service and service.policy.is_gang
                 )
                 if not is_victim:
@@ -346,14 +364,16 @@ class Bounds:
         service = self.services[demand.group.service_id]
         if service.is_complete or service.is_updated:  # an update is covered only if it completes
             return count
+        keeps_budgets = service.is_moved or service.is_disrupted
         rivals = {
             other: number
             for other, number in self.floating.items()
-            if not self._may_preempt(service, self.services[other.group.service_id])
+            if not self.may_preempt(service, self.services[other.group.service_id])
+            or (keeps_budgets and other.group.policy.budget)
         }
         return self._least(demand, rivals, count)
 
-    def _may_preempt(self, service: ServiceBounds, other: ServiceBounds) -> bool:
+    def may_preempt(self, service: ServiceBounds, other: ServiceBounds) -> bool:
         """Return whether the tasks of ``service`` may preempt the tasks of ``other``."""
         is_lower = other.policy.priority < service.policy.priority
         return is_lower and self._may_evict and not is_pinned(other.stored)
@@ -419,11 +439,11 @@ class Bounds:
             assert self.before is not None
             old = self.before.services.get(id)
             if self.is_paced(service) and old and not old.possible_nodes.isdisjoint(self.lost):
-                limit = _paced_limit(service) if not service.policy.is_gang else 0
+                limit = paced_limit(service.stored.spec) if not service.policy.is_gang else 0
                 starts_all_first = len(self.start_first_drains(service)) == len(self._drained)
                 if service.wanted - service.least > limit:
                     return False
-                if not _paced_limit(service) and not starts_all_first:
+                if not paced_limit(service.stored.spec) and not starts_all_first:
                     return False
         return True
 
@@ -451,7 +471,11 @@ class Bounds:
         scheduler = self.scheduler
         group = scheduler.group_of(task)
         infos = [scheduler.by_id[task.node_id]] if task.node_id else scheduler.by_id.values()
-        nodes = frozenset(
+        # The answers of custom filters may differ between services of the same shape.
+        known = None if scheduler.filters else self._nodes.get((group.shape, task.node_id))
+        if known is not None:
+            return Demand(group, known, size_of(group))
+        nodes = self._nodes[group.shape, task.node_id] = frozenset(
             info.id
             for info in infos
             if group.shape.admits(info)
@@ -495,7 +519,7 @@ class Bounds:
         for id, service in self.services.items() if lost else ():
             if service.floating and id in before.services:
                 service.lost_addresses += before._most_on_lost_nodes(id, service.floating, lost)
-        _require(self._has_addresses(counts, ()))
+        _require(self.has_addresses(counts, ()))
 
     def _most_on_lost_nodes(self, service_id: str, count: int, lost: Collection[str]) -> int:
         """Return how many of a service's ``count`` floating tasks may be on the lost nodes, or be
@@ -505,7 +529,7 @@ class Bounds:
             return 0
         return sum(min(count, self.headroom.most(template, [id], {})) for id in lost)
 
-    def _has_addresses(self, counts: Mapping[Demand, int], lost: Collection[str]) -> bool:
+    def has_addresses(self, counts: Mapping[Demand, int], lost: Collection[str]) -> bool:
         """Return whether every network certainly has enough addresses for these tasks."""
         needed: Counter[str] = Counter()
         for demand, count in counts.items() if self.store.count("network") else ():
@@ -535,6 +559,27 @@ class Bounds:
         }
 
     # Queries for assertions
+
+    def with_tasks_anywhere(self) -> Bounds | None:
+        """Return bounds in which each task that can move floats on all nodes that admit it, or None
+        if the proofs do not apply. Tasks of pinned and sticky services must be fixed."""
+        try:
+            loose = Bounds(self.store, self.scheduler, None)
+            loose._may_evict = self._may_evict
+            for id, service in loose.services.items():
+                if is_pinned(service.stored) or service.policy.is_sticky:
+                    _require(not self.services[id].floating)
+                    continue
+                for task in service.fixed:
+                    _require(task.spec.resources == service.stored.spec.task.resources)
+                    loose.scheduler.remove_task(task.id)
+                _make_floating(service, service.fixed)
+            loose._reset_caches()
+            for demand in loose.floating:
+                loose.services[demand.group.service_id].floating_nodes |= demand.nodes
+        except _NotCovered:
+            return None
+        return loose
 
     def count(self, service_id: str, nodes: Collection[str]) -> tuple[int, int]:
         """Return the fewest and the most tasks that a service can have on these nodes."""
@@ -572,36 +617,29 @@ class Bounds:
         """
         if self._demands_by_node is None:
             return False
-        displaced = self._displaced(lost)
+        displaced, lost = self._displaced(lost), frozenset(lost)
         total = displaced.total()
         for demand, count in displaced.items():
-            if demand not in self._blockers:
-                self._blockers[demand] = self.headroom.blockers(demand, self._sizes)
-            by_node, blockers = self._blockers[demand]
-            for node_id in lost:
-                blockers -= by_node.get(node_id, 0)
-            # A task can stay pending only if there are enough competing tasks to block every node.
-            is_limited = bool(demand.group.policy.max_replicas_per)
-            may_be_blocked = (blockers < total or is_limited) and not demand.group.task.node_id
             if (
-                may_be_blocked
+                not demand.group.task.node_id
+                and self.headroom.unblocked(demand, self._sizes, total, lost) < count
                 and self.headroom.least(demand, displaced, count, without=lost) < count
             ):
                 return False
-        return self._irreplaceable_nodes.isdisjoint(lost) and self._has_addresses(displaced, lost)
+        return self._irreplaceable_nodes.isdisjoint(lost) and self.has_addresses(displaced, lost)
 
     def drains(self, nodes: Collection[str]) -> bool:
         """Return True if a graceful drain certainly empties these nodes. Like :meth:`survives`, it
         is quick, and False only means that no proof was found."""
         services = (s for s in self.services.values() if not s.possible_nodes.isdisjoint(nodes))
-        return all(map(_paced_limit, services)) and self.survives(nodes)
+        return all(paced_limit(s.stored.spec) for s in services) and self.survives(nodes)
 
     def replaces_all(self, lost: Collection[str]) -> bool:
         """Return whether all services are complete, and each task on these nodes certainly gets a
         successor that needs nothing but room on any node."""
         if self._demands_by_node is None or not self._irreplaceable_nodes.isdisjoint(lost):
             return False
-        return not self.store.count("network") or self._has_addresses(self._displaced(lost), lost)
+        return not self.store.count("network") or self.has_addresses(self._displaced(lost), lost)
 
     def _displaced(self, lost: Collection[str]) -> Counter[Demand]:
         by_node = self._demands_by_node or {}
@@ -622,7 +660,7 @@ class Bounds:
         nodes: set[str] = set()
         for service in self.services.values():
             is_simple = (
-                self.template(service) and _is_restarted(service) and not service.policy.is_sticky
+                self.template(service) and is_restarted(service) and not service.policy.is_sticky
             )
             if not is_simple and not is_pinned(service.stored):
                 nodes |= service.possible_nodes
@@ -675,15 +713,16 @@ def _without_gang(policy: Policy) -> Policy:
     return attrs.evolve(policy, is_gang=False, gang_size=0, budget=None)
 
 
-def _paced_limit(service: ServiceBounds) -> int:
+def paced_limit(spec: ServiceSpec) -> float:
     """Return how many tasks of a service may be unavailable in a paced drain."""
-    spec = service.stored.spec
-    if (limit := max_unavailable(spec, service.wanted)) is not None:
+    if not isinstance(spec.mode, Replicated):
+        return inf
+    if (limit := max_unavailable(spec, spec.mode.replicas)) is not None:
         return limit
-    return (spec.update.parallelism if spec.update else 1) or service.wanted
+    return (spec.update.parallelism if spec.update else 1) or inf
 
 
-def _is_restarted(service: ServiceBounds) -> bool:
+def is_restarted(service: ServiceBounds) -> bool:
     """Return whether the restart policy replaces a lost task. It is True for a pinned service."""
     tasks = (replace(task, spec=service.stored.spec.task) for task in service.tasks[:1])
     return is_pinned(service.stored) or all(

@@ -25,6 +25,7 @@ class NodeKeys(TypedDict, total=False):
     cpus: float | str
     memory: int | str
     availability: str
+    graceful: bool
     state: str
     role: str
     os: str

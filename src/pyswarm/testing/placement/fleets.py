@@ -33,8 +33,7 @@ from pyswarm.model import (
     Task,
     replace,
 )
-from pyswarm.model.budgets import max_unavailable
-from pyswarm.model.draining import DRAIN_ORDER, DRAIN_PACE, GRACEFUL
+from pyswarm.model.draining import DRAIN_PACE, GRACEFUL, drained, is_graceful, with_labels
 from pyswarm.model.policies import GANG, NO_POLICY, policy_of
 from pyswarm.node.admission import Admission, AdmissionFunction, admission_functions
 from pyswarm.node.context import Context
@@ -55,11 +54,18 @@ from pyswarm.scheduler.policy import MakeScheduler, scheduler_maker
 from pyswarm.scheduler.strategy import strategy_of
 from pyswarm.store import Store, Transaction
 from pyswarm.testing.placement import requests
-from pyswarm.testing.placement.bounds import Bounds, bounds_of
+from pyswarm.testing.placement.bounds import Bounds, bounds_of, paced_limit
 from pyswarm.testing.placement.builders import LabelValues, select
+from pyswarm.testing.placement.drains import RollingSearch, drains_from_any_placement
 from pyswarm.testing.placement.history import PlanOfSteps, Step, Wanted
 from pyswarm.testing.placement.survival import Losses, failure_domains
-from pyswarm.testing.placement.timing import NodeChanges, Outcome, TooManyOrders, in_order
+from pyswarm.testing.placement.timing import (
+    NodeChanges,
+    Outcome,
+    TooManyOrders,
+    in_order,
+    report_unproved_assertion,
+)
 from pyswarm.testing.unproved import warn_unproved
 
 BATCH_TASKS_MAX = 500  # small enough that one turn can both create and place the tasks
@@ -279,8 +285,11 @@ class Fleet:
         that the managers keep their quorum, which :meth:`assert_survives` checks."""
         return self._change(names, labels, lambda node: replace(node, state=NodeState.DOWN))
 
-    def drain(self, *names: str, **labels: LabelValues) -> Fleet:
-        """Drain nodes; their tasks stop and go elsewhere, as far as their budgets allow."""
+    def drain(self, *names: str, graceful: bool = False, **labels: LabelValues) -> Fleet:
+        """Drain nodes; their tasks stop and go elsewhere, as far as their budgets allow. With
+        ``graceful``, the drain is that of ``node.maintenance()``."""
+        if graceful:
+            return self._change(names, labels, _drained_gracefully)
         return self._change(names, labels, partial(_with_availability, Availability.DRAIN))
 
     def pause(self, *names: str, **labels: LabelValues) -> Fleet:
@@ -466,34 +475,31 @@ class Fleet:
         """Assert that ``node.maintenance()`` can empty any node, or all nodes with any one value of
         the label ``any_of``, such as ``"zone"``.
 
-        Some replicas may stay pending until the nodes return. Their number must not exceed the
-        service's budget or, if it has none, its update parallelism. Each case begins with the fleet
-        as it is, and must pass in every order of events. The cases must also pass one after
-        another, as in a rolling reboot; that is checked only in the order of :attr:`plan`.
+        Some replicas of any service may be missing until the nodes return. Their number must not
+        exceed the service's budget or, if it has none, its update parallelism, and they must all
+        run again afterwards. The nodes of a zone may be drained together or one by one.
+
+        Each case must pass from the fleet as it is. The cases must also pass one after another in
+        the order of the nodes, as in a rolling reboot that lets the services converge in between.
         """
         __tracebackhide__ = True
-        start = rolling = self.settled()
+        start = self.settled()
         nodes = {node.id: node for node in self.nodes}
-        missing = start.missing
-        domains = failure_domains(start._preview.store, any_of)
-        bounds = None if self._ignores_timing else start._step.bounds()
-        names = {key: nodes[key].hostname if any_of == "node" else key for key in domains}
-        for key, ids in domains.items():
-            if bounds is not None and bounds.drains(ids):
-                continue
-            after = start._change(ids, {}, _drained_gracefully)
-            after._assert_emptied(ids, names[key], missing)
-            if not self._ignores_timing:
-                after._step.check_other_orders(
-                    lambda _: True,  # there are bounds only if the nodes are emptied
-                    lambda outcome: after._at(outcome)._assert_emptied(ids, names[key], missing),  # noqa: B023
-                )
-        for position, (key, ids) in enumerate(domains.items()):
-            rolling = rolling._change(ids, {}, _drained_gracefully)
-            rolling._assert_emptied(
-                ids, names[key] + ", after those before it," * bool(position), missing
-            )
-            rolling = rolling._change(ids, {}, lambda node: nodes[node.id]).settled()
+        domains = {
+            nodes[key].hostname if any_of == "node" else key: ids
+            for key, ids in failure_domains(start._preview.store, any_of).items()
+        }
+        bounds = start._step.bounds()
+        if bounds is not None and drains_from_any_placement(bounds, domains.values()):
+            return
+        maintenance = _Maintenance(nodes, start.missing)
+        is_proved = True
+        for name, ids in domains.items():
+            if bounds is None or not bounds.drains(ids):
+                is_proved &= maintenance.check_alone(start, name, ids)
+        is_proved &= maintenance.check_rolling(start, domains)
+        if not is_proved:
+            report_unproved_assertion()
 
     def _assert_emptied(
         self, node_ids: Sequence[str], name: str, missing_before: Mapping[str, int]
@@ -501,17 +507,22 @@ class Fleet:
         __tracebackhide__ = True
         store = self._preview.store
         reasons = unfinished_drains(store, filter(None, map(store.node, node_ids)))
-        for service, missing in self.missing.items():  # a drain cannot pace the stop of a gang
+        for service, missing in self.missing.items():
             spec = store.need("service", service).spec
-            if (size := policy_of(spec).gang_size) and missing > missing_before.get(service, 0):
-                limit = max_unavailable(spec, size)
-                if missing > (limit or (spec.update.parallelism if spec.update else 1) or size):
-                    reasons.setdefault(service, "its whole gang would stop")
+            if missing > max(limit := paced_limit(spec), missing_before.get(service, 0)):
+                reason = f"{missing} replicas would be unavailable, and at most {limit} may be"
+                is_gang = policy_of(spec).is_gang
+                reasons.setdefault(service, "its whole gang would stop" if is_gang else reason)
         if reasons:
             problems = "; ".join(f"{service}: {reason}" for service, reason in reasons.items())
             details = (f"{s}: {why}" for s in reasons if (why := self.plan.explain(s)))
             head = f"{name} cannot be emptied: {problems}"
             raise AssertionError("\n\n".join([head, *details, str(self.plan)]))
+
+    def _assert_recovered(self, name: str, missing_before: Mapping[str, int]) -> None:
+        __tracebackhide__ = True
+        if short := [s for s, count in self.missing.items() if count > missing_before.get(s, 0)]:
+            raise self._incomplete_error(f"after the maintenance of {name.rstrip(',')}", short)
 
     def weakest_point(self, name: str) -> tuple[str, ...]:
         """Return the names of a smallest set of nodes whose loss can leave a service short of
@@ -600,6 +611,77 @@ class Fleet:
 fleet = Fleet
 
 
+@attrs.frozen
+class _Maintenance:
+    """Checks the cases of :meth:`Fleet.assert_drains`. Each check raises ``AssertionError``, or
+    returns whether it has covered every order of events."""
+
+    nodes: Mapping[str, Node]
+    """The nodes as they are outside a maintenance."""
+    missing: Mapping[str, int]
+    """The tasks that the services lack anyway."""
+
+    def check_alone(self, start: Fleet, name: str, ids: Sequence[str]) -> bool:
+        """Check the maintenance of one domain."""
+        __tracebackhide__ = True
+        if len(ids) > 1:
+            self._maintain(start, name, [[id] for id in ids])
+        after = self._maintain(start, name, [ids])
+        if start._ignores_timing or after._step.is_certain or self._is_proved(after):
+            return True
+        return self._search(start, {name: ids})
+
+    def check_rolling(self, start: Fleet, domains: Mapping[str, Sequence[str]]) -> bool:
+        """Check the maintenance of one domain after another."""
+        __tracebackhide__ = True
+        named = {
+            name + ", after those before it," * bool(position): ids
+            for position, (name, ids) in enumerate(domains.items())
+        }
+        together = one_by_one = start
+        for name, ids in named.items():
+            together = self._maintain(together.settled(), name, [ids])
+        for name, ids in named.items() if any(len(ids) > 1 for ids in named.values()) else ():
+            one_by_one = self._maintain(one_by_one.settled(), name, [[id] for id in ids])
+        return start._ignores_timing or together._step.is_certain or self._search(start, named)
+
+    def _maintain(self, fleet: Fleet, name: str, batches: Sequence[Sequence[str]]) -> Fleet:
+        """Drain one batch of nodes after another, and return the fleet after their return."""
+        __tracebackhide__ = True
+        for batch in batches:
+            fleet = fleet.drain(*batch, graceful=True)
+            fleet._assert_emptied(batch, name, self.missing)
+        fleet = fleet._change(list(chain(*batches)), {}, lambda node: self.nodes[node.id])
+        fleet._assert_recovered(name, self.missing)
+        return fleet
+
+    def _is_proved(self, returned: Fleet) -> bool:
+        """Return whether the bounds cover the last two steps: a drain and the nodes' return."""
+        if (after := returned._step.bounds()) is None or (during := after.before) is None:
+            return False
+        return all(
+            service.wanted - service.least <= self.missing.get(id, 0)
+            for id, service in after.services.items()
+        ) and all(
+            service.wanted - service.least <= paced_limit(service.stored.spec)
+            for service in during.services.values()
+        )
+
+    def _search(self, start: Fleet, domains: Mapping[str, Sequence[str]]) -> bool:
+        __tracebackhide__ = True
+        search = RollingSearch(start._step, 2 * len(domains))
+        for name, ids in domains.items():
+            active = tuple(self.nodes[id] for id in ids)
+            drain = NodeChanges(requests.set_nodes, tuple(map(_drained_gracefully, active)))
+            for outcome in search.step([drain]):
+                with in_order(outcome.order):
+                    start._at(outcome)._assert_emptied(ids, name, self.missing)
+            for outcome in search.step([NodeChanges(requests.set_nodes, active)]):
+                with in_order(outcome.order):
+                    start._at(outcome)._assert_recovered(name, self.missing)
+        return search.is_complete
+
+
 def _spec_of(service: Service | ServiceSpec) -> ServiceSpec:
     return service.spec if isinstance(service, Service) else service
 
@@ -625,10 +707,9 @@ def _is_scaled(old: ServiceSpec, new: ServiceSpec) -> bool:
 
 def _drained_gracefully(node: Node) -> Node:
     """Return a node as ``node.drain(graceful=True)`` leaves it."""
-    labels = {key: text for key, text in node.spec.labels.items() if key != DRAIN_ORDER}
-    spec = attrs.evolve(node.spec, labels=labels | {DRAIN_PACE: GRACEFUL})
-    return _with_availability(Availability.DRAIN, replace(node, spec=spec))
+    return replace(node, spec=drained(node.spec, GRACEFUL))
 
 
 def _with_availability(availability: Availability, node: Node) -> Node:
-    return replace(node, spec=replace(node.spec, availability=availability))
+    spec = with_labels(node.spec, {DRAIN_PACE: None}) if is_graceful(node) else node.spec
+    return replace(node, spec=replace(spec, availability=availability))

@@ -19,7 +19,8 @@ a limit per label, the argument is made for the nodes with each value of that la
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections import Counter
+from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping
 from copy import copy
 from fractions import Fraction
 from functools import cache, lru_cache
@@ -104,9 +105,27 @@ class Headroom:
 
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler = scheduler
-        self._spare = cache(self._spare_amounts)
-        self._costs = cache(self._blocking_costs)
+        self.visits: int = 0
+        """How many times a node was examined, not counting what is computed once per demand."""
+        self._alike: dict[Hashable, Demand] = {}
+        self._first_alike = cache(self._find_alike)
+        self._spares = cache(self._spare_amounts)
+        self._all_costs = cache(self._blocking_costs)
+        self._blockers = cache(self._fewest_blockers)
+        self._nodes_by_value = cache(self._group_nodes)
         self._prices = cache(_prices)
+
+    def _find_alike(self, demand: Demand) -> Demand:
+        """Return the first demand that has the same room on every node, to share its results."""
+        if self._scheduler.filters or demand.group.max_replicas:
+            return demand
+        return self._alike.setdefault((demand.group.shape, demand.nodes, demand.size), demand)
+
+    def _spare(self, demand: Demand) -> tuple[tuple[Resource, ...], dict[str, list[int]]]:
+        return self._spares(self._first_alike(demand))
+
+    def _costs(self, demand: Demand, prices: tuple[Price, ...]) -> tuple[dict[str, int], int]:
+        return self._all_costs(self._first_alike(demand), prices)
 
     def least(
         self,
@@ -136,14 +155,30 @@ class Headroom:
         """Return the nodes with each value of the first label in ``max_replicas_per``, and how many
         tasks the limit allows there besides the fixed tasks."""
         label, limit = demand.group.policy.max_replicas_per[0]
-        counts = self._scheduler.counts_of(demand.group.service_id)
-        values: dict[str, tuple[list[str], int]] = {}
+        fixed = self._fixed_by_value(demand, without)
+        self.visits += len(self._scheduler.by_id)
+        return [
+            (
+                [id for id in ids if id not in without and (within is None or id in within)],
+                max(limit - fixed[value], 0),
+            )
+            for value, ids in self._nodes_by_value(label).items()
+        ]
+
+    def _fixed_by_value(self, demand: Demand, without: Collection[str]) -> Counter[str]:
+        """Count the fixed tasks for each value of the first label in ``max_replicas_per``."""
+        fixed: Counter[str] = Counter()
+        for label, _ in demand.group.policy.max_replicas_per[:1]:
+            for index, count in self._scheduler.counts_of(demand.group.service_id).items():
+                if (info := self._scheduler.node_at(index)).id not in without:
+                    fixed[info.labels.get(label, "")] += count
+        return fixed
+
+    def _group_nodes(self, label: str) -> dict[str, list[str]]:
+        nodes: dict[str, list[str]] = {}
         for id, info in self._scheduler.by_id.items():
-            if id not in without:
-                nodes, left = values.get(value := info.labels.get(label, ""), ([], limit))
-                nodes += [id] if within is None or id in within else []
-                values[value] = nodes, max(left - counts.get(info.index, 0), 0)
-        return list(values.values())
+            nodes.setdefault(info.labels.get(label, ""), []).append(id)
+        return nodes
 
     def _least(
         self,
@@ -162,6 +197,7 @@ class Headroom:
         resources, spare = self._spare(demand)
         nodes = [id for id in (spare if within is None else within) if id in spare]
         nodes = [id for id in nodes if id not in without]
+        self.visits += len(nodes)
         limit = ("replicas", demand.group.service_id)
         for measure, own_measure in _measures(demand.size):
             costs, _ = self._costs(demand, self._prices(resources, demand.size, sizes, measure))
@@ -200,10 +236,31 @@ class Headroom:
         free = tuple((each, _free(info, each)) for each in resources if each in (CPUS, MEMORY))
         return Room(leaf, group.count_on(info), _capacity(info, group), amounts, free)
 
-    def blockers(self, demand: Demand, sizes: frozenset[Size]) -> tuple[dict[str, int], int]:
+    def unblocked(
+        self, demand: Demand, sizes: frozenset[Size], rivals: int, without: Collection[str]
+    ) -> int:
+        """Return how many tasks of ``demand`` find room because ``rivals`` tasks of these sizes are
+        too few to block the nodes. Unlike :meth:`least`, this visits only the nodes in ``without``.
+        """
+        limits = demand.group.policy.max_replicas_per
+        if len(limits) > 1:
+            return 0
+        label, limit = limits[0] if limits else ("", UNLIMITED)
+        by_node, by_value = self._blockers(self._first_alike(demand), sizes, label)
+        blockers, fixed = Counter(by_value), self._fixed_by_value(demand, without)
+        for id in without:
+            blockers[self._scheduler.by_id[id].labels.get(label, "")] -= by_node.get(id, 0)
+        return sum(max(limit - fixed[value], 0) for value, n in blockers.items() if n >= rivals)
+
+    def _fewest_blockers(
+        self, demand: Demand, sizes: frozenset[Size], label: str
+    ) -> tuple[dict[str, int], dict[str, int]]:
         """Return for each node the fewest tasks of these sizes that block it for ``demand``, and
-        the sum over all nodes."""
-        return self._costs(demand, self._prices(self._spare(demand)[0], demand.size, sizes, TASKS))
+        the sums for each value of a label."""
+        prices = self._prices(self._spare(demand)[0], demand.size, sizes, TASKS)
+        by_node, _ = self._costs(demand, prices)
+        nodes = self._nodes_by_value(label).items()
+        return by_node, {value: sum([by_node.get(id, 0) for id in ids]) for value, ids in nodes}
 
     def most(self, demand: Demand, nodes: Collection[str], others: Mapping[Demand, int]) -> int:
         """Return how many tasks of ``demand`` can be on ``nodes`` at most. ``others`` has the

@@ -187,7 +187,7 @@ class Step:
     @property
     def search_work(self) -> int:
         """The work that :meth:`other_outcomes` has done so far."""
-        return self._search.work if self._search is not None else 0
+        return self._search.work + self._search.scan_work if self._search is not None else 0
 
     def check_other_orders(
         self, is_proved: Callable[[Bounds], bool], check: Callable[[Outcome], None]

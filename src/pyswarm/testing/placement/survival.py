@@ -57,6 +57,7 @@ that the result does not depend on the machine."""
 PREVIEWS_WORK = 80_000
 FAILED_PROOF_WORK = 10
 PLACEMENTS_PER_WORK = 2
+VISITS_PER_WORK = 100  # of single nodes, in a proof
 BOUNDS_PER_PREVIEW = 4  # the cost of the bounds after a loss, compared with its preview
 QUICK_NODES_MAX = 3  # up to this many lost nodes, searching all orders of events is fast
 
@@ -159,7 +160,9 @@ class Losses:
     def _work_left(self) -> float:
         """Return how much more work an assertion may do."""
         placements = self._few.placements if self._few is not None else 0
+        visits = self._bounds.headroom.visits if self._bounds is not None else 0
         work = self._search_work + self._other_work + placements // PLACEMENTS_PER_WORK
+        work += visits // VISITS_PER_WORK
         return inf if self._ignores_timing else ASSERTION_WORK_MAX - work
 
     def _is_over_budget(self) -> bool:

@@ -48,6 +48,10 @@ count, so that the result does not depend on the machine."""
 
 SAMPLING_WORK_MAX = 40_000  # the limit of a search that only samples random orders
 TURN_WORK = 20  # the cost of one turn, and the fixed cost of a new preview
+SCAN_WORK_MAX = 100_000
+"""Each turn also scans a part of the swarm, which matters only in a large one. After this much of
+that work, the search ends its run with all remaining events at once, and begins no other run."""
+OBJECTS_PER_SCAN_WORK = 8
 # With more possible events than this, a full search would exceed WORK_MAX, so orders are sampled.
 EVENTS_MAX = 8
 ADVERSARIAL_STEPS = 64  # with more events at once, an adversarial run takes several in each turn
@@ -162,6 +166,8 @@ class OrderSearch:
         self.found: list[Outcome] = []
         self.work: int = 0
         """The work done so far, in the unit of :data:`WORK_MAX`."""
+        self.scan_work: int = 0
+        """The further work that counts against :data:`SCAN_WORK_MAX`."""
         self.is_interrupted: bool = False
         """Whether an exception, such as ``KeyboardInterrupt``, has ended a run halfway. The rest of
         that run would never be tried, so the search cannot be continued."""
@@ -187,12 +193,16 @@ class OrderSearch:
             if yielded < len(self.found):
                 yield self.found[yielded]
                 yielded += 1
-            elif self.work < min(work_max, SAMPLING_WORK_MAX if self._is_sampling else WORK_MAX):
+            elif self._may_continue(work_max):
                 self.is_interrupted = True
                 self._try_next_branch()
                 self.is_interrupted = False
             else:
                 raise TooManyOrders
+
+    def _may_continue(self, work_max: float) -> bool:
+        limit = min(work_max, SAMPLING_WORK_MAX if self._is_sampling else WORK_MAX)
+        return self.work < limit and self.scan_work <= SCAN_WORK_MAX
 
     def _try_next_branch(self) -> None:
         choice: _Choice | None = ()
@@ -216,6 +226,8 @@ class OrderSearch:
         """Follow one order to its end. Return False if it meets a state that was seen before."""
         while True:
             self.work += TURN_WORK
+            if self._is_sampling:
+                self.scan_work += work_of(preview.store) // OBJECTS_PER_SCAN_WORK
             events = self._events(preview, position)
             if len(events) > 1:
                 choice = self._choose(preview, position, events)
@@ -248,6 +260,8 @@ class OrderSearch:
         self._is_sampling |= len(events) > EVENTS_MAX
         if self._is_sampling:
             self.work += len(events)
+            if self.scan_work > SCAN_WORK_MAX:
+                return events
             if self._is_adversarial:
                 return events[: ceil(len(events) / ADVERSARIAL_STEPS)]
             return events[: 1 + self._rng.below(ceil(len(events) / EVENTS_MAX))]
