@@ -100,7 +100,7 @@ def stops_without_a_flush(patch: Patch) -> None:
     patch.setattr(Writer, "flush", lambda self: (request for request in ()))
 
 
-@planted(backups(lose_the_store), finds="tokens: ")
+@planted(backups(lose_the_store, seconds=200), finds="tokens: ")
 def trusts_the_new_hosts_clock_for_tokens(patch: Patch) -> None:
     """A restored swarm continues with the tokens of the last upload."""
     patch.setattr(founding, "TOKEN_MARGIN_S", 0.0)

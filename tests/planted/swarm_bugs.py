@@ -104,7 +104,7 @@ def reserves_more_than_there_is(patch: Patch) -> None:
     patch.setattr(Shape, "fits", lambda *_: True)
 
 
-@planted(search("life", managers=1, workers=0), finds="no lost updates")
+@planted(search("life", managers=1, workers=0, seconds=60), finds="no lost updates")
 def swaps_without_comparing(patch: Patch) -> None:
     """An update replaces what somebody else has changed since it was read."""
     update = Transaction.update
@@ -173,7 +173,12 @@ def sets_the_clock_back(patch: Patch) -> None:
     patch.setattr(ClusterClock, "follow", lambda *_: None)
 
 
-@planted(search("members"), finds="only managers ask")
+@scenario("members", workers=1)
+def a_worker_forwards_a_request(swarm: Swarm) -> None:
+    swarm.workload._forge(swarm.store)
+
+
+@planted(a_worker_forwards_a_request, finds="only managers ask")
 def takes_workers_for_managers(patch: Patch) -> None:
     """The role in a peer's certificate is not checked, nor whether the store agrees with it."""
     serve = NodeMachine._serve_forwarded
@@ -185,7 +190,15 @@ def takes_workers_for_managers(patch: Patch) -> None:
     patch.setattr(Leadership, "is_manager", lambda *_: True)
 
 
-@planted(search("members", workers=5, seconds=30), finds="only managers ask")
+@scenario("members", managers=3)
+def a_demoted_manager_forwards_a_request(swarm: Swarm) -> None:
+    swarm.workload._forge(swarm.store)  # this notes the managers' certificates
+    swarm.update_node(3, desired_role=Role.WORKER)
+    swarm.world.run(2.0)
+    swarm.workload._forge(swarm.store)
+
+
+@planted(a_demoted_manager_forwards_a_request, finds="only managers ask")
 def obeys_a_former_manager(patch: Patch) -> None:
     """A manager that was demoted or removed still has its old certificate, and is believed."""
     patch.setattr(Leadership, "is_manager", lambda *_: True)

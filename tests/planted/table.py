@@ -11,10 +11,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 
 import attrs
 import pytest
 
+from pyswarm.errors import Internal
 from pyswarm.sim.campaign import Plan
 from pyswarm.sim.simulation import infrequent_gc
 
@@ -73,7 +75,8 @@ class Ended(BaseException):
 def violation(bug: Bug, seed: int) -> str:
     """Return the bug's own violation in the history of ``seed``, or "" if there is none.
 
-    Other violations do not count, and neither does an exception, which is passed on."""
+    Other violations do not count, and neither do exceptions. A failed check of the product itself
+    may be a consequence of the bug, and only ends the history. Other exceptions are passed on."""
 
     def report(found: object) -> None:
         if re.match(bug.finds, str(found)):
@@ -81,7 +84,9 @@ def violation(bug: Bug, seed: int) -> str:
         if STALE_PATCH.search(str(found)):
             raise RuntimeError(f"the patch of {bug.name} does not fit the product: {found}")
 
-    return _play(bug.histories, bug.plant, seed, report)
+    with suppress(AssertionError, Internal):
+        return _play(bug.histories, bug.plant, seed, report)
+    return ""
 
 
 def violation_without_bug(histories: Histories, seed: int) -> str:
