@@ -534,17 +534,20 @@ def _keep_task(
 ) -> None:
     """Keep the slot's task of the new spec and shut down the others.
 
-    With start-first, an older running task keeps running until the kept task runs too.
+    With start-first, an older running task keeps running until the kept task runs too. In a gang it
+    keeps running until the kept task has a node or a reservation.
     """
     keep = max(up_to_date, key=lambda task: (task.desired_state, task.state))
     others = [task for task in live if task is not keep]
     waits = keep.desired_state is TaskState.READY
     start_first = rollout.settings.order is UpdateOrder.START_FIRST
+    needs_room = is_unplaced(keep) and _stops_only_with_room(tx, rollout.service)
+    follows = (waits or needs_room) and not start_first
     kept = replace(
         keep,
         origin=TaskOrigin.UPDATED,
         start_after=now,
-        replaces=predecessor(others, tx) if waits and not start_first else keep.replaces,
+        replaces=predecessor(others, tx) if follows else keep.replaces,
     )
     if start_first and waits:
         kept = with_desired(replace(kept, replaces=""), TaskState.RUNNING)
@@ -553,6 +556,8 @@ def _keep_task(
         others = [
             task for task in others if task.state is not TaskState.RUNNING or task in up_to_date
         ]
+    if needs_room and follows:
+        others = [task for task in others if task.id != kept.replaces]
     _stop(tx, others, kept)
 
 

@@ -8,7 +8,7 @@ from pyswarm.invariants import check_view
 from pyswarm.invariants.planned import check_planned_work
 from pyswarm.model import Availability, NodeState, TaskState, UpdateState, replace
 from pyswarm.model.backoff import NODE_RESTARTED
-from pyswarm.model.draining import DRAIN_PACE
+from pyswarm.model.draining import DRAIN_ORDER, DRAIN_PACE
 
 from .harness import WHY, Program, ReconcilerHarness
 
@@ -254,3 +254,20 @@ def test_a_global_task_is_restarted_while_a_graceful_drain_leaves_other_tasks_th
     swarm.drain(node_id, "forced")
     swarm.run(1.5)
     assert not swarm.holds_tasks(node_id)
+
+
+@pytest.mark.parametrize("order", ["stop-first", "start-first"])
+def test_an_update_stops_no_member_of_a_gang_whose_drain_waits_for_room(order):
+    swarm = Swarm(twins=True, replicas=2, gang=True, max_unavailable=1)
+    swarm.change(swarm.web, image="v2")
+    swarm.run(0.1)
+    for number in range(1, 6):
+        swarm.node(f"n{number}", availability=Availability.PAUSE)
+    labels = {DRAIN_ORDER: order}
+    swarm.run(0.5)
+    swarm.node(swarm.latest(2).node_id, availability=Availability.DRAIN, labels=labels)
+    swarm.run(10)
+    assert swarm.images() == ["v1", "v2"]
+    swarm.node("n5", availability=Availability.ACTIVE)
+    swarm.run(10)
+    assert swarm.images() == ["v2", "v2"]
