@@ -1,7 +1,7 @@
 """Simulates replicas that form a swarm, under partitions, restarts and lost disks.
 
-Each replica runs the real :class:`~pyswarm.node.formation.Formation`. Its swarm is reduced to an id
-on its disk, and every member admits others, which is more than a real swarm without a quorum does.
+This schedules the real :meth:`~pyswarm.replicas.startup.Startup.choose_node`. A swarm is reduced to
+an id on a disk, and every member admits others, even where a real swarm would lack a quorum.
 There is no clock: the seed picks the next event, so any question can be delayed for any time.
 
 The invariant is **one swarm**: the disks never hold more than one. After the faults have ended,
@@ -13,7 +13,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from pyswarm.env import Rng
-from pyswarm.node.formation import Formation, FoundSwarm, Join, NoAnswer, PeerState, Wait
+from pyswarm.model.replicas import ReplicaPolicy
+from pyswarm.node.formation import FoundSwarm, Join, NoAnswer, PeerState
+from pyswarm.replicas.requests import Ask, Listen, Listing, Resolve
+from pyswarm.replicas.startup import Arguments, Startup
 
 MANAGERS = 3
 FAULTY_STEPS = 1500
@@ -32,7 +35,7 @@ class FormationSimulation:
         self._growth_rate = rng.choice((0.03, 0.1, 1.0))
         self._refresh_rate = rng.choice((0.05, 1.0))  # how often a cached DNS answer expires
         self._disks = dict.fromkeys(self._addrs, "")
-        self._answering: dict[str, Formation] = {}
+        self._answering: dict[str, Startup] = {}
         self._processes = {addr: self._replica(addr) for addr in self._addrs}
         self._cuts: set[tuple[str, str]] = set()
         self._slow = rng.choice(self._addrs)
@@ -80,22 +83,30 @@ class FormationSimulation:
                 self._processes[one] = self._replica(one)
 
     def _replica(self, addr: str) -> Iterator[None]:
-        """Do what ``Cluster.form`` does. Anything can happen at each ``yield``."""
+        """Carry out a replica's requests. Anything can happen at each ``yield``."""
         listed: list[str] = []
+        startup = Startup(Arguments(policy=ReplicaPolicy(MANAGERS, MANAGERS), addr=addr), self)
         while not self._disks[addr]:
-            formation = self._answering[addr] = Formation(PeerState(self._new_id(), addr), MANAGERS)
-            decision: FoundSwarm | Join | Wait | None = None
-            while not isinstance(decision, FoundSwarm | Join):
-                yield
-                if not listed or self._rng.chance(self._refresh_rate):
-                    listed = [one for one in self._addrs if one not in self._unlisted]
-                formation.list_peers(listed, 0.0)
-                peers, survey = list(formation.own.peers), {}
-                self._rng.shuffle(peers)
-                for peer in peers:
-                    survey[peer] = self._ask(addr, peer)
+            procedure, result = startup.choose_node(None, None), None
+            while True:
+                try:
+                    request, result = procedure.send(result), None
+                except StopIteration as end:
+                    decision = end.value.way
+                    break
+                if isinstance(request, Listen):
+                    self._answering[addr] = startup
+                elif isinstance(request, Resolve):
                     yield
-                decision = formation.step(survey)
+                    if not listed or self._rng.chance(self._refresh_rate):
+                        listed = [one for one in self._addrs if one not in self._unlisted]
+                    result = Listing(listed)
+                elif isinstance(request, Ask):
+                    peers, result = list(request.addrs), {}
+                    self._rng.shuffle(peers)
+                    for peer in peers:
+                        result[peer] = self._ask(addr, peer)
+                        yield
             del self._answering[addr]
             yield
             swarm_id = self._enter(addr, decision)
@@ -107,8 +118,8 @@ class FormationSimulation:
             return UNREACHABLE
         if swarm_id := self._disks[peer]:
             return PeerState(f"{peer} in {swarm_id}", peer, swarm_id=swarm_id, token=swarm_id)
-        formation = self._answering.get(peer)
-        return UNREACHABLE if formation is None else formation.own
+        startup = self._answering.get(peer)
+        return UNREACHABLE if startup is None else startup.own
 
     def _enter(self, addr: str, decision: FoundSwarm | Join) -> str:
         """Return the swarm that the replica founds or is admitted to; "" if joining fails."""
@@ -117,6 +128,15 @@ class FormationSimulation:
             return self._new_id()
         reachable = [one for one in decision.managers if (addr, one) not in self._cuts]
         return decision.token if decision.token in map(self._disks.get, reachable) else ""
+
+    def now(self) -> float:
+        return 0.0
+
+    def entropy(self, size: int) -> bytes:
+        return self._new_id().encode()
+
+    def observe(self, event: str, level: str, **fields: object) -> None:
+        pass
 
     def _new_id(self) -> str:
         self._ids += 1

@@ -10,7 +10,7 @@ from pyswarm.sim import Simulation
 
 DISASTERS = (
     *("old disks", "disks filled", "stray swarms", "damaged states", "forced recoveries"),
-    *("supervised restarts", "disks set aside", "clock jumps"),
+    *("supervised restarts", "disks set aside", "clock jumps", "recoveries"),
 )
 
 

@@ -26,7 +26,6 @@ def test_a_replica_that_was_removed_soon_after_its_promotion_joins_again() -> No
     def role_change(role: Role) -> UpdateNode:
         return node_update(store.node(node_id), desired_role=role)
 
-    replicas._request_promotion = lambda host: None
     world.request(leader, role_change(Role.WORKER), lambda *outcome: None)
     assert world.run_until(lambda: host.disk.credentials.certificate.role is Role.WORKER, 10)
     world.crash(host)

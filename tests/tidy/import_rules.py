@@ -13,7 +13,7 @@ RING_1 = {
     *("raft", "store", "scheduler", "orchestrator", "ipam", "ca", "secretstore", "templating"),
     *("dispatch", "agent", "network", "docker.api", "compose"),
 }
-PURE = RING_0 | RING_1 | {"node", "backups", "invariants", "sim"}  # rings 0-2
+PURE = RING_0 | RING_1 | {"node", "backups", "replicas", "invariants", "sim"}  # rings 0-2
 CLOUD = ("obstore", "botocore", "google")  # the backup's client, and the readers of credentials
 IO = VOCABULARY | (PURE - {"sim"}) | {"ioutil", "version", "trio", "msgpack"}  # for all I/O code
 FACADE = IO | {"runtime", "sdk"}  # for code that is built on the SDK
@@ -62,6 +62,7 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "compose": VOCABULARY | {"model", "document"},
     "node": VOCABULARY | RING_0 | RING_1 | {"typing_extensions"},  # for a TypeVar's default
     "backups": VOCABULARY | RING_0 | RING_1 | {"node", "cryptography", "msgpack"},
+    "replicas": VOCABULARY | {"model", "raft", "node", "backups"},
     "invariants": VOCABULARY | RING_0 | RING_1 | {"node"},
     "sim": VOCABULARY | PURE,
     "docker": set(),

@@ -18,7 +18,7 @@ from pyswarm.backups.layout import Codec, Record
 from pyswarm.backups.reader import Expired, Reader, State
 from pyswarm.backups.requests import Create, Procedure, create, retry, retrying
 from pyswarm.env import Rng
-from pyswarm.errors import AlreadyExists, FailedPrecondition
+from pyswarm.errors import AlreadyExists, FailedPrecondition, Unavailable
 from pyswarm.ids import new_id
 from pyswarm.machine import Reason
 from pyswarm.model import Identity, ManagerStatus, Node, NodeSpec, Role, Swarm, replace
@@ -151,6 +151,18 @@ class InUse:
             if layout.owner_name(peer.swarm_id, peer.epoch) == self.head.owner
         }
         return Join(tuple(managers), next(iter(managers.values()))) if managers else None
+
+
+def in_use_error(location: str, found: InUse) -> Unavailable:
+    """Return the reason why a node waits for the owner of its location."""
+    addrs = list(found.head.addrs)
+    return Unavailable(
+        f"waiting for the backup at {location} to stay unchanged for "
+        f"{SILENCE_S:g} s, because its swarm did not stop cleanly and may still run"
+        + (f" at {', '.join(addrs)}" if addrs else ""),
+        hint="if that swarm runs, make it reachable, or give this one another backup location",
+        details={"peers": addrs},
+    )
 
 
 @attrs.frozen

@@ -48,10 +48,6 @@ FORGET_AFTER_S = 10.0
 """How long an address is still surveyed after it has left DNS. Name servers may disagree for a
 while, and the server that omits a replica may be out of date."""
 
-SOLE_VOTER_WAIT_S = 10.0
-"""How long the only voter waits for peers that may know a later state, unless it was told never to
-found a swarm. They may have left for good, and a swarm that was scaled down must still start."""
-
 DATA_KINDS = ("resource", "service", "secret", "config", "volume")
 
 FOREIGN_HINT = (
@@ -106,6 +102,11 @@ class PeerState:
     """Whether its swarm accepts no writes, because the backup has continued without it."""
     known_starts: Mapping[str, int] = attrs.field(factory=dict, hash=False)
     """The number of each other member's latest start, by its member id as text."""
+    problem: str = ""
+    """Why it cannot start its node, if the cause is its own disk or the backup."""
+    is_unformed: bool = False
+    """Whether its application has not started, and its disk has no write of its swarm that the
+    backup lacks (:func:`is_unformed`)."""
 
     @property
     def has_leader(self) -> bool:
@@ -201,7 +202,7 @@ class Formation:
             if self._runs_to_confirm == previous:
                 raise error
             return Wait(error)
-        if managers := [addr for addr, peer in states.items() if peer.token]:
+        if managers := [addr for addr, peer in states.items() if _can_be_joined(peer)]:
             managers.sort(key=lambda addr: not states[addr].is_leader)
             first = states[managers[0]]
             return Join(tuple(managers), first.manager_token or first.token)
@@ -270,6 +271,17 @@ class Formation:
 def states_of(survey: Survey) -> dict[str, PeerState]:
     """Return the peers that reported their state."""
     return {addr: peer for addr, peer in survey.items() if isinstance(peer, PeerState)}
+
+
+def find_run(survey: Survey, run: str) -> str | None:
+    """Return the address at which the replica with this run id answered the survey, if it did."""
+    return next((addr for addr, state in states_of(survey).items() if state.run == run), None)
+
+
+def _can_be_joined(peer: PeerState) -> bool:
+    """A replica does not answer while it tries to join, so it leaves a swarm alone that may be
+    waiting for all answers in order to start over."""
+    return bool(peer.token) and (peer.has_leader or not peer.is_unformed)
 
 
 def _without_strays(states: Mapping[str, PeerState]) -> dict[str, PeerState]:
@@ -364,6 +376,21 @@ def root_digest(pem: bytes) -> str:
     return hashlib.sha256(pem.strip()).hexdigest()
 
 
+def is_forming(machine: NodeMachine) -> bool:
+    """Return whether a manager's swarm is new, and is still stored on too few replicas."""
+    store = machine.manager.store if machine.manager is not None else None
+    return store is not None and store.has_swarm and store.swarm.is_forming
+
+
+def is_unformed(machine: NodeMachine, *, is_new: bool) -> bool:
+    """Return whether a node's swarm has acknowledged no write as far as its log goes, or the node
+    has never caught up with it. A worker is counted only if it ``is_new``."""
+    if (manager := machine.manager) is None:
+        return is_new
+    has_joined = manager.replica.configuration.get(manager.replica.id) is not None
+    return not has_joined or (is_forming(machine) and not _has_unapplied_data(manager))
+
+
 def _has_unapplied_data(manager: Manager) -> bool:
     replica = manager.replica
     entries = map(replica.entry, range(replica.applied_index + 1, replica.last_index + 1))
@@ -445,7 +472,9 @@ def peers_found(own: PeerState, survey: Survey) -> PeersFound:
     ]
     leader_addr = next((peer.addr for peer in replicas if peer.is_leader), "")
     return PeersFound(
-        tuple(ManagerAddress(peer.node_id, peer.addr) for peer in replicas), leader_addr
+        tuple(ManagerAddress(peer.node_id, peer.addr) for peer in replicas),
+        leader_addr,
+        tuple(addr for addr, peer in states_of(survey).items() if peer.problem or not peer.node_id),
     )
 
 

@@ -121,6 +121,8 @@ class PeersFound:
 
     managers: tuple[ManagerAddress, ...]
     leader_addr: str = ""
+    starting: tuple[str, ...] = ()
+    """The addresses of the replicas that answer, but have no node yet."""
 
 
 @frozen

@@ -105,6 +105,8 @@ NOT_A_MANAGER = (
 
 NOT_TRUSTED = "The swarm no longer trusts this node's certificate, so the node has to join again."
 
+STILL_STARTING = "the replica there is still waiting to start; its log says why"
+
 INIT_UNFINISHED = "This node stopped before its swarm was created."
 INIT_AGAIN_HINT = "initialise the swarm again in a new state directory"
 
@@ -130,6 +132,7 @@ class NodeMachine:
         """Whether all nodes are about to stop, so that a stop must not get tasks replaced."""
         self._removal = RemovalDetector()
         self._leader_format = 0  # the format of the last session's leader
+        self._starting_peers: tuple[str, ...] = ()
         self._former_member_ids: tuple[int, ...] = ()
         self.manager: Manager | None = None
         self.agent: Agent = Agent(
@@ -225,8 +228,11 @@ class NodeMachine:
                 self._step_agent(event)
             case SessionBroken(addr, reason, untrusted):
                 self._forwarder.on_connection_lost(addr)
+                if untrusted and addr in self._starting_peers:  # it has a temporary certificate
+                    reason, untrusted = STILL_STARTING, False
                 self._step_agent(SessionLost(addr, reason, untrusted))
-            case PeersFound(managers, leader_addr):
+            case PeersFound(managers, leader_addr, starting):
+                self._starting_peers = starting
                 if self.manager is not None:
                     for peer in managers:
                         self.manager.update_address(peer)

@@ -82,6 +82,7 @@ NO_LEADER = (
 STRAY = "stray"
 """The refusal that is stored on the disk of a replica whose swarm yields to another."""
 LEFT_OUT = "left-out"  # the swarm was recovered from another replica
+REMOVED = "removed"  # the swarm has removed the member, and may lack a part of its log
 RECOVERING = "recovering"  # the swarm is being recovered from this disk
 
 REJOIN_HINT = "start it from its original directory, or remove the node and join it again"
@@ -724,7 +725,7 @@ def refusal_error(member_id: int, refusal: str) -> SwarmError:
     if refusal == DIVERGED:
         return diverged_error("demote and remove the node, and join it again from a new directory")
     if refusal == STRAY:
-        return ForeignPeer("this replica's swarm has no data, and yields to that of its peers")
+        return ForeignPeer("this replica gives up its swarm, which has stored no data of its own")
     if refusal == LEFT_OUT:
         return Unavailable("the swarm was recovered from another replica, which this one will join")
     if refusal == RECOVERING:

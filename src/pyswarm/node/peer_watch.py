@@ -26,7 +26,8 @@ from pyswarm.node.formation import (
 )
 from pyswarm.node.machine import NodeMachine
 
-WATCH_EVERY_S = 3.0
+SUCCESSOR_AGE_MAX_S = 3.0
+"""A replica yields to a peer only on an answer that is younger than this."""
 
 FORK_AFTER_S = 3.0
 """How long two leaderships must both last to prove a fork. A deposed leader steps down, and its
@@ -100,7 +101,7 @@ class PeerWatch:
             (
                 seen.peer
                 for seen in self._sightings.values()
-                if now < seen.at + WATCH_EVERY_S and seen.peer.has_leader
+                if now < seen.at + SUCCESSOR_AGE_MAX_S and seen.peer.has_leader
                 if seen.peer.outranks(own)
             ),
             None,

@@ -14,6 +14,8 @@ from pyswarm.errors import InvalidArgument
 from pyswarm.model import Identity
 from pyswarm.model.session import ManagerAddress
 from pyswarm.model.states import Role
+from pyswarm.node.config import RecoveredLog
+from pyswarm.raft import EntryKind
 
 RECORD = "node"  # name of the blob
 RECORD_FORMAT = 1
@@ -65,3 +67,12 @@ class NodeRecord:
             )
         except (ValueError, KeyError, TypeError) as problem:
             raise InvalidArgument(f"node record cannot be read: {problem}") from None
+
+
+def is_init_unfinished(record: NodeRecord, log: RecoveredLog | None) -> bool:
+    """Return whether the first node of a swarm stopped before it wrote the swarm to its log. No
+    other node can be a member of that swarm."""
+    if log is None or log.snapshot is not None:
+        return False
+    is_alone = all(manager.node_id == record.identity.node_id for manager in record.managers)
+    return is_alone and not any(entry.kind is EntryKind.NORMAL for entry in log.entries)

@@ -13,7 +13,7 @@ not count towards a quorum.
 from __future__ import annotations
 
 from pyswarm.errors import FailedPrecondition
-from pyswarm.node.formation import PeerState, Survey, states_of
+from pyswarm.node.formation import PeerState, Survey, members_of, states_of
 from pyswarm.raft.disaster import succeeds
 
 
@@ -26,10 +26,27 @@ def was_left_out(swarm_id: str, epoch: int, peer: PeerState) -> bool:
     return peer.swarm_id == swarm_id and succeeds(peer.epoch, epoch)
 
 
-def members_of(swarm_id: str, survey: Survey) -> dict[str, PeerState]:
+def distinct_members(swarm_id: str, survey: Survey) -> dict[str, PeerState]:
     """Return the swarm's replicas that answered, keyed by one address for each replica."""
-    states = states_of(survey).items()
-    return dict({one.run: (addr, one) for addr, one in states if one.swarm_id == swarm_id}.values())
+    members = members_of(swarm_id, survey).items()
+    return dict({one.run: (addr, one) for addr, one in members}.values())
+
+
+def cannot_form(own: PeerState, peers: Survey, answers: Survey, expect: int) -> bool:
+    """Return whether a new swarm has lost its quorum for good before it had formed, so that its
+    replicas may start over. As for founding a swarm, all ``peers`` must have answered, and there
+    must be ``expect`` of them. ``answers`` also has those of the known managers."""
+    listed = states_of(peers)
+    if len(listed) < len(peers) or len({peer.run for peer in listed.values()}) < expect:
+        return False
+    members = [own, *members_of(own.swarm_id, answers).values()]
+    running = {member.node_id for member in members}
+    return all(
+        member.is_unformed
+        and not member.has_leader
+        and 2 * len(running.intersection(member.voters)) <= len(member.voters)
+        for member in members
+    )
 
 
 def choose_survivor(members: dict[str, PeerState]) -> str:

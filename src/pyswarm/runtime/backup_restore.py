@@ -6,11 +6,11 @@ from collections.abc import Callable
 
 import trio
 
-from pyswarm.backups.founding import SILENCE_S, Empty, Founder, InUse, Restored
+from pyswarm.backups.founding import Empty, Founder, InUse, Restored, in_use_error
 from pyswarm.backups.layout import Codec
 from pyswarm.backups.reader import Reader
 from pyswarm.env import system_entropy
-from pyswarm.errors import FailedPrecondition, Unavailable
+from pyswarm.errors import FailedPrecondition
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.model import Swarm
 from pyswarm.runtime.object_store import BackupLocation
@@ -26,18 +26,6 @@ def new_reader(location: BackupLocation, unlock_key: UnlockKey | None) -> Reader
 
 def new_founder(location: BackupLocation, unlock_key: UnlockKey | None) -> Founder:
     return Founder(new_reader(location, unlock_key), SystemClock().monotonic)
-
-
-def in_use_error(location: BackupLocation, found: InUse) -> Unavailable:
-    """Return the reason why a node waits for the owner of its location."""
-    addrs = list(found.head.addrs)
-    return Unavailable(
-        f"waiting for the backup at {location.policy.location} to stay unchanged for "
-        f"{SILENCE_S:g} s, because its swarm did not stop cleanly and may still run"
-        + (f" at {', '.join(addrs)}" if addrs else ""),
-        hint="if that swarm runs, make it reachable, or give this one another backup location",
-        details={"peers": addrs},
-    )
 
 
 async def claim_location(
@@ -62,7 +50,7 @@ async def claim_location(
                 details={"peers": list(found.head.addrs)},
             )
         if not has_warned:
-            has_warned = True
-            observe("backup.waiting", "warning", reason=in_use_error(location, found).message)
+            has_warned, reason = True, in_use_error(location.policy.location, found)
+            observe("backup.waiting", "warning", reason=reason.message)
         await trio.sleep(WATCH_EVERY_S)
     return found

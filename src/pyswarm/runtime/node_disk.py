@@ -26,7 +26,7 @@ from pyswarm.model import Identity, Task, TaskStatus
 from pyswarm.model.formats import FORMAT, fits
 from pyswarm.model.wire import decode_trusted, encode
 from pyswarm.node import NodeRecord, RecoveredLog
-from pyswarm.node.record import RECORD
+from pyswarm.node.record import RECORD, is_init_unfinished
 from pyswarm.raft import Entry, EntryKind, HardState, Ready, Snapshot, unpack_slices
 from pyswarm.runtime.tls.keyfiles import CertificateStore, certificate_store
 from pyswarm.secretstore import UnlockKey
@@ -64,11 +64,7 @@ class RecoveredState:
     def is_init_unfinished(self) -> bool:
         """Whether the first node of a swarm stopped before it wrote the swarm to its log. No other
         node can be a member of that swarm."""
-        record, log = self.record, self.log
-        if record is None or log is None or log.snapshot is not None:
-            return False
-        is_alone = all(manager.node_id == record.identity.node_id for manager in record.managers)
-        return is_alone and not any(entry.kind is EntryKind.NORMAL for entry in log.entries)
+        return self.record is not None and is_init_unfinished(self.record, self.log)
 
     is_unfounded = is_init_unfinished  # the name in earlier releases
 

@@ -26,6 +26,8 @@ class SimulatedDisk(LogDisk):
         super().__init__(faults, rng)
         self.credentials: HostCredentials | None = None
         """The node's certificate, if the history simulates certificates."""
+        self.commit_hint: tuple[int, int, int] | None = None
+        """How much of the log a replica knew to be committed a moment ago."""
         self._unsaved: dict[str, bytes | None] = {}
         self._unsaved_tasks: dict[str, SavedTask | None] = {}
         self._blobs: dict[str, bytes] = {}
@@ -79,6 +81,7 @@ class SimulatedDisk(LogDisk):
     def restore(self, copy: SimulatedDisk) -> None:
         """Replace the contents with those of a copy. No node may be running on this disk."""
         self.stored: StoredLog = copy.stored.copy()
+        self.commit_hint = copy.commit_hint
         self._blobs, self._tasks = dict(copy._blobs), dict(copy._tasks)
         self.credentials = copy.credentials and attrs.evolve(copy.credentials, is_copy=True)
 
@@ -87,7 +90,7 @@ class SimulatedDisk(LogDisk):
         self.drop_log()
         self._blobs.clear()
         self._tasks.clear()
-        self.credentials = None
+        self.credentials = self.commit_hint = None
 
     @property
     def refusal(self) -> str:

@@ -109,6 +109,8 @@ class SimulatedHost:
     """Whether the node here belongs to a second swarm, which was founded by mistake."""
     is_damaged: bool = False
     """Whether a fault has altered the state of the manager here."""
+    set_aside: list[SimulatedDisk] = attrs.field(factory=list)
+    """The states that a replica here has set aside."""
     recordings: list[Recording] = attrs.field(factory=list)
     """One recording for each run of the node, if the world records."""
 
@@ -254,8 +256,23 @@ class World:
         is_forming: bool = False,
     ) -> None:
         """Start the first node of a new swarm on ``host``; ``root`` has no tokens yet."""
-        rng = self.rng.child(f"founding {host.name}" if host.is_stray else "founding")
-        node_id, swarm_id = new_id(rng), new_id(rng)
+        rng = self.rng.child("founding")
+        node_id = new_id(rng)
+        swarm = self.new_swarm(host, rng, root, spec, is_forming=is_forming)
+        identity = Identity(node_id, Role.MANAGER, swarm.id)
+        self.install(host, NodeRecord(identity, host.addr, member_id=1), swarm)
+
+    def new_swarm(
+        self,
+        host: SimulatedHost,
+        rng: Rng,
+        root: RootCAState | None = None,
+        spec: SwarmSpec | None = None,
+        *,
+        is_forming: bool = False,
+    ) -> Swarm:
+        """Return a swarm that ``host`` could found."""
+        swarm_id = new_id(rng)
         root = attrs.evolve(
             root or RootCAState(),
             worker_token=f"SWMTKN-1-worker-{new_id(rng)}",
@@ -268,24 +285,19 @@ class World:
                 spec.raft, snapshot_interval=self.log_entries, log_entries_for_slow_followers=kept
             )
             spec = attrs.evolve(spec, raft=raft)
-        swarm = Swarm(
+        return Swarm(
             id=swarm_id, root_ca=root, spec=spec, format=host.format, is_forming=is_forming
         )
-        if not host.is_stray:
-            self._swarm = swarm
-        identity = Identity(node_id, Role.MANAGER, swarm_id)
-        record = NodeRecord(identity, host.addr, member_id=1)
-        host.disk.save(RECORD, record.to_bytes())
-        self.entered(host, Role.MANAGER)
-        self._start(host, record, bootstrap=swarm)
 
     def install(
         self, host: SimulatedHost, record: NodeRecord, swarm: Swarm, log: RecoveredLog | None = None
     ) -> None:
         """Start the only manager of ``swarm`` on an empty host: from a restored ``log``, or else as
         its founder."""
-        self._swarm = swarm
+        if not host.is_stray:
+            self._swarm = swarm
         host.disk.save(RECORD, record.to_bytes())
+        self.entered(host, Role.MANAGER)
         if log is not None:
             host.disk.stored.write(log.snapshot, log.hard_state, log.entries)
         self._start(host, record, bootstrap=swarm if log is None else None)
@@ -294,27 +306,34 @@ class World:
         """Restart a running manager as the only member of its swarm, as an operator does after the
         loss of the quorum."""
         assert host.machine is not None and host.machine.manager is not None
-        manager, disk = host.machine.manager, host.disk
+        manager = host.machine.manager
         # Otherwise the manager may have applied entries that its own disk does not have.
-        is_written = not (disk.pending or manager.disk_error)
+        is_written = not (host.disk.pending or manager.disk_error)
         self.crash(host)
+        rng = self.rng.child(f"recovery {len(self._former_epochs)}")
+        epoch = new_epoch(manager.replica.epoch, rng.bytes)
+        self.make_sole_member(host, epoch, manager.store.version if is_written else 0)
+        self.start(host)
+
+    def make_sole_member(self, host: SimulatedHost, epoch: int, applied: int) -> None:
+        """Rewrite the disk of a manager that is down, as the only member in a new ``epoch``. Its
+        last run had applied the log up to the version ``applied``."""
+        disk = host.disk
         record, log = disk.record, disk.stored
         assert record is not None
-        kept = min(manager.store.version, disk.last_index) if is_written else 0
-        rng = self.rng.child(f"recovery {len(self._former_epochs)}")
-        self._former_epochs.append(manager.replica.epoch)
+        kept = min(applied, disk.last_index)
+        self._former_epochs.append(log.hard_state.epoch)
         forced = force_new_cluster(
             record.member_id,
             log.hard_state,
             log.snapshot,
             log.entries,
-            epoch=new_epoch(manager.replica.epoch, lambda n: rng.getrandbits(8 * n).to_bytes(n)),
+            epoch=epoch,
             context=member_context(host.node_id, host.addr),
         )
         log.write(None, forced.hard_state, forced.entries)
-        record = attrs.evolve(record, addr=host.addr, epoch=forced.hard_state.epoch, managers=())
+        record = attrs.evolve(record, addr=host.addr, epoch=epoch, managers=())
         disk.save(RECORD, record.to_bytes())
-        self._start(host, record)
         self.recovered(host, max(kept, log.snapshot.index if log.snapshot else 0))
 
     def join(
@@ -395,6 +414,9 @@ class World:
         host.machine = NodeMachine(config, self.local(host))
         if self.records:
             host.recordings.append(Recording(config, self.local(host)))
+        elif host.machine.manager is not None and host.disk.commit_hint is not None:
+            # The hint is not an input, so a recording would not contain it.
+            host.machine.manager.replica.restore_committed(*host.disk.commit_hint)
         self._step(host, Wake(self.wall(host)))
 
     def _description(self, host: SimulatedHost) -> NodeDescription:

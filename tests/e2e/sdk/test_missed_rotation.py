@@ -9,7 +9,7 @@ import pytest
 
 from e2e.sdk.test_forming import replicas, until_voters, voters_of
 from e2e.sdk.test_one_swarm import put_back
-from pyswarm.sdk.backends.local import forming
+from pyswarm.replicas import supervisor
 from pyswarm.storage import FileDirectory
 from swarms import until
 
@@ -19,7 +19,7 @@ from swarms import until
 async def test_a_disk_from_before_a_rotation_is_set_aside(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_log: bool
 ) -> None:
-    monkeypatch.setattr(forming, "WATCH_EVERY_S", 0.2)
+    monkeypatch.setattr(supervisor, "WATCH_EVERY_S", 0.2)
     async with replicas(tmp_path, 3) as group:
         await group.start(0, 1, 2)
         first, old = group.running[0], group.running[2]

@@ -9,7 +9,7 @@ from e2e.sdk.test_rescue import SECRET, Note, replicas, write
 from pyswarm import Cluster
 from pyswarm.model import replace
 from pyswarm.node import divergence
-from pyswarm.sdk.backends.local import forming
+from pyswarm.replicas import supervisor
 
 pytestmark = pytest.mark.long
 
@@ -33,7 +33,7 @@ async def test_caches_serve_without_a_quorum_and_follow_a_recovery():
 
 
 async def test_a_cache_drops_the_writes_that_a_recovery_has_lost(tmp_path, monkeypatch):
-    monkeypatch.setattr(forming, "WATCH_EVERY_S", 0.2)
+    monkeypatch.setattr(supervisor, "WATCH_EVERY_S", 0.2)
     async with replicas(tmp_path, 3) as group:
         await group.crash(0, 1)
         await group.running[2].recover()

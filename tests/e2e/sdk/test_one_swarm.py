@@ -17,7 +17,7 @@ from e2e.sdk.test_forming import SECRET, replicas, until_voters
 from pyswarm import Cluster, PeerUnreachable
 from pyswarm.model import replace
 from pyswarm.node import divergence
-from pyswarm.sdk.backends.local import forming
+from pyswarm.replicas import startup, supervisor
 from pyswarm.storage import FileDirectory
 from pyswarm.testing import LocalSwarm
 from swarms import WAIT_S, executor, free_ports, until
@@ -42,7 +42,7 @@ class DictStorage:
 
 @pytest.fixture(autouse=True)
 def watch_often(monkeypatch) -> None:
-    monkeypatch.setattr(forming, "WATCH_EVERY_S", 0.2)
+    monkeypatch.setattr(supervisor, "WATCH_EVERY_S", 0.2)
 
 
 async def colour(cluster: Cluster) -> str | None:
@@ -111,7 +111,7 @@ async def test_an_old_disk_of_the_only_voter_does_not_elect_itself(tmp_path: Pat
 async def test_the_only_voter_waits_for_peers_that_start_with_it(
     tmp_path: Path, monkeypatch, caplog
 ) -> None:
-    monkeypatch.setattr(forming, "SOLE_VOTER_WAIT_S", WAIT_S)
+    monkeypatch.setattr(startup, "SOLE_VOTER_WAIT_S", WAIT_S)
     async with replicas(tmp_path, 3) as group:
         await group.start(0, 1, 2, elastic=True)
         for number in (2, 1, 0):
@@ -140,7 +140,7 @@ async def test_an_old_copy_of_the_only_voter_is_refused_by_a_peer_without_a_lead
 ) -> None:
     """The copy knows no other member. The peer is a spare that has just started, or the only voter
     of the later state, which waits too."""
-    monkeypatch.setattr(forming, "SOLE_VOTER_WAIT_S", 0.1)
+    monkeypatch.setattr(startup, "SOLE_VOTER_WAIT_S", 0.1)
     async with replicas(tmp_path, 2) as group:
         await group.start(0, managers=1, bootstrap_expect=1)
         await group.stop(0)
@@ -168,7 +168,7 @@ async def test_an_old_copy_of_the_only_voter_is_refused_by_a_peer_without_a_lead
 async def test_an_old_copy_that_leads_yields_to_replicas_that_it_never_knew(
     tmp_path: Path, monkeypatch
 ) -> None:
-    monkeypatch.setattr(forming, "SOLE_VOTER_WAIT_S", 0.1)
+    monkeypatch.setattr(startup, "SOLE_VOTER_WAIT_S", 0.1)
     async with replicas(tmp_path, 3) as group:
         await group.start(0, bootstrap_expect=1)
         await group.stop(0)
@@ -261,7 +261,7 @@ async def test_the_only_voter_stops_waiting_for_a_peer_that_leaves_dns(
 
 @pytest.mark.long
 async def test_the_only_voter_starts_if_its_peers_stay_away(tmp_path: Path, monkeypatch) -> None:
-    monkeypatch.setattr(forming, "SOLE_VOTER_WAIT_S", 0.5)
+    monkeypatch.setattr(startup, "SOLE_VOTER_WAIT_S", 0.5)
     async with replicas(tmp_path, 2) as group:
         await group.start(0, 1, elastic=True)
         await group.running[0].objects(Setting).apply("colour", Setting("kept"))

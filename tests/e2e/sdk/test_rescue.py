@@ -15,6 +15,7 @@ from pyswarm import Cluster, FailedPrecondition, PermissionDenied
 from pyswarm.node.formation import PeerState
 from pyswarm.node.inputs import RefuseDisk
 from pyswarm.raft.starts import OUTDATED
+from pyswarm.replicas import supervisor
 from pyswarm.runtime import commit_hint
 from pyswarm.runtime.tls.forming import ask_peer
 from pyswarm.sdk.backends.local import forming
@@ -173,7 +174,7 @@ async def test_a_replica_that_crashed_right_after_joining_can_be_recovered(tmp_p
 
 @pytest.mark.long
 async def test_former_voters_that_have_revived_the_old_swarm_yield(tmp_path, monkeypatch):
-    monkeypatch.setattr(forming, "WATCH_EVERY_S", 0.2)
+    monkeypatch.setattr(supervisor, "WATCH_EVERY_S", 0.2)
     async with replicas(tmp_path, 3) as group:
         await group.crash(0, 1)
         await group.running[2].recover()

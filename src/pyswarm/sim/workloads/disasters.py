@@ -21,15 +21,17 @@ from pyswarm.errors import SwarmError
 from pyswarm.machine import Effect
 from pyswarm.model import Extension, ExtensionSpec
 from pyswarm.model.requests import CreateObject
-from pyswarm.node import Halted, SendTo
+from pyswarm.node import Halted, NodeMachine, SendTo
 from pyswarm.node.divergence import DIVERGED
+from pyswarm.node.manager import LEFT_OUT, RECOVERING
 from pyswarm.node.messages import RaftPacket
-from pyswarm.node.peer_watch import WATCH_EVERY_S
 from pyswarm.node.timekeeping import TOLERANCE_S
 from pyswarm.node.voters import REPLACE_AFTER_S
 from pyswarm.raft.message import VoteReply, VoteRequest
+from pyswarm.replicas.supervisor import WATCH_EVERY_S
 from pyswarm.sim.certificates import first_root, newest_store
 from pyswarm.sim.faults import Faults
+from pyswarm.sim.replica_backup import ReplicaBackup
 from pyswarm.sim.replica_set import is_ready
 from pyswarm.sim.steps import Steps, pause, run_steps, until
 from pyswarm.sim.workloads.replicas import POLL_S, ReplicaWorkload
@@ -37,9 +39,11 @@ from pyswarm.sim.world import SimulatedHost, World
 from pyswarm.store import Store
 
 SPARES = (0, 1, 1, 2)  # the possible numbers of spares at the first start
+BACKUP_SHARE = 0.4  # the share of histories with `backup=`
 ANNOUNCED_WITHIN_S = 3.0  # how long the platform waits for all peers to learn of a start
 STALE_ANSWER_S = 2.0  # for how long DNS lists only the replica that asks
 SILENCE_MAX_S = 15.0  # how long two swarms that can reach each other may serve without a report
+RECOVER_AGAIN_S = 8.0  # how long an operator waits before repeating `cluster.recover()`
 DAMAGE_FOUND_S = 45.0  # long enough for the next comparison, and for joining again
 FULL_DISK_S = REPLACE_AFTER_S + 5.0  # long enough for the voter to be replaced
 
@@ -54,6 +58,8 @@ class DisasterWorkload(ReplicaWorkload):
         self._damaged: list[str] = []
         """The ids of all nodes whose state was damaged. A verdict on a damaged state can arrive
         after a snapshot has replaced it."""
+        self._backup_goal = 0  # the version at which all else had settled
+        self._has_recovered = False  # whether `cluster.recover()` has been called
         self._replicas.root = first_root("root 0")
 
     def start(self) -> None:
@@ -63,6 +69,8 @@ class DisasterWorkload(ReplicaWorkload):
         self._replicas.policy = attrs.evolve(
             self._replicas.policy, managers=managers, bootstrap_expect=expect
         )
+        if self._platform_rng.chance(BACKUP_SHARE):
+            self._replicas.backup = ReplicaBackup(self._world, self._platform_rng.child("backup"))
         self._replicas_max = managers + min(workers, max(SPARES))
         run_steps(self._world, self._operate(), POLL_S)
 
@@ -74,17 +82,23 @@ class DisasterWorkload(ReplicaWorkload):
             host.clock_skew_s = 0.0
 
     def unsettled(self, store: Store) -> list[str]:
-        """Also report if the swarm's time has not returned to the true time."""
+        """Also report if the swarm's time has not returned to the true time, or the backup lags."""
         reasons, leader = super().unsettled(store), self._world.leader()
         if leader is not None and leader.machine is not None and leader.machine.manager is not None:
             time = leader.machine.manager.clock.at(self._world.local(leader))
             if abs(ahead := time - self._world.wall(leader)) > TOLERANCE_S + 1.0:
                 reasons.append(f"the swarm's time is off by {ahead:.0f} s")
+        if not reasons and (backup := self._replicas.backup) is not None:
+            self._backup_goal = self._backup_goal or store.version
+            if (state := backup.newest_state()) is None or state.version < self._backup_goal:
+                reasons.append(f"the backup has not reached version {self._backup_goal}")
         return reasons
 
     def _first_start(self) -> Steps:
         yield from super()._first_start()
         yield from until(self._is_healthy)
+        if self._replicas.backup is not None:  # as the checklist for production advises
+            self._replicas.policy = attrs.evolve(self._replicas.policy, bootstrap_expect=0)
         spares = self._platform_rng.choice(SPARES)
         for _ in range(min(spares, self._replicas_max - len(self._world.hosts))):
             self._add_replica()
@@ -151,13 +165,15 @@ class DisasterWorkload(ReplicaWorkload):
             if peer is not host
         )
 
-    def _on_halt(self, host: SimulatedHost, halt: Halted) -> None:
+    def _on_halt(self, host: SimulatedHost, machine: NodeMachine, halt: Halted) -> None:
         if host.node_id == self._suspect and halt.error is not None:
             self._is_refused = True
-        elif host.node_id in self._damaged and host.disk.refusal == DIVERGED:
+        elif (host.node_id in self._damaged and machine.disk_refusal == DIVERGED) or (
+            machine.disk_refusal in (RECOVERING, LEFT_OUT) and self._has_recovered
+        ):
             return
         elif not host.is_stray and not self._was_removed(host):
-            super()._on_halt(host, halt)
+            super()._on_halt(host, machine, halt)
 
     def _was_removed(self, host: SimulatedHost) -> bool:
         """Return whether the swarm has removed a replica as dead. If it no longer accepts the
@@ -248,8 +264,9 @@ class DisasterWorkload(ReplicaWorkload):
     # -- forced recoveries
 
     def _forced_recovery(self, rng: Rng) -> Steps:
-        """Lose half of the voters or more for good, and recover from any remaining replica, which
-        may have been cut off for a while. Then replace the lost replicas."""
+        """Lose half of the voters or more for good, and recover: by force from any remaining
+        replica, which may have been cut off for a while, or with ``cluster.recover()``. Then
+        replace the lost replicas."""
         world, count = self._world, len(self._world.hosts)
         survivor = rng.choice(self._shuffled(rng))
         if rng.chance(0.5):
@@ -264,10 +281,29 @@ class DisasterWorkload(ReplicaWorkload):
             self._replicas.delete(host)
         yield from pause(self._world, rng.uniform(0.5, 3.0))
         yield from until(lambda: _is_manager(survivor) and not survivor.disk.is_full)
-        world.noted("forced recoveries", survivor.name)
-        world.force_new_cluster(survivor)
+        if rng.chance(0.5):
+            world.noted("forced recoveries", survivor.name)
+            world.force_new_cluster(survivor)
+        else:
+            world.noted("recoveries", survivor.name)
+            yield from self._recover(survivor)
         while len(world.hosts) < count:
             self._add_replica()
+
+    def _recover(self, host: SimulatedHost) -> Steps:
+        """Call ``cluster.recover()`` on a replica until the swarm has a leader in a new epoch."""
+        assert host.machine is not None and host.machine.manager is not None
+        epoch, self._has_recovered = host.machine.manager.replica.epoch, True
+
+        def has_new_leader() -> bool:
+            leader = self._world.leader()
+            return leader is not None and leader.disk.hard_state.epoch != epoch
+
+        while not has_new_leader():
+            process = self._replicas.process_of(host)
+            if process is not None and _is_manager(host) and host.disk.hard_state.epoch == epoch:
+                process.recover(lambda value, error: None)
+            yield from pause(self._world, RECOVER_AGAIN_S, has_new_leader)
 
 
 def _is_vote(message: object) -> bool:

@@ -4,7 +4,7 @@ The platform starts the first replicas behind a DNS name whose answers may be ou
 takes one step after another: a deployment that starts each new replica first, scaling, restarts at
 new addresses, a changed ``managers``, a lost disk, a long outage. Clients write throughout.
 
-Each replica runs the real formation and the real node (:mod:`~pyswarm.sim.replica_set`). The usual
+Each replica runs the real start-up and the real node (:mod:`~pyswarm.sim.replica_set`). The usual
 faults occur in addition. They can keep a stopping replica from handing over its vote, and the
 platform then brings that replica back with its disk. Without such faults, a failed handover is a
 violation.
@@ -34,7 +34,8 @@ from pyswarm.model import (
 )
 from pyswarm.model.replicas import ReplicaPolicy
 from pyswarm.model.requests import CreateConfig, CreateService, RemoveNode
-from pyswarm.node import Halted, Observed, Published
+from pyswarm.node import Halted, NodeMachine, Observed, Published
+from pyswarm.node.manager import REMOVED
 from pyswarm.node.membership import node_of_member
 from pyswarm.raft import Configuration
 from pyswarm.sim.faults import Faults
@@ -294,10 +295,10 @@ class ReplicaWorkload(Workload):
         if any(known_host.disk.record is not None for known_host in self._world.hosts.values()):
             self._violate("one swarm", f"{host.name} founds another")
 
-    def _on_halt(self, host: SimulatedHost, halt: Halted) -> None:
+    def _on_halt(self, host: SimulatedHost, machine: NodeMachine, halt: Halted) -> None:
         if halt.reason == "stopped":
             self._stopped_at[host.node_id] = self._world.now
-        else:
+        elif machine.disk_refusal != REMOVED:  # that replica joins again as a new node
             self._violate("replicas keep running", f"{host.name}: {halt.error or halt.reason}")
 
     def _observe(self, now: float, host: SimulatedHost, effect: Effect) -> None:

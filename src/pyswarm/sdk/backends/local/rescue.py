@@ -1,76 +1,37 @@
-"""A replica's part in ``cluster.recover()``. :mod:`pyswarm.node.rescue` makes the decisions.
-
-The replica that gets the call surveys its peers, and asks the chosen survivor to begin. The
-survivor records that on its disk and halts its node, so a crash at any later point loses nothing.
-:func:`complete_recovery` then rewrites the log while the node is restarted.
-"""
+"""``cluster.recover()`` on a replica. :mod:`pyswarm.replicas.supervisor` has the procedures."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable
+from typing import Any
 
 import trio
 
-from pyswarm.errors import DeadlineExceeded, FailedPrecondition, Unavailable
-from pyswarm.ioutil.clock import loop_entropy
-from pyswarm.node.formation import PeerState, Survey
-from pyswarm.node.inputs import RefuseDisk
-from pyswarm.node.leadership import is_superseded
-from pyswarm.node.manager import LEFT_OUT, RECOVERING
-from pyswarm.node.rescue import QuorumExists, choose_survivor, members_of, was_left_out
+from pyswarm.errors import DeadlineExceeded
+from pyswarm.node.formation import PeerState
 from pyswarm.orchestrator.diagnosis import distinct_names
-from pyswarm.raft.disaster import succeeds, successor_epoch
-from pyswarm.runtime.node import RunningNode
-from pyswarm.runtime.node_disk import Disk, RecoveredState
-from pyswarm.runtime.peers import PeerList
-from pyswarm.runtime.recovery import make_new_cluster
-from pyswarm.runtime.tls.forming import ask_peer
+from pyswarm.replicas.requests import Procedure
+from pyswarm.replicas.supervisor import Supervisor
 from pyswarm.sdk.recovery_plan import Recovery
-
-POLL_S = 0.2
-
-SETTLE_S = 5.0
-"""How long a swarm that seems to have a quorum is watched. A leader needs a moment to notice that
-it has just lost its followers."""
 
 RECOVER_S = 120.0  # enough to load a large state again
 
 
 class Rescuer:
-    """Plans and carries out recoveries for one replica. ``node`` returns its current node, and
-    ``survey`` asks all of its peers and known managers."""
+    """Plans and carries out recoveries for one replica. ``drive`` runs a procedure."""
 
     def __init__(
-        self,
-        node: Callable[[], RunningNode],
-        keys: Sequence[bytes],
-        survey: Callable[[], Awaitable[Survey]],
+        self, supervisor: Supervisor, drive: Callable[[Procedure[Any]], Awaitable[Any]]
     ) -> None:
-        self._node = node
-        self._keys = keys
-        self._survey = survey
+        self._supervisor = supervisor
+        self._drive = drive
 
     async def plan(self) -> Recovery:
         """Return what a recovery would do now. Raises ``FailedPrecondition``."""
-        deadline = trio.current_time() + SETTLE_S
-        while True:
-            members = members_of(self._node().machine.identity.swarm_id, await self._survey())
-            try:
-                return self._describe(choose_survivor(members), members)
-            except QuorumExists as error:
-                if trio.current_time() >= deadline or await self._is_leader_confirmed():
-                    raise FailedPrecondition(error.message, hint=error.hint) from None
-            await trio.sleep(POLL_S)
-
-    async def _is_leader_confirmed(self) -> bool:
-        with suppress(Unavailable, DeadlineExceeded):
-            await self._node().barrier(timeout_s=5 * POLL_S)
-            return True
-        return False
+        return self._describe(*await self._drive(self._supervisor.plan_recovery()))
 
     def _describe(self, addr: str, members: dict[str, PeerState]) -> Recovery:
-        survivor, store = members[addr], self._node().store
+        survivor, store = members[addr], self._supervisor.machine.store
         names = distinct_names(node for node in store.nodes() if node.manager)
         # A replica whose disk is refused reports no node id.
         by_addr = {node.addr: node.id for node in store.nodes() if node.manager}
@@ -90,69 +51,11 @@ class Rescuer:
         )
 
     async def carry_out(self, plan: Recovery) -> None:
-        """Ask the survivor to start the recovery, and wait until this replica follows the new
-        leader. Repeating the call does no harm, since the survivor acts only in the plan's epoch.
-        """
+        """Carry out a recovery, and wait until this replica follows the new leader."""
         with trio.move_on_after(RECOVER_S):
-            while not self._has_recovered(plan.epoch):
-                peer = await ask_peer(plan.addr, self._keys, recover_epoch=plan.epoch)
-                if isinstance(peer, PeerState):
-                    self.follow(peer)
-                await trio.sleep(POLL_S)
+            await self._drive(self._supervisor.recover(plan.addr, plan.epoch))
             return
         raise DeadlineExceeded(
             f"the swarm has not recovered from {plan.survivor} within {RECOVER_S:g} s",
             hint="see that replica's log; if it has stopped, start it again, and it will continue",
         )
-
-    def _has_recovered(self, epoch: int) -> bool:
-        node = self._node()
-        manager = node.machine.manager
-        if manager is None or node.halted is not None or not node.machine.agent.session_id:
-            return False
-        return manager.leader is not None and succeeds(manager.replica.epoch, epoch)
-
-    def begin(self, epoch: int) -> None:
-        """Become the only voter, if this replica is still in ``epoch``. Raises
-        ``FailedPrecondition`` if it has found a leader meanwhile."""
-        node = self._node()
-        manager = node.machine.manager
-        if manager is None or node.halted is not None or manager.replica.epoch != epoch:
-            return
-        if manager.leader is not None and not is_superseded(manager.store, manager.replica):
-            raise FailedPrecondition("the swarm has a leader again, so it needs no recovery")
-        node.driver.act(RefuseDisk(RECOVERING))
-
-    def follow(self, peer: PeerState) -> bool:
-        """If ``peer`` has recovered the swarm without this replica, set this replica's disk aside
-        and return True."""
-        node = self._node()
-        manager, swarm_id = node.machine.manager, node.machine.identity.swarm_id
-        if manager is None or not was_left_out(swarm_id, manager.replica.epoch, peer):
-            return False
-        if node.halted is None:
-            node.driver.act(RefuseDisk(LEFT_OUT))
-        return True
-
-
-async def complete_recovery(
-    disk: Disk, recovered: RecoveredState, peers: PeerList, own: PeerState
-) -> RecoveredState:
-    """If the state records the start of a recovery, make this node the only voter. Otherwise,
-    return the state unchanged.
-
-    If the survivor crashed in between, the swarm may have gone on without it. Its disk then stays
-    refused.
-    """
-    record, log = recovered.record, recovered.log
-    if record is None or log is None or log.hard_state.starts.refusal != RECOVERING:
-        return recovered
-    addrs, _ = await peers.resolve()
-    addrs += [manager.addr for manager in record.managers]
-    epoch = log.hard_state.epoch
-    members = members_of(record.identity.swarm_id, await peers.survey(addrs, own))
-    if any(peer.has_leader or succeeds(peer.epoch, epoch) for peer in members.values()):
-        return recovered
-    return await make_new_cluster(
-        disk, recovered, record.addr, successor_epoch(epoch, loop_entropy)
-    )
