@@ -76,7 +76,7 @@ raft = st.one_of(
 )
 value = st.none() | node | service | task
 MESSAGES = st.one_of(
-    st.builds(RaftPacket, raft),
+    st.builds(RaftPacket, raft, st.just("") | word),
     st.builds(ForwardRequest, number, st.builds(Request, word, body, identity)),
     st.builds(ForwardReply, number, value),
     st.builds(LeaveNotice, word, st.booleans()),

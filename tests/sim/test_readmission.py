@@ -21,6 +21,7 @@ def test_a_replica_that_was_removed_soon_after_its_promotion_joins_again() -> No
     assert world.run_until(lambda: is_ready(leader), 10)
     host = replicas.add()
     assert world.run_until(lambda: is_ready(host), 10)
+    world.run(1.0)  # a replica that is still starting would ask to be promoted again
     store, node_id = leader.machine.store, host.node_id
 
     def role_change(role: Role) -> UpdateNode:

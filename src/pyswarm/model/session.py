@@ -133,10 +133,11 @@ class Dependency:
 @attrs.frozen(weakref_slot=False)
 class OpenSession:
     """An agent's request for a session. ``session_id`` is the id of its last session, or "" the
-    first time."""
+    first time. A manager also states the ``position`` of its state in the swarm's history."""
 
     session_id: str
     description: NodeDescription
+    position: str = attrs.field(default="", repr=False, metadata=since(6))
 
 
 @value

@@ -33,6 +33,7 @@ from pyswarm.errors import DuplicateIdentity, ForeignPeer, PeerUnreachable, Swar
 from pyswarm.model.replicas import is_replica
 from pyswarm.model.session import ManagerAddress
 from pyswarm.node.config import RecoveredLog
+from pyswarm.node.history import Position, Relation, compare, has_branched_off
 from pyswarm.node.inputs import PeersFound
 from pyswarm.node.leadership import is_superseded
 from pyswarm.node.machine import NodeMachine
@@ -102,6 +103,8 @@ class PeerState:
     """Whether its swarm accepts no writes, because the backup has continued without it."""
     known_starts: Mapping[str, int] = attrs.field(factory=dict, hash=False)
     """The number of each other member's latest start, by its member id as text."""
+    position: str = attrs.field(default="", repr=False)
+    """The position of its committed state (:mod:`pyswarm.node.history`)."""
     problem: str = ""
     """Why it cannot start its node, if the cause is its own disk or the backup."""
     is_unformed: bool = False
@@ -111,6 +114,11 @@ class PeerState:
     @property
     def has_leader(self) -> bool:
         return self.is_leader or bool(self.leadership)
+
+    def has_forked_from(self, other: PeerState) -> bool:
+        """Return whether both are in one swarm, yet each has commits that the other lacks."""
+        positions = Position.parse(self.position), Position.parse(other.position)
+        return self.swarm_id == other.swarm_id and compare(*positions) is Relation.FORKED
 
     def outranks(self, other: PeerState) -> bool:
         """Return whether ``other`` is in a different swarm, which should yield to this peer's. Only
@@ -353,6 +361,7 @@ def _with_log_state(own: PeerState, manager: Manager) -> PeerState:
         voters=tuple(node_of_member(member).node_id for member in members if member.voter),
         known_starts=_known_starts(replica.restart_counters),
         current_at=manager.store.stamp,
+        position=manager.forks.position.text,
         is_superseded=is_superseded(manager.store, replica),
     )
 
@@ -405,8 +414,10 @@ def is_outdated(own: PeerState, log: RecoveredLog, survey: Survey) -> bool:
     """Return whether a survey proves that a replica is about to start from an old copy of its disk.
 
     The disk is outdated if the same node already runs elsewhere and has a leader. A sole voter's
-    disk is also outdated if a peer knows a later commit, term or start than the disk does. Raft
-    would detect that too late, because a sole voter elects itself at once.
+    disk is also outdated if a peer knows a later commit, term or start than the disk does, unless
+    that peer's history has branched off from the disk's. Raft would detect that too late, because a
+    sole voter elects itself at once. Positions alone are not enough here, since a peer that is
+    restarting too does not know which of its entries are committed.
     """
     peers = states_of(survey).values()
     if any(peer.node_id == own.node_id and peer.has_leader for peer in peers):
@@ -423,6 +434,7 @@ def is_outdated(own: PeerState, log: RecoveredLog, survey: Survey) -> bool:
         or peer.known_starts.get(str(log.member_id), 0) > stored.starts.own > 0
         for peer in peers
         if (peer.swarm_id, peer.epoch) == (own.swarm_id, stored.epoch)
+        if not has_branched_off(Position.parse(peer.position), Position.parse(own.position))
     )
 
 

@@ -126,6 +126,14 @@ class PeersFound:
 
 
 @frozen
+class PeerSeen:
+    """A survey has found a replica of the node's swarm whose history has forked from the node's."""
+
+    position: str
+    has_leader: bool
+
+
+@frozen
 class RefuseDisk:
     """A survey has shown that this replica cannot go on with its disk, for this ``reason``. The
     node stores that, and halts."""
@@ -168,6 +176,7 @@ NodeInput = (
     | FromExecutor
     | SessionBroken
     | PeersFound
+    | PeerSeen
     | RefuseDisk
     | Supersede
     | AdvanceTokens

@@ -57,6 +57,7 @@ from pyswarm.node.calls import Done
 from pyswarm.node.clock import ClusterClock, Timings, earlier
 from pyswarm.node.config import NodeConfig
 from pyswarm.node.context import Context
+from pyswarm.node.history import HISTORY_FORMAT, Mark, add_mark
 from pyswarm.node.locks import LockTimers, check_fences, expire_lock
 from pyswarm.node.membership import (
     ChangeProposer,
@@ -186,6 +187,11 @@ class Leadership:
         self.dispatcher: Dispatcher | None = None
         self.members: RaftMembership | None = None
         self._built_in_this_step = False
+        self.first_index: int = replica.last_index
+        """The index after which the entries of this leadership begin."""
+        self.mark: Mark | None = self._new_mark()
+        """What its first turn adds to the history's identity, if the swarm's format has that."""
+        self._is_marked = False
         if store.has_swarm:
             self._start_components(now)
         else:
@@ -193,6 +199,13 @@ class Leadership:
                 "only the first node can have a log without a swarm"
             )
             self._queue.append(Work(self._create_swarm, _ignore_outcome))
+
+    def _new_mark(self) -> Mark | None:
+        store = self._store
+        if not store.has_swarm or store.swarm.format < HISTORY_FORMAT:
+            return None
+        began_at = max(int(1000 * self.clock.wall(self.clock.at(self._now))), 0)
+        return Mark(store.version, self.term, began_at, self._rng.child("mark").getrandbits(63))
 
     def _make_scheduler(self) -> Scheduler:
         return scheduler_for(self._store, self._config.plugins, self._config.make_scheduler)()
@@ -495,6 +508,9 @@ class Leadership:
     ) -> Generator[None, None, tuple[Turn, bytes]]:
         """Decide the next turn in slices; return it with its entry."""
         tx = self._store.begin(self._replica.last_index + 1, cluster_now)
+        if not self._is_marked and (mark := self.mark or self._new_mark()) is not None:
+            self.mark, self._is_marked = mark, True
+            add_mark(tx, mark)
         answers = yield from run_requests(self._store, tx, works)
         self._queue.extendleft(reversed(works[len(answers) :]))
         del works[len(answers) :]
@@ -684,7 +700,8 @@ class Leadership:
             with suppress(SwarmError):  # the next leader will move this replica's vote
                 replica.transfer_leadership()
                 return True
-        if store.swarm.is_forming and voters.has_enough_replicas(states):
+        policy = replica_policy(self._config.description)
+        if store.swarm.is_forming and voters.has_enough_replicas(states, policy):
             self._queue.appendleft(Work(_end_forming, _ignore_outcome))
         for node in voters.dead_replicas(states, cluster_now, store.swarm.resumed_at):
             self._out.observe("replica.removed", replica=node.id)

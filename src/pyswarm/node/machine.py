@@ -39,6 +39,7 @@ from pyswarm.ids import new_id
 from pyswarm.machine import Effect
 from pyswarm.model import Identity, ManagerStatus, Node, Request, Role
 from pyswarm.model.formats import CALLS_FORMAT
+from pyswarm.model.labels import FrozenDict
 from pyswarm.model.replicas import replica_policy
 from pyswarm.model.requests import LeaveNode, RegisterNode, SetAttachments
 from pyswarm.model.session import (
@@ -53,11 +54,13 @@ from pyswarm.model.session import (
     ToLeader,
 )
 from pyswarm.model.states import TaskState
-from pyswarm.node import control, member_claims
+from pyswarm.node import control
 from pyswarm.node.calls import Barrier, Done, HandOver, Leave, RequestForwarder
 from pyswarm.node.clock import earlier
 from pyswarm.node.config import NodeConfig, RecoveredLog
 from pyswarm.node.effects import DropLog, Halted, SaveBlob, WrapKeys
+from pyswarm.node.forks import OTHER_HISTORY
+from pyswarm.node.history import Relation
 from pyswarm.node.inputs import (
     AdvanceTokens,
     Call,
@@ -66,6 +69,7 @@ from pyswarm.node.inputs import (
     FromPeer,
     KeysWrapped,
     NodeInput,
+    PeerSeen,
     PeersFound,
     Persisted,
     RefuseDisk,
@@ -76,7 +80,7 @@ from pyswarm.node.inputs import (
     Wake,
 )
 from pyswarm.node.join import JOINED_AND_REMOVED, REMOVED_CODE, RemovalDetector, join_request
-from pyswarm.node.manager import RECOVERING, Manager
+from pyswarm.node.manager import RECOVERING, REMOVED, Manager
 from pyswarm.node.messages import (
     AttachmentRequest,
     ForwardReply,
@@ -93,7 +97,7 @@ from pyswarm.node.messages import (
 from pyswarm.node.outbox import Outbox
 from pyswarm.node.record import RECORD, NodeRecord
 from pyswarm.node.shutdown import STOP_NOTICE_FORMAT, STOPPING_TASKS_FORMAT, Shutdown, stop_request
-from pyswarm.raft import HardState, Message
+from pyswarm.raft import HardState
 from pyswarm.raft.starts import OUTDATED
 from pyswarm.store import Store
 from pyswarm.store.transaction import CALLERS_FORMAT
@@ -104,6 +108,8 @@ NOT_A_MANAGER = (
 )
 
 NOT_TRUSTED = "The swarm no longer trusts this node's certificate, so the node has to join again."
+
+CLAIM_LABEL = "pyswarm.member"  # managers of 0.5.0 add it to their requests for a session
 
 STILL_STARTING = "the replica there is still waiting to start; its log says why"
 
@@ -242,6 +248,9 @@ class NodeMachine:
                     self.manager.replica.refuse_disk(reason)
                 else:
                     self._refuse_without_log(reason)
+            case PeerSeen(position, has_leader):
+                if self.manager is not None:
+                    self.manager.forks.meet(position, is_led=has_leader)
             case Supersede(reason):
                 if self.manager is not None and self.manager.leadership is not None:
                     self.manager.leadership.supersede(reason)
@@ -302,7 +311,7 @@ class NodeMachine:
         match message:
             case RaftPacket():
                 if identity.role is Role.MANAGER:
-                    self._from_replica(peer, message.message)
+                    self._from_replica(peer, message)
             case OpenSession() | Heartbeat() | ReportStatus():
                 self._from_agent(identity, addr, message)
             case ForwardRequest(number, request):
@@ -370,10 +379,10 @@ class NodeMachine:
         self._refusal = reason
         self._halt("failed", FailedPrecondition(NOT_TRUSTED))
 
-    def _from_replica(self, peer: ManagerAddress, message: Message) -> None:
-        manager = self.manager
+    def _from_replica(self, peer: ManagerAddress, packet: RaftPacket) -> None:
+        manager, message = self.manager, packet.message
         if manager is not None:
-            manager.receive(peer, message)
+            manager.receive(peer, message, packet.position)
         if (manager is None or message.to != manager.replica.id) and not self.agent.session_id:
             # The sender considers this node a Raft member, but this node does not know that yet, so
             # its agent asks the sender.
@@ -400,26 +409,22 @@ class NodeMachine:
                 dispatcher.reported(node_id, addr, session_id, sequence, statuses)
 
     def _open_session(self, identity: Identity, addr: str, request: OpenSession) -> None:
-        """Register an agent's node, unless it is a manager that this leader's log never had."""
+        """Register an agent's node, unless it is a manager with commits that this leader lacks."""
         assert self.manager is not None and self.manager.leadership is not None
-        node_id, replica = identity.node_id, self.manager.replica
-        request, claim = member_claims.split_claim(request)
-        if claim is None or not member_claims.is_from_other_history(claim, node_id, replica):
-            body = RegisterNode(node_id, request.description, addr, request.session_id)
-            self.manager.leadership.register(identity, addr, body, self._now)
-        elif identity.is_manager and member_claims.proves_outdated(claim, replica):
-            replica.refuse_disk()
-        else:
-            refusal = SessionRefused(request.session_id, "unavailable", member_claims.OTHER_HISTORY)
-            self._out.send(node_id, addr, refusal)
-
-    def _with_claim(self, request: OpenSession, receiver: str) -> OpenSession:
-        manager = self.manager
-        if manager is None or (
-            manager.store.has_swarm and manager.store.swarm.format < member_claims.CLAIMS_FORMAT
+        position = request.position if identity.is_manager else ""
+        if self.manager.forks.meet(position, is_led=False) in (
+            Relation.FORKED,
+            Relation.DESCENDANT,
         ):
-            return request
-        return member_claims.with_claim(request, manager.replica, receiver)
+            refusal = SessionRefused(request.session_id, "unavailable", OTHER_HISTORY)
+            self._out.send(identity.node_id, addr, refusal)
+            return
+        description = request.description
+        if CLAIM_LABEL in (labels := description.engine_labels):
+            kept = FrozenDict((key, labels[key]) for key in labels if key != CLAIM_LABEL)
+            description = attrs.evolve(description, engine_labels=kept)
+        body = RegisterNode(identity.node_id, description, addr, request.session_id)
+        self.manager.leadership.register(identity, addr, body, self._now)
 
     def _from_leader(self, peer: ManagerAddress, message: object) -> None:
         if isinstance(message, (SessionOpened, SessionChanged)):
@@ -544,8 +549,8 @@ class NodeMachine:
                     node_id = manager.node_id
                     if manager.addr == self.config.addr:
                         node_id = self.node_id
-                    elif isinstance(message, OpenSession):
-                        message = self._with_claim(message, node_id)
+                    elif isinstance(message, OpenSession) and self.manager is not None:
+                        message = attrs.evolve(message, position=self.manager.forks.position.text)
                     self._out.send(node_id, manager.addr, message)
                 case SessionMissing(seconds, addrs, reason):
                     fields = {"seconds": round(seconds), "addrs": addrs, "reason": reason}
@@ -623,20 +628,19 @@ class NodeMachine:
         self._membership_may_have_changed = False
         manager, node = self.manager, self.agent.node
         if manager is not None:
-            if manager.replica.removed:
-                self._leave_raft_group()
-            elif manager.replica.has_outdated_disk:
+            is_removed = manager.replica.removed or (
+                node is not None
+                and bool(self.agent.session_id)
+                and _was_removed_from_group(manager, node.manager)
+            )
+            if is_removed and not manager.replica.has_outdated_disk:
+                self._accept_removal(manager)
+            if manager.replica.has_outdated_disk:
                 self._halt("failed", manager.disk_lost_error)
                 return
         if node is None:
             return
         manager_status = node.manager
-        if (
-            self.manager is not None
-            and _was_removed_from_group(self.manager, manager_status)
-            and self.agent.session_id
-        ):
-            self._leave_raft_group()
         if (
             self.manager is None
             and manager_status is not None
@@ -648,6 +652,15 @@ class NodeMachine:
             )
             self._save_record()
             self._out.observe("seat.taken", member=manager_status.member_id)
+
+    def _accept_removal(self, manager: Manager) -> None:
+        """Leave the Raft group. A replica that may have writes which the swarm lacks refuses its
+        disk instead, so that the disk is set aside."""
+        if replica_policy(self.config.description) is None or manager.forks.may_drop_log():
+            self._leave_raft_group()
+        else:
+            manager.replica.refuse_disk(REMOVED)
+            manager.drain(self._now)
 
     def _leave_raft_group(self) -> None:
         manager, self.manager = self.manager, None

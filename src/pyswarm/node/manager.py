@@ -33,11 +33,11 @@ from pyswarm.node.clock import ClusterClock, Timings
 from pyswarm.node.config import NodeConfig, RecoveredLog
 from pyswarm.node.divergence import DIVERGED, diverged_error
 from pyswarm.node.effects import PersistLog, Published, WrapKeys
+from pyswarm.node.forks import ForkGuard
 from pyswarm.node.held_replies import HeldReplies
 from pyswarm.node.inputs import KeysWrapped, Persisted, SnapshotSaved
 from pyswarm.node.leadership import Leadership
 from pyswarm.node.locks import LockTimers
-from pyswarm.node.member_claims import proves_outdated
 from pyswarm.node.membership import member_context, node_of_member
 from pyswarm.node.messages import HasLeader, ManagerCheck, ManagerReport, RaftPacket
 from pyswarm.node.outbox import Outbox
@@ -154,6 +154,7 @@ class Manager:
         if replica_policy(config.description) is not None:
             self._raft_config = attrs.evolve(self._raft_config, batch_learners=True)
         self.replica: Replica = self._create_replica(log)
+        self.forks: ForkGuard = ForkGuard(self)
         self._pipeline = Pipeline(self.replica)
         self.replies: HeldReplies = HeldReplies(self.replica, lambda: self._now)
         self.snapshots: Snapshots = Snapshots(
@@ -194,14 +195,13 @@ class Manager:
 
     # -- inputs -----------------------------------------------------------------------------
 
-    def receive(self, peer: ManagerAddress, message: Message) -> None:
+    def receive(self, peer: ManagerAddress, message: Message, position: str = "") -> None:
         """Process a peer's Raft message, if the sender's member id belongs to that peer."""
+        if not self.forks.admits(peer.node_id, message, position):
+            return
         member_node = self._addresses_by_member().get(message.from_)
         if member_node is not None and member_node.node_id != peer.node_id:
             self.out.observe("peer.refused", "warning", addr=peer.addr, node=peer.node_id)
-            return
-        if member_node is None and proves_outdated(message, self.replica):
-            self.replica.refuse_disk()
             return
         if member_node is not None and member_node.addr != peer.addr:
             self.update_address(peer)
@@ -399,7 +399,8 @@ class Manager:
         for message in messages:
             peer = members.get(message.to) or self._peers.get(message.to)
             if peer is not None:
-                self.out.send(peer.node_id, peer.addr, RaftPacket(message))
+                position = self.forks.position_to_send(message)
+                self.out.send(peer.node_id, peer.addr, RaftPacket(message, position))
 
     def _addresses_by_member(self) -> dict[int, ManagerAddress]:
         """Return the nodes of the configuration by Raft member id. Other members are reached at the
@@ -728,6 +729,8 @@ def refusal_error(member_id: int, refusal: str) -> SwarmError:
         return ForeignPeer("this replica gives up its swarm, which has stored no data of its own")
     if refusal == LEFT_OUT:
         return Unavailable("the swarm was recovered from another replica, which this one will join")
+    if refusal == REMOVED:
+        return Unavailable("the swarm has removed this replica, which will join it as a new node")
     if refusal == RECOVERING:
         return Unavailable("the swarm is being recovered from this replica, which restarts for it")
     return DiskLost(member_id, is_copy=True, hint=REJOIN_HINT)

@@ -25,9 +25,11 @@ from pyswarm.raft import Message
 
 @frozen
 class RaftPacket:
-    """A Raft message on its way to a manager's replica."""
+    """A Raft message on its way to a manager's replica, perhaps with the sender's ``position``
+    (:mod:`pyswarm.node.forks`)."""
 
     message: Message
+    position: str = ""
 
 
 @frozen

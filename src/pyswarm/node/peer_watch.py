@@ -3,7 +3,8 @@
 Formation cannot rule out a second swarm with ``bootstrap_expect=1``, after a forced recovery, or if
 replicas start from old disks. So a running replica keeps asking the listed peers that are not live
 members of its own swarm, and also learns from the peers that ask it. A peer is *foreign* if it has
-another swarm id, or if it keeps following another leader, which means that the history has forked.
+another swarm id, or if its history has forked from this replica's. Histories that cannot be
+compared, as after a forced recovery, have forked if they keep following different leaders.
 
 A swarm without data yields to the other one (``PeerState.outranks``). Any other conflict is
 reported as a problem, since only an operator can decide which data to keep.
@@ -92,7 +93,7 @@ class PeerWatch:
         return [
             seen.peer
             for _, seen in sorted(self._sightings.items())
-            if seen.peer.swarm_id != own.swarm_id or seen.at >= seen.since + FORK_AFTER_S
+            if len(seen.conflict) == 1 or seen.at >= seen.since + FORK_AFTER_S
         ]
 
     def successor(self, own: PeerState, now: float) -> PeerState | None:
@@ -109,7 +110,7 @@ class PeerWatch:
 
 
 def _conflict(own: PeerState, peer: PeerState) -> tuple[str, ...]:
-    if peer.swarm_id not in ("", own.swarm_id):
+    if peer.swarm_id not in ("", own.swarm_id) or peer.has_forked_from(own):
         return (peer.swarm_id,)
     is_split = own.leadership and peer.leadership and own.leadership != peer.leadership
     return (own.leadership, peer.leadership) if is_split else ()
@@ -122,6 +123,6 @@ def foreign_problem(own: PeerState, foreign: list[PeerState]) -> str:
     first = foreign[0]
     which = f"swarm {first.swarm_id}"
     if first.swarm_id == own.swarm_id:
-        which = "a copy of this swarm with its own leader"
+        which = "a copy of this swarm with its own history"
     who = first.addr or first.name or f"node {first.node_id}"
     return f"a second swarm runs behind the same name: {who} is in {which}; {FOREIGN_HINT}"

@@ -249,9 +249,9 @@ def dead_replicas(
     return dead
 
 
-def has_enough_replicas(members: Sequence[MemberState]) -> bool:
-    """Return whether a new swarm has been replicated to as many replicas as its leader expects."""
-    policy = next((member.policy for member in members if member.is_leader), None)
+def has_enough_replicas(members: Sequence[MemberState], policy: ReplicaPolicy | None) -> bool:
+    """Return whether a new swarm has been replicated to as many replicas as its leader expects.
+    ``policy`` is the leader's own: after a restore, its node has that of the backup's writer."""
     if policy is None:
         return True
     caught_up = [member for member in members if member.is_caught_up]

@@ -54,10 +54,21 @@ def on_append(s: State, m: AppendEntries) -> None:
         reply = AppendReply(m.from_, s.id, s.term, s.epoch, m.prev_index, True, hint, hint_term)
         s.send(reply)
         return
+    if m.prev_index <= log.commit_index and contradicts_commit(s, m):
+        s.dropped += 1
+        return
     agreed = log.accept(m.prev_index, m.entries)
     after_log_change(s)
     follow_commit(s, min(m.commit, agreed))
     s.promise(AppendReply(m.from_, s.id, s.term, s.epoch, agreed))
+
+
+def contradicts_commit(s: State, m: AppendEntries) -> bool:
+    """Return True if the leader has another entry in the place of a committed one. Only old copies
+    of disks can elect such a leader, and its entries must not be mixed with this log."""
+    count = min(len(m.entries), s.log.commit_index - m.prev_index)
+    term = m.entries[count - 1].term if count else m.prev_term
+    return s.log.term_at(m.prev_index + count) not in (None, term)
 
 
 def on_heartbeat(s: State, m: Heartbeat) -> None:

@@ -39,6 +39,7 @@ from pyswarm.node.formation import (
     states_of,
     stored_state,
 )
+from pyswarm.node.history import Position
 from pyswarm.node.manager import LEFT_OUT, RECOVERING, REMOVED, STRAY
 from pyswarm.node.record import is_init_unfinished
 from pyswarm.node.rescue import was_left_out
@@ -159,6 +160,7 @@ class Startup:
             outcome = yield from self._decide("" if may_change_swarm else record.identity.swarm_id)
             outcome, self.refusal = attrs.evolve(outcome, refusal=verdict), ""
         self.is_new |= isinstance(outcome, NewNode)
+        self._peer_problems.clear()
         if not self.arguments.may_found:
             self._expect_listed_replicas(outcome.listing)
         return outcome
@@ -193,7 +195,7 @@ class Startup:
         if log is not None:
             # A recovery has already decided to continue without the missing peers.
             waits = not is_recovering and self._missing_witnesses(record, log, listing) is not None
-            if waits or _has_rival(self.own, self.survey):
+            if waits or _has_rival(self.own, self.survey) or self._refusal_by_peers(log):
                 yield from self._add_stored_state(log)
             if waits and not self._refusal_by_peers(log):
                 yield from self._wait_for_witnesses(record, log, listing)
@@ -264,10 +266,13 @@ class Startup:
                 return
 
     def _add_stored_state(self, log: RecoveredLog) -> Procedure[None]:
-        """Add the facts by which two swarms are compared."""
+        """Add the facts by which two swarms or two histories are compared."""
         if (store := (yield Replay(log))).has_swarm:
             configuration = latest_configuration(log.snapshot, log.entries)
             self.own = stored_state(self.own, store, configuration)
+            if configuration.voters == (log.member_id,):  # it will commit its whole log
+                position = Position.of(store, log.hard_state.epoch)
+                self.own = attrs.evolve(self.own, position=position.text)
 
     def _refusal_by_peers(self, log: RecoveredLog) -> str:
         """Return why the survey rules out this disk, or "". Note the peers to join instead."""

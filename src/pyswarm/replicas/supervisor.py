@@ -32,7 +32,7 @@ from pyswarm.node.formation import (
     states_of,
     unanswered_peers_error,
 )
-from pyswarm.node.inputs import NodeInput, RefuseDisk
+from pyswarm.node.inputs import NodeInput, PeerSeen, RefuseDisk
 from pyswarm.node.leadership import is_superseded
 from pyswarm.node.manager import LEFT_OUT, RECOVERING, STRAY
 from pyswarm.node.peer_watch import PeerWatch, foreign_problem, has_missed_rotation
@@ -110,6 +110,9 @@ class Supervisor:
         manager = self.machine.manager
         if manager is not None and was_left_out(own.swarm_id, manager.replica.epoch, peer):
             self._give_up(LEFT_OUT, peer.addr)
+        elif peer.has_forked_from(own):
+            self._startup.successors = [peer.addr]
+            self._tell(PeerSeen(peer.position, peer.has_leader))
 
     def _give_up(self, refusal: str, successor: str = "") -> None:
         if successor:

@@ -264,18 +264,17 @@ def _raft_lane(packet: RaftPacket) -> Lane:
     return Lane.LOG if is_entries else Lane.HEARTBEAT
 
 
+def _encode_raft(packet: RaftPacket) -> Any:
+    data = raft_wire.encode(packet.message)
+    return (data, packet.position) if packet.position else data  # a position needs format 6
+
+
 def _decode_raft(content: Any) -> RaftPacket:
-    return RaftPacket(raft_wire.decode(check_plain(content, bytes)))
+    data, position = content if type(content) is tuple else (content, "")
+    return RaftPacket(raft_wire.decode(check_plain(data, bytes)), check_plain(position, str))
 
 
-register(
-    10,
-    RaftPacket,
-    Sender.MANAGER,
-    lane=_raft_lane,
-    encode=lambda packet: raft_wire.encode(packet.message),
-    decode=_decode_raft,
-)
+register(10, RaftPacket, Sender.MANAGER, lane=_raft_lane, encode=_encode_raft, decode=_decode_raft)
 register(11, ForwardRequest, Sender.MANAGER, encode=_encode_request, decode=_decode_request)
 register(12, ForwardReply, Sender.MANAGER, encode=_encode_reply, decode=_decode_reply)
 register(13, LeaveNotice, Sender.MEMBER)

@@ -378,7 +378,8 @@ class ReplicaStartup:
         keys = self._peers.keys
         match request:
             case requests.Pause(seconds):
-                return await trio.sleep(seconds)
+                await trio.sleep(seconds)
+                return None
             case requests.Resolve():
                 return await self._resolve(request)
             case requests.Ask(addrs, own, timeout_s):
@@ -406,13 +407,15 @@ class ReplicaStartup:
                 if is_restart and record is not None:
                     listen = listen or former_addresses(disk, record).listen
                 await opened.listening.aclose()
-                return await opened.listening.enter_async_context(self._serve_surveys(listen))
+                await opened.listening.enter_async_context(self._serve_surveys(listen))
+                return None
             case requests.Replay():
                 return await trio.to_thread.run_sync(replay_log, request.log)
             case requests.StoreRefusal(reason):
                 assert log is not None
                 starts = attrs.evolve(log.hard_state.starts, refusal=reason)
-                return await disk.write_now(attrs.evolve(log.hard_state, starts=starts))
+                await disk.write_now(attrs.evolve(log.hard_state, starts=starts))
+                return None
             case requests.ForceNewCluster(epoch):
                 assert record is not None
                 opened.recovered = await make_new_cluster(

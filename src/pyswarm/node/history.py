@@ -1,0 +1,145 @@
+"""Gives a swarm's history an identity, by which two copies of its state are compared.
+
+Raft identifies an entry by its index and term, but an old copy of a disk uses both again for other
+entries. Every leader therefore adds a :class:`Mark` with a random id to ``Swarm.leaders``, in its
+first turn. A restored copy has to elect a leader before it can write, so its writes always follow a
+new id. A :class:`Position` is a version with the marks that lead up to it, and :func:`compare`
+relates two positions. Surveys, sessions and Raft's messages carry a position as text.
+
+A swarm has no marks before format 6, and all comparisons then give ``UNKNOWN``.
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+from functools import lru_cache
+from typing import NamedTuple
+
+import attrs
+
+from pyswarm.machine import Reason
+from pyswarm.model import replace
+from pyswarm.store import Store, Transaction
+
+HISTORY_FORMAT = 6
+
+MARKS_MAX = 64
+"""The number of leaders that a state remembers. Each takes about 25 bytes."""
+
+
+class Mark(NamedTuple):
+    """One leader's share of a history: the versions above ``after``, up to the next mark."""
+
+    after: int
+    term: int
+    began_at: int  # in milliseconds since the epoch, by the leader's wall clock
+    id: int
+
+
+class Relation(Enum):
+    """How one position relates to another."""
+
+    SAME = "same"
+    ANCESTOR = "ancestor"
+    DESCENDANT = "descendant"
+    FORKED = "forked"
+    UNKNOWN = "unknown"
+    """The epochs differ, or one position is older than the marks of the other."""
+
+
+@attrs.frozen
+class Position:
+    """A version in one history. The default stands for an unknown position."""
+
+    epoch: int = 0
+    version: int = 0
+    marks: tuple[Mark, ...] = ()
+
+    @classmethod
+    def of(cls, store: Store, epoch: int) -> Position:
+        """Return the position of a committed state."""
+        leaders = store.swarm.leaders if store.has_swarm else ()
+        return cls(epoch, store.version, _as_marks(leaders))
+
+    @classmethod
+    def parse(cls, text: str) -> Position:
+        """Return the position that :attr:`text` describes, or else the unknown position."""
+        try:
+            epoch, version, marks = text.split(" ", 2)
+            return cls(int(epoch, 16), int(version, 16), _parse_marks(marks))
+        except (TypeError, ValueError):
+            return cls()
+
+    @property
+    def text(self) -> str:
+        """The position for a message; "" if it is unknown."""
+        return f"{self.epoch:x} {self.version:x} {_format_marks(self.marks)}" if self.marks else ""
+
+    def mark_at(self, version: int) -> Mark | None:
+        """Return the mark of the leader that wrote ``version``, if it is still known."""
+        return next((mark for mark in reversed(self.marks) if mark.after < version), None)
+
+    def continued_by(self, mark: Mark) -> Position:
+        """Return the position once a new leader has committed its ``mark``."""
+        if mark in self.marks:
+            return self
+        return Position(self.epoch, mark.after + 1, (*self.marks, mark))
+
+
+@lru_cache(maxsize=16)  # the marks change only with an election
+def _as_marks(leaders: tuple[tuple[int, int, int, int], ...]) -> tuple[Mark, ...]:
+    return tuple([Mark(*leader) for leader in leaders])
+
+
+@lru_cache(maxsize=16)
+def _format_marks(marks: tuple[Mark, ...]) -> str:
+    return " ".join(".".join(f"{number:x}" for number in mark) for mark in marks)
+
+
+@lru_cache(maxsize=16)
+def _parse_marks(text: str) -> tuple[Mark, ...]:
+    marks = text.split(" ", MARKS_MAX + 1)
+    return tuple([Mark(*(int(number, 16) for number in mark.split("."))) for mark in marks])
+
+
+def compare(one: Position, other: Position) -> Relation:
+    """Return what ``one`` is to ``other``. An ancestor is contained in the other's history."""
+    common = min(one.version, other.version)
+    ours, theirs = one.mark_at(common), other.mark_at(common)
+    if one.epoch != other.epoch or ours is None or theirs is None:
+        return Relation.UNKNOWN
+    if ours.id != theirs.id:
+        return Relation.FORKED
+    if one.version == other.version:
+        return Relation.SAME
+    return Relation.ANCESTOR if one.version < other.version else Relation.DESCENDANT
+
+
+def contains(history: Position, position: Position) -> bool:
+    """Return whether ``history`` is known to contain everything up to ``position``."""
+    return compare(position, history) in (Relation.SAME, Relation.ANCESTOR)
+
+
+def has_branched_off(one: Position, other: Position) -> bool:
+    """Return whether two histories have forked, and ``one`` began with an old copy of ``other``: it
+    has left their last common leader no later in the log, and later in time. This is true for at
+    most one of the two, and for neither if those signs disagree."""
+    if compare(one, other) is not Relation.FORKED:
+        return False
+    common = next((mark for mark in reversed(one.marks) if mark in other.marks), None)
+    if common is None or (ours := _mark_after(one, common)) is None:
+        return False
+    if (theirs := _mark_after(other, common)) is None:
+        return ours.after < other.version
+    return ours.after <= theirs.after and ours.began_at > theirs.began_at
+
+
+def _mark_after(position: Position, mark: Mark) -> Mark | None:
+    later = position.marks[position.marks.index(mark) + 1 :]
+    return later[0] if later else None
+
+
+def add_mark(tx: Transaction, mark: Mark) -> None:
+    """Record a new leader."""
+    leaders = (*tx.swarm.leaders, (mark.after, mark.term, mark.began_at, mark.id))
+    tx.update(replace(tx.swarm, leaders=leaders[-MARKS_MAX:]), Reason("new-leader"))
