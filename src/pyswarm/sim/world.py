@@ -186,6 +186,7 @@ class World:
         self._joins: dict[str, tuple[Role, Done]] = {}
         self._swarm: Swarm | None = None
         self._former_epochs: list[int] = []
+        self._recovering: dict[str, int] = {}  # the version that must survive, by host name
 
     @property
     def pace(self) -> float:
@@ -334,7 +335,7 @@ class World:
         log.write(None, forced.hard_state, forced.entries)
         record = attrs.evolve(record, addr=host.addr, epoch=epoch, managers=())
         disk.save(RECORD, record.to_bytes())
-        self.recovered(host, max(kept, log.snapshot.index if log.snapshot else 0))
+        self._recovering[host.name] = max(kept, log.snapshot.index if log.snapshot else 0)
 
     def join(
         self, host: SimulatedHost, role: Role, via: SimulatedHost, done: Done | None = None
@@ -386,6 +387,8 @@ class World:
         record = host.disk.record
         assert record is not None and not host.is_up
         self._start(host, record)
+        if (kept := self._recovering.pop(host.name, None)) is not None:
+            self.recovered(host, kept)
 
     def _start(
         self, host: SimulatedHost, record: NodeRecord, bootstrap: Swarm | None = None

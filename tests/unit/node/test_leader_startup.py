@@ -49,7 +49,12 @@ def test_many_nodes_are_marked_unknown_over_several_entries(
     assert cluster.answer(leader.name, token)[1] is None
     commits = leader.commits[seen[leader.name] :]
     parts = [
-        {one.id for one in commit.changes if one.because.code == "new-leader"} for commit in commits
+        {
+            one.id
+            for one in commit.changes
+            if one.because.code == "new-leader" and one.kind == "node"
+        }
+        for commit in commits
     ]
     sizes = [len(part) for part in parts if part]
     assert sizes[:2] == [1, 2]
