@@ -52,7 +52,9 @@ def clone_of(restored: Restored, root: RootCAState, entropy: Entropy) -> Restore
         restored.state.record, index=store.version, fingerprint=None, owner="", former_owners=()
     )
     snapshot = Snapshot(store.version, record.term, Configuration((), 1), taker.chunks)
-    return attrs.evolve(restored, state=State(record, restored.state.key, snapshot), store=store)
+    return attrs.evolve(
+        restored, state=State(record, restored.state.key, snapshot), store=store, owners=()
+    )
 
 
 def _new_swarm(original: Swarm, root: RootCAState, sealer: Sealer, entropy: Entropy) -> Swarm:

@@ -75,6 +75,8 @@ class Restored:
     store: Store
     epoch: int
     token_time: float
+    owners: tuple[str, ...] = ()
+    """All owners that the source has had, also after this state. None may continue a copy of it."""
 
     def release_store(self) -> None:
         """Free the memory of :attr:`store`, before a node builds its own from the log."""
@@ -133,7 +135,8 @@ class Restored:
 def restored(reader: Reader, record: Record, head: Record) -> Procedure[Restored]:
     """Download and rebuild the state of ``record``."""
     state = yield from reader.load(record)
-    return Restored(state, state.replay(), new_epoch(0, reader.codec.entropy), head.token_time)
+    epoch, owners = new_epoch(0, reader.codec.entropy), (*head.former_owners, head.owner)
+    return Restored(state, state.replay(), epoch, head.token_time, owners)
 
 
 @attrs.frozen

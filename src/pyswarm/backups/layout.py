@@ -136,6 +136,9 @@ class Record:
     fingerprint: tuple[int, int] | None = None
     """The index and CRC-32 of the last entry that changed the state. An old copy of a disk uses
     the same terms again, so a term does not identify a history."""
+    position: str = ""
+    """The state's position in its history (:mod:`pyswarm.node.history`), from format 6 on. Unlike
+    the fingerprint, it can be compared after the entry has been compacted."""
 
     format: int = 1
     """The storage format of the swarm, so that an earlier release refuses the backup at once."""
@@ -341,7 +344,7 @@ class Codec:
         if record.complete_time is None:
             del fields["complete_time"]
         if record.format < formats.STATED_FORMAT:
-            del fields["earlier_keys"]
+            del fields["earlier_keys"], fields["position"]
             (fields["snapshot"] or {}).pop("key_id", None)
         description = _seal(key, f"{name} description", msgpack.packb(fields), self.entropy)
         content = msgpack.packb([wrapped, description, sealed_entries])

@@ -54,6 +54,7 @@ from pyswarm.model.formats import STATED_FORMAT
 from pyswarm.model.replicas import has_stopped
 from pyswarm.node.checks import CHECKS_FORMAT
 from pyswarm.node.formation import has_data
+from pyswarm.node.history import Position, Relation, compare
 from pyswarm.node.leadership import is_superseded
 from pyswarm.node.manager import Manager
 from pyswarm.node.membership import manager_addresses
@@ -365,8 +366,9 @@ class Writer:
                 )
 
     def _lacks_entries_of(self, head: Record) -> bool:
-        """Return whether the applied log ends before the state of ``head``, or differs from it.
-        Entries that were compacted cannot be compared."""
+        """Return whether the applied log ends before the state of ``head``, or differs from it."""
+        if compare(Position.parse(head.position), self._manager.forks.position) is Relation.FORKED:
+            return True
         last = self._entry(head.index)
         if head.index > self._manager.replica.applied_index or (last and last.term != head.term):
             return True
@@ -432,6 +434,7 @@ class Writer:
             record,
             time=time,
             format=manager.store.swarm.format,
+            position=manager.forks.position.up_to(record.index).text,
             complete_time=record.state_time if has_complete_time and not is_complete else None,
             is_closed=is_closed and is_complete,
             node_id=manager.config.identity.node_id if is_complete else record.node_id,
@@ -728,7 +731,7 @@ def write_copy(restored: Restored, target: Reader) -> Procedure[None]:
         state.record,
         sequence=1,
         owner=layout.owner_name(store.swarm.id, restored.epoch),
-        former_owners=(*state.record.former_owners, state.record.owner),
+        former_owners=restored.owners,
         is_closed=True,
         token_time=restored.token_time + COPY_TOKEN_MARGIN_S,
         age=0.0,

@@ -4,7 +4,7 @@ Raft identifies an entry by its index and term, but an old copy of a disk uses b
 entries. Every leader therefore adds a :class:`Mark` with a random id to ``Swarm.leaders``, in its
 first turn. A restored copy has to elect a leader before it can write, so its writes always follow a
 new id. A :class:`Position` is a version with the marks that lead up to it, and :func:`compare`
-relates two positions. Surveys, sessions and Raft's messages carry a position as text.
+relates two positions. Surveys, sessions, Raft's messages and backup records carry one as text.
 
 A swarm has no marks before format 6, and all comparisons then give ``UNKNOWN``.
 """
@@ -78,6 +78,11 @@ class Position:
     def mark_at(self, version: int) -> Mark | None:
         """Return the mark of the leader that wrote ``version``, if it is still known."""
         return next((mark for mark in reversed(self.marks) if mark.after < version), None)
+
+    def up_to(self, index: int) -> Position:
+        """Return the position at a log index, with only the mark that identifies it."""
+        mark = self.mark_at(version := min(index, self.version))
+        return Position(self.epoch, version, () if mark is None else (mark,))
 
     def continued_by(self, mark: Mark) -> Position:
         """Return the position once a new leader has committed its ``mark``."""
