@@ -1,0 +1,319 @@
+"""Enumerates small histories in which old disks return, or a start is interrupted.
+
+The histories are *unfair*: pyswarm does not promise to survive them with one history. These weaker
+invariants always hold:
+
+- No node fails an assertion.
+- **Writes are kept.** An acknowledged write remains on a disk, live or set aside, unless the
+  scenario itself has destroyed every disk that had it.
+- **Forks are reported.** Two histories that can reach each other are reported, or one yields.
+- **The backup descends.** It is never continued by a state that lacks what it had.
+- **Starts complete.** If no application has entered its block, the replicas start by themselves.
+
+``PYTHONPATH=tests python -m unfair_histories [--seeds 3] [--first SEED] [--sample N]`` runs them.
+"""
+
+from __future__ import annotations
+
+import argparse
+import random
+import sys
+from collections.abc import Iterator, Sequence
+from functools import partial
+from itertools import combinations, count, product
+from typing import NamedTuple
+
+from pyswarm.backups.founding import SILENCE_S
+from pyswarm.env import Rng
+from pyswarm.model import ConfigSpec, Sealed
+from pyswarm.model.replicas import ReplicaPolicy
+from pyswarm.model.requests import CreateConfig
+from pyswarm.node import Observed
+from pyswarm.node.snapshots import replay_log
+from pyswarm.replicas.startup import SOLE_VOTER_WAIT_S
+from pyswarm.sim import World
+from pyswarm.sim.replica_backup import ReplicaBackup
+from pyswarm.sim.replica_set import ReplicaSet, is_ready
+from pyswarm.sim.simulation import infrequent_gc
+
+REMOVE_AFTER_S = 2.0
+ALONE_S = SOLE_VOTER_WAIT_S + 3.0  # how long the copies are on their own
+SETTLE_S = 12.0
+
+
+class OldDisks(NamedTuple):
+    """Disks are copied, the swarm goes on, and the copies return."""
+
+    size: tuple[int, int, int]  # `managers`, and the replicas before and after the copy
+    elastic: bool
+    expect: str
+    change: str  # what happens to the copied replicas meanwhile
+    copies: int
+    peers: str  # the state of the other replicas when the copies return
+    store: str
+
+
+class InterruptedStart(NamedTuple):
+    """The replica that founds or restores the swarm fails before the swarm has formed."""
+
+    size: tuple[int, int]  # `managers`, and the replicas
+    expect: str
+    store: str
+    moment: str
+    fault: str
+
+
+Scenario = OldDisks | InterruptedStart
+
+
+def scenarios() -> Iterator[Scenario]:
+    sizes = (1, 1, 2), (1, 2, 2), (1, 2, 3), (3, 1, 3), (3, 3, 3), (3, 3, 4)
+    changes = "none", "restart", "handover", "removed", "replaced"
+    for values in product(
+        *(sizes, (True, False), ("0", "1", "default"), changes, (1, 2)),
+        *(("up", "down", "cut off", "unlisted"), ("none", "up", "cut off")),
+    ):
+        old = OldDisks(*values)
+        managers, before, _ = old.size
+        can_form = old.expect != "default" or 1 < managers <= before
+        if can_form and old.copies <= before and (old.elastic or old.change != "removed"):
+            yield old
+    moments = "started", "one has a node", "one has the log", "one votes"
+    for values in product(
+        ((3, 3), (3, 4)), ("0", "default"), ("none", "up"), moments, ("crash", "lost disk")
+    ):
+        if (start := InterruptedStart(*values)).expect != "0" or start.store != "none":
+            yield start
+
+
+def covering(all_scenarios: Sequence[Scenario]) -> list[Scenario]:
+    """Return a few scenarios that have every pair of values which any scenario has."""
+    chosen, seen = [], set()
+    shuffled = random.Random(0).sample(all_scenarios, len(all_scenarios))
+    pairs = [{*combinations(zip(one._fields, one, strict=True), 2)} for one in shuffled]
+    for wanted in range(max(map(len, pairs)), 0, -1):
+        for scenario, its_pairs in zip(shuffled, pairs, strict=True):
+            if len(its_pairs - seen) >= wanted:
+                chosen.append(scenario)
+                seen |= its_pairs
+    return chosen
+
+
+class Run:
+    """One scenario with one seed."""
+
+    def __init__(self, seed: int, policy: ReplicaPolicy, has_backup: bool) -> None:
+        self.world = world = World(seed)
+        world.log_entries = 20 * (seed % 2)  # with and without snapshots
+        self.replicas = ReplicaSet(world, Rng(seed), policy, 0.0)
+        self.backup = self.replicas.backup = ReplicaBackup(world, Rng(seed)) if has_backup else None
+        self.acknowledged: set[str] = set()
+        self.violations: list[str] = []
+        self._numbers = count()
+        world.observers.append(self._observe)
+
+    def _observe(self, now, host, effect) -> None:
+        if type(effect) is Observed and effect.event in ("turn.failed", "request.failed"):
+            self.violations.append(f"no assertion fails: {effect.fields['error']}")
+
+    @property
+    def hosts(self):
+        return list(self.world.hosts.values())
+
+    def expect(self, number: int) -> None:
+        old = self.replicas.policy
+        self.replicas.policy = ReplicaPolicy(
+            old.managers, number, old.is_elastic, remove_after_s=old.remove_after_s
+        )
+
+    def have_begun(self, hosts) -> bool:
+        processes = map(self.replicas.process_of, hosts)
+        return all(map(is_ready, hosts)) and all(one and one.has_begun for one in processes)
+
+    def wait(self, condition, seconds: float) -> bool:
+        end = self.world.now + seconds
+        while not condition() and self.world.now < end:
+            self.world.run(0.1)
+        return condition()
+
+    def add(self, number: int):
+        added = [self.replicas.add() for _ in range(number)]
+        assert self.wait(partial(self.have_begun, added), 20), "the set-up has failed"
+        self.world.run(0.5)
+        return added
+
+    def write(self, hosts, tag: str, times: int, every_s: float) -> None:
+        """Write through each of these replicas whose application runs."""
+
+        def note(name: str, value: object, error: object) -> None:
+            if error is None:
+                self.acknowledged.add(name)
+
+        for _ in range(times):
+            for host in hosts:
+                if self.have_begun([host]):
+                    name = f"{tag}-{next(self._numbers)}"
+                    body = CreateConfig(ConfigSpec(name), Sealed(1, b"n", b"d", 1, b"x"))
+                    self.world.request(host, body, partial(note, name))
+            self.world.run(every_s)
+
+    def on_disks(self) -> set[str]:
+        disks = [disk for host in self.hosts for disk in (host.disk, *host.set_aside)]
+        return {
+            name for disk in disks if disk.last_index for name in names(replay_log(disk.log(1)))
+        }
+
+    def backed_up(self) -> set[str]:
+        return names(self.backup.newest_state()) if self.backup is not None else set()
+
+    def check_forks(self) -> None:
+        running = [host for host in self.hosts if host.is_up and host.machine.manager]
+        states = [names(host.machine.store) for host in running]
+        has_fork = any(one - other and other - one for one, other in combinations(states, 2))
+        has_fork |= sum(host.machine.is_leader for host in running) > 1
+        if has_fork and not any(map(self.replicas.problem, running)):
+            self.violations.append("forks are reported: two histories run in silence")
+
+
+def names(store) -> set[str]:
+    return {config.spec.name for config in store.all("config")} if store is not None else set()
+
+
+def tags(writes: set[str]) -> str:
+    return ", ".join(sorted({name.partition("-")[0] for name in writes}))
+
+
+def run_old_disks(scenario: OldDisks, seed: int) -> Run:
+    managers, before, after = scenario.size
+    expect = managers if scenario.expect == "default" else 1
+    policy = ReplicaPolicy(managers, expect, scenario.elastic, remove_after_s=REMOVE_AFTER_S)
+    run = Run(seed, policy, scenario.store != "none")
+    world, replicas = run.world, run.replicas
+    run.add(expect)
+    run.add(before - expect)
+    run.expect(0 if scenario.expect == "0" else expect)
+    run.write(run.hosts[:1], "base", 1, 1.0)
+    copied = run.hosts[: scenario.copies]
+    copies = [host.disk.copy() for host in copied]
+    run.add(after - before)
+    others = run.hosts[scenario.copies :]
+    for host in copied:
+        change(run, host, scenario.change)
+    run.write([world.leader() or copied[0]], "real", 3, 0.4)
+    backed_up = run.backed_up()
+
+    for host, copy in zip(copied, copies, strict=True):
+        world.crash(host)
+        host.disk.restore(copy)
+    if scenario.peers == "down":
+        for host in others:
+            world.crash(host)
+    elif scenario.peers == "cut off":
+        world.network.partition([host.name for host in copied], [host.name for host in others])
+    if scenario.store == "cut off":
+        run.backup.store.cut_off |= {host.name for host in copied}
+    run.acknowledged &= run.on_disks()
+    for host in copied:
+        if scenario.peers == "unlisted":
+            replicas.mislead(host, ALONE_S)
+        replicas.restart(host)
+    run.write(copied[:1], "copy", int(2 * ALONE_S), 0.5)
+
+    world.network.heal()
+    if run.backup is not None:
+        run.backup.store.cut_off.clear()
+    for host in others:
+        replicas.restart(host)
+    run.write(run.hosts, "late", 2, 1.0)
+    world.run(SETTLE_S)
+    if lost := run.acknowledged - run.on_disks():
+        run.violations.append(f"writes are kept: lost {tags(lost)}")
+    if lost := backed_up - run.backed_up():
+        run.violations.append(f"the backup descends: lost {tags(lost)}")
+    run.check_forks()
+    return run
+
+
+def change(run: Run, host, what: str) -> None:
+    world, node_id = run.world, host.node_id
+    if what == "restart":
+        world.crash(host)
+        run.replicas.restart(host)
+        run.wait(partial(run.have_begun, [host]), 5)
+    elif what == "replaced":
+        world.stop(host)
+        run.wait(lambda: not host.is_up, 5)
+        world.wipe(host)
+        run.wait(partial(run.have_begun, [host]), 8)
+    elif what != "none":
+        world.stop(host)
+        world.run(1.5)
+    if what == "removed":
+        run.wait(lambda: (one := world.leader()) and not one.machine.store.node(node_id), 10)
+
+
+def run_interrupted_start(scenario: InterruptedStart, seed: int) -> Run:
+    managers, size = scenario.size
+    run = Run(seed, ReplicaPolicy(managers, 1, True), scenario.store != "none")
+    world, replicas = run.world, run.replicas
+    if run.backup is not None:
+        (first,) = run.add(1)
+        run.write([first], "base", 1, 1.0)
+        world.stop(first)
+        world.run(2.0)
+        replicas.delete(first)
+    run.expect(0 if scenario.expect == "0" else managers)
+    hosts = [replicas.add() for _ in range(size)]
+    assert world.run_until(lambda: any(host.is_up for host in hosts), 10), "the set-up has failed"
+    founder = next(host for host in hosts if host.is_up)
+    joiner, *slow = [host for host in hosts if host is not founder]
+    world.network.partition([founder.name, joiner.name], [host.name for host in slow])
+    has_come = {
+        "started": lambda: True,
+        "one has a node": lambda: joiner.is_up,
+        "one has the log": lambda: is_ready(joiner),
+        "one votes": lambda: len(founder.machine.manager.replica.configuration.voters) > 1,
+    }
+    world.run_until(has_come[scenario.moment], 10)
+    run.write(hosts, "early", 1, 0.0)
+    (world.wipe if scenario.fault == "lost disk" else world.crash)(founder)
+    world.network.heal()
+    replicas.restart(founder)
+    if not run.wait(partial(run.have_begun, hosts), 2 * SILENCE_S + 10):
+        run.violations.append("starts complete: the replicas still wait")
+    elif lost := run.acknowledged - names(world.leader().machine.store):
+        run.violations.append(f"writes are kept: lost {tags(lost)}")
+    return run
+
+
+def violations(scenario: Scenario, seed: int) -> list[str]:
+    """Run one scenario, and return the invariants that it violates."""
+    with infrequent_gc():
+        if isinstance(scenario, OldDisks):
+            return run_old_disks(scenario, seed).violations
+        return run_interrupted_start(scenario, seed).violations
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--seeds", type=int, default=1, help="the seeds for each scenario")
+    parser.add_argument("--first", type=int, default=0, help="the first seed")
+    parser.add_argument("--sample", type=int, help="run only this many scenarios, drawn at random")
+    options = parser.parse_args()
+    chosen, seeds, failed = list(scenarios()), count(options.first), 0
+    if options.sample is not None:
+        chosen = random.Random(options.first).sample(chosen, options.sample)
+    for scenario, _ in product(chosen, range(options.seeds)):
+        try:
+            found = violations(scenario, seed := next(seeds))
+        except AssertionError as error:
+            found = [f"no assertion fails: {error!r}"]
+        if found:
+            failed += 1
+            print(f"{'; '.join(found)}: {scenario}, seed {seed}", flush=True)
+    print(f"{failed} of {len(chosen) * options.seeds} histories violate an invariant")
+    return int(failed > 0)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
