@@ -62,7 +62,7 @@ class ReplicaSet:
         host = self.world.add_host(f"replica-{self._hosts_added}")
         self.world.move(host, self.new_address())
         self.update_dns(also_listed)
-        run_steps(self.world, self._run(host), POLL_S)
+        self.world.at(0.0, partial(run_steps, self.world, self._run(host), POLL_S))
         return host
 
     def delete(self, host: SimulatedHost) -> None:

@@ -168,6 +168,8 @@ class DisasterWorkload(ReplicaWorkload):
     def _on_halt(self, host: SimulatedHost, machine: NodeMachine, halt: Halted) -> None:
         if host.node_id == self._suspect and halt.error is not None:
             self._is_refused = True
+            if self._platform_rng.chance(0.5):  # the process dies before it can set the disk aside
+                self._world.at(0.0, partial(self._start_again, [host], [host.addr]))
         elif (host.node_id in self._damaged and machine.disk_refusal == DIVERGED) or (
             machine.disk_refusal in (RECOVERING, LEFT_OUT) and self._has_recovered
         ):
