@@ -8,10 +8,8 @@ import pytest
 
 from pyswarm.sim import Simulation
 
-DISASTERS = (
-    *("old disks", "disks filled", "stray swarms", "damaged states", "forced recoveries"),
-    *("supervised restarts", "disks set aside", "clock jumps", "recoveries"),
-)
+DISASTERS = ("old disks", "forced recoveries", "recoveries", "disks set aside", "clock jumps")
+"""The frequent disasters. The scripts in ``tests/planted/history_bugs.py`` cause the rare ones."""
 
 
 def play(seed: int, seconds: float = 30.0) -> Simulation:
@@ -27,7 +25,7 @@ def test_combined_histories_have_no_violations(seed: int) -> None:
 
 
 @pytest.mark.long
-def test_combined_histories_use_every_part_and_survive_every_disaster() -> None:
+def test_combined_histories_use_every_part_and_survive_disasters() -> None:
     faults, requests = Counter(), Counter()
     for seed in (0, *range(4, 12)):
         simulation = play(seed)
