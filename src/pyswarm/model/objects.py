@@ -702,7 +702,7 @@ class Swarm(Serializable):
     """The former managers whose certificates have not expired yet."""
     keys_version: int = attrs.field(default=0, metadata=since(6))
     """The version at which ``rotate_keys()`` was last called, or 0."""
-    leaders: tuple[tuple[int, int, int, int], ...] = attrs.field(
+    leaders: tuple[tuple[int, int, int], ...] = attrs.field(
         default=(), repr=False, metadata=since(6)
     )
     """A mark of each recent leader, by which copies of the state are compared. Its contents are

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from pyswarm.model.objects import KINDS
 from pyswarm.node.history import Position, Relation, compare, contains, has_branched_off
 from pyswarm.node.leadership import Leadership
 from pyswarm.raft import EntryKind, Message, Replica
@@ -38,6 +39,9 @@ class _Manager(Protocol):
     store: Store
     leadership: Leadership | None
 
+    @property
+    def is_restoring(self) -> bool: ...
+
 
 class ForkGuard:
     """One manager's comparisons with its peers."""
@@ -45,7 +49,7 @@ class ForkGuard:
     def __init__(self, manager: _Manager) -> None:
         self._manager, self._replica = manager, manager.replica
         self._forked: dict[str, None] = {}  # the node ids of the peers that are ignored
-        self._remover: Position | None = None  # the history that has removed this member
+        self._remover = Position()  # the history that has removed this member
         self._has_followed_remover = False
 
     @property
@@ -85,7 +89,7 @@ class ForkGuard:
         if node_id in self._forked:
             return isinstance(message, Started | StartReply)  # they may expose the old copy
         if type(message) is Removed:
-            self._remover = Position.parse(text)
+            self.note_survivor(text)
             self._has_followed_remover |= replica.leader == message.from_
         return True
 
@@ -100,18 +104,32 @@ class ForkGuard:
             self._replica.refuse_disk()
         return compare(theirs, own)
 
+    def note_survivor(self, text: str) -> None:
+        """Record the position of a peer whose swarm has removed this member."""
+        if (position := Position.parse(text)).version > self._remover.version:
+            self._remover = position
+
     def may_drop_log(self) -> bool:
         """Return whether the swarm that has removed this member is known to have its whole log,
         including the entries that it does not know to be committed."""
         replica = self._replica
         if not replica.last_index or replica.committed_configuration.was_removed(replica.id):
             return True
-        own, remover = self.position, self._remover
-        if remover is None or not remover.marks:
+        if not self._remover.marks:
             return self._has_followed_remover
-        entries = map(replica.entry, range(replica.last_index, own.version, -1))
-        last = next((one for one in entries if one and one.kind is EntryKind.NORMAL), None)
-        if last is None:
-            return contains(remover, own)
-        is_same_leader = bool(own.marks) and own.marks[-1].term == last.term
-        return is_same_leader and contains(remover, Position(own.epoch, last.index, own.marks))
+        return contains(self._remover, self._position_of_log())
+
+    def _position_of_log(self) -> Position:
+        """Return the position that this manager would have if its whole log were committed."""
+        replica, store = self._replica, self._manager.store
+        if self._manager.is_restoring and replica.entry(store.version + 1) is None:
+            return Position()  # the store has yet to be replaced by a snapshot
+        entries = filter(None, map(replica.entry, range(store.version + 1, replica.last_index + 1)))
+        if changes := [entry for entry in entries if entry.kind is EntryKind.NORMAL]:
+            committed, store = store, Store()
+            for kind in KINDS:
+                store.add_restored(kind, committed.all(kind))
+            store.restored(committed.version, committed.stamp)
+            for entry in changes:
+                store.apply(entry.index, entry.data)
+        return Position.of(store, replica.epoch)

@@ -24,14 +24,13 @@ from pyswarm.store import Store, Transaction
 HISTORY_FORMAT = 6
 
 MARKS_MAX = 64
-"""The number of leaders that a state remembers. Each takes about 25 bytes."""
+"""The number of leaders that a state remembers. Each takes about 20 bytes."""
 
 
 class Mark(NamedTuple):
     """One leader's share of a history: the versions above ``after``, up to the next mark."""
 
     after: int
-    term: int
     began_at: int  # in milliseconds since the epoch, by the leader's wall clock
     id: int
 
@@ -92,7 +91,7 @@ class Position:
 
 
 @lru_cache(maxsize=16)  # the marks change only with an election
-def _as_marks(leaders: tuple[tuple[int, int, int, int], ...]) -> tuple[Mark, ...]:
+def _as_marks(leaders: tuple[tuple[int, int, int], ...]) -> tuple[Mark, ...]:
     return tuple([Mark(*leader) for leader in leaders])
 
 
@@ -146,5 +145,5 @@ def _mark_after(position: Position, mark: Mark) -> Mark | None:
 
 def add_mark(tx: Transaction, mark: Mark) -> None:
     """Record a new leader."""
-    leaders = (*tx.swarm.leaders, (mark.after, mark.term, mark.began_at, mark.id))
+    leaders = (*tx.swarm.leaders, (mark.after, mark.began_at, mark.id))
     tx.update(replace(tx.swarm, leaders=leaders[-MARKS_MAX:]), Reason("new-leader"))

@@ -205,7 +205,7 @@ class Leadership:
         if not store.has_swarm or store.swarm.format < HISTORY_FORMAT:
             return None
         began_at = max(int(1000 * self.clock.wall(self.clock.at(self._now))), 0)
-        return Mark(store.version, self.term, began_at, self._rng.child("mark").getrandbits(63))
+        return Mark(store.version, began_at, self._rng.child("mark").getrandbits(63))
 
     def _make_scheduler(self) -> Scheduler:
         return scheduler_for(self._store, self._config.plugins, self._config.make_scheduler)()

@@ -138,6 +138,8 @@ class NodeMachine:
         """Whether all nodes are about to stop, so that a stop must not get tasks replaced."""
         self._removal = RemovalDetector()
         self._leader_format = 0  # the format of the last session's leader
+        self._session_request: tuple[ManagerAddress, OpenSession] | None = None
+        self._is_replaying = True
         self._starting_peers: tuple[str, ...] = ()
         self._former_member_ids: tuple[int, ...] = ()
         self.manager: Manager | None = None
@@ -286,6 +288,8 @@ class NodeMachine:
                 self._follow_leader(manager)
             if out.to_self and out.has_many_own_tasks():
                 break  # the decision was slow, so the agent gets its tasks in the next step
+        if manager is not None and self._is_replaying:
+            self._send_session_request(manager)
         if manager is not None and not manager.store.has_swarm:
             self._check_initialized(manager)
         if self._membership_may_have_changed:
@@ -319,9 +323,10 @@ class NodeMachine:
             case ManagerCheck() | ManagerReport():
                 if identity.role is Role.MANAGER and self.manager is not None:
                     self.manager.receive_check(peer, message, self._now)
-            case HasLeader():
+            case HasLeader(position):
                 if identity.role is Role.MANAGER and self.manager is not None:
                     self.manager.note_distant_leader(self._now)
+                    self.manager.forks.note_survivor(position)
             case AttachmentRequest(number, attachments):
                 answer = self._forwarder.replier(identity.node_id, addr, number)
                 # A node may only attach its own containers.
@@ -419,6 +424,8 @@ class NodeMachine:
             refusal = SessionRefused(request.session_id, "unavailable", OTHER_HISTORY)
             self._out.send(identity.node_id, addr, refusal)
             return
+        if request.position and self.manager.member_id_of(identity.node_id) is None:
+            self._out.send(identity.node_id, addr, HasLeader(self.manager.forks.position.text))
         description = request.description
         if CLAIM_LABEL in (labels := description.engine_labels):
             kept = FrozenDict((key, labels[key]) for key in labels if key != CLAIM_LABEL)
@@ -550,7 +557,9 @@ class NodeMachine:
                     if manager.addr == self.config.addr:
                         node_id = self.node_id
                     elif isinstance(message, OpenSession) and self.manager is not None:
-                        message = attrs.evolve(message, position=self.manager.forks.position.text)
+                        self._session_request = manager, message
+                        self._send_session_request(self.manager)
+                        continue
                     self._out.send(node_id, manager.addr, message)
                 case SessionMissing(seconds, addrs, reason):
                     fields = {"seconds": round(seconds), "addrs": addrs, "reason": reason}
@@ -564,6 +573,16 @@ class NodeMachine:
                     self._out.add(effect)
         self._agent_deadline = self.agent.wake_at()
         self._membership_may_have_changed = True
+
+    def _send_session_request(self, manager: Manager) -> None:
+        """Send the agent's request with this manager's position. After a start, the request waits
+        until the entries that are known to be committed have been applied."""
+        replica = manager.replica
+        self._is_replaying &= manager.is_restoring or replica.applied_index < replica.commit_index
+        if self._session_request is not None and not self._is_replaying:
+            (peer, request), self._session_request = self._session_request, None
+            request = attrs.evolve(request, position=manager.forks.position.text)
+            self._out.send(peer.node_id, peer.addr, request)
 
     def _seed_known_managers(self) -> None:
         """Give the agent, as its first input, the managers' addresses that the node saved in its

@@ -34,8 +34,16 @@ def led_by_an_old_copy() -> tuple[SteppedCluster, tuple[int, int, int]]:
 
 
 def start_later_manager(cluster: SteppedCluster, hint: tuple[int, int, int]) -> None:
+    """Start m2 with its commit hint, which a node gets before its first step."""
+    step = cluster.step
+
+    def first_step(name, input):
+        cluster.step = step
+        cluster[name].machine.manager.replica.restore_committed(*hint)
+        step(name, input)
+
+    cluster.step = first_step
     cluster.start("m2")
-    cluster["m2"].machine.manager.replica.restore_committed(*hint)
 
 
 def assert_later_history_survives(cluster: SteppedCluster) -> None:

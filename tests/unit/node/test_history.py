@@ -4,12 +4,12 @@ import pytest
 
 from pyswarm.node.history import Mark, Position, Relation, compare, has_branched_off
 
-FIRST, SECOND = Mark(1, 2, 1000, 0xA), Mark(15, 3, 2000, 0xB)
+FIRST, SECOND = Mark(1, 1000, 0xA), Mark(15, 2000, 0xB)
 REAL = Position(0, 20, (FIRST, SECOND))
 
 
 def copy(after: int, began_at: int = 3000) -> Position:
-    return Position(0, 30, (FIRST, Mark(after, 3, began_at, 0xC)))
+    return Position(0, 30, (FIRST, Mark(after, began_at, 0xC)))
 
 
 @pytest.mark.parametrize(
@@ -21,7 +21,7 @@ def copy(after: int, began_at: int = 3000) -> Position:
         (Position(0, 21, (SECOND,)), Relation.DESCENDANT),
         (Position(0, 16, (FIRST,)), Relation.FORKED),
         (copy(15), Relation.FORKED),
-        (Position(0, 99, (Mark(50, 9, 9000, 0xD),)), Relation.UNKNOWN),
+        (Position(0, 99, (Mark(50, 9000, 0xD),)), Relation.UNKNOWN),
         (Position(7, 20, REAL.marks), Relation.UNKNOWN),
         (Position(), Relation.UNKNOWN),
     ],
@@ -38,6 +38,6 @@ def test_only_a_history_that_left_earlier_in_the_log_and_later_in_time_is_the_co
     assert (has_branched_off(other, REAL), has_branched_off(REAL, other)) == (yields, False)
 
 
-@pytest.mark.parametrize("text", ["", "0 1", "0 1 2.3", "0 1 a.b.c.x", "0 1 1.2.3.4.5"])
+@pytest.mark.parametrize("text", ["", "0 1", "0 1 2.3", "0 1 a.b.x", "0 1 1.2.3.4"])
 def test_a_malformed_position_is_unknown(text) -> None:
     assert Position.parse(text) == Position()
