@@ -24,7 +24,7 @@ import trio
 
 from pyswarm.ioutil.clock import virtual_clock
 
-HEAD_START_S = 0.1
+HEAD_START_S = 0.2
 """How long pyswarm's own timers stay overdue after a pause, while the application already runs.
 After a real suspend, the loss of a lease is noticed up to ``SUSPEND_CHECK_S`` late."""
 

@@ -32,7 +32,7 @@ TAKEOVER_S = (3.0, 6.0)  # and by this much, so that another node can begin to u
 CALM_MAX_S = 4.0  # the longest time between two outages
 OVERLAP = 0.2  # the share of outages during which the next one may begin
 
-AIM_AT_HOLDER, AIM_AT_LEADER = 0.6, 0.6
+AIM_AT_HOLDER, AIM_AT_LEADER = 0.75, 0.6
 """The chance that a fault hits a holder of a lock, and otherwise the chance that it hits the
 leader."""
 
@@ -124,14 +124,15 @@ class FaultInjector:
     async def _deal_outages(self, nursery: trio.Nursery, rng: Rng) -> None:
         while True:
             await self._wait(rng.uniform(0, CALM_MAX_S))
-            if rng.chance(AIM_AT_WRITE):
+            if not self._deck:
+                self._deck = [self._crash, self._partition, self._pause, self._pause, self._restart]
+                rng.shuffle(self._deck)
+            # A pause does the most harm before a write, and the other outages during one.
+            if self._deck[-1] != self._pause and rng.chance(AIM_AT_WRITE):
                 with trio.move_on_at(min(trio.current_time() + WRITE_WAIT_S, self._end)):
                     await self._world.wait_for_write()
             if trio.current_time() >= self._end:
                 return
-            if not self._deck:
-                self._deck = [self._crash, self._partition, self._pause, self._pause, self._restart]
-                rng.shuffle(self._deck)
             if rng.chance(OVERLAP):
                 nursery.start_soon(self._deck.pop(), rng)
             else:
