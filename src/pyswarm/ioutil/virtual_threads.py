@@ -49,6 +49,8 @@ BUSY_MAX_S = 30.0
 EXITS_MAX = 1000
 """A thread that has ignored the end of its process this often is left waiting for good."""
 
+_DEBUGGERS = ("bdb", "pdb", "pydevd", "_pydevd_bundle")  # they may wait for as long as they like
+
 _INTERRUPT = getattr(signal, "SIGURG", None)  # it is ignored by default, and Python never uses it
 
 
@@ -184,7 +186,7 @@ class _Watch:
         if frame is None:
             return self._error("has ended without closing the swarm", [])
         stack = [frame for frame, _ in traceback.walk_stack(frame)]
-        if any(_module_of(frame) in ("bdb", "pydevd") for frame in stack):  # in a debugger
+        if any(_module_of(frame) in _DEBUGGERS for frame in stack):
             self._idle_s, self._cpu_at_start = 0.0, time.process_time()
             return None
         progress = self._cpu_time() or (id(frame), frame.f_lasti)

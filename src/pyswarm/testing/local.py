@@ -86,6 +86,13 @@ NodeLike: TypeAlias = Cluster | sdk.NodeHandle | Node | str  # a string is a nam
 StateOf = Path | MemoryDirectory
 
 
+class _NoSuchNode(InvalidArgument, KeyError):
+    """A node is unknown or down. Programs catch this as either class."""
+
+    def __str__(self) -> str:
+        return self.message  # KeyError would put it in quotes
+
+
 @attrs.define
 class SeededRun:
     """One run of a test with the ``swarm_faults`` marker."""
@@ -264,10 +271,7 @@ class LocalSwarm(ApiObject, Closeable):
 
     def __getitem__(self, name: NodeLike) -> Cluster:
         """Return the running node of this name. Raises ``KeyError`` while it is down."""
-        try:
-            return self._running[self._name(name)].cluster
-        except InvalidArgument:
-            raise KeyError(name) from None
+        return self._running[self._name(name)].cluster
 
     @property
     def nodes(self) -> tuple[Cluster, ...]:
@@ -304,7 +308,7 @@ class LocalSwarm(ApiObject, Closeable):
         for name, known_id in self._node_ids.items():
             if known_id == node_id:
                 return name
-        raise InvalidArgument(
+        raise _NoSuchNode(
             f"{shown(node)} is not a node of this swarm",
             hint=f"pass a node's Cluster, handle, id or name: {', '.join(self.names)}",
         )
@@ -313,7 +317,7 @@ class LocalSwarm(ApiObject, Closeable):
         """Return the name of a running node, and note the test's ``action`` on it."""
         name = self._name(node)
         if name not in self._running:
-            raise InvalidArgument(f"{name} is not running", hint="restart it first")
+            raise _NoSuchNode(f"{name} is not running", hint="restart it first")
         self._note(action.format(name))
         return name
 

@@ -34,6 +34,7 @@ Application: TypeAlias = Callable[
 PROMOTION_POLL_S = 1.0  # how often a worker's applications check whether it has become a manager
 
 THREAD_GRACE_S = 10.0  # how long a node that stops waits for a blocking application, as Docker does
+KILLED_THREAD_S = 1.0  # the same after a crash: in real time, nothing can end a thread that sleeps
 
 
 class LocalExecutor(CallableExecutor):
@@ -143,7 +144,8 @@ class LocalNode:
             for thread in busy_threads:
                 if thread is not None:
                     thread.interrupt(ProcessExit())
-                with trio.move_on_after(THREAD_GRACE_S, shield=True):
+                grace = KILLED_THREAD_S if self.process.is_killed else THREAD_GRACE_S
+                with trio.move_on_after(grace, shield=True):
                     await ended.wait()
             raise
         finally:

@@ -51,6 +51,8 @@ async def test_every_form_of_a_node_is_accepted_and_an_unknown_node_is_refused()
             for call in swarm.crash, swarm.stop, swarm.restart, lambda node: swarm.pause(node, 1):
                 with pytest.raises(InvalidArgument, match="not a node of this swarm"):
                     await call(unknown)
+        with pytest.raises(KeyError, match=r"^'node-3' is not a node"):
+            swarm["node-3"]
         with pytest.raises(InvalidArgument, match="two different nodes"):
             swarm.network.cut(manager, "node-1")
         with pytest.raises(InvalidArgument):
