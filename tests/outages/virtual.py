@@ -24,9 +24,10 @@ OUTLIVES_S = 1.0
 RECOVERY_S = 150.0
 
 
-def run_virtually(seed, seconds=30.0, *, managers=3, stale=False):
-    """Return the history of ``seconds`` of faults and of the recovery."""
-    return trio.run(_Run(Settings(seed, stale=stale)).run, seconds, managers)
+def run_virtually(seed, seconds=30.0, *, managers=3, stale=False, only_leaders=False):
+    """Return the history of ``seconds`` of faults and of the recovery. With ``only_leaders``, the
+    only fault is that leaders are cut off while a write is in flight."""
+    return trio.run(_Run(Settings(seed, stale=stale)).run, seconds, managers, only_leaders)
 
 
 class _Run:
@@ -38,15 +39,16 @@ class _Run:
         self._numbers = count()
         self._clients = {}  # by node: the name of its client, and the scope that cancels it
 
-    async def run(self, seconds, managers):
+    async def run(self, seconds, managers, only_leaders):
         seed = self._settings.seed
         async with LocalSwarm(managers, 0, virtual_time=True, seed=seed) as self._swarm:
             hosts = [partial(self._host, node) for node in self._swarm.names]
             async with Trio.background(*hosts):
                 await self._until(lambda: self._all_have("ready"))
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(self._disturb, trio.current_time() + seconds)
-                    await self._swarm.advance(seconds, faults=True)
+                    disturb = self._cut_off_leaders if only_leaders else self._disturb
+                    nursery.start_soon(disturb, trio.current_time() + seconds)
+                    await self._swarm.advance(seconds, faults=not only_leaders)
                 self._phase = "stop"
                 await self._until(lambda: self._all_have("stopped"))
                 self._phase = "read"
@@ -100,6 +102,14 @@ class _Run:
         except* SwarmError as group:
             if self._cluster_of(node) is cluster:  # blocks may only fail with their cluster
                 self._record("crashed", name, error=repr(group))
+
+    async def _cut_off_leaders(self, end):
+        while trio.current_time() < end:
+            await self._swarm._world.wait_for_write()
+            self._swarm.network.isolate(await self._swarm.leader())
+            await trio.sleep(3)
+            self._swarm.network.heal()
+            await trio.sleep(0.5)
 
     async def _disturb(self, end):
         swarm, rng = self._swarm, self._rng

@@ -43,7 +43,7 @@ def test_stale_reads_are_found():
 @pytest.mark.long
 def test_false_not_applied_outcome_is_detected(monkeypatch):
     monkeypatch.setattr(node, "with_unknown_outcome", lambda error: error)
-    assert finds("false-refusal")
+    assert finds("false-refusal", seconds=10, only_leaders=True)
 
 
 def rows_of(rows, type, **fields):
