@@ -115,7 +115,7 @@ def waits_for_an_address_that_has_left_dns(patch: Patch) -> None:
     patch.setattr(formation, "FORGET_AFTER_S", inf)
 
 
-@planted(platform(), finds="the expected replicas hold a new swarm")
+@planted(platform(requests_every_s=0.02), finds="the expected replicas hold a new swarm")
 def acknowledges_before_the_others_have_joined(patch: Patch) -> None:
     """The founder accepts writes that only it has."""
     patch.setattr(leadership, "_ALLOWED_WHILE_FORMING", object)

@@ -115,6 +115,7 @@ def platform(
     managers: int = 3,
     parts: Collection[str] | None = None,
     seconds: float = 20.0,
+    requests_every_s: float = 0.4,
     **faults: Any,
 ) -> Histories:
     """Return histories in which the platform of an elastic swarm takes these steps, for at most
@@ -132,7 +133,7 @@ def platform(
             faults=attrs.evolve(Faults.none(), **faults),
         )
         operator = history.workload if parts is None else history.workload.platform
-        replicas = operator._replicas
+        operator.every_s, replicas = requests_every_s, operator._replicas
         replicas.policy = attrs.evolve(
             replicas.policy, managers=managers, bootstrap_expect=managers, is_elastic=True
         )
