@@ -25,6 +25,7 @@ from pyswarm.sim.workloads.controllers import ControllerWorkload
 from pyswarm.sim.workloads.disasters import DisasterWorkload
 from pyswarm.sim.workloads.locks import LocksWorkload
 from pyswarm.sim.workloads.objects import ObjectWorkload
+from pyswarm.sim.workloads.partitions import PartitionsWorkload
 from pyswarm.sim.workloads.planned import PlannedChanges
 from pyswarm.sim.workloads.services import Setting, Workload
 from pyswarm.sim.world import SimulatedHost, World
@@ -70,6 +71,7 @@ class _Rotations(RotationWorkload):
 PARTS: dict[str, Callable[[World, Rng], Workload]] = {
     "services": partial(_Services, every_s=2.0),
     "locks": partial(_Locks, every_s=1.0),
+    "partitions": partial(PartitionsWorkload, every_s=2.0),
     "objects": partial(ObjectWorkload, every_s=1.0),
     "controllers": partial(ControllerWorkload, every_s=1.5),
     "calls": partial(CallWorkload, every_s=0.7),

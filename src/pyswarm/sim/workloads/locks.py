@@ -190,8 +190,10 @@ class LocksWorkload(Workload):
                 self._enter_if_granted(caller, lock)
                 self._renew(caller)
 
-        body = AcquireLock(caller.id, caller.name, caller.ttl, wait=rng.chance(0.9))
-        self._send(caller, body, answered)
+        self._send(caller, self._acquire_request(caller), answered)
+
+    def _acquire_request(self, caller: LockCaller) -> AcquireLock:
+        return AcquireLock(caller.id, caller.name, caller.ttl, wait=self._rng.chance(0.9))
 
     @property
     def _has_finished(self) -> bool:
