@@ -203,6 +203,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         managers: int | None = None,
         elastic: bool | None = None,
         bootstrap_expect: int | None = None,
+        wait_for_leader: bool = True,
         timeout: float | str | None = None,
         default_addr_pools: Sequence[str] = ("10.0.0.0/8",),
         subnet_size: int = 24,
@@ -226,7 +227,9 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         The other keywords are those of :meth:`open_or_init`.
         See docs/how-to/replicas.md and docs/how-to/backups.md.
 
-        The block begins when the swarm has a leader. Raises ``WrongSecret``, ``ForeignPeer``,
+        The block begins when the swarm has a leader. With ``wait_for_leader=False``, a replica that
+        has state begins as soon as it has read that state, which ``stale`` reads and caches can
+        then use; a replica without state still waits. Raises ``WrongSecret``, ``ForeignPeer``,
         ``DuplicateIdentity``, and ``PeerUnreachable`` after ``timeout`` seconds.
         """
         timeout = optional_timeout(timeout)

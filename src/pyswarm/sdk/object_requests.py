@@ -71,6 +71,12 @@ def has_format(member: StoreBackend, format: int) -> bool:
     return member.store.has_swarm and member.store.swarm.format >= format
 
 
+def has_own_copy(node_id: str, store: Store) -> bool:
+    """Return whether a node's store has caught up at least to the moment at which that node joined.
+    Before that, it is empty or holds the swarm's distant past."""
+    return store.has_swarm and store.node(node_id) is not None
+
+
 class ObjectRequests(ApiObject, target="objects"):
     """Reads and writes objects as resources."""
 
@@ -246,14 +252,11 @@ class _StoreUpdates:
 
     async def open(self) -> None:
         check_not_worker(self._store_backend, "objects")
-        if not (self._accepts_stale and await self._store_backend.read(self._is_copy, stale=True)):
-            await self._store_backend.barrier()
+        member = self._store_backend
+        is_usable = partial(has_own_copy, member.node_id)
+        if not (self._accepts_stale and await member.read(is_usable, stale=True)):
+            await member.barrier()
         self._origin, self._accepts_stale = self._current_origin(), False
-
-    def _is_copy(self, store: Store) -> bool:
-        """Return whether the store has caught up at least to the moment at which this node joined.
-        Before that, it is empty or holds the swarm's distant past."""
-        return store.has_swarm and store.node(self._store_backend.node_id) is not None
 
     def _current_origin(self) -> object:
         """Return a value that changes when the replica joins again or the swarm is recovered. The

@@ -114,6 +114,7 @@ def _form(
     elastic: bool | None,
     bootstrap_expect: int | None,
     timeout: float | None,
+    wait_for_leader: bool,
     default_addr_pools: Sequence[str],
     subnet_size: int,
     unlock_key: str | None,
@@ -126,7 +127,16 @@ def _form(
     swarm = bootstrap.new_swarm(default_addr_pools=default_addr_pools, subnet_size=subnet_size)
     open_options = resuming(unlock_key)
     replica = ReplicaStartup(
-        settings, swarm, open_options, peers, secret, managers, timeout, elastic, bootstrap_expect
+        settings,
+        swarm,
+        open_options,
+        peers,
+        secret,
+        managers,
+        timeout,
+        elastic,
+        bootstrap_expect,
+        wait_for_leader,
     )
     unlimited = replica.without_timeout()
     return StartPlan(

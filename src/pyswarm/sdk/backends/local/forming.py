@@ -20,6 +20,7 @@ from typing import Any, TypeVar
 import attrs
 import trio
 
+from pyswarm._util.arguments import check_type
 from pyswarm.agent import DescriptionChanged
 from pyswarm.backups.founding import Founder, Restored
 from pyswarm.ca import FingerprintMismatch, RootCA
@@ -58,6 +59,7 @@ from pyswarm.replicas.supervisor import Supervisor
 from pyswarm.runtime import bootstrap
 from pyswarm.runtime.backup_restore import new_founder
 from pyswarm.runtime.bootstrap import PreparedNode, Settings
+from pyswarm.runtime.commit_hint import wait_replayed
 from pyswarm.runtime.location import former_addresses
 from pyswarm.runtime.node_disk import Disk, RecoveredState, set_aside
 from pyswarm.runtime.peers import PeerList
@@ -73,6 +75,7 @@ from pyswarm.sdk.backends.local.member import Member
 from pyswarm.sdk.backends.local.readiness import wait_ready
 from pyswarm.sdk.backends.local.rescue import Rescuer
 from pyswarm.sdk.backends.local.startup import run_prepared
+from pyswarm.sdk.object_requests import has_own_copy
 from pyswarm.storage import FileDirectory, MemoryDirectory
 
 T = TypeVar("T")
@@ -123,8 +126,11 @@ class ReplicaStartup:
         timeout: float | None,
         elastic: bool | None,
         bootstrap_expect: int | None,
+        wait_for_leader: bool = True,
     ) -> None:
         """Check the arguments. Raises ``InvalidArgument``."""
+        check_type("wait_for_leader", wait_for_leader, bool, "True or False")
+        self._waits_for_leader = wait_for_leader
         if not isinstance(settings.network, TlsNetwork):
             raise InvalidArgument(
                 "Cluster.form connects replicas over TLS, so its network must be a TlsNetwork"
@@ -202,7 +208,9 @@ class ReplicaStartup:
                 task_status.started()
 
         try:
-            await self._supervise(current, on_ready)
+            if not (self._waits_for_leader or self._startup.is_new) and await _has_state(member):
+                on_ready()
+            await self._supervise(current, on_ready, is_in_use=self._supervisor.has_begun)
             while True:
                 self._startup.refusal = current.node.machine.disk_refusal
                 await current.release_node()
@@ -219,7 +227,9 @@ class ReplicaStartup:
                     await current.node.ended.wait()
                     await self.settings.executor.aclose()
 
-    async def _supervise(self, member: Member, on_ready: Callable[[], None]) -> None:
+    async def _supervise(
+        self, member: Member, on_ready: Callable[[], None], *, is_in_use: bool = False
+    ) -> None:
         """Serve clients and watch the peers. Return only if the node has to be replaced."""
         self._member, member.replaced = member, trio.Event()
         node, supervisor = member.node, self._supervisor
@@ -242,7 +252,8 @@ class ReplicaStartup:
             try:
                 await self._wait_ready(member, nursery)
             except SwarmError:
-                if not member.is_rejoining:
+                # A node that the application already uses may stop before it has met a leader.
+                if not (member.is_rejoining or (is_in_use and node.halted is not None)):
                     raise
             else:
                 on_ready()
@@ -540,6 +551,14 @@ def _checked_policy(
     is_elastic = peers.is_single_dns_name if elastic is None else elastic
     expect = max(expect, 1)  # a restore needs one replica
     return ReplicaPolicy(peers.managers, expect, is_elastic, availability=settings.availability)
+
+
+async def _has_state(member: Member) -> bool:
+    """Replay the node's log, and return whether an application can start from the result."""
+    await wait_replayed(member.node)
+    if member.node.halted is not None or not member.is_manager:
+        return False
+    return has_own_copy(member.node_id, member.store) and not is_forming(member.node.machine)
 
 
 async def _poll(member: Member) -> None:
