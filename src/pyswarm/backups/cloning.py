@@ -7,7 +7,6 @@ backup are derived from its sealing key.
 
 from __future__ import annotations
 
-import sys
 from operator import is_
 from typing import Any
 
@@ -40,7 +39,7 @@ def clone_of(restored: Restored, root: RootCAState, entropy: Entropy) -> Restore
         if kind not in ("swarm", "request"):
             store.add_restored(kind, [resealer.convert(obj) for obj in source.all(kind)])
     store.restored(source.version, source.stamp)
-    tx = store.begin(restored.state.index + 1, store.stamp, changes_max=sys.maxsize)
+    tx = store.begin(restored.state.index + 1, store.stamp, changes_max=2**62)
     for node in list(store.nodes()):
         drop_replica(tx, node)
     store.install(tx)
