@@ -189,3 +189,31 @@ def test_fleets_and_plan_files_show_a_graceful_drain(tmp_path):
     assert json.loads(output)["unfinished_drains"] == waits
     with pytest.raises(InvalidArgument, match="cannot plan a graceful drain"):
         parse_plan(document).run()
+
+
+@pytest.mark.seeds("seed", range(4))
+def test_skipping_full_zones_places_tasks_as_a_scan_of_all_nodes_does(seed, monkeypatch):
+    def placements():
+        rng = random.Random(seed)
+        labels = ({"zone": rng.choice("abc"), "rack": rng.choice("xy")} for _ in range(9))
+        nodes = [
+            p.node(f"n{i}", cpus=rng.choice([2, 4]), labels=each) for i, each in enumerate(labels)
+        ]
+        specs = [
+            p.service(
+                f"s{i}",
+                replicas=rng.randint(3, 7),
+                reserve_cpu=1,
+                max_replicas_per={"zone": rng.randint(1, 3)},
+                preferences=[*SPREAD, "spread=node.labels.rack"][: rng.randint(0, 2)],
+                update_order=rng.choice(["start-first", "stop-first"]),
+            )
+            for i in range(3)
+        ]
+        fleet = p.fleet(nodes, specs).drain("n0").settled().lose("n1").drain("n2").restore("n0")
+        return [(one.service, one.slot, one.node) for one in fleet.scale("s0", 8).plan.assignments]
+
+    with_tree = placements()
+    for module in ("placement", "rankings"):
+        monkeypatch.setattr(f"pyswarm.scheduler.{module}.limit_levels", lambda group: ())
+    assert placements() == with_tree
