@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import sys
+import tempfile
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +19,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from pyswarm import Cluster
 from released.objects import SPECS
-from released.stored import FORM_SECRET, WAIT_S, options, reconcile
+from released.stored import FORM_SECRET, STACK, WAIT_S, options, reconcile
 
 
 async def exercise(cluster: Cluster) -> None:
@@ -37,7 +38,12 @@ async def exercise(cluster: Cluster) -> None:
     await service.wait_converged(timeout=WAIT_S)
     await service.rollback()
     await service.wait_converged(timeout=WAIT_S)
-    await service.remove()
+    await cluster.services.create("scheduled", image="finisher", schedule="0 3 29 2 *")
+    with tempfile.TemporaryDirectory() as folder:
+        Path(folder, "stack.yml").write_text(STACK)
+        for key in ("first", "second"):
+            Path(folder, "key").write_text(key)
+            await cluster.stacks.deploy("used", Path(folder, "stack.yml"))
     job = await cluster.services.create("once", image="finisher", mode="replicated-job")
     await job.wait_converged(timeout=WAIT_S)
     spare = min(await cluster.nodes.list(), key=lambda node: node.id == cluster.node_id)

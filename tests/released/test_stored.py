@@ -16,6 +16,7 @@ from pyswarm import Cluster, Locked
 from pyswarm.daemon.saved_addresses import AddressFile, SavedAddresses
 from pyswarm.errors import AlreadyExists, InvalidArgument
 from pyswarm.ioutil.capabilities import can_make_namespaces
+from pyswarm.model.formats import FORMAT
 from pyswarm.model.policies import Policy, policy_of
 from pyswarm.node.explain import service_note
 from pyswarm.raftnode import MemoryTransport, RaftNode, run_raft
@@ -90,6 +91,14 @@ async def test_the_first_call_after_upgrading_the_only_manager_may_use_new_featu
         budget = {"pyswarm.max-unavailable": "1"}
         service = await manager.services.create("new", image="reader", replicas=0, labels=budget)
         assert policy_of(service.spec).budget
+
+
+async def test_rotating_the_keys_moves_an_upgraded_swarm_at_once(stored) -> None:
+    async with opened(stored / "manager", MANAGER, wait=False) as manager:
+        assert "can go back to pyswarm 0.5.0" in (await manager.status()).format_delay
+        await manager.rotate_keys(wait=False)
+        status = await manager.status()
+        assert (status.format, status.format_delay) == (FORMAT, "")
 
 
 async def test_stored_swarm_opens_and_keeps_working(stored: Path) -> None:

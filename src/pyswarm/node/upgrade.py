@@ -20,6 +20,7 @@ from pyswarm.machine import Reason
 from pyswarm.model import Node, replace
 from pyswarm.model.formats import FORMAT, check_within, format_of, release_of, version_of
 from pyswarm.model.replicas import has_stopped, is_replica
+from pyswarm.model.requests import UpdateSwarm
 from pyswarm.store import Commit, Store, Transaction
 
 UNDO_WINDOW_S = 15 * 60.0  # long enough to notice a bad release, and to undo its rollout
@@ -65,9 +66,12 @@ def run_in_needed_format(
         if "format" not in error.details:
             raise
         tx.rollback(savepoint)
+        is_current_update = isinstance(body, UpdateSwarm) and body.version == tx.swarm.version
         if not move_format(tx):
             name_older_managers(error, filter(is_older_manager, tx.nodes()))
             raise
+    if is_current_update:  # the move is no conflict, although it gives the swarm a new version
+        body = replace(body, version=tx.swarm.version)
     return (yield from attempt())
 
 

@@ -8,7 +8,7 @@ crashes, so a node can be started again from it.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from itertools import islice
@@ -83,6 +83,7 @@ class Disk:
         self._log: LogStorage | None = None
         self._has_log_marker = directory.state.load(LOG) is not None
         self._format = int(directory.state.load(FORMAT_RECORD) or 1)
+        self._move_index = 0  # of the first entry in a newer format, until a snapshot covers it
         self._state_write_failed = False
         self._held_readies = 0
         self._failed_ready: tuple[int, BaseException] | None = None
@@ -120,6 +121,8 @@ class Disk:
             state = HardState(epoch=record.epoch) if recovered.is_empty else recovered.hard_state
             log = RecoveredLog(record.member_id, state, recovered.snapshot, recovered.entries)
             self.notes += recovered.notes
+            if self._format > 1 and _format_of((), log.snapshot) < self._format:
+                self._move_index = _first_index_in(self._format, log.entries)
         return RecoveredState(record, log, dict(self._load_tasks()))
 
     def _load_tasks(self) -> list[tuple[str, SavedTask]]:
@@ -147,13 +150,31 @@ class Disk:
 
         After an error every Ready is refused until the failed Ready is submitted again.
         """
-        is_marking = self._format < FORMAT and self._mark_format(_format_of(ready))
+        is_marking = (self._format < FORMAT or self._move_index) and self._follow_format(ready)
         if self._failed_ready is not None and self._failed_ready[0] != ready.number:
             done(self._failed_ready[1])
         elif is_marking or self._state_write_failed or self._held_readies:
             self._persist_after_state(ready, done)
         else:
             self._submit(ready, done)
+
+    def _follow_format(self, ready: Ready) -> bool:
+        """Mark the disk when its log gets the entry that moves the swarm to a new format, and
+        remove the mark if another leader replaces that entry. Return whether the log has to wait
+        for a new mark."""
+        entries, snapshot, index = ready.entries, ready.snapshot, self._move_index
+        is_replaced = (entries and entries[0].index <= index) or (
+            snapshot is not None and snapshot.index >= index
+        )
+        if index and not is_replaced:
+            return False
+        format = _format_of(entries, snapshot)
+        is_final = format == 1 or _format_of((), snapshot) == format
+        self._move_index = 0 if is_final else _first_index_in(format, entries)
+        if index and format == 1:
+            self._format = 1
+            self.save(FORMAT_RECORD, None)
+        return self._mark_format(format)
 
     def _mark_format(self, format: int) -> bool:
         """Make earlier releases refuse this disk, before it gets data that they would take for
@@ -264,6 +285,7 @@ class Disk:
     def drop_log(self) -> None:
         """Delete the log after all queued writes, because this member left permanently."""
         self._log = self._failed_ready = None
+        self._move_index = 0
         if self._has_log_marker:
             self._has_log_marker = False
             self.save(LOG, None)
@@ -292,13 +314,17 @@ class Disk:
             await self.directory.aclose()
 
 
-def _format_of(ready: Ready) -> int:
-    """Return the newest format that the entries and the snapshot of ``ready`` state."""
-    parts = [entry.data for entry in ready.entries if entry.kind is EntryKind.NORMAL]
-    if ready.snapshot is not None:
+def _format_of(entries: Iterable[Entry], snapshot: Snapshot | None) -> int:
+    """Return the newest format that these entries and this snapshot state."""
+    parts = [entry.data for entry in entries if entry.kind is EntryKind.NORMAL]
+    if snapshot is not None:
         with suppress(InvalidArgument):  # whoever restores the snapshot reports that
-            parts += islice(unpack_slices(ready.snapshot.chunks), 1)
-    return max(map(stated_format, parts), default=1)
+            parts += islice(unpack_slices(snapshot.chunks), 1)
+    return max([1, *map(stated_format, parts)])
+
+
+def _first_index_in(format: int, entries: Iterable[Entry]) -> int:
+    return next((entry.index for entry in entries if _format_of((entry,), None) == format), 0)
 
 
 async def set_aside(

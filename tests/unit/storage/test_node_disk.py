@@ -113,6 +113,20 @@ async def test_a_disk_with_an_entry_of_a_later_format_is_refused(tmp_path, is_cu
         assert msgpack.unpackb(state["key"])[0] == 6
 
 
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize(("replaced", "format"), [(3, 6), (2, 1)])
+async def test_a_move_that_is_not_committed_leaves_no_mark(tmp_path, restarts, replaced, format):
+    disk = new_disk(tmp_path)
+    moved = entry(1, 1, b"pswe\1"), entry(2, 1, b"pswe\6"), entry(3, 1, b"pswe\6")
+    await persisted(disk, ready(1, *moved, term=1))
+    if restarts:
+        await disk.aclose()
+        disk, _ = open_disk(tmp_path)
+    await persisted(disk, ready(2, entry(replaced, 2, b""), term=2))
+    await disk.aclose()
+    assert (tmp_path / "state").read_bytes()[8] == format  # which 0.5.0 compares with 1
+
+
 async def test_membership_without_writes_keeps_its_epoch(tmp_path) -> None:
     disk = new_disk(tmp_path)
     await disk.aclose()
