@@ -22,7 +22,7 @@ from pathlib import Path
 import harness
 import trio
 from harness import Row, row
-from harness.processes import answer, command, free_ports
+from harness.processes import answer, command, free_ports, in_new_process
 from harness.runner import Unavailable
 
 import pyswarm
@@ -32,7 +32,7 @@ from pyswarm.runtime.object_store import BackupLocation
 
 SECRET = "the secret of this benchmark's swarms"
 KEY = "benchmark"  # the access key and its secret
-PARTS = ("loss", "writes", "restore", "idle")
+PARTS = ("loss", "writes", "restore", "memory", "idle")
 CONFIG_BYTES = 256 * 1024
 
 
@@ -187,9 +187,7 @@ async def write_rates(endpoint: str, root: Path, rounds: int) -> list[Row]:
 async def restore_times(endpoint: str, root: Path, mebibytes: int) -> list[Row]:
     workload, backup = f"{mebibytes} MiB of configs", policy(endpoint, "restore")
     count = mebibytes * 2**20 // CONFIG_BYTES
-    async with Cluster.init(state_dir=root / "large") as cluster:
-        for number in range(count):
-            await cluster.configs.create(f"config-{number}", os.urandom(CONFIG_BYTES))
+    await fill(str(root / "large"), mebibytes)
     async with Cluster.open(root / "large", backup=backup) as cluster:
         await cluster.wait_ready()
 
@@ -209,6 +207,43 @@ async def restore_times(endpoint: str, root: Path, mebibytes: int) -> list[Row]:
         row("download the objects and open the state directory", floor, "s", workload),
         row("restore / that", restore / floor, "x", workload),
     ]
+
+
+async def fill(state_dir: str, mebibytes: int) -> None:
+    async with Cluster.init(state_dir=state_dir) as cluster:
+        for number in range(mebibytes * 2**20 // CONFIG_BYTES):
+            await cluster.configs.create(f"config-{number}", os.urandom(CONFIG_BYTES))
+
+
+async def compact(state_dir: str) -> None:
+    """Let a node take the snapshot that it owes, which would otherwise count towards the backup."""
+    async with Cluster.open(state_dir) as cluster:
+        await cluster.wait_ready()
+        with trio.move_on_after(60):
+            while not (await cluster.status()).log.snapshots:  # noqa: ASYNC110
+                await trio.sleep(0.1)
+
+
+async def peak_memory(state_dir: str, endpoint: str | None) -> int:
+    """Run a node until its backup is complete, and return the peak memory of this process."""
+    backup = policy(endpoint, "memory") if endpoint else None
+    async with Cluster.open_or_init(state_dir, backup=backup) as cluster:
+        await cluster.wait_ready()
+        while (await cluster.status()).backup_lag_s:  # noqa: ASYNC110
+            await trio.sleep(0.1)
+    words = (await trio.Path("/proc/self/status").read_text()).split()
+    return int(words[words.index("VmHWM:") + 1]) * 1024
+
+
+def memory(endpoint: str, root: Path, mebibytes: int) -> Iterator[Row]:
+    workload, state_dir = f"{mebibytes} MiB of configs", str(root / "memory")
+    subprocess.run(command(fill, state_dir, mebibytes), check=True)
+    subprocess.run(command(compact, state_dir), check=True)
+    without = in_new_process(peak_memory, state_dir, None)
+    yield row("peak memory without a backup", without / 2**20, "MiB", workload)
+    for name, directory in ("uploading", state_dir), ("restoring", str(root / "memory-restored")):
+        peak = in_new_process(peak_memory, directory, endpoint)
+        yield row(f"peak memory while {name} / that", peak / without, "x", workload)
 
 
 async def idle_requests(endpoint: str, minutes: float) -> Row:
@@ -231,6 +266,8 @@ def measure(
             yield from trio.run(write_rates, endpoint, root, rounds)
         if "restore" in parts:
             yield from trio.run(restore_times, endpoint, root, mebibytes)
+        if "memory" in parts:
+            yield from memory(endpoint, root, 2 * mebibytes)
         if "idle" in parts:
             yield trio.run(idle_requests, endpoint, idle_minutes)
 

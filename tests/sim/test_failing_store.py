@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import gc
+import sys
+
 import pytest
 
 from pyswarm.backups import history, layout, requests, writer
@@ -146,3 +149,18 @@ def test_a_record_under_another_name_is_damage_and_not_a_wrong_secret():
     objects[layout.record_name(max(one.records))] = objects[layout.record_name(1)]
     with pytest.raises(DamagedBackup, match=f"has the contents of {layout.record_name(1)}"):
         restored_names(one)
+
+
+def test_a_restored_store_is_freed_without_a_garbage_collection():
+    one = started()
+    one.create("entry")
+    one.world.run(2.0)
+    gc.disable()
+    try:
+        restored = one.store.read(history.restore_at(Reader(one.codec), "", None)).restored
+        restored.as_sole_manager(one.other.addr, one.rng)
+        store = restored.store
+        restored.release_store()
+        assert sys.getrefcount(store) <= 2  # the variable, and the argument
+    finally:
+        gc.enable()

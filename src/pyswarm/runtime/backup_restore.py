@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 
 import trio
@@ -26,6 +27,17 @@ def new_reader(location: BackupLocation, unlock_key: UnlockKey | None) -> Reader
 
 def new_founder(location: BackupLocation, unlock_key: UnlockKey | None) -> Founder:
     return Founder(new_reader(location, unlock_key), SystemClock().monotonic)
+
+
+def release_store(restored: Restored) -> None:
+    """Free the downloaded store before the node builds its own. That happens in another thread, for
+    which glibc would not reuse the memory."""
+    restored.release_store()
+    if sys.platform == "linux":
+        import ctypes
+
+        if (trim := getattr(ctypes.CDLL(None), "malloc_trim", None)) is not None:
+            trim(0)
 
 
 async def claim_location(

@@ -53,7 +53,7 @@ from pyswarm.node.messages import JoinReply, JoinRequest
 from pyswarm.node.plugins import ADMISSION, FILTER, IPAM, PLUGINS_LABEL, STRATEGY, plugin_name
 from pyswarm.node.record import RECORD, NodeRecord
 from pyswarm.raft import RaftConfig
-from pyswarm.runtime.backup_restore import claim_location
+from pyswarm.runtime.backup_restore import claim_location, release_store
 from pyswarm.runtime.fips import check_fips, with_fips_mode
 from pyswarm.runtime.ipam_drivers import checked_drivers
 from pyswarm.runtime.location import (
@@ -397,7 +397,7 @@ async def restore_swarm(
             is_forming=is_forming,
             availability=settings.availability,
         )
-        restored.release_store()
+        release_store(restored)
         location.use_credentials(disk, await first_credentials(location, swarm, record.identity))
         await disk.install(record, log)
         source = restored.state.record

@@ -207,6 +207,7 @@ class _EntryReader:
             for item in items:
                 change = self._change(kind, item)
                 overlay[change.id] = change
+        del self._tasks  # it refers to this reader, and the cycle would keep a dropped store alive
         return DecodedEntry(self._stamp, self._overlays)
 
     def _service(self, id: str) -> Any:

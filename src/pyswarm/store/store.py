@@ -8,6 +8,7 @@ installs it (:meth:`Store.install`). Every other manager applies the same transa
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from functools import partial
 from itertools import takewhile
 from typing import Any
 
@@ -283,7 +284,8 @@ class SnapshotReader:
         self._counts: dict[str, int] | None = None
         self._stamp = 0.0
         self._version = 0
-        self._tasks = TaskReader(lambda id: self._store.get("service", id))
+        # A reference to this reader would form a cycle, which keeps a dropped store in memory.
+        self._tasks = TaskReader(partial(self._store.get, "service"))
 
     def feed(self, chunk: bytes) -> None:
         """Decode the next chunk. Raises :class:`~pyswarm.errors.InvalidArgument` if malformed."""
