@@ -9,6 +9,7 @@ import secrets
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import closing
 from functools import partial
+from itertools import islice
 from pathlib import Path
 from typing import Any, Protocol, TypeVar
 
@@ -110,13 +111,17 @@ class DirectoryStore:
             raise OSError(errno.ESTALE, "the directory was replaced while it was in use")
 
     def list(self, folder: str, after: str, limit_s: float) -> Iterator[Sequence[str]]:
+        names: list[str] = []
         try:
-            names = os.listdir(self._path / folder)
+            with os.scandir(self._path / folder) as entries:
+                while page := [entry.name for entry in islice(entries, PAGE_NAMES)]:
+                    names += page
+                    yield []  # progress; the order is known only at the end
         except FileNotFoundError:
             return
         if after := after.partition("/")[2]:
             names = [name for name in names if name > after]
-        heapq.heapify(names)  # sorting a week of records would block other threads for 0.3 s
+        heapq.heapify(names)  # sorting a week of records would block the other threads
         while names:
             yield [f"{folder}/{heapq.heappop(names)}" for _ in range(min(len(names), PAGE_NAMES))]
 
@@ -216,11 +221,9 @@ class BackupLocation:
 
     def _list(self, request: List, watch: _Watchdog) -> list[str]:
         names: list[str] = []
-        for number, page in enumerate(
-            self.store.list(request.folder, request.after, watch.limit_s)
-        ):
+        for page in self.store.list(request.folder, request.after, watch.limit_s):
             watch.report_progress()
-            self.requests += bool(number)
+            self.requests += bool(names and page)
             names += page
             if request.is_enough(names):
                 break
