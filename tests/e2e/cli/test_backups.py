@@ -4,14 +4,20 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 import sys
 import time
+from datetime import UTC, datetime
+from pathlib import Path
 
 import pytest
+import yaml
+from click.testing import CliRunner
 
 import pyswarm
 from pyswarm import blocking
+from pyswarm.cli import backups
 from swarms import WAIT_S, free_ports
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(sys.platform != "linux", reason="a daemon")]
@@ -47,3 +53,31 @@ def test_a_daemons_backup_is_verified_and_restored(tmp_path):
     with blocking.Cluster.open(tmp_path / "new") as cluster:
         cluster.wait_ready(timeout=WAIT_S)
         assert (cluster.addr, cluster.configs.get("kept").name) == (addr, "kept")
+
+
+def test_the_jobs_for_kubernetes_verify_and_restore_with_progress(tmp_path, monkeypatch):
+    secret = ENVIRONMENT["PYSWARM_SECRET"]
+    source = pyswarm.BackupPolicy(tmp_path / "backup", secret=secret)
+    with blocking.Cluster.open_or_init(tmp_path / "state", backup=source):
+        pass
+    monkeypatch.setattr(backups, "PROGRESS_EVERY_S", 0.0)
+    values = {"BACKUP": source.location, "TARGET": f"file://{tmp_path}/copy"}
+    values["AT"] = datetime.now(UTC).isoformat()
+
+    def run_job(job):
+        [container] = job["spec"]["template"]["spec"]["containers"]
+        assert "PYSWARM_SECRET" in [variable["name"] for variable in container["env"]]
+        _, name, *arguments = (
+            re.sub(r"\$\((\w+)\)", lambda match: values[match[1]], word)
+            for word in container["command"]
+        )
+        done = CliRunner().invoke(getattr(backups, name), arguments, env={"PYSWARM_SECRET": secret})
+        assert done.exit_code == 0, done.output
+        return done
+
+    deploy = Path(__file__).parents[3] / "examples/deploy"
+    cron_job = yaml.safe_load((deploy / "verify-cronjob.yaml").read_text())
+    verified = run_job(cron_job["spec"]["jobTemplate"])
+    assert "Verifying: 0 of" in verified.stderr and "Verified:" in verified.stdout
+    restored = run_job(yaml.safe_load((deploy / "restore-job.yaml").read_text()))
+    assert "Downloading: 0 of" in restored.stderr and "Restored the state of 2" in restored.stdout

@@ -234,6 +234,8 @@ def test_a_kubernetes_api_server_accepts_the_manifests(kubectl):
         peers = json.loads(kubectl("get", "-n", kind, "service", name, "-ojson"))["spec"]
         assert (peers["clusterIP"], peers["publishNotReadyAddresses"]) == ("None", True)
         assert peers["selector"] == pod["metadata"]["labels"]
+    for name in "restore-job.yaml", "verify-cronjob.yaml":
+        kubectl("apply", *options, "-f", DEPLOY / name)
 
 
 KUBERNETES = ("etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kube-proxy")
