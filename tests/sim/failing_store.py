@@ -165,8 +165,11 @@ class History:
             self.check_alive()
             self.records[sequence] = self.codec.decode(sequence, data).record
             self.recorded_at = self.world.now
-            for config in self.host.machine.manager.store.all("config") if self.writer else ():
-                self.written[config.spec.name] = config.version
+            self.note_writes()
+
+    def note_writes(self) -> None:
+        for config in self.host.machine.manager.store.all("config") if self.writer else ():
+            self.written[config.spec.name] = config.version
 
     def check_alive(self) -> None:
         silent_s = self.world.now - max(self.recorded_at, self.healthy_since)
@@ -223,6 +226,7 @@ class History:
 
     def restart(self, seconds: float) -> None:
         for _ in range(2):  # the second crash often interrupts a snapshot
+            self.note_writes()  # a record in flight may still land
             self.writer, self.restarts = None, self.restarts + 1
             self.world.crash(self.host)
             self.outage(seconds / 4)
@@ -250,6 +254,10 @@ class History:
                 may_be_empty = head is None or time is not None
                 allowed = (Unavailable, NotFound, NotABackup) if may_be_empty else Unavailable
                 self.expect(isinstance(error, allowed), f"a reader fails: {error!r}")
+                if isinstance(error, NotFound) and time is not None:
+                    oldest = self.records[self.records[max(self.records)].oldest]
+                    is_kept = layout.record_name(oldest.sequence) in self.store.objects
+                    self.expect(not is_kept or time < oldest.time, "a kept state is not found")
             elif isinstance(found, history.Found):
                 record = self.check_state(found)
                 after = self.records.get(record.sequence + 1)
