@@ -8,7 +8,10 @@ import pytest
 
 from pyswarm.sim import Simulation
 
-DISASTERS = ("old disks", "forced recoveries", "recoveries", "disks set aside", "clock jumps")
+DISASTERS = (
+    *("old disks", "forced recoveries", "recoveries", "disks set aside", "clock jumps"),
+    "role changes",
+)
 """The frequent disasters. The scripts in ``tests/planted/history_bugs.py`` cause the rare ones."""
 
 

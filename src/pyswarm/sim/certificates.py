@@ -17,16 +17,18 @@ import attrs
 
 from pyswarm.agent import DescriptionChanged
 from pyswarm.ca.renewal import BACKDATE_S, FORCED_RENEWAL_DELAY_S, NODE_EXPIRY_S, Renewal
+from pyswarm.dispatch.dispatcher import trust_of
 from pyswarm.errors import SwarmError
 from pyswarm.model import Identity, Role, RootCAState, RootRotation, TLSInfo
-from pyswarm.model.session import Trust
-from pyswarm.node import FromExecutor
+from pyswarm.model.session import OpenSession, Trust
+from pyswarm.node import FromExecutor, FromPeer
 from pyswarm.node.certificate_policy import (
     needs_new_certificate,
     own_node,
     rejection_reason,
     role_for,
 )
+from pyswarm.node.rights import Rights, earliest_start
 from pyswarm.sim.credentials import (
     HostCredentials as HostCredentials,
     SimulatedCertificate as SimulatedCertificate,
@@ -104,6 +106,7 @@ class Certificates:
         self._polled: list[SimulatedHost] = []
         world.believes = self.believes
         world.identified = self.identified
+        world.restricted = self.restricted
         world.certified = self.certified
         world.entered = self.entered
 
@@ -162,6 +165,24 @@ class Certificates:
             return host.identity
         return attrs.evolve(host.identity, role=holder.certificate.role)
 
+    def restricted(
+        self, host: SimulatedHost, sender: SimulatedHost, received: FromPeer
+    ) -> FromPeer:
+        """Return a message with the identity that an endpoint on ``host`` gives its sender."""
+        identity, mine, theirs = received.identity, host.disk.credentials, sender.disk.credentials
+        if identity is None or mine is None or theirs is None or host.machine is None:
+            return received
+        trust = mine.trust.newer(host.machine.agent.trust)
+        if (manager := host.machine.manager) is not None and manager.store.has_swarm:
+            if type(received.message) is OpenSession and not manager.store.node(identity.node_id):
+                return received  # a dropped replica proves the secret
+            if manager.store.swarm.demoted and manager.store.as_of >= trust.as_of:
+                trust = trust_of(manager.store)
+        if not trust.demoted or host is sender:
+            return received
+        identity = Rights(trust).identity_of(identity, theirs.certificate.not_before)
+        return attrs.evolve(received, identity=identity)
+
     def certified(self, host: SimulatedHost) -> TLSInfo | None:
         """Return the TLS information that the host reports about its certificate."""
         holder = host.disk.credentials
@@ -205,10 +226,13 @@ class Certificates:
         certificate = holder.certificate
         holder.renewal.issued(certificate.not_before, certificate.not_after)
 
-    @staticmethod
-    def _is_forced(host: SimulatedHost, holder: HostCredentials) -> bool:
+    def _is_forced(self, host: SimulatedHost, holder: HostCredentials) -> bool:
         assert host.machine is not None
         node, certificate = own_node(host.machine), holder.certificate
+        if (manager := host.machine.manager) is not None and manager.store.has_swarm:
+            start = earliest_start(manager.store.swarm, host.node_id)
+            if certificate.not_before < start <= self._now(host):
+                return True
         wanted = holder.trust.coming or holder.trust.root
         is_outdated = certificate.issuer.issuer_subject != wanted
         return node is not None and needs_new_certificate(
@@ -299,6 +323,8 @@ class Certificates:
             return
         self._known = signing_parameters(store)
         certificate = self._issue(host, role_for(node), self._known)
+        start = min(earliest_start(swarm, node.id), self._now(host))
+        certificate = attrs.evolve(certificate, not_before=max(certificate.not_before, start))
         if (swarm.root_ca.rotation or swarm.root_ca).key:
             reply(certificate)
         else:

@@ -148,6 +148,8 @@ class World:
         """Whether a host trusts its peer's certificate."""
         self.identified: Callable[[SimulatedHost], Identity | None] = attrgetter("identity")
         """The identity of a host, as its peers see it."""
+        self.restricted: Callable[[SimulatedHost, SimulatedHost, FromPeer], FromPeer] | None = None
+        """Gives a message the rights that its receiver grants its sender."""
         self.certified: Callable[[SimulatedHost], TLSInfo | None] = lambda host: None
         """The certificate that a host reports."""
         self.entered: Callable[[SimulatedHost, Role], None] = lambda host, role: None
@@ -632,7 +634,10 @@ class World:
                     or (self.believes(sender, to) and self.believes(to, sender))
                 )
             ):
-                self._step(to, FromPeer(identity, sender.addr, message))
+                received = FromPeer(identity, sender.addr, message)
+                self._step(
+                    to, self.restricted(to, sender, received) if self.restricted else received
+                )
             elif sender.machine is not None and sender.life == life:
                 self._step(sender, SessionBroken(addr))
 

@@ -55,14 +55,18 @@ class _Locks(LocksWorkload):
 
 
 class _Rotations(RotationWorkload):
-    """Root rotations, without changes of membership."""
+    """Rotations of the root, alone or with all other keys, without changes of membership."""
 
     def __init__(self, world: World, rng: Rng, *, every_s: float) -> None:
         super().__init__(world, rng, every_s=every_s)
         self.certificates.uses_host_clocks = False  # certificates require correct wall clocks
 
     def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
-        return (*[self._begin_rotation] * 3, self._cancel_rotation)
+        return (*[self._begin_rotation] * 2, self._rotate_keys, self._cancel_rotation)
+
+    def _rotate_keys(self, store: Store) -> Any:
+        request = self._begin_rotation(store)
+        return request and attrs.evolve(request, rotate_network_key=self._rng.bytes(32))
 
     def mend(self, host: SimulatedHost, store: Store) -> bool:
         return False

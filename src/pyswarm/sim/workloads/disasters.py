@@ -35,6 +35,7 @@ from pyswarm.sim.replica_backup import ReplicaBackup
 from pyswarm.sim.replica_set import is_ready
 from pyswarm.sim.steps import Steps, pause, run_steps, until
 from pyswarm.sim.workloads.replicas import POLL_S, ReplicaWorkload
+from pyswarm.sim.workloads.roles import demote_and_promote
 from pyswarm.sim.world import SimulatedHost, World
 from pyswarm.store import Store
 
@@ -109,7 +110,7 @@ class DisasterWorkload(ReplicaWorkload):
         if voters >= 2:
             steps += [self._forced_recovery, self._forced_recovery]
         if voters >= 3:
-            steps += [self._old_disk] * 3
+            steps += [*[self._old_disk] * 3, self._role_change, self._role_change]
         if (
             voters >= 3 and self._is_calm
         ):  # a restart might cure the damage, or an election spread it
@@ -119,6 +120,9 @@ class DisasterWorkload(ReplicaWorkload):
         if self._replicas.policy.bootstrap_expect == 1 and all(map(_has_data, hosts)):
             steps += [self._stray_swarm] * 3
         return steps
+
+    def _role_change(self, rng: Rng) -> Steps:
+        return demote_and_promote(self._world, self._voters(), self.restart, rng)
 
     # -- old disks
 
