@@ -82,6 +82,7 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line(
         "markers", "computes: keeps a core busy, so it never runs beside tests in real time"
     )
+    config.addinivalue_line("markers", "real_time: a synchronous test that waits for a real clock")
     config.pluginmanager.register(Phases(config))
     config.pluginmanager.register(FileTimes(config.getoption("--slowest-files")))
     is_whole_run = config.args_source is pytest.Config.ArgsSource.TESTPATHS

@@ -35,7 +35,10 @@ def folder_of(item: pytest.Item) -> str:
 
 
 def is_in_real_time(item: pytest.Item) -> bool:
-    """Return whether a test waits for a real clock. The marker ``computes`` overrules this."""
+    """Return whether a test waits for a real clock. The markers ``real_time`` and ``computes``
+    overrule the guess from its folder and its kind."""
+    if item.get_closest_marker("real_time"):
+        return True
     if item.get_closest_marker("computes") or folder_of(item) in COMPUTING_FOLDERS:
         return False
     is_async = inspect.iscoroutinefunction(getattr(item, "obj", None))

@@ -124,6 +124,7 @@ async def idle(task):
     await trio.sleep_forever()
 
 
+@pytest.mark.virtual_time
 async def test_reschedule_asks_a_filter_on_outside_data_again():
     is_open = False
     executor = CallableExecutor({"idle": idle}, own_thread=False)

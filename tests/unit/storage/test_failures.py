@@ -12,6 +12,8 @@ from storage_helpers import IDENTITY, Answers, Log, batch, entries, entry, snaps
 from pyswarm.storage import DiskFull, DiskThread, FileStorage, StateFile, WriteFailed
 from pyswarm.storage.files import SystemFiles
 
+pytestmark = pytest.mark.real_time
+
 
 class FailingFiles(SystemFiles):
     """Operations fail with ``code`` while it is set: those named in ``at``, or all that write.

@@ -24,6 +24,8 @@ from pyswarm.storage.writer import (
     SyncEstimate,
 )
 
+pytestmark = pytest.mark.real_time
+
 
 class StorageHarness:
     """A storage whose disk thread queues its callbacks in ``heard``.

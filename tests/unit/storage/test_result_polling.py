@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import time
 
+import pytest
 from storage_helpers import IDENTITY, batch, entry
 
 from pyswarm.storage import DiskThread, FileStorage
+
+pytestmark = pytest.mark.real_time
 
 
 def written(disk: DiskThread) -> None:

@@ -17,6 +17,8 @@ MAKER = """
 import sys, time
 from pathlib import Path
 from pyswarm.storage.staging import staged_directory
+
+pytestmark = pytest.mark.real_time
 with staged_directory(Path(sys.argv[1]), "the part") as path:
     (path / "half").write_bytes(b"...")
     print(path, flush=True)
