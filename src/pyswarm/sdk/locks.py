@@ -209,6 +209,7 @@ class Lease(ApiObject):
         self._is_revoked = False  # whether an operator has released the lock
         self._refuses_writes = False  # see `_refuse_writes`
         self._renews_in_step = False  # see `_renewal_at`
+        self._suspend_check_s = SUSPEND_CHECK_S
         self._on_renewal: Callable[[], object] = nothing
         self._ended = StopSignal(self._backend.loop)  # set when the lease is lost or released
 
@@ -309,7 +310,7 @@ class Lease(ApiObject):
 
     async def _sleep_until(self, at: float) -> None:
         """Wait until this time of the lease's clock, or until the cluster is closed."""
-        longest = SUSPEND_CHECK_S if simulated_clock() is None else inf
+        longest = self._suspend_check_s if simulated_clock() is None else inf
         while (now := self._now()) < at and not self._cluster._closed.is_set():
             wake_at = min(at, now + longest) + (trio.current_time() - now)
             with trio.move_on_at(wake_at):

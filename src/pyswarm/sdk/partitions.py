@@ -31,6 +31,8 @@ from pyswarm.sdk.singletons import BACKOFF_FIRST_S, BACKOFF_MAX_S, Singleton
 if TYPE_CHECKING:
     from pyswarm import Cluster
 
+SUSPEND_CHECK_S = 1.0  # how soon after a suspend of the system the calls are cancelled
+
 
 @exported_by("pyswarm")
 class Partitions(Singleton):
@@ -92,7 +94,8 @@ class _Share:
     def __init__(self, owner: Partitions, lease: Lease) -> None:
         self._owner = owner
         self._lease = lease
-        lease._renews_in_step = True
+        # Every process of an application holds such a lease all the time, so it has to be cheap.
+        lease._renews_in_step, lease._suspend_check_s = True, SUSPEND_CHECK_S
         self._locks = unfenced_locks(owner._cluster)
         self._lock = Lock(lease._id, lease.name, lease.ttl)  # as it was last read
         self._tokens: dict[int, int] = {}  # the latest grant of each partition that was acted on
