@@ -10,6 +10,10 @@ invariants always hold:
 - **The backup descends.** It is never continued by a state that lacks what it had.
 - **Starts complete.** If no application has entered its block, the replicas start by themselves.
 
+Two exceptions are unavoidable, and the scenarios leave them out. A replica that never learned of a
+write's commit cannot tell it from an entry that Raft may overwrite. And a swarm that an operator
+has recovered or restored takes over its backup.
+
 ``PYTHONPATH=tests python -m unfair_histories [--seeds 3] [--first SEED] [--sample N]`` runs them.
 """
 
