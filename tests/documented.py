@@ -158,7 +158,8 @@ def at_home(text: str, directory: Path) -> str:
 def _run_tests(text: str, directory: Path) -> str:
     """Run the example's tests in a new pytest process, which loads our fixtures by entry point."""
     (directory / "test_example.py").write_text(text, encoding="utf-8")
-    (directory / "conftest.py").write_text((ROOT / "tests" / "conftest.py").read_text())
+    for name in ("conftest.py", "phases.py"):
+        (directory / name).write_text((ROOT / "tests" / name).read_text())
     command = [
         sys.executable,
         "-m",

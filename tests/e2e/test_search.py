@@ -42,7 +42,8 @@ def test_each_failure_has_its_smallest_example_and_can_be_repeated(
     (tmp_path / "tests").mkdir()
     (tmp_path / "pytest.ini").write_text("[pytest]\n")
     (tmp_path / "tests" / "test_planted.py").write_text(TESTS)
-    shutil.copy(ROOT / "tests" / "conftest.py", tmp_path / "tests")
+    for name in ("conftest.py", "phases.py"):
+        shutil.copy(ROOT / "tests" / name, tmp_path / "tests")
     script = shutil.copy(ROOT / "tests" / "search.py", tmp_path / "tests")
     monkeypatch.setattr(sys, "argv", [script, "tests", "--seed", "1", "--times", "1", "--json"])
     with pytest.raises(SystemExit) as ended:
