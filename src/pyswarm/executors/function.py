@@ -413,16 +413,20 @@ class CallableExecutor(Recreatable):
         return self._named_function(task, task.command[-1])
 
     def _named_function(self, task: TaskContext, name: str) -> TaskFunction:
-        """Return the function of a service with ``function=``, which must be registered."""
+        """Return the function of a service with ``function=``: the one that is registered under
+        that name, or else its image's function, which programs use as a stand-in."""
         if name in self._images:
             return self._images[name]
-        with suppress(TaskRejected, InvalidArgument):
-            if function_name(function := find_image(self._images, task.container.image)) == name:
-                return function
-        raise TaskRejected(
+        problem = (
             f"the function {name} is not registered with this node's executor: add it to `images` "
             "under that name, or use a ProcessExecutor"
         )
+        function = find_image(self._images, task.container.image, problem)
+        with suppress(InvalidArgument):
+            if function_name(function) == name:
+                return function
+        logger.warning("the function of the image %s runs, since %s", task.container.image, problem)
+        return function
 
     def _simulates_probes(self, task_id: str) -> bool:
         """Return whether :meth:`probe` also stands in for a task's TCP or HTTP probe."""

@@ -3,7 +3,6 @@
 import subprocess
 import sys
 import time
-from contextlib import nullcontext
 
 import pytest
 import trio
@@ -93,12 +92,20 @@ async def test_a_service_runs_its_function():
 
 
 @pytest.mark.virtual_time
-@pytest.mark.parametrize("image", [serve, serve_blocking])
-async def test_other_nodes_run_only_the_functions_that_are_registered(image):
-    async with Cluster.init(executor=CallableExecutor({"host": image})) as cluster:
+async def test_other_nodes_do_not_import_a_function():
+    async with Cluster.init(executor=CallableExecutor()) as cluster:
         service = await cluster.services.create("web", function=serve)
-        with nullcontext() if image is serve else pytest.raises(SwarmError, match="not registered"):
-            assert isinstance(await service.wait_converged(timeout=8), Converged)
+        with pytest.raises(SwarmError, match="serve is not registered"):
+            await service.wait_converged(timeout=8)
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("function", [serve, "myapp.mail:work"])
+async def test_the_function_of_an_image_stands_in_for_another_with_a_warning(function, caplog):
+    async with Cluster.init(executor=CallableExecutor({"host": serve})) as cluster:
+        service = await cluster.services.create("web", function=function)
+        assert isinstance(await service.wait_converged(timeout=8), Converged)
+    assert ("is not registered" in caplog.text) == (function is not serve)
 
 
 async def test_probes_pass_unless_a_check_stands_for_them():
