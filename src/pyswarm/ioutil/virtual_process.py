@@ -57,14 +57,19 @@ class VirtualProcess:
         """Call ``deliver`` after the pause, once the application has taken its next step."""
         self._held_inputs.append(deliver)
 
-    def pause(self) -> None:
-        """Begin a pause. Call this from a callback of the virtual clock, when all tasks wait."""
+    def is_idle(self) -> bool:
+        """Return whether all trio tasks of the process wait."""
+        return all(task._next_send_fn is None for task in self._trio_tasks())
+
+    def pause(self, within: trio.Nursery | None = None) -> None:
+        """Begin a pause. Call this when all tasks of the process wait. The timeouts around the
+        nursery ``within`` are the test's own, and keep running."""
         self.pauses += 1
         if self.pauses > 1:
             return
         trio.lowlevel.add_instrument(self._holder)
         for task in self._trio_tasks():
-            scopes = list(_scopes_around(task))
+            scopes = list(_scopes_around(task, within))
             for scope in scopes:
                 if scope.deadline < inf and not scope.cancel_called:
                     is_sleep = scope is scopes[0] and _waits_in_application(task)
@@ -75,15 +80,15 @@ class VirtualProcess:
         self.pauses -= 1
         if self.pauses:
             return
-        clock = virtual_clock()
-        assert clock is not None
+        clock, now = virtual_clock(), trio.current_time()
         trio.lowlevel.remove_instrument(self._holder)
         for schedule in self._held_steps:
             schedule()
         for scope, (deadline, is_sleep) in self._deadlines.items():
-            scope.deadline = deadline if is_sleep else max(deadline, clock.now + HEAD_START_S)
+            scope.deadline = deadline if is_sleep else max(deadline, now + HEAD_START_S)
         for deliver in self._held_inputs:
-            clock.call_at(clock.now, deliver)
+            assert clock is not None  # in real time, inputs wait for the driver's task
+            clock.call_at(now, deliver)
         self._held_steps, self._held_inputs, self._deadlines = [], [], {}
 
     # -- ending
@@ -100,7 +105,7 @@ class VirtualProcess:
             return
         self.is_killed = True
         self._held_inputs.clear()
-        self._for_asyncio_tasks(_cancel_until_done)
+        self.for_asyncio_tasks(_cancel_until_done)
         killer = _TaskKiller(self)
         trio.lowlevel.add_instrument(killer)
         for task in self._trio_tasks():
@@ -109,7 +114,7 @@ class VirtualProcess:
 
     def exit(self) -> None:
         """Cancel what still runs after a clean stop in virtual time, as ``asyncio.run`` would."""
-        self._for_asyncio_tasks(asyncio.Task.cancel)
+        self.for_asyncio_tasks(asyncio.Task.cancel)
         for task in self._trio_tasks():
             _cancel_system_task(task)
 
@@ -120,7 +125,8 @@ class VirtualProcess:
         if self.is_killed:
             _cancel_until_done(task)
 
-    def _for_asyncio_tasks(self, action: Callable[[asyncio.Task[Any]], object]) -> None:
+    def for_asyncio_tasks(self, action: Callable[[asyncio.Task[Any]], object]) -> None:
+        """Call ``action`` with each asyncio task of the process, in that task's loop."""
         for task in list(self._asyncio_tasks):
             if virtual_clock() is not None:  # both loops share this thread
                 action(task)

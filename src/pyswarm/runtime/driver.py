@@ -83,6 +83,7 @@ class Driver:
         self._token: trio.lowlevel.TrioToken | None = None
         self._stopped = False
         self._is_simulated = simulated_clock() is not None
+        self._process = current_process.get()  # only a LocalSwarm has one
 
     @property
     def waiting(self) -> int:
@@ -113,6 +114,7 @@ class Driver:
             self._is_stepping
             or not self._wakeup.has_sleeper
             or self._thread != threading.get_ident()
+            or (self._process is not None and self._process.pauses)
         ):
             self.post(input)
             return

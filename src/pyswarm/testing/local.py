@@ -364,11 +364,18 @@ class LocalSwarm(ApiObject, Closeable):
         collection does. Return its name when they run again, after ``duration``.
 
         The applications then take their next step before they learn what they have lost. Messages
-        and calls to the node wait meanwhile. Raises ``FailedPrecondition`` in real time.
+        and calls to the node wait meanwhile.
+
+        In real time, only the node and the async tasks in the test's loop stand still. A node with
+        a blocking application or with ``own_thread`` raises ``FailedPrecondition`` there.
         """
-        world, seconds = self._require_virtual("pause"), _seconds(duration)
+        seconds = _seconds(duration)
         name = self._running_name(node, f"pause {{}} for {seconds:g} s")
-        await world.pause(name, seconds)
+        if self._world is not None:
+            await self._world.pause(name, seconds)
+        else:
+            assert self._nursery is not None
+            await self._running[name].pause_in_real_time(seconds, self._nursery)
         return name
 
     @local

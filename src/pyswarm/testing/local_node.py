@@ -12,7 +12,7 @@ import trio
 
 from pyswarm.agent import TaskContext
 from pyswarm.cluster import Cluster
-from pyswarm.errors import SwarmError, TaskRejected, exception_text
+from pyswarm.errors import FailedPrecondition, SwarmError, TaskRejected, exception_text
 from pyswarm.executors import CallableExecutor
 from pyswarm.executors.function import TaskFunction
 from pyswarm.ioutil.clock import virtual_clock
@@ -23,6 +23,7 @@ from pyswarm.ioutil.virtual_threads import ProcessExit, VirtualThread, current_v
 from pyswarm.runner.functions import load
 from pyswarm.sdk.backends.local.member import Member
 from pyswarm.sdk.sync import to_blocking
+from pyswarm.testing.real_time_pause import RealTimePauser
 
 if TYPE_CHECKING:
     from pyswarm import blocking
@@ -60,6 +61,8 @@ class LocalNode:
         self.ended = trio.Event()
         self._applications = applications
         self._leave = trio.Event()
+        self._pauser = RealTimePauser(process)
+        self._threads = 0  # the number of blocking applications that run
 
     @classmethod
     @trio.lowlevel.enable_ki_protection
@@ -137,6 +140,7 @@ class LocalNode:
                         raise ProcessExit
             return True
 
+        self._threads += 1
         try:
             return bool(await call_user(run))
         except trio.Cancelled:
@@ -149,8 +153,20 @@ class LocalNode:
                     await ended.wait()
             raise
         finally:
+            self._threads -= 1
             if errors:
                 raise errors[0]
+
+    async def pause_in_real_time(self, seconds: float, swarm: trio.Nursery) -> None:
+        """Pause the node, which runs in the nursery ``swarm``, unless it depends on a thread."""
+        backend = self.cluster._backend
+        if self._threads or not (isinstance(backend, Member) and backend.loop is trio_loop()):
+            raise FailedPrecondition(
+                "this node or its application runs in a thread of its own, which cannot be paused "
+                "in real time",
+                hint="create the swarm with LocalSwarm(virtual_time=True)",
+            )
+        await self._pauser.pause(seconds, swarm)
 
     @trio.lowlevel.enable_ki_protection
     async def stop(self) -> None:

@@ -126,9 +126,34 @@ def test_a_pause_ends_early_with_its_node_its_caller_or_its_swarm(ending):
     run(asyncio, main)
 
 
-async def test_a_pause_is_refused_in_real_time():
-    async with LocalSwarm(1, 0) as swarm:
-        with pytest.raises(FailedPrecondition, match="virtual time"):
+@both_libraries
+def test_a_pause_in_real_time_holds_the_node_and_its_application(library):
+    steps = []
+
+    async def application(cluster):
+        with suppress(LeaseLost):
+            async with cluster.lock("job", ttl=2) as lease:
+                while True:
+                    steps.append(lease.is_held)
+                    await library.sleep(0.05)
+        steps.append("lost")
+
+    async def main():
+        async with LocalSwarm(1, 0) as swarm:
+            await swarm.run_on_managers(application)
+            while not steps:
+                await library.sleep(0.01)
+            await swarm.pause("node-1", 2.1)
+            while steps[-1] != "lost":
+                await library.sleep(0.01)
+
+    run(library, main, virtual_time=False)
+    assert steps[-2] is False
+
+
+async def test_a_node_in_its_own_thread_refuses_a_pause():
+    async with LocalSwarm(1, 0, own_thread=True) as swarm:
+        with pytest.raises(FailedPrecondition, match="thread of its own"):
             await swarm.pause("node-1", 1)
 
 
