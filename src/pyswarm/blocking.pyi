@@ -1126,6 +1126,7 @@ class ObjectHandle(SyncProxy, Generic[S]):
 
         The condition is checked at once and after changes, so it may miss a brief state. The wait
         outlasts elections. Raises ``NotFound`` if the object is removed, and ``DeadlineExceeded``.
+        With ``timeout=0``, it reads the object and checks the condition once.
         """
 
 class Objects(SyncProxy, Generic[S]):

@@ -647,7 +647,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         stand by. All partitions of one count end before any of another count starts.
         """
         need = "partitions need a function that takes the partition and the lease"
-        sdk.singletons.check_function(function, need)
+        sdk.singletons.check_arguments(function, 2, need)
         seconds = sdk.locks.checked_ttl(self, name, ttl)
         sdk.partitions.check_count(self, count)
         block = sdk.partitions.partitions(self, name, count, function, seconds)

@@ -90,7 +90,7 @@ def run(
 
     The command has this process's streams, receives its signals, and finds the fencing token in
     PYSWARM_LOCK_TOKEN. If the lease expires, the command and its descendants are killed before
-    anyone else gets the lock.
+    anyone else gets the lock. The exit status is then 1, as it is after a timeout.
 
     \b
     Example:
@@ -132,7 +132,7 @@ def _passing_signals(send: Callable[[int], object]) -> Iterator[None]:
         if number not in (signal.SIGINT, signal.SIGQUIT) or not _has_terminal(as_foreground=True):
             send(number)
 
-    names = ("SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM", "SIGUSR1", "SIGUSR2")
+    names = ("SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM", "SIGUSR1", "SIGUSR2", "SIGWINCH")
     numbers = [signal.Signals[name] for name in names]
     former = {
         number: signal.signal(number, handle)

@@ -455,11 +455,11 @@ def _stop_once(task: asyncio.Task[None]) -> Callable[[], bool]:
     def stop() -> bool:
         nonlocal is_stopping
         was_stopping, is_stopping = is_stopping, True
-        is_forced = isinstance(sys.exception(), KeyboardInterrupt)
-        return not task.done() if was_stopping and not is_forced else cancel()
+        return not task.done() if was_stopping else cancel()
 
     def cancel_or_stop(msg: object = None) -> bool:
-        return cancel(msg) if task.get_loop().is_running() else stop()
+        is_forced = is_stopping and isinstance(sys.exception(), KeyboardInterrupt)
+        return cancel(msg) if is_forced or task.get_loop().is_running() else stop()
 
     task.cancel = cancel_or_stop  # type: ignore[method-assign]
     return stop

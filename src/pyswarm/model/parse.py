@@ -53,7 +53,10 @@ def parse_duration(text: str | float) -> float:
             raise InvalidArgument(f"time: invalid duration {text}")
         return float(text)
     if not isinstance(text, str):
-        raise InvalidArgument(f"time: invalid duration {shown(text)}")
+        raise InvalidArgument(
+            f"time: invalid duration {shown(text)}",
+            hint='pass a number of seconds, or a string such as "1m30s"',
+        )
     sign, rest = (-1.0, text[1:]) if text.startswith("-") else (1.0, text.removeprefix("+"))
     if rest == "0":
         return 0.0

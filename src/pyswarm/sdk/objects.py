@@ -267,6 +267,7 @@ class ObjectHandle(ApiObject, Generic[S]):
 
         The condition is checked at once and after changes, so it may miss a brief state. The wait
         outlasts elections. Raises ``NotFound`` if the object is removed, and ``DeadlineExceeded``.
+        With ``timeout=0``, it reads the object and checks the condition once.
         """
         backend, seconds = self._backend, optional_timeout(timeout)
         require_current_daemon(backend, "wait_for")
@@ -281,7 +282,7 @@ class ObjectHandle(ApiObject, Generic[S]):
                 try:
                     resource = await ObjectRequests(backend)._wait_changed(self.id, version)
                 except (Unavailable, DeadlineExceeded):
-                    if backend.has_stopped:
+                    if backend.has_stopped or seconds == 0:
                         raise
                     await trio.sleep(RETRY_S)
                     continue
@@ -291,6 +292,8 @@ class ObjectHandle(ApiObject, Generic[S]):
                 current = ObjectHandle(backend, self._codec, resource)
                 if await Callback(StopSignal(backend.loop), 0).run(condition, current):
                     return
+                if seconds == 0:
+                    raise timeout_error()
 
         def timeout_error() -> DeadlineExceeded:
             return DeadlineExceeded(
@@ -298,7 +301,7 @@ class ObjectHandle(ApiObject, Generic[S]):
                 hint=latest.error and f"its controller has failed: {latest.error}",
             )
 
-        await with_timeout(wait, seconds, timeout_error)
+        await with_timeout(wait, seconds or None, timeout_error)
         self._resource = latest
         return self
 

@@ -7,6 +7,7 @@ a faulty node.
 
 from __future__ import annotations
 
+import inspect
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
@@ -137,6 +138,19 @@ def check_function(function: object, need: str) -> None:
         raise InvalidArgument(
             f"{need}, not {shown(function)}", hint="pass the function itself, without calling it"
         )
+
+
+def check_arguments(function: Callable[..., object], count: int, need: str) -> None:
+    """Raise ``InvalidArgument`` if ``function`` cannot be called with ``count`` arguments."""
+    check_function(function, need)
+    try:
+        signature = inspect.signature(function, follow_wrapped=False)
+    except (TypeError, ValueError):  # some built-in functions have no signature
+        return
+    try:
+        signature.bind(*[None] * count)
+    except TypeError as error:
+        raise InvalidArgument(f"{need}: {error}") from None
 
 
 def work_of(

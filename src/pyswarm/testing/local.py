@@ -322,7 +322,7 @@ class LocalSwarm(ApiObject, Closeable):
         return name
 
     @local
-    async def leader(self, *, timeout: float = READY_S) -> Cluster:
+    async def leader(self, *, timeout: float | str = READY_S) -> Cluster:
         """Wait for a leader that is not paused, and return it."""
         with trio.move_on_after(checked_timeout(timeout)):
             while True:
