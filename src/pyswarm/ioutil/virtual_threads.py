@@ -25,6 +25,7 @@ from math import inf
 from queue import Empty, SimpleQueue
 from types import FrameType, ModuleType
 from typing import Any, TypeVar, cast
+from weakref import WeakKeyDictionary
 
 import trio
 
@@ -63,6 +64,8 @@ class ProcessExit(SystemExit):
 
 class _ThisThread(threading.local):
     virtual: VirtualThread | None = None
+    fail: Callable[[Exception], object] | None = None
+    """In the thread of an application or a task, the function that fails the test."""
 
 
 _this = _ThisThread()
@@ -237,6 +240,7 @@ async def run_in_virtual_thread(function: Callable[[], T], *, abandon: bool = Fa
 
     def main() -> None:
         _this.virtual = virtual
+        _this.fail = clock.fail
         try:
             with deterministic(clock.fail):
                 outcome.value = function()
@@ -279,10 +283,47 @@ _real_sleep = time.sleep
 _sleep_users: list[None] = []
 _sleep_lock = threading.Lock()
 
+_real_threads: WeakKeyDictionary[threading.Thread, Callable[[Exception], object]]
+_real_threads = WeakKeyDictionary()
+"""The threads that applications have started, each with the function that fails its test."""
+
+
+@contextmanager
+def _noting_real_threads() -> Iterator[None]:
+    """Record the threads that applications start, except those of pools, for which they wait."""
+    real_start = threading.Thread.start
+
+    def start(thread: threading.Thread) -> None:
+        module = getattr(getattr(thread, "_target", None), "__module__", None)
+        if _this.fail is not None and module != "concurrent.futures.thread":
+            _real_threads[thread] = _this.fail
+        real_start(thread)
+
+    threading.Thread.start = start  # type: ignore[method-assign,assignment]
+    try:
+        yield
+    finally:
+        if threading.Thread.start is start:
+            threading.Thread.start = real_start  # type: ignore[method-assign]
+
+
+def _refuse_real_sleep() -> None:
+    """A background loop in real time would not run at all, and its test would pass."""
+    thread = threading.current_thread()
+    if (fail := _real_threads.get(thread)) is not None:
+        error = Unimplemented(
+            f"the thread {thread.name!r}, which an application has started, called time.sleep, but "
+            "it runs in real time and cannot be repeated for a seed",
+            hint="pass its function to swarm.run_on_managers, or use cluster.singleton",
+        )
+        fail(error)
+        raise error
+
 
 def _sleep(seconds: float, /) -> None:
     """Sleep in virtual time if the calling thread takes turns with a loop, else in real time."""
     if (thread := _this.virtual) is None:
+        _refuse_real_sleep()
         _real_sleep(seconds)
     elif not seconds >= 0:
         raise ValueError("sleep length must be non-negative")
@@ -389,6 +430,7 @@ class VirtualBlock(HostedBlock[T]):
         _this.virtual = body
         settings.callback(setattr, _this, "virtual", None)
         settings.enter_context(_virtual_sleep())
+        settings.enter_context(_noting_real_threads())
         settings.enter_context(deterministic(self.loop.fail))
         if _INTERRUPT is not None and body.thread is threading.main_thread():
             previous = signal.signal(_INTERRUPT, self._raise_if_stuck)

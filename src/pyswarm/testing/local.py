@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, nullcontext
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, TypeAlias, Unpack
 
@@ -456,8 +457,12 @@ class LocalSwarm(ApiObject, Closeable):
                 hint="pass the function itself, without calling it",
             )
         self._applications.append(application)
-        for node in self._running.values():
-            node.start_application(application)
+        for name, node in self._running.items():
+            node.start_application(application, partial(self._note_failure, name))
+
+    def _note_failure(self, name: str, error: Exception) -> None:
+        if self._world is not None:
+            self._world.note(f"the application on {name} raises {type(error).__name__}")
 
     # -- virtual time
 
@@ -680,7 +685,7 @@ class LocalSwarm(ApiObject, Closeable):
             self._world.network.processes[name] = node.process
         self._running[name], self._node_ids[name] = node, node.cluster.node_id
         for application in self._applications:
-            node.start_application(application)
+            node.start_application(application, partial(self._note_failure, name))
         return node.cluster
 
     async def _stop_all(self) -> None:

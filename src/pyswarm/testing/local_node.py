@@ -81,23 +81,29 @@ class LocalNode:
             if node is not None:
                 node.ended.set()
 
-    def start_application(self, application: Callable[[Any], object]) -> None:
-        """Run ``application`` from when this node is a manager until it stops."""
+    def start_application(
+        self, application: Callable[[Any], object], on_error: Callable[[Exception], object]
+    ) -> None:
+        """Run ``application`` from when this node is a manager until it stops. ``on_error`` is
+        called before an error of the application ends the swarm."""
         token = current_process.set(self.process)  # the new task copies it
         try:
-            self._applications.start_soon(self._run_application, application)
+            self._applications.start_soon(self._run_application, application, on_error)
         finally:
             current_process.reset(token)
 
-    async def _run_application(self, application: Callable[[Any], object]) -> None:
+    async def _run_application(
+        self, application: Callable[[Any], object], on_error: Callable[[Exception], object]
+    ) -> None:
         while not self.cluster.is_manager:  # noqa: ASYNC110 (a worker has no store to watch)
             await trio.sleep(PROMOTION_POLL_S)
         try:
             if not (_may_block(application) and await self._run_in_thread(application)):
                 await call_user(self._run_in_loop, application)
-        except SwarmError:
+        except Exception as error:
             # A real program would have died with its node.
-            if not self.cluster._store_backend.has_stopped:
+            if not (isinstance(error, SwarmError) and self.cluster._store_backend.has_stopped):
+                on_error(error)
                 raise
 
     async def _run_in_loop(self, application: Application) -> None:

@@ -5,7 +5,8 @@ import signal
 import socket
 import threading
 import time
-from contextlib import contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from time import sleep
 
@@ -227,3 +228,33 @@ def test_applications_may_be_plain_or_async(blocking_swarm, virtual_time):
         time.sleep(0.01)
     swarm.stop("node-1")
     assert swarm.restart("node-1").is_leader
+
+
+def test_a_background_thread_of_an_application_is_refused_and_a_pool_is_not():
+    results = []
+
+    def with_pool(cluster):
+        with ThreadPoolExecutor(1) as pool:
+            results.append(pool.submit(time.sleep, 0).result())
+
+    def refresh():
+        with suppress(Exception):
+            time.sleep(1)
+
+    def with_thread(cluster):
+        thread = threading.Thread(target=refresh, name="refresh")
+        thread.start()
+        thread.join()
+
+    with pytest.raises(Unimplemented, match="'refresh', which an"), virtual() as swarm:
+        for application in with_pool, with_thread:
+            swarm.run_on_managers(application)
+            swarm.advance(1)
+    assert results == [None]
+
+
+def test_the_timeline_names_the_node_whose_application_fails():
+    with pytest.raises(ZeroDivisionError), virtual() as swarm:
+        swarm.run_on_managers(lambda cluster: 1 / 0)
+        swarm.advance(1)
+    assert "the application on node-1 raises ZeroDivisionError" in "".join(swarm.timeline)
