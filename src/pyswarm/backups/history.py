@@ -9,10 +9,10 @@ import attrs
 
 from pyswarm.backups import founding, layout
 from pyswarm.backups.founding import Restored
-from pyswarm.backups.layout import Record
+from pyswarm.backups.layout import Codec, Record
 from pyswarm.backups.reader import Expired, Reader
-from pyswarm.backups.requests import Procedure
-from pyswarm.errors import DamagedBackup, NotFound
+from pyswarm.backups.requests import Get, Procedure
+from pyswarm.errors import DamagedBackup, NotFound, WrongSecret
 
 EXPIRED_ATTEMPTS = 3  # a download that keeps taking longer than `keep` would never end
 
@@ -68,6 +68,22 @@ def _restore_at(reader: Reader, location: str, time: float | None) -> Procedure[
     if record.complete_time is not None:
         gap = gap or "the backup was lagging behind its swarm"
     return Found((yield from founding.restored(reader, record, head)), gap)
+
+
+def has_used(reader: Reader, codec: Codec) -> Procedure[bool]:
+    """Return whether a secret of ``codec`` opens a part of the history that the backup still has.
+    The key changes with the secrets, so one record under each key is enough."""
+    head = yield from reader.newest_intact()
+    if head is None:
+        return False
+    ends = [last for last, _ in head.earlier_keys if last >= head.oldest]
+    sequences = sorted({head.oldest, *ends, head.sequence})
+    records = yield Get([layout.record_name(sequence) for sequence in sequences])
+    for sequence, data in zip(sequences, records, strict=True):
+        with suppress(DamagedBackup, WrongSecret):
+            codec.decode(sequence, data)
+            return True
+    return False
 
 
 def _head(reader: Reader, location: str) -> Procedure[Record]:

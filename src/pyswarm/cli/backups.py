@@ -124,7 +124,9 @@ def backups(
 @SECRET_FILE
 @UNLOCK_KEY
 @click.option(
-    "--advertise-addr", help="The address at which other nodes reach this one (default: unchanged)."
+    "--advertise-addr",
+    help="The address at which other nodes reach this one (default: unchanged, or a free loopback "
+    "port for a clone).",
 )
 @click.option(
     "--clone",
@@ -168,5 +170,7 @@ def restore(
     if is_location(target):
         print_line(f"{target}: a new backup; start replicas without state, with this as backup=")
         return
+    if clone and not advertise_addr:
+        print_line("Other hosts can join it only if you give it an --advertise-addr.")
     print_line(f"{target}: manager {done.node_id} of a new cluster; start it with Cluster.open")
     print_line(f"or with `pyswarm daemon --state-dir {shlex.quote(target)}`")

@@ -5,23 +5,30 @@ from __future__ import annotations
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from pyswarm.backups import history
 from pyswarm.backups.cloning import clone_of
 from pyswarm.backups.founding import Restored
 from pyswarm.backups.layout import Record, StateKey
 from pyswarm.backups.reader import State
+from pyswarm.backups.requests import retrying
 from pyswarm.ca import RootCA
 from pyswarm.ca.authority import initial_state
 from pyswarm.env import system_entropy
 from pyswarm.errors import FailedPrecondition, InvalidArgument
+from pyswarm.ioutil.addresses import HostPort, bind_tcp
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.shared_secret import NEW_SECRET
 from pyswarm.node.snapshots import replay_log
 from pyswarm.raft import Configuration, Snapshot, new_epoch
 from pyswarm.runtime.backup import copy_files
+from pyswarm.runtime.backup_restore import new_reader
 from pyswarm.runtime.node_disk import open_disk
 from pyswarm.runtime.object_store import BackupLocation
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage.errors import disk_errors
+from pyswarm.store import Store
+
+LOOPBACK = "127.0.0.1"
 
 
 def cloned(restored: Restored) -> Restored:
@@ -30,13 +37,27 @@ def cloned(restored: Restored) -> Restored:
     return clone_of(restored, initial_state(root, fips=restored.store.swarm.fips), system_entropy)
 
 
-def check_other_secret(source: BackupLocation, target: BackupLocation) -> None:
-    """Raise ``InvalidArgument`` if the replicas of a clone could prove a secret of the original."""
-    if set(source.secrets) & set(target.secrets):
+async def check_other_secret(source: BackupLocation, target: BackupLocation) -> None:
+    """Raise ``InvalidArgument`` if a clone would get a present or retired secret of the original.
+    Its replicas could join that swarm with the former, and others may know the latter."""
+    is_shared = bool(set(source.secrets) & set(target.secrets))
+    has_used = history.has_used(new_reader(source, None), new_reader(target, None).codec)
+    if is_shared or await source.run(retrying(has_used)):
         raise InvalidArgument(
-            "a clone needs another secret than the original, or its replicas could join that swarm",
-            hint=f"give the target a new secret; {NEW_SECRET}",
+            "a clone needs another secret than those that the original has or had",
+            hint="pass BackupPolicy(location, secret=…) as the target, or set $PYSWARM_NEW_SECRET "
+            f"for `pyswarm restore`; {NEW_SECRET}",
         )
+
+
+def unused_address(original: Store) -> str:
+    """Return a free loopback address for a clone's manager. At the address of one of the original's
+    nodes, a clone on the same host would keep that node from starting."""
+    taken = {node.addr.rpartition(":")[2] for node in original.nodes()}
+    while True:
+        with bind_tcp(HostPort(LOOPBACK, 0)) as probe:
+            if str(port := probe.getsockname()[1]) not in taken:
+                return str(HostPort(LOOPBACK, port))
 
 
 async def read_single_state(source: Path, target: Path, unlock_key: UnlockKey | None) -> Restored:

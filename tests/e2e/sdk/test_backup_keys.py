@@ -113,3 +113,24 @@ async def test_a_clone_has_the_applications_data_but_no_key_of_the_original(tmp_
         assert node.open_sealed(node.store.by_name("secret", "password").payload) == b"hunter2"
         auth = node.store.service(web.id).spec.task.container.registry_auth
         assert node.open_sealed(sealed_auth(auth))
+
+
+async def test_a_clone_refuses_a_retired_secret_of_the_original(tmp_path):
+    retired = "mid" * 11
+    for secret in (OLD, retired, NEW):
+        async with start(tmp_path, secret) as cluster:
+            await cluster.configs.create(secret, b"x")
+    for secret in (OLD, retired):
+        target = BackupPolicy(tmp_path / "staging", secret=secret)
+        with pytest.raises(InvalidArgument, match="has or had"):
+            await restore(tmp_path / "backup", target, secret=NEW, clone=True)
+
+
+async def test_a_clone_leaves_the_originals_address_free(tmp_path):
+    async with start(tmp_path, OLD, listen_addr="127.0.0.1:0") as cluster:
+        addr = cluster.addr
+    await restore(tmp_path / "backup", tmp_path / "clone", secret=OLD, clone=True)
+    async with Cluster.open(tmp_path / "clone", executor=executor()) as clone:
+        await clone.wait_ready(timeout=WAIT_S)
+        async with start(tmp_path, OLD) as original:
+            assert original.addr == addr != clone.addr

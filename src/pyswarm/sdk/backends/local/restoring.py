@@ -25,7 +25,12 @@ from pyswarm.ioutil.observe import log_event
 from pyswarm.model import NodeDescription
 from pyswarm.model.strings import trimmed
 from pyswarm.runtime.backup import MANIFEST_FILE, read_manifest
-from pyswarm.runtime.backup_clone import check_other_secret, cloned, read_single_state
+from pyswarm.runtime.backup_clone import (
+    check_other_secret,
+    cloned,
+    read_single_state,
+    unused_address,
+)
 from pyswarm.runtime.backup_restore import new_reader
 from pyswarm.runtime.location import issue_credentials
 from pyswarm.runtime.node_disk import open_disk
@@ -73,7 +78,8 @@ def restore(
 
     With ``clone``, the result is a swarm of its own, with a new id, new keys, no other nodes, and
     autolock off. It still contains the application's secrets. A backup location as ``target`` must
-    be a ``BackupPolicy`` with another secret.
+    be a ``BackupPolicy`` with another secret. A directory gets a free loopback port, unless
+    ``advertise_addr`` is given.
 
     Returns the time of the restored state, or None for a plain copy of a state directory. If the
     backup lacks the state at ``at``, the one before it is restored and ``backup.gap`` is logged.
@@ -157,7 +163,7 @@ async def restore_any(
     if copy.policy.directory is not None:
         _check_outside(location, Path(copy.policy.directory))
     if clone:
-        check_other_secret(location, copy)
+        await check_other_secret(location, copy)
     restored, warning = await _download(location, reader, at)
     restored = cloned(restored) if clone else restored
     target_reader = new_reader(copy, None)
@@ -203,6 +209,8 @@ async def _write_directory(
     has_certificate = is_ip(split(addr).host) if writer is None else _has_tls(writer.description)
     if wanted_addr and wanted_addr != addr:
         addr = backup.restored_address(wanted_addr, has_certificate=has_certificate)
+    elif clone and has_certificate and not wanted_addr:
+        addr = unused_address(restored.store)
     restored = cloned(restored) if clone else restored
     swarm = restored.store.swarm
     record, log = restored.as_sole_manager(addr, Rng(int.from_bytes(system_entropy(16))))
