@@ -16,6 +16,7 @@ from pyswarm.cli.names import for_each_name
 from pyswarm.cli.options import NO_TRUNC, QUIET_LIST, filter_option, list_matching, with_options
 from pyswarm.cli.output import (
     JSON,
+    format_names,
     format_time,
     json_option,
     print_json,
@@ -25,7 +26,7 @@ from pyswarm.cli.output import (
     print_tasks,
 )
 from pyswarm.cli.waiting import waiting_for
-from pyswarm.errors import NotFound, Unavailable
+from pyswarm.errors import NotFound, SwarmError, Unavailable
 from pyswarm.model import Node, Service, Task
 from pyswarm.model.specs import MODE_WORDS
 
@@ -174,6 +175,7 @@ def _swarm_status(cluster: Cluster, node_status: Status) -> tuple[dict[str, Any]
     members = f"{voters} and {spares} spare{'s' if spares > 1 else ''}" if spares else voters
     since = node_status.stale_since
     no_leader = f"no leader; the state shown is from {format_time(since)}" if since else "no leader"
+    awaited = _awaited_by_rotation(cluster, nodes) if leader is not None else []
     keys = ("running", "wanted", "error", "reason")
     fields = {
         "managers": [
@@ -192,6 +194,7 @@ def _swarm_status(cluster: Cluster, node_status: Status) -> tuple[dict[str, Any]
         "stale_since": since,
         "format": node_status.format,
         "format_delay": node_status.format_delay,
+        "rotation_waits_for": awaited,
     }
     storage = "; ".join(filter(None, (str(node_status.format), node_status.format_delay)))
     return fields, [
@@ -200,7 +203,16 @@ def _swarm_status(cluster: Cluster, node_status: Status) -> tuple[dict[str, Any]
         f"services  {len(services)}, {len(behind) or 'none'} behind{stale}",
         f"tasks     {_format_counts(node_status.tasks)}{stale}",
         *([f"format    {storage}"] if node_status.format else []),
+        *([f"rotation  waiting for {format_names(awaited)}"] if awaited else []),
     ]
+
+
+def _awaited_by_rotation(cluster: Cluster, nodes: Sequence[Node]) -> list[str]:
+    """Return the names of the nodes for which a rotation of the root waits."""
+    with suppress(SwarmError):  # not every kind of connection reports rotations
+        progress, names = cluster.ca_rotation(), {node.id: node.hostname for node in nodes}
+        return [names.get(id) or id for id in progress.waiting]
+    return []
 
 
 def _format_counts(counts: Mapping[str, int]) -> str:

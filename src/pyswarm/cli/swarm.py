@@ -15,7 +15,7 @@ import click
 
 from pyswarm.cli.address import CONTROL, ON, connected, connected_daemon
 from pyswarm.cli.options import WAITING, check_detach, with_options
-from pyswarm.cli.output import JSON, print_line, print_result
+from pyswarm.cli.output import JSON, format_names, print_line, print_result
 from pyswarm.cli.waiting import waiting_for
 from pyswarm.errors import AlreadyExists, DeadlineExceeded, FailedPrecondition, InvalidArgument
 
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from pyswarm.blocking import Cluster, Rotation
 
 PROGRESS_S = 1.0  # the interval between two reports on a rotation
-NAMES_MAX = 5  # the nodes that one such report names
 
 NODE_OPTIONS = with_options(
     click.option(
@@ -432,10 +431,9 @@ def _follow_rotation(
     while not (progress := rotation.progress()).is_done:
         names = {node.id: node.hostname for node in cluster.nodes.list()}
         waiting = [names.get(id) or id for id in progress.waiting]
-        more = " and others" if len(waiting) > NAMES_MAX else ""
         line = (
             f"{progress.renewed} of {progress.total} nodes have new certificates; waiting for "
-            f"{', '.join(waiting[:NAMES_MAX]) or 'the leader'}{more}"
+            f"{format_names(waiting) or 'the leader'}"
         )
         if time.monotonic() >= deadline:
             raise DeadlineExceeded(
