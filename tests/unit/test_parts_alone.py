@@ -5,13 +5,22 @@ from ipaddress import ip_address, ip_network
 import pytest
 
 from pyswarm import service_spec
-from pyswarm.ca import JoinToken, RootCA, create_csr, create_key, lock_key, unlock_key
+from pyswarm.ca import (
+    JoinToken,
+    RootCA,
+    check_expiry,
+    create_csr,
+    create_key,
+    lock_key,
+    role_of_token,
+    unlock_key,
+)
 from pyswarm.errors import InvalidArgument, PortInUse
 from pyswarm.ipam import AddressPool, PortAllocator, Subnet, VxlanIds
 from pyswarm.model import Identity, Role, Task, TaskState
-from pyswarm.raft import RaftConfig
-from pyswarm.scheduler import Scheduler, plan
-from pyswarm.secretstore import SecretStore
+from pyswarm.raft import Configuration, RaftConfig, Replica
+from pyswarm.scheduler import Scheduler, explain, plan
+from pyswarm.secretstore import Sealer, SecretStore
 from pyswarm.testing.placement import node, service
 
 
@@ -57,7 +66,7 @@ def test_strings_are_accepted_for_secrets_passphrases_and_pem():
     root, key = RootCA.create(1e9), create_key()
     assert unlock_key(lock_key(key.decode(), "phrase"), "phrase") == key
     identity = Identity("node", "manager", "swarm")
-    certificate = root.sign(create_csr(key).decode(), identity, 1e9)
+    certificate = root.sign(create_csr(key).decode(), identity, 1e9, hosts=ip_address("10.1.7.5"))
     assert root.verify(certificate.decode(), 1e9).identity == identity
 
 
@@ -82,6 +91,18 @@ def test_strings_are_accepted_for_secrets_passphrases_and_pem():
         lambda: Scheduler().remove_node(node("a")),
         lambda: Scheduler().schedule("now"),
         lambda: plan([node("a")], ["web"]),
+        lambda: Scheduler().schedule(0, limit=None),
+        lambda: explain(Scheduler(), "web.1"),
+        lambda: RootCA.create(1e9).rotate(1e9, to=b"PEM"),
+        lambda: check_expiry("90d"),
+        lambda: role_of_token("token", manager="token", worker="token"),
+        lambda: VxlanIds().search_after("4097"),
+        lambda: SecretStore(bytes(32)),
+        lambda: SecretStore().revoke("password", ["web"]),
+        lambda: Sealer(bytes(32)),
+        lambda: Sealer().seal(b"x", purpose=b"backup"),
+        lambda: Replica(RaftConfig(id=1), 1),
+        lambda: Configuration([1, 2, 3]),
     ],
 )
 def test_other_forms_are_refused(call):

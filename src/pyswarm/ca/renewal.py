@@ -7,6 +7,7 @@ it tries again after random delays that grow exponentially. Times are in seconds
 
 from __future__ import annotations
 
+from pyswarm._util.arguments import check_type
 from pyswarm._util.backoff import backoff
 from pyswarm.env import Rng
 from pyswarm.errors import InvalidArgument
@@ -31,6 +32,7 @@ def check_expiry(expiry_s: float) -> None:
     Raises:
         InvalidArgument: it is less than an hour.
     """
+    check_type("expiry_s", expiry_s, float | int, "a number of seconds")
     if expiry_s < NODE_EXPIRY_MIN_S:
         raise InvalidArgument("minimum certificate expiry time is: 1h0m0s")
 

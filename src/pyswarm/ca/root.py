@@ -18,7 +18,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID, SignatureAlgorithmOID as Signature
 
-from pyswarm._util.arguments import as_bytes, check_type
+from pyswarm._util.arguments import as_bytes, as_tuple, check_type
 from pyswarm._util.exports import exported_by
 from pyswarm.env import Entropy, system_entropy
 from pyswarm.errors import (
@@ -241,6 +241,8 @@ class RootCA:
             FailedPrecondition: this root has no key.
         """
         check_type("identity", identity, Identity, "an Identity")
+        check_type("node_id", identity.node_id, str, "a string")
+        check_type("swarm_id", identity.swarm_id, str, "a string")
         check_type("now", now, float | int, "a number of seconds")
         check_type("expiry_s", expiry_s, float | int, "a number of seconds")
         key = self._key()
@@ -252,7 +254,7 @@ class RootCA:
         subject = _swarm_name(identity.node_id, unit, identity.swarm_id)
         usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
         names: list[x509.GeneralName] = [x509.DNSName(name) for name in names_of(identity)]
-        names += map(_alternative_name, [hosts] if isinstance(hosts, str) else hosts)
+        names += map(_alternative_name, as_tuple(hosts))
         start = max(now - BACKDATE_S, min(not_before, now)) if not_before else now - BACKDATE_S
         certificate = (
             _builder(signer.subject, subject, public, entropy)
@@ -347,6 +349,7 @@ class RootCA:
         Raises:
             FailedPrecondition: this root has no key to cross-sign with.
         """
+        check_type("to", to, RootCA | None, "a RootCA")
         target = to if to is not None else RootCA.create(now, entropy=entropy)
         return Rotation(self, target, self.cross_sign(target.cert_pem, entropy=entropy))
 

@@ -124,6 +124,8 @@ def role_of_token(text: str, *, manager: JoinToken, worker: JoinToken) -> Role:
     Raises:
         WrongJoinToken: it is neither token.
     """
+    check_type("manager", manager, JoinToken, "a JoinToken")
+    check_type("worker", worker, JoinToken, "a JoinToken")
     is_manager, is_worker = manager.matches(text), worker.matches(text)
     if is_manager:
         return Role.MANAGER

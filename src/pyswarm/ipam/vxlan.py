@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from pyswarm._util.arguments import check_type
+from pyswarm._util.arguments import as_tuple, check_type
 from pyswarm.errors import InvalidArgument, NotLeased, VxlanIdsExhausted
 from pyswarm.model import saved
 
@@ -58,7 +58,7 @@ class VxlanIds:
 
     def restore(self, vxlan_ids: Iterable[int]) -> None:
         """Lease stored ids again, in the order in which their networks were created."""
-        for vxlan_id in vxlan_ids:
+        for vxlan_id in as_tuple(vxlan_ids):
             self.allocate(vxlan_id)
             self.search_after(vxlan_id)
 
@@ -77,6 +77,7 @@ class VxlanIds:
 
     def search_after(self, vxlan_id: int) -> None:
         """Continue the search after this id."""
+        check_type("vxlan_id", vxlan_id, int, "a number")
         self._serial.cursor = vxlan_id + 1
 
     def __contains__(self, vxlan_id: int) -> bool:

@@ -19,6 +19,7 @@ from typing import Any, TypeAlias
 import attrs
 import msgpack
 
+from pyswarm._util.arguments import check_type
 from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.raft.entry import MemberID
 
@@ -57,6 +58,8 @@ class Configuration:
     """The number of voters that make a majority."""
 
     def __attrs_post_init__(self) -> None:
+        for member in self.members:
+            check_type("a member", member, Member, "a Member")
         ids = [member.id for member in self.members]
         assert ids == sorted(set(ids)), "members are distinct and in order of id"
         assert not ids or (ids[0] > 0 and ids[-1] < self.next_member_id)

@@ -20,6 +20,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from pyswarm._util.arguments import check_type
 from pyswarm.env import Rng
 from pyswarm.errors import ResourceExhausted, Unavailable
 from pyswarm.raft import dispatch, election, leadership, membership, reads, replication, starts
@@ -64,6 +65,9 @@ class Replica:
         bootstrap: Configuration | None = None,
         counts_starts: bool = False,
     ) -> None:
+        check_type("config", config, RaftConfig, "a RaftConfig")
+        check_type("rng", rng, Rng, "a pyswarm.raft.Rng")
+        check_type("bootstrap", bootstrap, Configuration | None, "a Configuration")
         hard_state = hard_state or HardState()
         fresh = hard_state.term == 0 and snapshot is None and not entries
         assert bootstrap is None or fresh, "only a new member can be a founder"

@@ -15,6 +15,7 @@ from functools import cached_property
 
 import attrs
 
+from pyswarm._util.arguments import check_type
 from pyswarm._util.notebook import table
 from pyswarm.model.objects import Task
 from pyswarm.model.serializable import Serializable
@@ -360,6 +361,7 @@ class Explainer:
 
         The ranking may therefore differ from the ranking at the time of the decision.
         """
+        check_type("task", task, Task, "a Task")
         scheduler = self._scheduler
         group = scheduler.group_of(task)
         view = self._views.setdefault(group.key, GroupView(scheduler, group))

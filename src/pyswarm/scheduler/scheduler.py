@@ -150,6 +150,7 @@ class Scheduler(Contention):
         of its tasks. Raises ``InvalidArgument`` if those are malformed, or make it sticky.
         """
         check_type("now", now, float | int, "a number of seconds")
+        check_type("limit", limit, float | int, "a number")
         if self._unreported:
             self.infer_policies()
         self.now = now

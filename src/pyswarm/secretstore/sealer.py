@@ -21,7 +21,7 @@ import hmac
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from pyswarm._util.arguments import as_bytes, check_type
+from pyswarm._util.arguments import as_bytes, as_tuple, check_type
 from pyswarm.env import Entropy, system_entropy
 from pyswarm.errors import PayloadDamaged, UnknownSealingKey
 from pyswarm.model import saved
@@ -53,7 +53,10 @@ class Sealer:
         self._keys: dict[int, SealingKey] = {}
         self._ciphers: dict[int, AESGCM] = {}
         self._digests: dict[int, hmac.HMAC] = {}
-        for key in sorted(keys or (new_sealing_key(entropy),), key=lambda key: key.id):
+        keys = as_tuple(keys or new_sealing_key(entropy), str | bytes)
+        for key in keys:
+            check_type("a key", key, SealingKey, "a SealingKey")
+        for key in sorted(keys, key=lambda key: key.id):
             self._add(key)
 
     def _add(self, key: SealingKey) -> None:
@@ -178,4 +181,5 @@ class Sealer:
 def _context(key_id: int, length: int, purpose: str) -> bytes:
     """Return the data that is authenticated together with the payload."""
     context = b"%s %d %d" % (_PURPOSE, key_id, length)
+    check_type("purpose", purpose, str, "a string")
     return b"%s %s" % (context, purpose.encode()) if purpose else context

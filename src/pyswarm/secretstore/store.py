@@ -51,6 +51,7 @@ class SecretStore:
     """
 
     def __init__(self, sealer: Sealer | None = None, *, entropy: Entropy = system_entropy) -> None:
+        check_type("sealer", sealer, Sealer | None, "a Sealer")
         self.sealer: Sealer = sealer or Sealer(entropy=entropy)
         self._rng = Rng(entropy(32))
         self._secrets: dict[str, Secret] = {}
@@ -171,6 +172,7 @@ class SecretStore:
 
     def revoke(self, id_or_name: str, grantee: str) -> None:
         """Revoke all grants of a secret to ``grantee``. Raises ``NotFound``."""
+        check_type("grantee", grantee, str, "one name or id")
         id = self.get(id_or_name).id
         before = self._grants.get(grantee, {})
         after = {path: ref for path, ref in before.items() if ref.secret_id != id}
