@@ -54,9 +54,6 @@ def with_checked_pace(spec: NodeSpec, before: NodeSpec, format: int) -> NodeSpec
     """Check the node's label :data:`DRAIN_PACE`, and remove the labels of a drain when it ends, so
     that they do not apply to the next one. Raises ``InvalidArgument`` and
     ``FailedPrecondition``."""
-    pace = spec.labels.get(DRAIN_PACE)
-    if pace is None:
-        return spec
     if before.availability is Availability.DRAIN and spec.availability is not Availability.DRAIN:
         return attrs.evolve(
             spec,
@@ -64,6 +61,9 @@ def with_checked_pace(spec: NodeSpec, before: NodeSpec, format: int) -> NodeSpec
                 k: v for k, v in spec.labels.items() if not k.startswith((DRAIN_PACE, MAINTENANCE))
             },
         )
+    pace = spec.labels.get(DRAIN_PACE)
+    if pace is None:
+        return spec
     if pace not in (GRACEFUL, FORCED):
         raise InvalidArgument(f"{DRAIN_PACE}: expected {GRACEFUL} or {FORCED}, not {pace!r}")
     if pace == GRACEFUL != before.labels.get(DRAIN_PACE) and format < BUDGETS_FORMAT:

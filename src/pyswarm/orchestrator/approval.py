@@ -10,13 +10,16 @@ from __future__ import annotations
 
 import attrs
 
+from pyswarm.model.budgets import MAX_UNAVAILABLE
+from pyswarm.model.draining import is_graceful
 from pyswarm.model.objects import Service, Task
 from pyswarm.model.replace import replace
+from pyswarm.model.states import NodeState, UpdateState
 from pyswarm.orchestrator.conditions import (
     awaits_approval as awaits_approval,
     is_paused_for_approval as is_paused_for_approval,
 )
-from pyswarm.orchestrator.task import endpoint_spec, missing_file
+from pyswarm.orchestrator.task import endpoint_spec, has_ended, missing_file
 from pyswarm.store import Reader
 
 
@@ -28,7 +31,23 @@ def service_for_successor(service: Service, ended: Task, reader: Reader) -> Serv
         return replace(service, job_status=attrs.evolve(job, iteration=ended.job_iteration))
     if ended.spec_version == service.spec_version:
         return service
+    if _moves_during_pause(service, ended, reader):
+        spec = attrs.evolve(service.spec, task=ended.spec)
+        return replace(service, spec=spec, spec_version=ended.spec_version)
     return approved_service(service, reader)
+
+
+def _moves_during_pause(service: Service, task: Task, reader: Reader) -> bool:
+    """Return whether a task that works is moved, under a budget or by a graceful drain, while
+    failures have paused the update. It keeps its spec, because the new one is probably broken."""
+    status, node = service.update_status, reader.node(task.node_id)
+    if status is None or status.state is not UpdateState.PAUSED or awaits_approval(service):
+        return False
+    if has_ended(task) or node is None or node.state is NodeState.DOWN:
+        return False
+    is_protected = MAX_UNAVAILABLE in service.spec.labels or is_graceful(node)
+    has_same_ports = task.endpoint is None or task.endpoint.spec == endpoint_spec(service)
+    return is_protected and has_same_ports and not missing_file(reader, task.spec)
 
 
 def approved_service(service: Service, reader: Reader) -> Service:

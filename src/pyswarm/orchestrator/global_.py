@@ -17,17 +17,22 @@ In a graceful drain, a task stays, and is restarted if it fails, until the node'
 have ended.
 
 A node that was paused during a rolling update comes back with an outdated task. As the update is
-over by then, that task is replaced at once.
+over by then, that task is replaced at once. If the service has a budget, the update begins again
+instead, because many nodes may come back together.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+import attrs
+
 from pyswarm.env import Rng
+from pyswarm.model.budgets import MAX_UNAVAILABLE
 from pyswarm.model.draining import is_graceful
-from pyswarm.model.objects import Node, Service, Task
-from pyswarm.model.states import Availability, TaskOrigin, TaskState
+from pyswarm.model.objects import Node, Service, Task, UpdateStatus
+from pyswarm.model.replace import replace
+from pyswarm.model.states import Availability, TaskOrigin, TaskState, UpdateState
 from pyswarm.orchestrator.approval import approved_service
 from pyswarm.orchestrator.backlog import Backlog, service_order
 from pyswarm.orchestrator.fit import may_change_fit, meets_constraints, neighbours_fit
@@ -152,7 +157,7 @@ class GlobalServices:
         while (node_id := nodes.first()) is not None:
             if tx.room <= 0:
                 return False
-            _reconcile_node(tx, service, node_id, outdated, rng)
+            _reconcile_node(tx, tx.need("service", service.id), node_id, outdated, rng)
             nodes.discard(node_id)
         return True
 
@@ -238,6 +243,9 @@ def _reconcile_node(
         stale = [task for task in current if outdated(task, tx)]
         if not stale:
             return
+        if MAX_UNAVAILABLE in service.spec.labels and any(task.takes_traffic for task in stale):
+            _update_again(tx, service, status, node_id)
+            return
         reason = because("spec-outdated", node_id)
         for task in stale:
             if task.desired_state < TaskState.SHUTDOWN:
@@ -246,6 +254,16 @@ def _reconcile_node(
             return
     service = approved_service(service, tx)
     tx.create(new_task(tx, service, rng, node_id=node_id), because("node-joined", node_id))
+
+
+def _update_again(tx: Transaction, service: Service, ended: UpdateStatus, node_id: str) -> None:
+    """Begin a completed update or rollback again. An approval that it has had still applies."""
+    if ended.state is UpdateState.ROLLBACK_COMPLETED:
+        status = UpdateStatus(UpdateState.ROLLBACK_STARTED, "rollback in progress", tx.now)
+    else:
+        status = UpdateStatus(UpdateState.UPDATING, "update in progress", tx.now)
+    status = attrs.evolve(status, held_at=ended.held_at, resumed_at=ended.resumed_at)
+    tx.update(replace(service, update_status=status), because("update-again", node_id))
 
 
 def _shut_down(tx: Transaction, tasks: Iterable[Task], node_id: str) -> None:

@@ -28,8 +28,9 @@ from pyswarm.model.budgets import MAX_UNAVAILABLE, Budget
 from pyswarm.model.defaults import restart_delay
 from pyswarm.model.draining import is_draining, is_graceful
 from pyswarm.model.objects import Node, Service, Task
+from pyswarm.model.policies import policy_of, untolerated
 from pyswarm.model.replace import replace
-from pyswarm.model.states import TaskOrigin, TaskState
+from pyswarm.model.states import Availability, TaskOrigin, TaskState
 from pyswarm.orchestrator.approval import service_for_successor
 from pyswarm.orchestrator.backlog import Backlog
 from pyswarm.orchestrator.budget import about_to_stop, current_budget
@@ -145,6 +146,8 @@ class Moves:
                 self._keep_watching(current)
                 if attempts := successors(tx, current):
                     _end_if_failed(tx, attempts[-1])
+                elif node is not None and _keeps_its_tasks(node, service):
+                    tx.update(replace(current, move_to=""), because("move-dropped", node.id))
                 elif not is_updating(service) and pace.may_rebalance():
                     pace.note_move()
                     _move(tx, service, current, rng)
@@ -177,6 +180,12 @@ class Moves:
 def _must_leave(view: Reader, task: Task) -> bool:
     service = view.service(task.service_id)
     return service is not None and must_leave(task, service, view.node(task.node_id))
+
+
+def _keeps_its_tasks(node: Node, service: Service) -> bool:
+    """Return whether a rebalance leaves the node alone, because no task could return to it."""
+    is_tainted = bool(untolerated(node.spec.labels, policy_of(service.spec).tolerations))
+    return is_tainted or node.spec.availability is Availability.PAUSE
 
 
 def _has_budget_and_new_constraints(change: Change) -> bool:

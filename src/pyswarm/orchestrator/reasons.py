@@ -24,6 +24,7 @@ CODES: dict[str, str] = {
     "schedule-anew": "the clock was set back by more than a day: the schedule starts over",
     "schedule-late": "the swarm had no leader when runs were due: {0} missed",
     # updates
+    "update-again": "node {0} was left out, and its task has an earlier spec",
     "update-started": "{0} replicas differ from the service's spec",
     "update-slot": "the service's update has reached it",
     "update-old-task": "a newer task takes over",
@@ -44,6 +45,7 @@ CODES: dict[str, str] = {
     "drained": "its node ({0}) is drained; the task there runs until this one does",
     "rebalanced": "a rebalance takes it from node {0}; the task there runs until this one does",
     "moved": "its successor runs on node {0}",
+    "move-dropped": "node {0} was paused or tainted, so it keeps its tasks",
     "move-failed": "the rebalance ended, as {0}.{1} could not move",
     # reaping
     "service-removed": "the service is gone",

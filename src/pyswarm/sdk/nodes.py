@@ -35,6 +35,7 @@ from pyswarm.model import (
     TaskState,
     UpdateOrder,
 )
+from pyswarm.model.backoff import ended_by_itself
 from pyswarm.model.budgets import max_unavailable
 from pyswarm.model.draining import (
     FORCED,
@@ -48,7 +49,7 @@ from pyswarm.model.labels import with_user_labels
 from pyswarm.model.policies import TAINT_PREFIX, taint_name
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import require
-from pyswarm.sdk.handles import Collection, Handle
+from pyswarm.sdk.handles import Collection, Handle, retry_on_conflict
 from pyswarm.sdk.operations import reads, writes
 from pyswarm.sdk.options import NodeChanges, NodeFilters, TaskFilters
 from pyswarm.sdk.tasks import TaskHandle, Tasks
@@ -193,7 +194,8 @@ class NodeHandle(Handle[Node], target="node"):
         if is_open:
             require(self._backend, "drain_order")
         change = with_maintenance if is_open else without_maintenance
-        await self._update_spec(lambda spec: change(spec, id))
+        # Many blocks may end at once, and one that gave up would leave the node drained.
+        await retry_on_conflict(lambda: self._update_spec(lambda spec: change(spec, id)))
 
     async def _set_maintenance_anywhere(self, id: str, is_open: bool) -> bool:
         """Call :meth:`_set_maintenance`. Return False if the node's process is of a release before
@@ -346,7 +348,7 @@ class DrainWatcher:
             # Any other budget may become free, as when another node's maintenance ends.
             if max_unavailable(service.spec, 1) == 0:
                 stuck |= {t.id: waits[t.id] for t in tasks if t.id in of_service}
-        reasons = waits | stuck
+        reasons = _failing_replacements(view, tasks) | waits | stuck
         self._remaining = {
             core.short_task_name(task, names): reasons.get(task.id, "is about to stop")
             for task in tasks
@@ -363,7 +365,7 @@ class DrainWatcher:
         """Return the error for a timeout."""
         return DeadlineExceeded(
             f"node {self._name} is not empty after {timeout:g} s: {self._reasons()}",
-            hint="wait longer, make room for them, or force the drain",
+            hint="wait longer, make room for them, or force the drain with the order stop-first",
             details={"tasks": tuple(self._remaining)},
         )
 
@@ -401,6 +403,24 @@ def _obstacles(
             if not any(core.is_wanted(t) and _is_starting(t) for t in others):
                 obstacles.update(dict.fromkeys(queued.get(service_id, ()), text))
     return obstacles
+
+
+def _failing_replacements(view: Reader, tasks: list[Task]) -> dict[str, str]:
+    """Return, by task id, the latest failure of the replacements that tasks wait for."""
+    staying = [task for task in tasks if task.slot and core.is_wanted(task)]
+    attempts = (
+        other
+        for task in staying
+        for other in view.tasks_of_slot(task.service_id, task.slot)
+        if other.created_at > task.created_at
+    )
+    failed = sorted(filter(ended_by_itself, attempts), key=lambda task: task.created_at)
+    errors = {task.service_id: task.err or task.message for task in failed}
+    return {
+        task.id: f"stays until its replacement runs, and one has failed: {errors[task.service_id]}"
+        for task in staying
+        if task.service_id in errors
+    }
 
 
 def _is_starting(task: Task) -> bool:
