@@ -394,7 +394,7 @@ def _stop_outdated(tx: Transaction, service: Service, keys: dict[Key, None]) -> 
     outdated, held = Outdated(service), dict[Key, None]()
     for key in sorted(keys):
         tasks = [task for task in tx.tasks_of_slot(service.id, *key) if is_wanted(task)]
-        if len(tasks) < 2:
+        if len(tasks) < 2 or _withdraw_needless(tx, tasks, outdated):
             continue
         running = [
             task
@@ -421,6 +421,19 @@ def _stop_outdated(tx: Transaction, service: Service, keys: dict[Key, None]) -> 
                 reason = because("update-old-task", newest.id)
                 tx.update(with_desired(task, TaskState.SHUTDOWN), reason)
     return held
+
+
+def _withdraw_needless(tx: Transaction, tasks: list[Task], outdated: Outdated) -> bool:
+    """Shut down a new task that has found no room, if the task that it was to replace meets the
+    service's constraints again. Return whether it did."""
+    old, new, *more = sorted(tasks, key=lambda task: task.created_at)
+    is_waiting = is_unplaced(new) and bool(new.err) and not (new.reserved_on or new.takes_over)
+    if more or not is_waiting or new.origin is not TaskOrigin.UPDATED or not old.takes_traffic:
+        return False
+    if old.spec_version == new.spec_version or outdated(old, tx) or outdated(new, tx):
+        return False
+    tx.update(with_desired(new, TaskState.SHUTDOWN), because("update-needless", old.id))
+    return True
 
 
 def _stop_superseded(tx: Transaction, tasks: list[Task], outdated: Outdated) -> None:

@@ -99,3 +99,16 @@ async def test_a_maintenance_does_not_spread_a_version_whose_update_has_paused(o
         await web.update(image="app", env_add="MODE=fast")
         await converged(web)
         assert not await world.cluster.check()
+
+
+@pytest.mark.parametrize("options", [{"gang": True}, {"update_order": "start-first"}])
+async def test_an_update_ends_when_the_node_meets_the_new_constraint_again(options):
+    async with running("a1", "b1") as world:
+        web = await world.create(replicas=2, reserve_cpu=4, max_unavailable=1, **options)
+        await web.update(constraint_add="node.labels.zone!=old")
+        await world.nodes["a1"].label(zone="old")
+        await trio.sleep(5)
+        await world.nodes["a1"].label(zone="a")
+        await trio.sleep(5)
+        await converged(web)
+        assert world.fewest is None
