@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 import trio
 
@@ -75,7 +75,7 @@ class RealTimePauser:
             task.get_loop().call_soon(self._detach, task)
             return
         for wake, context in list(awaited._callbacks or ()):
-            if getattr(wake, "__self__", None) is task:
+            if cast("Any", getattr(wake, "__self__", None)) is task:
                 awaited.remove_done_callback(wake)
                 self._detached[task] = partial(awaited.add_done_callback, wake, context=context)
 
