@@ -64,7 +64,7 @@ def _restore_at(reader: Reader, location: str, time: float | None) -> Procedure[
                 "the backup has no state as early as that time",
                 hint="`pyswarm backups` shows the times that can be restored",
             )
-        gap = yield from _gap_after(reader, record, head)
+        gap = yield from _gap_after(reader, record, head, time)
     if record.complete_time is not None:
         gap = gap or "the backup was lagging behind its swarm"
     return Found((yield from founding.restored(reader, record, head)), gap)
@@ -93,11 +93,19 @@ def _head(reader: Reader, location: str) -> Procedure[Record]:
     return head
 
 
-def _gap_after(reader: Reader, record: Record, head: Record) -> Procedure[str]:
-    """Return why the record after ``record`` is of no use, or "" if it is intact or never was."""
+def _gap_after(reader: Reader, record: Record, head: Record, time: float) -> Procedure[str]:
+    """Return why writes between ``record`` and ``time`` may be missing, or ""."""
     if record == head and (yield from reader.newest_sequence()) <= head.sequence:
         return ""
-    with suppress(DamagedBackup):
-        yield from reader.read(record.sequence + 1)
+    try:
+        following = (yield from reader.read(record.sequence + 1)).record
+    except DamagedBackup:
+        return f"{layout.record_name(record.sequence + 1)} is missing or damaged in the backup"
+    is_same_state = following.index == record.index and following.complete_time is None
+    if is_same_state or record.is_closed or time < record.time + founding.SILENCE_S:
         return ""
-    return f"{layout.record_name(record.sequence + 1)} is missing or damaged in the backup"
+    with suppress(DamagedBackup):  # a claim repeats the time of the record before it
+        before = (yield from reader.read(max(record.sequence - 1, 1))).record
+        if before.is_closed and before.time == record.time:
+            return ""
+    return "the backup was not being written at that time"
