@@ -15,7 +15,10 @@ from pyswarm.model.parse import parse_duration
 SCHEMES = ("s3", "gs", "az", "abfs", "abfss", "azure", "file")
 
 _SCHEME = "|".join((*SCHEMES, "s3a", "gcs", "http", "https"))
-_MANGLED_URL = re.compile(rf"(^|[/\\])[\"']?({_SCHEME}):|^({_SCHEME})//", re.IGNORECASE)
+_UNEXPANDED = r"\$[({]\w+[)}]"  # Kubernetes passes $(NAME) as it is if the variable is missing
+_MANGLED_URL = re.compile(
+    rf"(^|[/\\])[\"']?({_SCHEME}):|^({_SCHEME});?//|^{_UNEXPANDED}", re.IGNORECASE
+)
 
 
 def check_not_mangled(path: str) -> None:

@@ -103,16 +103,21 @@ class TimeLimits:
 
     def __init__(self) -> None:
         self._stall_s: dict[type[StoreRequest], float] = {}
+        self._answered_s = 0.0  # twice the wait for the latest answer
 
-    def seconds(self, request: StoreRequest) -> float:
-        """Return the limit for a request."""
-        limit = self._stall_s.get(type(request), STALL_S) + _work_s(request)
+    def seconds(self, request: StoreRequest, left_s: float = inf) -> float:
+        """Return the limit for a request. If its procedure must end in ``left_s``, the limit leaves
+        time for another attempt, unless the store is known to be slower than that."""
+        share_s = max(left_s / 2, STALL_S / 2, self._answered_s)
+        limit = min(self._stall_s.get(type(request), STALL_S), share_s) + _work_s(request)
         return min(limit, request.limit_s) if isinstance(request, Create) else limit
 
-    def note_wait(self, request: StoreRequest, seconds: float) -> None:
+    def note_wait(self, request: StoreRequest, seconds: float, *, is_answered: bool) -> None:
         """Learn from the longest wait of a request that has succeeded or timed out."""
         stall_s = 2 * (seconds - _work_s(request))
         self._stall_s[type(request)] = min(max(stall_s, STALL_S), STALL_MAX_S)
+        if is_answered:
+            self._answered_s = stall_s
 
 
 def _work_s(request: StoreRequest) -> float:

@@ -639,12 +639,16 @@ class Writer:
         head = self.head
         if head is None or head.owner not in ("", self._owner):
             return self._idle_s
+        # A record may refer to this upload by the time that the requests below are answered.
+        own = self._upload.parts.name if self._upload is not None else ""
         if head.term != self._manager.replica.status().term:
             if self._now() < self._began_at + SOLE_WRITER_S:
                 return self._idle_s
             if not (yield ConfirmLeadership()):
                 return SOLE_WRITER_S
-        own = self._upload.parts.name if self._upload is not None else ""
+            # The previous leader's last record may have arrived after the head was read.
+            if (yield Get([layout.record_name(head.sequence + 1)])) != [None]:
+                return SOLE_WRITER_S
         yield from expiry.delete_unfinished(self._reader, head, own)
         return inf
 

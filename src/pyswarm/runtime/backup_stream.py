@@ -123,7 +123,7 @@ class BackupStream:
             with plain_errors():
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(append_records)
-                    nursery.start_soon(self.location.run, writer.maintain())
+                    nursery.start_soon(self.location.run, writer.maintain(), confirm)
                     nursery.start_soon(self._report)
                     while leads():
                         writer.collect()
@@ -178,10 +178,10 @@ class BackupStream:
             return
         writer = self._last_writer or self._new_writer(manager)
         reason = late = f"it took more than {FLUSH_TIMEOUT_S:g} s"
-        with trio.move_on_after(FLUSH_TIMEOUT_S):
+        with trio.move_on_after(FLUSH_TIMEOUT_S) as scope:
             for pause in backoffs(CHECK_EVERY_S / 4, 2 * CHECK_EVERY_S):
                 try:
-                    await self.location.run(writer.flush())
+                    await self.location.run(writer.flush(), deadline=scope.deadline)
                     return
                 except Unavailable as error:
                     reason = f"{late}; the last failure: {error.message}"

@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import closing
 from functools import partial
 from itertools import islice
+from math import inf
 from pathlib import Path
 from typing import Any, Protocol, TypeVar
 
@@ -178,9 +179,14 @@ class BackupLocation:
         self._download_threads = trio.CapacityLimiter(THREADS_MAX)
 
     async def run(
-        self, procedure: Procedure[T], confirm: Callable[[], Awaitable[bool]] | None = None
+        self,
+        procedure: Procedure[T],
+        confirm: Callable[[], Awaitable[bool]] | None = None,
+        *,
+        deadline: float = inf,
     ) -> T:
-        """Run a procedure in this loop, and return its result."""
+        """Run a procedure in this loop, and return its result. ``deadline`` is the time at which
+        the caller will cancel it."""
         result: Any = None
         error: BackupUnavailable | None = None
         with closing(procedure):
@@ -197,12 +203,12 @@ class BackupLocation:
                     result = confirm is not None and await confirm()
                 else:
                     try:
-                        result = await self._perform(request)
+                        result = await self._perform(request, deadline - trio.current_time())
                     except BackupUnavailable as failure:
                         error = failure
 
-    async def _perform(self, request: StoreRequest) -> Any:
-        store, limit_s = self.store, self._limits.seconds(request)
+    async def _perform(self, request: StoreRequest, left_s: float) -> Any:
+        store, limit_s = self.store, self._limits.seconds(request, left_s)
         result: Any = None
         with (watch := _Watchdog(limit_s)).scope:
             match request:
@@ -214,8 +220,9 @@ class BackupLocation:
                     await self._call(request, partial(store.delete, names, limit_s))
                 case Get():
                     result = await self._get(request, watch)
-        self._limits.note_wait(request, watch.longest_wait_s())
-        if watch.scope.cancelled_caught:
+        is_answered = not watch.scope.cancelled_caught
+        self._limits.note_wait(request, watch.longest_wait_s(), is_answered=is_answered)
+        if not is_answered:
             raise self._failure(request, None)
         return result
 

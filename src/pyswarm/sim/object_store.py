@@ -174,7 +174,7 @@ class SimulatedObjectStore:
             nonlocal is_over
             if not is_over:
                 is_over = True
-                limits.note_wait(request, world.now - progress_at)
+                limits.note_wait(request, world.now - progress_at, is_answered=failure is None)
                 done(result, failure)
 
         def watch() -> None:
