@@ -245,6 +245,7 @@ class Scheduler(Contention):
             if self.policies:
                 self._wake_limited(pending, freed)
                 self._wake_incomplete_gangs(pending)
+                self._wake_successors(pending, freed)
             if not verdicts.passing:
                 continue
             newly_fits = verdicts.newly_fits or (self.filters and pending.freed != self.freed.end)
@@ -285,6 +286,15 @@ class Scheduler(Contention):
             has_shrunk = service_id in self.fewer_tasks and service_id in self.services
             if has_shrunk and group.policy.is_gang:
                 self.make_due(group)
+
+    def _wake_successors(self, pending: PendingShape, freed: Sequence[NodeInfo]) -> None:
+        """Queue the gangs that may now take over the room of their running predecessors, as when a
+        full node meets the constraints again."""
+        for group in pending.groups.values() if freed else ():
+            if group.policy.is_gang:
+                nodes = self._taken_over_by(group.tasks.values()).values()
+                if nodes and any(info.id in nodes and group.shape.admits(info) for info in freed):
+                    self.make_due(group)
 
     def _freed_nodes(self) -> Sequence[NodeInfo]:
         """Return the nodes that may have more room than at the last call, if any task waits."""

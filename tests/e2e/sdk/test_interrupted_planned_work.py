@@ -112,3 +112,14 @@ async def test_an_update_ends_when_the_node_meets_the_new_constraint_again(optio
         await trio.sleep(5)
         await converged(web)
         assert world.fewest is None
+
+
+async def test_the_update_of_a_gang_continues_when_a_full_node_takes_tasks_again():
+    async with running("a1", "b1") as world:
+        web = await world.create(replicas=2, reserve_cpu=4, max_unavailable=1, gang=True)
+        await world.nodes["a1"].pause()
+        await web.update(env_add="MODE=fast")
+        await trio.sleep(10)
+        await world.nodes["a1"].activate()
+        await converged(web)
+        assert world.fewest == 1
