@@ -406,10 +406,11 @@ class CallableExecutor(Recreatable):
         if task.command[: len(RUNNER)] != RUNNER:
             return find_image(self._images, task.container.image)
         if task.command[len(RUNNER) : -1] != (SERVE,):
-            raise TaskRejected(
+            problem = (
                 f"the call of the function {task.command[-1]} needs a process of its own, but this "
                 "node runs tasks as functions: use a ProcessExecutor"
             )
+            return find_image(self._images, task.container.image, problem)  # a stand-in
         return self._named_function(task, task.command[-1])
 
     def _named_function(self, task: TaskContext, name: str) -> TaskFunction:

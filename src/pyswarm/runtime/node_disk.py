@@ -258,7 +258,11 @@ class Disk:
         """See :meth:`~.storage.StateDirectory.rewrap`; the node's private key is encrypted too."""
 
         async def rewrap() -> bool:
-            return await self.directory.rewrap(unlock_key, version, keys_version=keys_version)
+            directory = self.directory
+            # The released protocol, which programs may implement, has no ``keys_version``.
+            if isinstance(directory, FileDirectory | KeyValueDirectory | MemoryDirectory):
+                return await directory.rewrap(unlock_key, version, keys_version=keys_version)
+            return await directory.rewrap(unlock_key, version)
 
         return await self.certificates.rewrap_key(unlock_key, rewrap)
 

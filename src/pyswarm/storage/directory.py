@@ -83,9 +83,7 @@ class StateDirectory(Protocol):
         """The version of the swarm object that ``unlock_key`` came from; 0 if it came from none."""
         ...
 
-    async def rewrap(
-        self, unlock_key: UnlockKey | None, version: int, *, keys_version: int = 0
-    ) -> bool:
+    async def rewrap(self, unlock_key: UnlockKey | None, version: int) -> bool:
         """Wrap the data keys with ``unlock_key`` (None: store them in clear) from now on; see
         :meth:`.keys.KeyRing.rewrap`. Return whether the node should take a snapshot soon, so that
         an old data key can be dropped. This is also True if an earlier run began a key change and

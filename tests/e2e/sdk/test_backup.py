@@ -152,7 +152,8 @@ async def test_backup_without_a_quorum_uses_the_unlock_key_of_the_disk(
         token = await cluster.join_token("manager")
         async with Cluster.join(cluster.addr, token, **options("b")):
             await cluster.services.create("web", image="sleeper", replicas=0)
-            key = await cluster.rotate_unlock_key()
+            # A new unlock key causes a snapshot too.
+            key = await (cluster.rotate_unlock_key() if snapshot else cluster.unlock_key())
     disk, _ = open_disk(tmp_path / "a", unlock_key=UnlockKey.parse(key))
     disk.save(commit_hint.RECORD, None)  # as if the manager had been killed before it saved one
     await disk.aclose()

@@ -88,7 +88,7 @@ async def test_a_service_runs_its_function():
         with pytest.raises(SwarmError, match="no_such_module:serve cannot be imported"):
             await missing.wait_converged(timeout=1)
         with pytest.raises(SwarmError, match="needs a process of its own"):
-            await swarm["node-1"].call(time.sleep, 1)
+            await swarm["node-1"].call.options(image="python")(time.sleep, 1)
 
 
 @pytest.mark.virtual_time

@@ -13,12 +13,12 @@ import pytest
 from pyswarm.errors import AlreadyExists
 from pyswarm.storage.staging import MARK, remove_stale, staged_directory
 
+pytestmark = pytest.mark.real_time
+
 MAKER = """
 import sys, time
 from pathlib import Path
 from pyswarm.storage.staging import staged_directory
-
-pytestmark = pytest.mark.real_time
 with staged_directory(Path(sys.argv[1]), "the part") as path:
     (path / "half").write_bytes(b"...")
     print(path, flush=True)
