@@ -58,7 +58,7 @@ class LocalNode:
     ) -> None:
         self.cluster = cluster
         self.process = process
-        self.ended = trio.Event()
+        self.ended: trio.Event = trio.Event()
         self._applications = applications
         self._leave = trio.Event()
         self._pauser = RealTimePauser(process)

@@ -41,12 +41,17 @@ class LeaseSupervisor(Supervisor):
         values = iter(fields)
         self.deadline: float = float(next(values))
         self.group: int = int(next(values))
-        self.argv = [next(values) for _ in range(int(next(values)))]
-        self.env = dict(x.split("=", 1) for x in values)
+        self.argv: list[str] = [next(values) for _ in range(int(next(values)))]
+        self.env: dict[str, str] = dict(x.split("=", 1) for x in values)
         self.stdin: int = stdin
-        self.own_pid, self.main, self.status = os.getpid(), 0, None
-        self.probes, self.executions, self.received, self.commands = {}, {}, [], b""
-        self.socket = socket.socket(fileno=CONTROL)
+        self.own_pid: int = os.getpid()
+        self.main: int = 0
+        self.status: int | None = None
+        self.probes: dict[int, tuple[str, int, bytearray]] = {}
+        self.executions: dict[int, str] = {}
+        self.received: list[int] = []
+        self.commands: bytes = b""
+        self.socket: socket.socket = socket.socket(fileno=CONTROL)
         self.sources: list[int] = [CONTROL]
 
     def run(self, wake_r: int) -> None:
@@ -74,7 +79,7 @@ class LeaseSupervisor(Supervisor):
     def start(self) -> bool:
         """Start the command; return whether that succeeded."""
         try:
-            self.process = subprocess.Popen(
+            self.process: subprocess.Popen[bytes] = subprocess.Popen(
                 self.argv,
                 stdin=self.stdin,
                 env=self.env,
