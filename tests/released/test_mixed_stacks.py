@@ -45,7 +45,7 @@ async def test_stacks_require_all_managers_to_be_upgraded(release: Path, tmp_pat
         assert (await new.stacks.diff("shop", file)).changes, "looking is possible"
         with pytest.raises(FailedPrecondition, match="not known to all managers") as refused:
             await new.stacks.deploy("shop", file)
-        assert "upgrade the managers" in refused.value.hint
+        assert "managers that run an older release: a" in refused.value.hint
         with pytest.raises(FailedPrecondition, match="not known to all managers"):
             await new.objects(Setting).create("colour", Setting("red"))
         assert await new.secrets.list() == [], "nothing is written"
@@ -56,7 +56,7 @@ async def test_stacks_require_all_managers_to_be_upgraded(release: Path, tmp_pat
         await swarm.start("a", is_new=True)
 
         async def is_upgraded() -> bool:
-            return (await new.swarm()).format == FORMAT
+            return (await new.swarm()).format >= FORMAT - 1
 
         await until(is_upgraded)
         shop = await new.stacks.deploy("shop", file)

@@ -78,7 +78,7 @@ def test_the_command_and_its_descendants_end_before_the_next_holder_begins(addre
 
 
 @pytest.mark.long
-def test_the_command_can_use_the_terminal_and_gets_ctrl_c_once(address):
+def test_the_command_can_use_the_terminal_and_gets_ctrl_c_once(address, default_sigint):
     script = "trap 'echo interrupted' INT; read a </dev/tty; echo got $a; read b; sleep 1; exit 3"
     ours, theirs = pty.openpty()
     command = ["setsid", "--ctty", *lock_run(address, "tty", "--", "sh", "-c", script)]
