@@ -12,6 +12,7 @@ from __future__ import annotations
 import gc
 import inspect
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -42,6 +43,20 @@ os.environ["PYSWARM_HOST_NETWORK"] = "1"
 gc.set_threshold(50_000)
 
 LONG = pytest.mark.long
+
+RELEASE_TESTS = re.compile(
+    r"""tests/(
+        # Other projects' programs and the kernel's networks
+        recorded/ | e2e/docker/ | e2e/executors/container/ | e2e/web/ | e2e/dataplane/
+        | e2e/sdk/test_(python_hosts|host_networks) | unit/compose/test_dotenv_against_compose
+        # More seeds and larger sizes of what `pytest` checks
+        | properties/ | unit/ipam/test_leaks
+        | sim/(?!.*(planted|finds_bugs|unfair|combined|failing_store|regression))
+    )""",
+    re.VERBOSE,
+)
+"""The ``long`` tests that get the marker ``release``, which keeps ``.ci/run`` within its time."""
+
 ASYNC_TEST_SECONDS_MAX = 600  # only catches hangs: far longer than any test on a busy machine
 
 # `derandomize` draws the same examples in every run, so that everyone can reproduce a failure.
@@ -76,9 +91,7 @@ def pytest_configure(config: pytest.Config) -> None:
     )
     config.addinivalue_line("markers", "long: left out by `pytest` without arguments")
     config.addinivalue_line("markers", "alone: needs two cores, so `.ci/run` runs nothing else")
-    config.addinivalue_line(
-        "markers", "release: checks the outside world, so only `.ci/run release` runs it"
-    )
+    config.addinivalue_line("markers", "release: `.ci/run` leaves it to `.ci/run release`")
     config.addinivalue_line(
         "markers", "computes: keeps a core busy, so it never runs beside tests in real time"
     )
@@ -120,6 +133,11 @@ def pytest_collection() -> Iterator[None]:
         except OSError:
             fcntl.flock(own, fcntl.LOCK_SH)
         return (yield)
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    if item.get_closest_marker("long") and RELEASE_TESTS.match(item.nodeid):
+        item.add_marker(pytest.mark.release)
 
 
 @pytest.hookimpl(trylast=True)

@@ -64,7 +64,7 @@ class Phases:
                 ranks.get(folder_of(item), len(ranks)),
             )
         )
-        if fcntl is not None and "PYTEST_XDIST_WORKER" in os.environ:
+        if fcntl is not None and hasattr(self._config, "workerinput"):
             # A worker holds a shared lock during the first phase. No test starts until all workers
             # have collected, so all hold it by then.
             self._lock = Path(self._config.option.basetemp).with_name("phase.lock").open("w")

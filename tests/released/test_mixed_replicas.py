@@ -13,7 +13,7 @@ from released.stored import FORM_SECRET, options
 from released.test_mixed_versions import HERE, Lives, Program, program
 from swarms import WAIT_S, free_ports
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.release]
 
 RELEASE = "acce7656"  # the first with Cluster.form
 
