@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import ast
+import subprocess
+import sys
 import textwrap
 from pathlib import Path
 
@@ -14,7 +16,6 @@ from pyswarm.control import additions
 from pyswarm.control.codec import DEFAULT_PEER_FORMAT
 from pyswarm.control.wire_classes import value_classes
 from pyswarm.model.formats import FORMAT
-from released import interfaces
 from released.test_mixed_versions import FORMATS, HERE, program, release  # noqa: F401 - a fixture
 
 PEER = HERE / "socket_peer.py"
@@ -57,7 +58,10 @@ def offered(verbs: str) -> set[str]:
 
 def test_clients_know_the_release_that_added_each_method(rewrite: bool) -> None:
     stubs = {format: (HERE / one / "verbs.pyi").read_text() for one, format in FORMATS.items()}
-    stubs[FORMAT] = "\n".join(interfaces.verbs())
+    # In this process, other tests may have defined further targets.
+    script = "from released.interfaces import verbs; print(*verbs(), sep='\\n')"
+    command = [sys.executable, "-c", script]
+    stubs[FORMAT] = subprocess.check_output(command, cwd=HERE.parent, text=True)
     added = {}
     for format in range(DEFAULT_PEER_FORMAT + 1, FORMAT + 1):
         before, added[format] = offered(stubs[format - 1]), []

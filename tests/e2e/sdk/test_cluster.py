@@ -493,6 +493,7 @@ async def test_blocked_event_loop_logs_a_warning(caplog: pytest.LogCaptureFixtur
     import time
 
     async with one_node() as cluster:
-        time.sleep(0.5)  # noqa: ASYNC251 (this is what nobody should do)
+        # An idle node may sleep for a second, and notices only the delay beyond that.
+        time.sleep(2.0)  # noqa: ASYNC251 (this is what nobody should do)
         await until(lambda: any("loop.late" in str(record.__dict__) for record in caplog.records))
         assert cluster.node.state is NodeState.READY
