@@ -10,9 +10,8 @@ from pyswarm.sim import Simulation
 
 DISASTERS = (
     *("old disks", "forced recoveries", "recoveries", "disks set aside", "clock jumps"),
-    "role changes",
+    *("role changes", "disks filled", "stray swarms", "damaged states"),
 )
-"""The frequent disasters. The scripts in ``tests/planted/history_bugs.py`` cause the rare ones."""
 
 
 def play(seed: int, seconds: float = 30.0) -> Simulation:
@@ -30,7 +29,7 @@ def test_combined_histories_have_no_violations(seed: int) -> None:
 @pytest.mark.long
 def test_combined_histories_use_every_part_and_survive_disasters() -> None:
     faults, requests = Counter(), Counter()
-    for seed in (0, *range(4, 12)):
+    for seed in (0, *range(4, 12), 28):
         simulation = play(seed)
         faults.update(simulation.counts)
         requests.update({name: part.asked for name, part in simulation.workload.parts.items()})
