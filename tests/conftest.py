@@ -49,6 +49,9 @@ RELEASE_TESTS = re.compile(
         # Other projects' programs and the kernel's networks
         recorded/ | e2e/docker/ | e2e/executors/container/ | e2e/web/ | e2e/dataplane/
         | e2e/sdk/test_(python_hosts|host_networks) | unit/compose/test_dotenv_against_compose
+        | e2e/cli/test_health_agreement | e2e/executors/process/test_portability
+        | e2e/docs/test_recipes.py::test_(?!script) | e2e/docs/test_examples.py::test_dask
+        | e2e/testing/test_frozen_time
         # More seeds, larger sizes and longer scenarios of what other tests check
         | properties/ | unit/ipam/test_leaks | e2e/benchmarks/ | e2e/cli/test_admin_guide
         | sim/(?!.*(planted|finds_bugs|unfair|combined|failing_store|regression))
