@@ -129,7 +129,6 @@ def test_every_module_is_used() -> None:
                 if target != module.name:
                     used.add(target)
         used |= set(strings(module))
-    used.add("pyswarm.sim.backups")  # a simulation of its own, which only tests run
     used |= named_in_tests("pyswarm.testing")  # kits for other people's tests; ours use them too
     report([name for name, module in modules().items() if not module.is_init and name not in used])
 

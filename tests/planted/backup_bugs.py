@@ -9,11 +9,11 @@ from typing import Any
 
 import attrs
 
+from backup_simulation import BackupSimulation
 from planted.table import Ended, Histories, Patch, Report, planted
 from pyswarm.backups import founding
 from pyswarm.backups.requests import Create
 from pyswarm.backups.writer import Writer
-from pyswarm.sim.backups import BackupSimulation
 from pyswarm.sim.object_store import StoreFaults
 from pyswarm.sim.steps import Steps, pause
 from pyswarm.sim.world import SimulatedHost

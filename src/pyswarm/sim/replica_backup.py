@@ -9,7 +9,7 @@ from pyswarm.backups.policy import BackupPolicy
 from pyswarm.backups.reader import Reader
 from pyswarm.backups.writer import Superseded, Writer, may_write, must_flush
 from pyswarm.env import Rng
-from pyswarm.errors import SwarmError
+from pyswarm.errors import SwarmError, Unavailable
 from pyswarm.node import Halted, NodeMachine
 from pyswarm.node.inputs import AdvanceTokens, Supersede
 from pyswarm.node.manager import Manager
@@ -18,6 +18,7 @@ from pyswarm.sim.world import SimulatedHost, World
 from pyswarm.store import Store
 
 POLICY = BackupPolicy("simulated", keep=60.0)
+FLUSH_AGAIN_S = 1.0
 
 
 class ReplicaBackup:
@@ -31,6 +32,7 @@ class ReplicaBackup:
         self.codec: Codec = Codec([b"secret"], rng.child("entropy").bytes)
         self._writers: dict[str, tuple[Manager, object, Writer]] = {}
         """By host name, the latest writer with its manager and its leadership."""
+        self._flushing: dict[str, int] = {}  # the ``life`` of each host that flushes, by its name
 
     def newest_state(self) -> Store | None:
         """Return what a restore would get now."""
@@ -40,6 +42,16 @@ class ReplicaBackup:
             return None
         store: Store = self.store.read(reader.load(head)).replay()
         return store
+
+    def writer_of(self, host: SimulatedHost) -> Writer | None:
+        """Return the writer of a host that leads."""
+        manager = host.machine.manager if host.machine is not None else None
+        known = self._writers.get(host.name)
+        return known[2] if known and manager and known[1] is manager.leadership else None
+
+    def is_flushing(self, host: SimulatedHost) -> bool:
+        """Return whether a host whose node has stopped is still completing the backup."""
+        return self._flushing.get(host.name) == host.life
 
     def write(self, host: SimulatedHost) -> None:
         """Keep a writer running while the host leads. Call this regularly."""
@@ -64,12 +76,23 @@ class ReplicaBackup:
             self._world.send_input(host, AdvanceTokens(token_time))
 
     def flush(self, host: SimulatedHost, machine: NodeMachine, halt: Halted) -> None:
-        """Make one attempt to complete the backup after a clean stop."""
+        """Complete the backup after a clean stop, unless the host crashes or starts again."""
         manager, life = machine.manager, host.life
         has_led = self._writers.get(host.name, (None,))[0] is manager
-        if halt.reason == "stopped" and manager and must_flush(manager, has_led=has_led):
-            flushing = self._new_writer(host, manager).flush()
-            self.store.run(host, flushing, lambda *_: None, lambda: host.life == life)
+        if halt.reason != "stopped" or manager is None or not must_flush(manager, has_led=has_led):
+            return
+        writer, self._flushing[host.name] = self._new_writer(host, manager), life
+
+        def attempt() -> None:
+            self.store.run(host, writer.flush(), done, lambda: host.life == life)
+
+        def done(_: object, error: SwarmError | None) -> None:
+            if isinstance(error, Unavailable):
+                self._world.at(FLUSH_AGAIN_S, attempt)
+            else:
+                del self._flushing[host.name]
+
+        attempt()
 
     def _new_writer(self, host: SimulatedHost, manager: Manager) -> Writer:
         return Writer(manager, POLICY, self.codec, partial(self._world.local, host))

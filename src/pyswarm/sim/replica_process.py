@@ -42,6 +42,7 @@ class Platform(Protocol):
     world: World
     root: RootCAState | None
     backup: ReplicaBackup | None
+    on_refusal: Callable[[SimulatedHost], None]
 
     def resolve(self, host: SimulatedHost) -> list[str]:
         """Return the addresses that ``peers`` lists for this host."""
@@ -49,7 +50,7 @@ class Platform(Protocol):
     def process_of(self, host: SimulatedHost) -> ReplicaProcess | None:
         """Return the process that runs on a host."""
 
-    def on_founding(self, host: SimulatedHost) -> None:
+    def on_founding(self, host: SimulatedHost, origin: Swarm | Restored) -> None:
         """Note that a replica is about to found or restore a swarm."""
 
     def on_exit(self, host: SimulatedHost, error: SwarmError) -> None:
@@ -124,14 +125,15 @@ class ReplicaProcess:
         if isinstance(choice.way, Join):
             self._join(choice.way)
             return
-        self._platform.on_founding(host)
         if isinstance(choice.way, Restored):
+            self._platform.on_founding(host, choice.way)
             waits = self._startup.policy.bootstrap_expect > 1
             record, log = choice.way.as_sole_manager(host.addr, self._rng, is_forming=waits)
             world.noted("restores", host.name)
             world.install(host, record, choice.way.store.swarm, log)
         else:
             swarm, self._swarm = self._new_swarm(), None
+            self._platform.on_founding(host, swarm)
             identity = Identity(new_id(self._rng), Role.MANAGER, swarm.id)
             world.install(host, NodeRecord(identity, host.addr, member_id=1), swarm)
         self._supervise()
@@ -274,6 +276,7 @@ class ReplicaProcess:
         elif isinstance(request, requests.StoreRefusal):
             starts = attrs.evolve(state.starts, refusal=request.reason)
             disk.stored.write(None, attrs.evolve(state, starts=starts), ())
+            self._platform.on_refusal(self._host)
             done(None, None)
         else:
             assert disk.record is not None

@@ -11,9 +11,10 @@ from functools import partial
 
 import attrs
 
+from pyswarm.backups.founding import Restored
 from pyswarm.env import Rng
 from pyswarm.errors import ForeignPeer, SwarmError
-from pyswarm.model import Identity, Role, RootCAState
+from pyswarm.model import Identity, Role, RootCAState, Swarm
 from pyswarm.model.replicas import ReplicaPolicy
 from pyswarm.node import Halted, NodeMachine
 from pyswarm.replicas.startup import Arguments
@@ -40,15 +41,15 @@ class ReplicaSet:
         """The backup location of all replicas."""
         self.halted: Callable[[SimulatedHost, NodeMachine, Halted], None] = lambda *_: None
         """Called when a node has halted, before its process or the platform acts."""
-        self.founding: Callable[[SimulatedHost], None] = lambda host: None
+        self.founding: Callable[[SimulatedHost, Swarm | Restored], None] = lambda *_: None
         """Called before a replica founds or restores a swarm, unless DNS has misled it."""
+        self.on_refusal: Callable[[SimulatedHost], None] = lambda host: None
+        """Called when a replica's start-up has refused its disk, which is not yet set aside."""
         self._rng, self._dns_lag_s = rng, dns_lag_s
         self._dns: list[tuple[float, list[str]]] = [(0.0, [])]
         self._misled_until: dict[str, float] = {}  # by host name
         self._processes: dict[str, ReplicaProcess] = {}  # by host name
-        self._refused_in: dict[
-            str, int
-        ] = {}  # by host name, the ``incarnation`` of its last refusal
+        self._refused_in: dict[str, int] = {}  # the ``incarnation`` that was refused, by host name
         self._hosts_added = self._addresses = 0
         world.checks_node_ids = True
         world.identified = _as_manager
@@ -69,6 +70,11 @@ class ReplicaSet:
         """Kill a replica, and delete its disk."""
         self.world.remove_host(host)
         self.update_dns()
+
+    def kill(self, host: SimulatedHost) -> None:
+        """Kill the process of a replica, which the platform then starts again."""
+        self.world.crash(host)
+        self.on_exit(host, "killed")
 
     def move(self, hosts: Sequence[SimulatedHost], addrs: Sequence[str]) -> None:
         """Kill the replicas that still run, and start all of them at these addresses."""
@@ -129,13 +135,13 @@ class ReplicaSet:
         process = self._processes.get(host.name)
         return process if process is not None and process.is_running else None
 
-    def on_founding(self, host: SimulatedHost) -> None:
+    def on_founding(self, host: SimulatedHost, origin: Swarm | Restored) -> None:
         """Note that a replica is about to found or restore a swarm."""
         if self._is_misled(host):
             self.world.noted("stray swarms", host.name)
             host.is_stray = True
         else:
-            self.founding(host)
+            self.founding(host, origin)
 
     def on_exit(self, host: SimulatedHost, error: SwarmError | str) -> None:
         """Start a process again that has failed."""

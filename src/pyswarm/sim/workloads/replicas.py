@@ -19,6 +19,7 @@ from typing import Any
 
 import attrs
 
+from pyswarm.backups.founding import Restored
 from pyswarm.env import Rng
 from pyswarm.errors import SwarmError
 from pyswarm.machine import Effect
@@ -29,6 +30,7 @@ from pyswarm.model import (
     Role,
     Sealed,
     ServiceSpec,
+    Swarm,
     TaskSpec,
     TaskState,
 )
@@ -291,7 +293,7 @@ class ReplicaWorkload(Workload):
         )
         return others == Faults.none()
 
-    def _on_founding(self, host: SimulatedHost) -> None:
+    def _on_founding(self, host: SimulatedHost, origin: Swarm | Restored) -> None:
         if any(known_host.disk.record is not None for known_host in self._world.hosts.values()):
             self._violate("one swarm", f"{host.name} founds another")
 

@@ -1,6 +1,6 @@
 """Histories in which groups of managers that cannot see each other share one backup location.
 
-The groups create or restore swarms, write, crash, stop, lose their disks and return with old ones,
+The groups are replicas that create or restore swarms, write, crash, stop and lose their disks,
 while the object store delays and loses requests. These invariants are checked:
 
 - **One writer.** No two swarms start from the same record, and a swarm never writes a record after
@@ -19,31 +19,29 @@ from typing import Any
 import attrs
 
 from pyswarm.backups import layout
-from pyswarm.backups.founding import SILENCE_S, Empty, Founder, Restored
-from pyswarm.backups.layout import Codec, Record
-from pyswarm.backups.policy import BackupPolicy
+from pyswarm.backups.founding import SILENCE_S, Restored
+from pyswarm.backups.layout import Record
 from pyswarm.backups.reader import Reader
-from pyswarm.backups.writer import Superseded, Writer, may_write, must_flush, was_replaced
+from pyswarm.backups.writer import was_replaced
 from pyswarm.env import Rng
 from pyswarm.errors import SwarmError
-from pyswarm.ids import new_id
 from pyswarm.invariants.state import Violation
 from pyswarm.machine import Effect
-from pyswarm.model import ConfigSpec, Identity, Role, RootCAState, Sealed, Swarm, SwarmSpec
-from pyswarm.model.formats import FORMAT
+from pyswarm.model import ConfigSpec, Sealed, Swarm
+from pyswarm.model.replicas import ReplicaPolicy
 from pyswarm.model.requests import AcquireLock, CreateConfig
-from pyswarm.node import Halted, NodeMachine, NodeRecord, Published
-from pyswarm.node.inputs import Supersede
+from pyswarm.node import Published
 from pyswarm.node.manager import Manager
 from pyswarm.sim.network import NetworkFaults
-from pyswarm.sim.object_store import SimulatedObjectStore, StoreFaults
+from pyswarm.sim.object_store import StoreFaults
+from pyswarm.sim.replica_backup import ReplicaBackup
+from pyswarm.sim.replica_set import ReplicaSet, is_ready
 from pyswarm.sim.steps import Steps, pause, run_steps, until
 from pyswarm.sim.world import SimulatedHost, World
 from pyswarm.store import Store
 
 TICK_S = 0.2  # longer than usual, since a history must span several periods of silence
 STEP_S = 0.25
-POLICY = BackupPolicy("simulated", keep=60.0)
 SETTLE_S = 6 * SILENCE_S
 
 
@@ -61,6 +59,15 @@ class _History:
         return self.inherited | {name for name, at in self.created.items() if at <= index}
 
 
+class _Groups(ReplicaSet):
+    """Replicas behind one DNS name for each group."""
+
+    groups: list[list[SimulatedHost]]
+
+    def resolve(self, host: SimulatedHost) -> list[str]:
+        return next([one.addr for one in group] for group in self.groups if host in group)
+
+
 class BackupSimulation:
     """One history; call :meth:`run`."""
 
@@ -69,26 +76,23 @@ class BackupSimulation:
         self.world: World = World(seed, network=NetworkFaults(), tick_s=TICK_S)
         rate = rng.choice((0.0, 0.02, 0.1))
         faults = StoreFaults(error=rate, lost_reply=rate, late=rate / 2, slow=rate / 2)
-        self.store: SimulatedObjectStore = SimulatedObjectStore(
-            self.world, faults, rng.child("store")
-        )
+        self._backup = ReplicaBackup(self.world, rng, faults)
+        self.store, self._codec = self._backup.store, self._backup.codec
         self.violations: list[Violation] = []
         self.counts: dict[str, int] = {}
-        self._codec = Codec([b"secret"], rng.child("entropy").bytes)
         self._histories: dict[str, _History] = {}
         self._records: dict[int, Record] = {}
-        self._writers: dict[str, tuple[Manager, Writer]] = {}  # the latest writer, by host
-        self._flushing: dict[str, None] = {}
         self._numbers = count(1)
         self._has_faults = True
-        self._groups = [
-            [self.world.add_host(f"{group}-{number}") for number in range(rng.choice((1, 3)))]
-            for group in "ab"
+        replicas = self._replicas = _Groups(self.world, rng, ReplicaPolicy(3, 1, False), 0.0)
+        replicas.backup, replicas.founding = self._backup, self._on_founding
+        self._groups = replicas.groups = [
+            [replicas.add() for _ in range(rng.choice((1, 3)))] for _ in range(2)
         ]
+        self.world.log_entries = 20
         self.world.network.partition(*([host.name for host in group] for group in self._groups))
         self.world.observers.append(self._observe)
         self.world.entered = lambda host, role: setattr(host, "is_stray", False)
-        self.world.halted = self._flush
         self.store.created = self._check_record
 
     def run(self, seconds: float = 200.0) -> list[Violation]:
@@ -96,7 +100,6 @@ class BackupSimulation:
         for group in self._groups:
             run_steps(self.world, self._live(group), STEP_S)
         for host in self.world.hosts.values():
-            run_steps(self.world, self._back_up(host), STEP_S)
             run_steps(self.world, self._write(host), 4 * STEP_S)
         if self.world.run_until(lambda: bool(self.violations), seconds):
             return self.violations
@@ -115,7 +118,7 @@ class BackupSimulation:
     def _is_settled(self) -> bool:
         leaders = [host for host in self.world.up() if host.machine and host.machine.is_leader]
         writing = [host for host in leaders if not was_replaced(_manager(host))]
-        writers = [self._writers.get(host.name, (None, None))[1] for host in writing]
+        writers = [self._backup.writer_of(host) for host in writing]
         return len(writers) == 1 and writers[0] is not None and writers[0].is_current
 
     # -- a group
@@ -124,53 +127,25 @@ class BackupSimulation:
         world, rng = self.world, self._rng
         while True:
             if all(host.disk.record is None for host in group):
-                yield from self._start(group)
+                yield from until(lambda: all(map(is_ready, group)) or _is_replaced(group))
+                yield from pause(world, 5.0)
             yield from pause(world, rng.uniform(1.0, 25.0))
-            if any(host.machine and host.machine.manager and _is_replaced(host) for host in group):
+            if _is_replaced(group):
                 self._count("superseded")
                 self._wipe(group)
             elif self._has_faults:
                 faults = (self._crash, self._crash, self._lose, self._stop, self._cut_off)
                 yield from rng.choice(faults)(group)
 
-    def _start(self, group: list[SimulatedHost]) -> Steps:
-        world, first = self.world, group[0]
-        first.clock_skew_s = self._rng.choice((0.0, 0.0, -1000.0))
-        root = RootCAState(worker_token="SWMTKN-1-worker", manager_token="SWMTKN-1-manager")
-        raft = attrs.evolve(
-            SwarmSpec().raft, snapshot_interval=20, log_entries_for_slow_followers=2
-        )
-        swarm = Swarm(new_id(self._rng), SwarmSpec(raft=raft), root_ca=root, format=FORMAT)
-        founder = Founder(Reader(self._codec), lambda: world.local(first))
-        outcomes: list[Any] = []
-        while not outcomes or not isinstance(outcomes[0], Restored | Empty):
-            yield from pause(world, 1.0 if outcomes else 0.0)
-            outcomes.clear()
-            attempt = founder.attempt(swarm, first.addr)
-            self.store.run(first, attempt, lambda *outcome: outcomes.extend(outcome), lambda: True)
-            yield from until(lambda: bool(outcomes))
-        if isinstance(restored := outcomes[0], Restored):
+    def _on_founding(self, host: SimulatedHost, origin: Swarm | Restored) -> None:
+        host.clock_skew_s = self._rng.choice((0.0, 0.0, -1000.0))
+        if isinstance(origin, Restored):
             self._count("restores")
-            owner = layout.owner_name(restored.store.swarm.id, restored.epoch)
-            former = self._histories.get(restored.state.record.owner)
-            history = _History(_names(restored.store), former.token if former else 0)
-            record, log = restored.as_sole_manager(first.addr, self._rng)
-            self._begin(owner, history)
-            world.install(first, record, restored.store.swarm, log)
+            owner = layout.owner_name(origin.store.swarm.id, origin.epoch)
+            former = self._histories.get(origin.state.record.owner)
+            history = _History(_names(origin.store), former.token if former else 0)
         else:
-            self._begin(layout.owner_name(swarm.id, 0), _History(frozenset(), 0))
-            identity = Identity(new_id(self._rng), Role.MANAGER, swarm.id)
-            world.install(first, NodeRecord(identity, first.addr, member_id=1), swarm)
-        for host in group[1:]:
-            while not host.is_up:
-                yield from until(lambda: first.machine is not None and first.machine.is_leader)
-                if _is_replaced(first):
-                    return
-                world.join(host, Role.MANAGER, first)
-                yield from pause(world, 2.0, partial(getattr, host, "is_up"))
-        yield from pause(world, 5.0)
-
-    def _begin(self, owner: str, history: _History) -> None:
+            owner, history = layout.owner_name(origin.id, 0), _History(frozenset(), 0)
         self._histories[owner] = history
         if all(record.owner != owner for record in self._records.values()):
             self._violated("one writer", f"{owner} has started without a record of its own")
@@ -188,7 +163,7 @@ class BackupSimulation:
         yield from pause(self.world, self._rng.uniform(0.0, 2 * SILENCE_S))
         for host in hosts:
             if host.disk.record is not None:
-                self.world.start(host)
+                self._replicas.restart(host)
 
     def _lose(self, group: list[SimulatedHost]) -> Steps:
         self._wipe(group)
@@ -207,7 +182,7 @@ class BackupSimulation:
         for host in group:
             self.world.stop(host)
             yield from pause(self.world, gap_s)
-        yield from until(lambda: not any(h.is_up or h.name in self._flushing for h in group))
+        yield from until(lambda: not any(h.is_up or self._backup.is_flushing(h) for h in group))
         head = self._records[max(self._records)]
         if owners and head.owner == owners[0]:
             self._count("clean stops")
@@ -222,7 +197,11 @@ class BackupSimulation:
         while True:
             yield
             manager = host.machine.manager if host.machine is not None else None
-            if manager is None or not manager.store.has_swarm or not self._rng.chance(0.5):
+            if manager is None or not manager.store.has_swarm:
+                continue
+            if was_replaced(manager) and self._records[max(self._records)].owner == _owner(manager):
+                self._violated("one writer", f"{host.name} gives up the backup that it owns")
+            if self._rng.chance(0.5):
                 continue
             name, history = f"write-{next(self._numbers)}", self._histories[_owner(manager)]
             body: object = CreateConfig(ConfigSpec(name), Sealed(1, b"", b"x", 1, b""))
@@ -238,56 +217,6 @@ class BackupSimulation:
         elif value is not None:
             self._count("writes")
             history.acknowledged.append(name)
-
-    def _new_writer(self, host: SimulatedHost, manager: Manager) -> Writer:
-        writer = Writer(manager, POLICY, self._codec, lambda: self.world.local(host))
-        self._writers[host.name] = manager, writer
-        return writer
-
-    def _back_up(self, host: SimulatedHost) -> Steps:
-        """Do what :class:`pyswarm.runtime.backup_stream.BackupStream` does."""
-        while True:
-            yield from until(lambda: host.machine is not None and host.machine.is_leader)
-            manager = _manager(host)
-            leads = partial(_leads, host, manager, manager.leadership)
-            if leads():
-                writer = self._new_writer(host, manager)
-                for procedure in writer.append_records(), writer.maintain():
-                    self.store.run(host, procedure, partial(self._on_ended, host), leads)
-                while leads():
-                    writer.collect()
-                    yield
-            yield
-
-    def _on_ended(self, host: SimulatedHost, _: object, error: SwarmError | None) -> None:
-        assert isinstance(error, Superseded)
-        manager = _manager(host)
-        if self._records[max(self._records)].owner == _owner(manager):
-            self._violated("one writer", f"{host.name} gives up the backup that it owns: {error}")
-        self.world.send_input(host, Supersede(error.message))
-
-    def _flush(self, host: SimulatedHost, machine: NodeMachine, halted: Halted) -> None:
-        manager = machine.manager
-        has_led = self._writers.get(host.name, (None,))[0] is manager
-        if (
-            halted.reason != "stopped"
-            or manager is None
-            or not must_flush(manager, has_led=has_led)
-        ):
-            return
-        writer = self._new_writer(host, manager)
-
-        def done(_: object, error: SwarmError | None) -> None:
-            if error is None or isinstance(error, Superseded):
-                del self._flushing[host.name]
-            else:
-                self.world.at(1.0, attempt)
-
-        def attempt() -> None:
-            self.store.run(host, writer.flush(), done, lambda: True)
-
-        self._flushing[host.name] = None
-        attempt()
 
     # -- checking
 
@@ -332,13 +261,8 @@ def _manager(host: SimulatedHost) -> Manager:
     return host.machine.manager
 
 
-def _leads(host: SimulatedHost, manager: Manager, leadership: object) -> bool:
-    is_running = host.machine is not None and host.machine.manager is manager
-    return is_running and manager.leadership is leadership and may_write(manager)
-
-
-def _is_replaced(host: SimulatedHost) -> bool:
-    return was_replaced(_manager(host))
+def _is_replaced(group: list[SimulatedHost]) -> bool:
+    return any(h.machine and h.machine.manager and was_replaced(_manager(h)) for h in group)
 
 
 def _owner(manager: Manager) -> str:
