@@ -11,6 +11,7 @@ from pyswarm.sim import Simulation
 DISASTERS = (
     *("old disks", "forced recoveries", "recoveries", "disks set aside", "clock jumps"),
     *("role changes", "disks filled", "stray swarms", "damaged states"),
+    *("supervised restarts", "restores"),
 )
 
 
@@ -29,7 +30,11 @@ def test_combined_histories_have_no_violations(seed: int) -> None:
 @pytest.mark.long
 def test_combined_histories_use_every_part_and_survive_disasters() -> None:
     faults, requests = Counter(), Counter()
-    for seed in (0, *range(4, 12), 28):
+    # Any change of the product changes the history of every seed, so the rare disasters may need
+    # more than the first ten.
+    for number, seed in enumerate((0, *range(4, 12), *range(28, 80))):
+        if number >= 10 and all(faults[kind] for kind in DISASTERS):
+            break
         simulation = play(seed)
         faults.update(simulation.counts)
         requests.update({name: part.asked for name, part in simulation.workload.parts.items()})

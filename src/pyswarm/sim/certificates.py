@@ -29,6 +29,7 @@ from pyswarm.node.certificate_policy import (
     role_for,
 )
 from pyswarm.node.rights import Rights, earliest_start
+from pyswarm.node.snapshots import replay_log
 from pyswarm.sim.credentials import (
     HostCredentials as HostCredentials,
     SimulatedCertificate as SimulatedCertificate,
@@ -127,6 +128,8 @@ class Certificates:
             del self.untrusted_peers[pair]  # that was an earlier node on this host
         if host.is_stray:  # nodes refuse the messages of another swarm, whatever its root
             return
+        if host.disk.last_index:  # it has restored a backup, which may lack the latest rotation
+            self._known = signing_parameters(replay_log(host.disk.log(1)))
         certificate = self._issue(host, role, self._current_signing())
         renewal = Renewal(self._rng.child(f"renewal {host.name} {host.incarnation}"))
         renewal.issued(certificate.not_before, certificate.not_after)

@@ -157,7 +157,7 @@ class World:
         self.halted: Callable[[SimulatedHost, NodeMachine, Halted], None] = lambda *_: None
         """Called after a node has halted by itself, or because it was asked to stop."""
         self.recovered: Callable[[SimulatedHost, int], None] = lambda host, version: None
-        """Called after a forced recovery, with its host and the last version that must survive."""
+        """Called with the host of a forced recovery or a restore, and the version that it keeps."""
         self.noted: Callable[[str, str], None] = lambda kind, details: None
         """Called with the kind and the details of each fault that a workload causes."""
         self.checks_node_ids = False
@@ -300,9 +300,10 @@ class World:
         if not host.is_stray:
             self._swarm = swarm
         host.disk.save(RECORD, record.to_bytes())
-        self.entered(host, Role.MANAGER)
         if log is not None:
             host.disk.stored.write(log.snapshot, log.hard_state, log.entries)
+            self._recovering[host.name] = host.disk.last_index - 1  # a restore adds one entry
+        self.entered(host, Role.MANAGER)
         self._start(host, record, bootstrap=swarm if log is None else None)
 
     def force_new_cluster(self, host: SimulatedHost) -> None:
@@ -389,8 +390,6 @@ class World:
         record = host.disk.record
         assert record is not None and not host.is_up
         self._start(host, record)
-        if (kept := self._recovering.pop(host.name, None)) is not None:
-            self.recovered(host, kept)
 
     def _start(
         self, host: SimulatedHost, record: NodeRecord, bootstrap: Swarm | None = None
@@ -422,6 +421,8 @@ class World:
         elif host.machine.manager is not None and host.disk.commit_hint is not None:
             # The hint is not an input, so a recording would not contain it.
             host.machine.manager.replica.restore_committed(*host.disk.commit_hint)
+        if (kept := self._recovering.pop(host.name, None)) is not None:
+            self.recovered(host, kept)
         self._step(host, Wake(self.wall(host)))
 
     def _description(self, host: SimulatedHost) -> NodeDescription:

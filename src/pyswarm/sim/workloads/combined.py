@@ -141,4 +141,4 @@ class CombinedWorkload(Workload):
     def unsettled(self, store: Store) -> list[str]:
         """Describe what has not converged in any part."""
         reasons = (reason for part in self.parts.values() for reason in part.unsettled(store))
-        return list(dict.fromkeys(reasons))
+        return list(dict.fromkeys(reasons)) or self.platform.backup_lag(store)

@@ -1,8 +1,8 @@
 """The platform of the combined histories, whose steps include disasters.
 
 Beside the steps of :mod:`.replicas`, the platform restores an old copy of a disk, lets a disk stay
-full, answers a new replica with a stale DNS record, damages a replica's state, and loses a majority
-for good.
+full, answers a new replica with a stale DNS record, damages a replica's state, loses a majority for
+good, and replaces all replicas, whose successors restore the backup.
 
 Every disaster is *fair*, which means that pyswarm promises to survive it. One disaster happens at a
 time, and the next step waits until the swarm is healthy. An old disk is restored only if all other
@@ -16,10 +16,11 @@ from functools import partial
 
 import attrs
 
+from pyswarm.backups.founding import Restored
 from pyswarm.env import Rng
 from pyswarm.errors import SwarmError
 from pyswarm.machine import Effect
-from pyswarm.model import Extension, ExtensionSpec
+from pyswarm.model import Extension, ExtensionSpec, Swarm
 from pyswarm.model.requests import CreateObject
 from pyswarm.node import Halted, NodeMachine, SendTo
 from pyswarm.node.divergence import DIVERGED
@@ -46,6 +47,7 @@ STALE_ANSWER_S = 2.0  # for how long DNS lists only the replica that asks
 SILENCE_MAX_S = 15.0  # how long two swarms that can reach each other may serve without a report
 RECOVER_AGAIN_S = 8.0  # how long an operator waits before repeating `cluster.recover()`
 DAMAGE_FOUND_S = 45.0  # long enough for the next comparison, and for joining again
+BACKED_UP_WITHIN_S = 3.0  # how long the platform waits for the leader to own the backup
 FULL_DISK_S = REPLACE_AFTER_S + 5.0  # long enough for the voter to be replaced
 
 
@@ -55,13 +57,15 @@ class DisasterWorkload(ReplicaWorkload):
     def __init__(self, world: World, rng: Rng) -> None:
         super().__init__(world, rng)
         self._suspect = ""  # the id of the node with an old disk or a damaged state
-        self._is_refused = False  # whether that node has halted because of its disk
+        self._is_refused = False  # whether that node's disk has been refused
         self._damaged: list[str] = []
         """The ids of all nodes whose state was damaged. A verdict on a damaged state can arrive
         after a snapshot has replaced it."""
         self._backup_goal = 0  # the version at which all else had settled
+        self._restore_goal = 0  # the version that the next restore must have
         self._has_recovered = False  # whether `cluster.recover()` has been called
         self._replicas.root = first_root("root 0")
+        self._replicas.on_refusal = self._on_refusal
 
     def start(self) -> None:
         """Begin the platform's work, with ``managers`` voters and at most ``workers`` spares."""
@@ -83,17 +87,22 @@ class DisasterWorkload(ReplicaWorkload):
             host.clock_skew_s = 0.0
 
     def unsettled(self, store: Store) -> list[str]:
-        """Also report if the swarm's time has not returned to the true time, or the backup lags."""
+        """Also report if the swarm's time has not returned to the true time."""
         reasons, leader = super().unsettled(store), self._world.leader()
         if leader is not None and leader.machine is not None and leader.machine.manager is not None:
             time = leader.machine.manager.clock.at(self._world.local(leader))
             if abs(ahead := time - self._world.wall(leader)) > TOLERANCE_S + 1.0:
                 reasons.append(f"the swarm's time is off by {ahead:.0f} s")
-        if not reasons and (backup := self._replicas.backup) is not None:
+        return reasons
+
+    def backup_lag(self, store: Store) -> list[str]:
+        """Report if a restore would lack the version of the first call. A restore is slow, so call
+        this only when all else has settled."""
+        if (backup := self._replicas.backup) is not None:
             self._backup_goal = self._backup_goal or store.version
             if (state := backup.newest_state()) is None or state.version < self._backup_goal:
-                reasons.append(f"the backup has not reached version {self._backup_goal}")
-        return reasons
+                return [f"the backup has not reached version {self._backup_goal}"]
+        return []
 
     def _first_start(self) -> Steps:
         yield from super()._first_start()
@@ -111,14 +120,14 @@ class DisasterWorkload(ReplicaWorkload):
             steps += [self._forced_recovery, self._forced_recovery]
         if voters >= 3:
             steps += [*[self._old_disk] * 3, self._role_change, self._role_change]
-        if (
-            voters >= 3 and self._is_calm
-        ):  # a restart might cure the damage, or an election spread it
+        if voters >= 3 and self._is_calm:  # a restart may cure the damage, or an election spread it
             steps.append(self._damaged_state)
         if 3 <= voters < len(hosts):
             steps += [self._full_disk, self._full_disk]
         if self._replicas.policy.bootstrap_expect == 1 and all(map(_has_data, hosts)):
             steps += [self._stray_swarm] * 3
+        if self._replicas.backup is not None:
+            steps += [self._restore] * 3
         return steps
 
     def _role_change(self, rng: Rng) -> Steps:
@@ -169,11 +178,15 @@ class DisasterWorkload(ReplicaWorkload):
             if peer is not host
         )
 
-    def _on_halt(self, host: SimulatedHost, machine: NodeMachine, halt: Halted) -> None:
-        if host.node_id == self._suspect and halt.error is not None:
+    def _on_refusal(self, host: SimulatedHost) -> None:
+        if host.node_id == self._suspect:
             self._is_refused = True
             if self._platform_rng.chance(0.5):  # the process dies before it can set the disk aside
-                self._world.at(0.0, partial(self._start_again, [host], [host.addr]))
+                self._world.at(0.0, partial(self._replicas.kill, host))
+
+    def _on_halt(self, host: SimulatedHost, machine: NodeMachine, halt: Halted) -> None:
+        if host.node_id == self._suspect and halt.error is not None:
+            self._on_refusal(host)
         elif (host.node_id in self._damaged and machine.disk_refusal == DIVERGED) or (
             machine.disk_refusal in (RECOVERING, LEFT_OUT) and self._has_recovered
         ):
@@ -266,6 +279,39 @@ class DisasterWorkload(ReplicaWorkload):
         elif host.is_damaged:
             self._violate("different states are noticed", f"{host.name} keeps serving")
             world.wipe(host)
+
+    # -- restores
+
+    def _restore(self, rng: Rng) -> Steps:
+        """Stop or kill all replicas, and replace them by replicas with empty disks."""
+        world, backup, hosts = self._world, self._replicas.backup, self._shuffled(rng)
+        assert backup is not None
+
+        def backed_up_leader() -> NodeMachine | None:
+            leader = world.leader()
+            writer = None if leader is None else backup.writer_of(leader)
+            return leader.machine if leader and writer and writer.has_stored_state else None
+
+        # Right after a forced recovery, the backup still has the history that was given up.
+        yield from pause(world, BACKED_UP_WITHIN_S, lambda: backed_up_leader() is not None)
+        if (machine := backed_up_leader()) is None:
+            return
+        self._restore_goal, version = 0, machine.store.version
+        if rng.chance(0.6):
+            yield from self._stop(hosts)
+            yield from until(lambda: not any(map(backup.is_flushing, hosts)))
+            if self._is_calm and not any(map(self._replicas.process_of, hosts)):
+                self._restore_goal = version
+        for host in hosts:
+            self._replicas.delete(host)
+        yield from pause(world, rng.choice((0.0, 2.0)))
+        for _ in hosts:
+            self._add_replica()
+
+    def _on_founding(self, host: SimulatedHost, origin: Swarm | Restored) -> None:
+        super()._on_founding(host, origin)
+        if isinstance(origin, Restored) and (version := origin.store.version) < self._restore_goal:
+            self._violate("a clean stop is backed up", f"{version} of {self._restore_goal}")
 
     # -- forced recoveries
 
