@@ -18,6 +18,7 @@ from typing import Any, Literal
 
 from pyswarm.errors import Compacted
 from pyswarm.model import Resource, TaskState, replace
+from pyswarm.node.history import Position, Relation, compare
 from pyswarm.node.objects import objects_of
 from pyswarm.store import Change, Commit, Store, Watch
 from pyswarm.store.clock_steps import time_fields
@@ -28,8 +29,9 @@ Action = Literal["create", "update", "remove"]
 Bookmark = tuple[str, int]
 """A position in a log: the swarm's id and epoch, which identify the log, and a version.
 
-An old copy of a disk uses the same versions for other commits. The time of the commit therefore
-follows the epoch, after an ``@``. It is part of the text because earlier releases expect a pair.
+Two more fields follow the epoch, each after an ``@``: the time of the commit, which tells a cache
+its age, and the version's :class:`~pyswarm.node.history.Position`, because an old copy of a disk
+uses the same versions for other commits. They are text because earlier releases expect a pair.
 """
 
 STAMPS_FORMAT = 5  # an earlier manager would take a bookmark with a time for one of another log
@@ -69,7 +71,8 @@ class ObjectCursor:
         self._table = kind if is_builtin else "resource"
         self._owned = owned
         origin, self._reported = after or ("", 0)
-        self._log, _, self._stamp = origin.partition("@")
+        self._log, _, fields = origin.partition("@")
+        self._first_marks = Position.parse(fields.partition("@")[2]).marks
         self._store: Store | None = None
         self._watch: Watch | None = None
 
@@ -87,7 +90,8 @@ class ObjectCursor:
                 return updates
         if store.has_swarm and store.swarm.id != self._log.partition("/")[0]:
             return self._start(store, epoch)  # the replica has moved to another swarm
-        return self._resume(store, self._watch.version)
+        assert self._store is not None
+        return self._resume(store, _position_of(self._store, self._watch.version))
 
     def last_change(self, store: Store, epoch: int = 0) -> Bookmark:
         """Return the bookmark at which this cursor will have delivered every change of its kind in
@@ -114,17 +118,17 @@ class ObjectCursor:
     def _start(self, store: Store, epoch: int) -> list[Update]:
         log = _log_of(store, epoch)
         if log == self._log and self._reported <= store.version:
-            return self._resume(store, self._reported)
+            return self._resume(store, Position(0, self._reported, self._first_marks))
         self._log = log
         return self._list(store, store.version)
 
-    def _resume(self, store: Store, after: int) -> list[Update]:
-        if store.version < after:
+    def _resume(self, store: Store, seen: Position) -> list[Update]:
+        relation, after = compare(seen, _position_of(store, store.version)), seen.version
+        if store.version < after and relation is not Relation.FORKED:
             return []
         if after < store.compacted:
             return self._list(store, store.recent)
-        is_comparable = self._stamp and self._reported > store.compacted
-        if is_comparable and self._stamp != _stamp_text(store, self._reported):
+        if seen.mark_at(after) and relation not in (Relation.SAME, Relation.ANCESTOR):
             return self._list(store, store.version)
         self._open(store, after)
         return self._follow(store)
@@ -166,8 +170,9 @@ class ObjectCursor:
 
     def _bookmark(self, version: int) -> Update:
         assert self._store is not None
-        self._reported, self._stamp = version, _stamp_text(self._store, version)
-        return "at", (f"{self._log}@{self._stamp}" if self._stamp else self._log, version)
+        self._reported, position = version, _position_of(self._store, version).up_to(version)
+        origin = f"{self._log}@{_stamp_text(self._store, version)}@{position.text}"
+        return "at", (origin.rstrip("@"), version)
 
     def _is_about_kind(self, change: Change) -> bool:
         if change.kind != self._table:
@@ -190,6 +195,11 @@ class ObjectCursor:
 
 def _log_of(store: Store, epoch: int) -> str:
     return f"{store.swarm.id}/{epoch:x}"
+
+
+def _position_of(store: Store, version: int) -> Position:
+    """Return a position without its epoch, since a running cursor goes on after a recovery."""
+    return Position(0, version, Position.of(store, 0).marks)
 
 
 def _stamp_text(store: Store, version: int) -> str:

@@ -197,7 +197,7 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
                 await trio.lowlevel.checkpoint()
         self._contents.apply(changes, statuses, copiers)
         origin, version = batch[-1][1]
-        log, _, stamp = origin.partition("@")
+        log, stamp, *_ = f"{origin}@".split("@")
         self._position = log, version
         self._last_commit_at = float(stamp or self._last_commit_at)
         self._notify()
