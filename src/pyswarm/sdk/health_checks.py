@@ -33,7 +33,11 @@ from pyswarm.sdk.status import Status
 
 ADVICE: Mapping[str, str] = {
     "no-leader": "an election is in progress; if it lasts, check the links between the managers",
-    "quorum-lost": "start the missing managers, or run `pyswarm swarm recover` if they are lost",
+    "quorum-lost": (
+        "the others are down, or else cut off and may have a leader, so check them and the links "
+        "to them, and start those that have stopped; never use `pyswarm swarm recover` while they "
+        "may still run"
+    ),
     "no-session": "check that the managers run, and that this node can reach them",
     "stopped": "fix the cause, and start the node again",
     "manager-unreachable": "start it again, see its log if that fails, or remove it if it is lost",
@@ -163,7 +167,8 @@ def _leader_problems(status: Status) -> Iterator[Problem]:
         return
     voters = [manager for manager in status.managers if manager.is_voter]
     answering = sum(manager.reachability != "unreachable" for manager in voters)
-    text = "the swarm has no leader, so nothing can change"
+    # A manager cannot tell whether its peers are down or only cut off, so it speaks for itself.
+    text = "this manager has no leader, so nothing can change through it"
     if voters and 2 * answering <= len(voters):
         yield _problem("quorum-lost", text, f"only {answering} of {len(voters)} voters answer")
     else:

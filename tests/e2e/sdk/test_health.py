@@ -31,6 +31,16 @@ async def test_a_follower_that_lacks_only_its_link_to_the_leader_advises_no_reco
 
 
 @pytest.mark.virtual_time
+async def test_an_isolated_manager_warns_that_the_others_may_have_a_leader() -> None:
+    async with LocalSwarm(managers=3, workers=0) as swarm:
+        isolated = await swarm.leader()
+        swarm.network.isolate(isolated.addr)
+        message = (await health_with(isolated, "quorum-lost")).problems[0].message
+        assert message.startswith("this manager has no leader")
+        assert "may have a leader" in message and "never use `pyswarm swarm recover`" in message
+
+
+@pytest.mark.virtual_time
 async def test_a_manager_is_ready_only_once_it_has_caught_up() -> None:
     async with LocalSwarm(managers=3, workers=0) as swarm:
         leader = await swarm.leader()
