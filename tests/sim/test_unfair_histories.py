@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from unfair_histories import InterruptedStart, OldDisks, covering, scenarios, violations
+from pyswarm.model.replicas import ReplicaPolicy
+from unfair_histories import InterruptedStart, OldDisks, Run, covering, scenarios, violations
 
 
 @pytest.mark.parametrize(
@@ -20,6 +21,19 @@ from unfair_histories import InterruptedStart, OldDisks, covering, scenarios, vi
 )
 def test_the_invariants_hold(scenario) -> None:
     assert violations(scenario, 1) == []
+
+
+def test_a_replica_that_is_removed_between_its_crashes_sets_nothing_aside() -> None:
+    run = Run(1, ReplicaPolicy(3, 1, True, remove_after_s=2.0), has_backup=False)
+    leader, *_, host = run.add(1) + run.add(3)
+    for _ in range(2):
+        run.write([host], "write", 1, 1.0)
+        node_id = host.node_id
+        run.world.crash(host)
+        assert run.wait(lambda: not leader.machine.store.node(node_id), 30)  # noqa: B023
+        run.replicas.restart(host)
+        assert run.wait(lambda: run.have_begun([host]), 10)
+    assert host.set_aside == []
 
 
 @pytest.mark.long

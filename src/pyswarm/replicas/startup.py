@@ -5,7 +5,8 @@ A disk with a node is examined first. It is refused if a peer proves that it is 
 left out of a recovery, or belongs to a swarm that must yield. The only voter also waits for its
 *witnesses*, the peers that may know a later state. A replica without a usable disk then follows
 :mod:`pyswarm.node.formation`. A refused disk stays in place until there is a decision, and is then
-set aside. A restart would otherwise find no state, and might found a new swarm.
+set aside. A restart would otherwise find no state, and might found a new swarm. Only the disk of a
+removed replica is deleted instead, if the swarm that it joins is known to contain its whole log.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ from pyswarm.node.formation import (
     states_of,
     stored_state,
 )
-from pyswarm.node.history import Position
+from pyswarm.node.history import Position, contains
 from pyswarm.node.manager import LEFT_OUT, RECOVERING, REMOVED, STRAY
 from pyswarm.node.record import is_init_unfinished
 from pyswarm.node.rescue import was_left_out
@@ -158,12 +159,24 @@ class Startup:
             is_revoked = any(peer.has_removed_caller for peer in states_of(self.survey).values())
             may_change_swarm = verdict == STRAY or is_revoked
             outcome = yield from self._decide("" if may_change_swarm else record.identity.swarm_id)
+            if verdict == REMOVED and (yield from self._is_contained(log, outcome)):
+                verdict = ""  # a slow crash loop would otherwise leave one copy for each start
             outcome, self.refusal = attrs.evolve(outcome, refusal=verdict), ""
         self.is_new |= isinstance(outcome, NewNode)
         self._peer_problems.clear()
         if not self.arguments.may_found:
             self._expect_listed_replicas(outcome.listing)
         return outcome
+
+    def _is_contained(self, log: RecoveredLog | None, choice: NewNode) -> Procedure[bool]:
+        """Return whether the new node joins a history that has everything in ``log``."""
+        if log is None:
+            return True
+        if not isinstance(choice.way, Join):
+            return False
+        own = Position.of((yield Replay(log)), log.hard_state.epoch)
+        peers = [one for addr, one in states_of(self.survey).items() if addr in choice.way.managers]
+        return any(contains(Position.parse(peer.position), own) for peer in peers)
 
     def _expect_listed_replicas(self, listing: Listing) -> None:
         """With ``bootstrap_expect=0``, one replica is enough to restore a backup. If more are

@@ -39,6 +39,7 @@ from pyswarm.storage import (
     MissingFile,
     StateDirectory,
 )
+from pyswarm.storage.filestorage import FileStorage
 from pyswarm.storage.keyvalue import KeyValueDirectory, Storage, set_aside_values
 from pyswarm.storage.protocol import FORMAT_RECORD, SyncTimes
 from pyswarm.store.entry import stated_format
@@ -295,6 +296,11 @@ class Disk:
             self.save(LOG, None)
         self.directory.drop_log()
 
+    def trim_log(self) -> None:
+        """Free the space that a crash has left in a log that will not be written again."""
+        if isinstance(self._log, FileStorage):
+            self._log.trim()
+
     async def forget(self) -> None:
         """Delete everything, because the node left its swarm."""
         self.drop_log()
@@ -340,6 +346,7 @@ async def set_aside(
         await disk.forget()
         await disk.aclose()
         return ""
+    disk.trim_log()
     await disk.aclose()
     if isinstance(state, str | os.PathLike):
         return str(await trio.to_thread.run_sync(FileDirectory.set_aside, state))

@@ -158,6 +158,10 @@ class FileStorage:
         self.disk.run(begin)
         self.disk.run_in_slices(slices, done)
 
+    def trim(self) -> None:
+        """Free the space that a crash has left, as the first write would. Errors are ignored."""
+        self.disk.run(self._wal.cut_tails, lambda error: None)
+
     async def aclose(self) -> None:
         """Finish the queued writes and close the log's files. The disk's thread keeps running."""
         import trio

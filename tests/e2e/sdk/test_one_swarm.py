@@ -18,6 +18,9 @@ from pyswarm import Cluster, PeerUnreachable
 from pyswarm.model import replace
 from pyswarm.node import divergence
 from pyswarm.replicas import startup, supervisor
+from pyswarm.runtime import bootstrap
+from pyswarm.runtime.node_disk import set_aside
+from pyswarm.runtime.recovery import ReopenOptions
 from pyswarm.storage import FileDirectory
 from pyswarm.testing import LocalSwarm
 from swarms import WAIT_S, executor, free_ports, until
@@ -377,6 +380,37 @@ async def test_a_replica_whose_state_differs_joins_again(tmp_path: Path, monkeyp
         assert cluster.node_id in await until_voters(cluster, 3)
         await until(lambda: len(cluster._backend.node.machine.agent.tasks()) == 1)
         assert (tmp_path / str(number) / "set-aside-1" / "raft").exists()
+
+
+@pytest.mark.long
+async def test_a_removed_replica_keeps_no_copy_of_what_the_swarm_has(tmp_path: Path) -> None:
+    async with replicas(tmp_path, 2) as group:
+        await group.start(0, managers=1, peers=group.addrs[:1])
+        await group.start(1, managers=1)
+        await group.stop(1)
+        node = next(one for one in await group.running[0].nodes.list() if not one.manager.is_voter)
+        await node.demote()
+        await until(lambda: not group.running[0]._backend.store.node(node.id).manager)
+        await node.remove(force=True)
+        await group.start(1, managers=1)
+        assert group.running[1].node_id != node.id
+        assert list(tmp_path.glob("*/set-aside-*")) == []
+
+
+async def test_crashes_leave_nothing_behind_in_a_live_or_set_aside_state(tmp_path: Path) -> None:
+    state = tmp_path / "0"
+    for number in range(1, 5):
+        async with Cluster.open_or_init(state) as cluster:
+            await cluster.configs.create(f"config-{number}", b"x")
+            state = shutil.copytree(state, tmp_path / str(number))  # what a crash would leave
+    assert {path.name for path in state.rglob("*") if path.suffix != ".wal"} == {
+        path.name for path in (tmp_path / "0").rglob("*") if path.suffix != ".wal"
+    }
+    disk, _ = await bootstrap.reopen_disk(state, ReopenOptions())
+    kept = Path(await set_aside(disk, state))
+    assert sum(path.stat().st_size for path in kept.rglob("*")) < 2 << 20
+    async with Cluster.open(kept) as cluster:
+        assert len(await cluster.configs.list()) == 4
 
 
 def test_opening_a_directory_completes_an_interrupted_setting_aside(tmp_path: Path) -> None:

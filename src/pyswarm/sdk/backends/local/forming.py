@@ -344,7 +344,7 @@ class ReplicaStartup:
                 kept = await set_aside(disk, state_dir)
                 self.settings.observe("form.set-aside", "warning", reason=choice.refusal, kept=kept)
             elif stored.record is not None:
-                await disk.forget()  # its founding was unfinished
+                await disk.forget()  # its founding was unfinished, or the swarm has its log
         return await self._prepare_new_node(choice)
 
     async def _prepare_new_node(self, choice: NewNode) -> PreparedNode | None:
