@@ -47,9 +47,7 @@ def clone_of(restored: Restored, root: RootCAState, entropy: Entropy) -> Restore
     while not taker.step():
         pass
     # A location that named the original as a former owner would make that swarm refuse writes.
-    record = attrs.evolve(
-        restored.state.record, index=store.version, fingerprint=None, owner="", former_owners=()
-    )
+    record = attrs.evolve(restored.state.record, index=store.version, owner="", former_owners=())
     snapshot = Snapshot(store.version, record.term, Configuration((), 1), taker.chunks)
     return attrs.evolve(
         restored, state=State(record, restored.state.key, snapshot), store=store, owners=()

@@ -133,12 +133,9 @@ class Record:
     term: int = 0
     """The index and term of the state's last entry."""
     has_data: bool = False
-    fingerprint: tuple[int, int] | None = None
-    """The index and CRC-32 of the last entry that changed the state. An old copy of a disk uses
-    the same terms again, so a term does not identify a history."""
     position: str = ""
-    """The state's position in its history (:mod:`pyswarm.node.history`), from format 6 on. Unlike
-    the fingerprint, it can be compared after the entry has been compacted."""
+    """The state's position in its history (:mod:`pyswarm.node.history`), from format 6 on. An old
+    copy of a disk uses the same terms again, so a term does not identify a history."""
 
     format: int = 1
     """The storage format of the swarm, so that an earlier release refuses the backup at once."""

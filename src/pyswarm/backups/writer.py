@@ -12,7 +12,6 @@ writer does about a head of another owner is decided in :meth:`Writer._check_own
 
 from __future__ import annotations
 
-import zlib
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -122,7 +121,6 @@ class _Upload:
     parts: SnapshotUpload
     term: int
     time: float
-    fingerprint: tuple[int, int] | None
     follows: StoredSnapshot | None  # the head's snapshot when this one was taken
 
 
@@ -367,13 +365,11 @@ class Writer:
 
     def _lacks_entries_of(self, head: Record) -> bool:
         """Return whether the applied log ends before the state of ``head``, or differs from it."""
-        if compare(Position.parse(head.position), self._manager.forks.position) is Relation.FORKED:
+        relation = compare(Position.parse(head.position), self._manager.forks.position)
+        if relation in (Relation.FORKED, Relation.DESCENDANT):
             return True
-        last = self._entry(head.index)
-        if head.index > self._manager.replica.applied_index or (last and last.term != head.term):
-            return True
-        entry = self._entry(head.fingerprint[0]) if head.fingerprint else None
-        return entry is not None and _fingerprint(entry) != head.fingerprint
+        last, applied = self._entry(head.index), self._manager.replica.applied_index
+        return head.index > applied or (last is not None and last.term != head.term)
 
     def _append(self, *, is_closed: bool) -> Procedure[None]:
         """Write the next record, unless another writer is first."""
@@ -506,7 +502,6 @@ class Writer:
                 term=upload.term,
                 time=upload.time,
                 complete_time=None,
-                fingerprint=upload.fingerprint,
             )
         if head.snapshot != upload.follows or not head.snapshot.has_key(snapshot):
             return head
@@ -578,7 +573,6 @@ class Writer:
                 SnapshotUpload(manager.store, header, head, key, self._codec.entropy),
                 header.term,
                 manager.clock.at(self._now()),
-                _fingerprint(self._entry(manager.store.version)),
                 head.snapshot,
             )
         yield from upload.parts.step()
@@ -760,19 +754,13 @@ def _with_entries(record: Record, entries: list[Entry]) -> Record:
     else:
         segments = (*segments, (sequence, sequence))
     size = record.segment_bytes + sum(len(entry.data) for entry in entries)
-    change = next((entry for entry in reversed(entries) if entry.kind is EntryKind.NORMAL), None)
     return attrs.evolve(
         record,
         segments=segments,
         segment_bytes=size,
         index=entries[-1].index,
         term=entries[-1].term,
-        fingerprint=_fingerprint(change) or record.fingerprint,
     )
-
-
-def _fingerprint(entry: Entry | None) -> tuple[int, int] | None:
-    return None if entry is None else (entry.index, zlib.crc32(entry.data))
 
 
 def _size(entry: Entry) -> int:
