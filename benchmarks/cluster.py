@@ -50,6 +50,8 @@ class Running(NamedTuple):
     callers: list[Child]
     """One for each member; the leader's comes first."""
     pids: list[int]
+    peer_ports: list[int]
+    """The ports on which the members listen for each other."""
 
 
 async def load(operation: Callable[[], Awaitable[object]], inflight: int, seconds: float) -> float:
@@ -121,34 +123,43 @@ def etcd_client(port: int) -> None:
 
 
 @contextmanager
-def three_managers(manager: Any, *args: Any) -> Iterator[list[Child]]:
-    """Run ``manager(*args, state_dir, *join)`` three times. Each answers how to join it."""
+def managers(
+    manager: Any, *args: Any, size: int = 3, addrs: list[str] | None = None
+) -> Iterator[list[Child]]:
+    """Run ``manager(*args, state_dir, *join)`` ``size`` times. Each answers how to join it, and
+    its address is added to ``addrs``."""
+    addrs = [] if addrs is None else addrs
     with ExitStack() as stack:
         directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="pyswarm-cluster-"))
         members = [stack.enter_context(Child(manager, *args, f"{directory}/1"))]
         join = members[0].read()
-        for number in (2, 3):
+        addrs.append(join[0])
+        for number in range(2, size + 1):
             state_dir = f"{directory}/{number}"
             members.append(stack.enter_context(Child(manager, *args, state_dir, *join)))
-            members[-1].read()
+            addrs.append(members[-1].read()[0])
         yield members
 
 
 @contextmanager
-def running(system: str, program: Any) -> Iterator[Running]:
-    """Start a system. ``program`` is that of a manager, or of a client for one member of etcd."""
+def running(system: str, program: Any, size: int = 3, etcd_tls: str = "peers") -> Iterator[Running]:
+    """Start a system. ``program`` is that of a manager, or of a client for one member of etcd.
+    etcd uses TLS for ``"all"`` connections, between its ``"peers"``, or for ``"none"``."""
     if system != "etcd":
-        with three_managers(program) as members:
-            yield Running(members, [one.pid for one in members])
+        addrs: list[str] = []
+        with managers(program, size=size, addrs=addrs) as members:
+            ports = [int(addr.rpartition(":")[2]) for addr in addrs]
+            yield Running(members, [one.pid for one in members], ports)
         return
     if importlib.util.find_spec("aetcd") is None:
         raise Unavailable("aetcd is not installed")
     with ExitStack() as stack:
         directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="pyswarm-cluster-"))
-        etcd = stack.enter_context(Etcd(Path(directory)))
-        ports = etcd.plain_clients[etcd.leader :] + etcd.plain_clients[: etcd.leader]
-        callers = [stack.enter_context(Child(program, port)) for port in ports]
-        yield Running(callers, [one.pid for one in (*callers, *etcd.processes)])
+        etcd = stack.enter_context(Etcd(Path(directory), size, peer_tls=etcd_tls != "none"))
+        ports, args = (etcd.clients, [directory]) if etcd_tls == "all" else (etcd.plain_clients, [])
+        ports = ports[etcd.leader :] + ports[: etcd.leader]
+        callers = [stack.enter_context(Child(program, port, *args)) for port in ports]
+        yield Running(callers, [one.pid for one in (*callers, *etcd.processes)], etcd.peers)
 
 
 def turn(system: Running, member: int, *job: object) -> tuple[float, float]:
@@ -162,16 +173,17 @@ def compare(
     started: dict[str, Running], workload: str, job: tuple[str, int, float], rounds: int
 ) -> Iterator[Row]:
     """Run a job (operation, calls in flight, seconds) through every member of every system."""
-    places = list(product(range(3), started))
+    everyone = range(len(next(iter(started.values())).callers))
+    places = list(product(everyone, started))
     for member, name in places:  # a warm-up
         turn(started[name], member, *job[:2], job[2] / 4)
     turns = [{(m, name): turn(started[name], m, *job) for m, name in places} for _ in range(rounds)]
 
-    def figure(name: str, members: Sequence[int] = range(3), column: int = 0) -> float:
+    def figure(name: str, members: Sequence[int] = everyone, column: int = 0) -> float:
         return mean(median(one[member, name][column] for one in turns) for member in members)
 
     for name in started:
-        roles = {"times_etcd": (0, 1, 2), "on_leader": (0,), "on_followers": (1, 2)}
+        roles = {"times_etcd": everyone, "on_leader": everyone[:1], "on_followers": everyone[1:]}
         ratios = {
             label: figure(name, members) / figure("etcd", members)
             for label, members in roles.items()

@@ -26,7 +26,7 @@ from typing import Any
 import attrs
 import harness
 import trio
-from cluster import PAYLOAD, SYSTEMS, compare, running, serve, three_managers
+from cluster import PAYLOAD, SYSTEMS, compare, managers, running, serve
 from harness import Row, row
 from harness.processes import answer
 
@@ -119,7 +119,7 @@ async def replica(ttl: float, state_dir: str, *join: str) -> None:
 
 def move(ttl: float, is_killed: bool) -> float:
     """Return the seconds from the end of the leader until the next replica runs the function."""
-    with three_managers(replica, ttl) as (first, second, _):
+    with managers(replica, ttl) as (first, second, _):
         first.read()
         time.sleep(1.0)
         if is_killed:

@@ -29,19 +29,20 @@ END_STREAM, END_HEADERS, ACK = 1, 4, 1
 
 
 class Etcd:
-    """Three members. Each also serves clients without TLS, at one of ``plain_clients``."""
+    """A cluster whose members also serve clients without TLS, at ``plain_clients``."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, size: int = 3, *, peer_tls: bool = True) -> None:
         program = shutil.which("etcd")
         if program is None:
             raise Unavailable("etcd is not installed (Debian: etcd-server)")
         make_certificate(directory)
         self.directory = directory
-        ports = free_ports(9)
-        self.clients, self.plain_clients, peers = ports[:3], ports[3:6], ports[6:]
-        cluster = ",".join(f"m{n}=https://127.0.0.1:{port}" for n, port in enumerate(peers))
+        ports = free_ports(3 * size)
+        self.clients, self.plain_clients, self.peers = ports[::3], ports[1::3], ports[2::3]
+        urls = [f"{'https' if peer_tls else 'http'}://127.0.0.1:{port}" for port in self.peers]
+        cluster = ",".join(f"m{n}={url}" for n, url in enumerate(urls))
         self.processes = [
-            self.start(program, n, self.clients[n], peers[n], cluster) for n in range(3)
+            self.start(program, n, self.clients[n], urls[n], cluster) for n in range(size)
         ]
         try:
             self.leader = self.find_leader()
@@ -50,7 +51,7 @@ class Etcd:
             raise
 
     def start(
-        self, program: str, number: int, client: int, peer: int, cluster: str
+        self, program: str, number: int, client: int, peer_url: str, cluster: str
     ) -> subprocess.Popen[bytes]:
         cert, key = self.directory / "cert.pem", self.directory / "key.pem"
         plain = f"http://127.0.0.1:{self.plain_clients[number]}"
@@ -59,20 +60,19 @@ class Etcd:
             "data-dir": self.directory / f"m{number}",
             "listen-client-urls": f"https://127.0.0.1:{client},{plain}",
             "advertise-client-urls": f"https://127.0.0.1:{client}",
-            "listen-peer-urls": f"https://127.0.0.1:{peer}",
-            "initial-advertise-peer-urls": f"https://127.0.0.1:{peer}",
+            "listen-peer-urls": peer_url,
+            "initial-advertise-peer-urls": peer_url,
             "initial-cluster": cluster,
             "cert-file": cert,
             "key-file": key,
             "trusted-ca-file": cert,
             "client-cert-auth": "true",
-            "peer-cert-file": cert,
-            "peer-key-file": key,
-            "peer-trusted-ca-file": cert,
-            "peer-client-cert-auth": "true",
             "logger": "zap",
             "log-level": "error",
         }
+        if peer_url.startswith("https:"):
+            for name in ("cert-file", "key-file", "trusted-ca-file", "client-cert-auth"):
+                options[f"peer-{name}"] = options[name]
         return subprocess.Popen(
             [program, *(f"--{name}={value}" for name, value in options.items())],
             stdout=subprocess.DEVNULL,
