@@ -52,6 +52,13 @@ class StoredForm(NamedTuple):
     version: int = 1
 
 
+class _OwnForm(StoredForm):
+    """A form that holds nothing but a spec of the class ``cls``. An update by that class has no
+    unknown fields to keep, so it need not read this form."""
+
+    cls: type
+
+
 class ObjectCodec(Generic[T]):
     """The conversions for one class. With ``edits``, each spec that is written is an edited copy of
     the stored one, rather than a replacement."""
@@ -87,6 +94,10 @@ class ObjectCodec(Generic[T]):
         if stored is not None:
             self.check_version(stored.version, name)
         try:
+            if self.kind.downgrade is None and (stored is None or self._is_own(stored)):
+                form = _OwnForm(self._payload(spec), self.kind.version)
+                form.cls = self.cls
+                return form
             data, version = self._write(spec, stored)
             return StoredForm(_serialize(data), version)
         except ConversionError as problem:
@@ -139,6 +150,23 @@ class ObjectCodec(Generic[T]):
             data = split_tags(data)[0]  # the upgrade may have changed what a tag describes
         return from_data(data, self.cls, "json"), data
 
+    def _payload(self, spec: T) -> bytes:
+        """Return the JSON of ``spec`` alone."""
+        return _serialize(self._merged(spec, None, None))
+
+    def _is_own(self, stored: StoredForm) -> bool:
+        """Return whether this class would write ``stored`` as it is, so that a merge has nothing to
+        keep. Bytes are compared, because 1 and 1.0 are equal as data."""
+        if type(stored) is _OwnForm and stored.cls is self.cls:
+            return True
+        if stored.version != self.kind.version:
+            return False
+        try:
+            old, _ = self._read(_parse(stored.payload), stored.version)
+            return stored.payload == self._payload(old)
+        except ConversionError:
+            return False
+
     def _write(self, spec: T, stored: StoredForm | None) -> tuple[Any, int]:
         """Return the data to store, and its version."""
         own = self.kind.version
@@ -190,8 +218,9 @@ class ObjectCodec(Generic[T]):
         new = Part(to_data(spec, self.cls, "json"), spec, self._edits)
         candidates = [with_preferred_keys(new)]
         known = None
-        with suppress(ConversionError):
-            known = None if old is None else Part(to_data(old, self.cls, "json"), old)
+        if old is not None:
+            with suppress(ConversionError):
+                known = Part(to_data(old, self.cls, "json"), old)
         if known is None and type(new.data) is type(stored) is dict:  # replace whole fields
             keys = {key for field in new.data for key in new.keys_of(field)}
             unknown = {key: content for key, content in stored.items() if key not in keys}

@@ -22,6 +22,8 @@ from pyswarm.model.type_tags import Tagged, split_tags, untag
 IDENTITY_FIELDS = ("id", "name", "key")
 """The fields that identify a nested object across a change. The first that fits is used."""
 
+_SCALARS = frozenset((str, int, float, bool, type(None)))
+
 
 class AmbiguousField(Exception):
     """It is not clear where the unknown field at ``path`` belongs in the new data."""
@@ -89,6 +91,12 @@ class _Record(NamedTuple):
 def with_preferred_keys(new: Part) -> Any:
     """Return the data of ``new`` with each field under its preferred key. This is used when there
     is no stored data to merge with."""
+    if (
+        type(new.data) is dict
+        and _SCALARS.issuperset(map(type, new.data.values()))
+        and not is_model(type(new.value))
+    ):
+        return new.data  # only the fields of a model have other keys
     if type(new.content) is dict:
         fields = new.fields().items()
         return new.tagged({new.keys_of(key)[0]: with_preferred_keys(part) for key, part in fields})

@@ -7,6 +7,7 @@ connection inherits it, however many layers lie in between.
 from __future__ import annotations
 
 from contextvars import ContextVar
+from functools import lru_cache
 
 import attrs
 
@@ -23,7 +24,11 @@ client: ContextVar[Caller] = ContextVar("client", default=THIS_PROGRAM)
 
 def current_caller(machine: NodeMachine) -> Caller:
     """Return the caller of a request that the current task makes on this node."""
-    caller, name = client.get(), machine.config.description.hostname
+    return _on_node(client.get(), machine.node_id, machine.config.description.hostname)
+
+
+@lru_cache(maxsize=64)  # most requests come from a few callers
+def _on_node(caller: Caller, node_id: str, name: str) -> Caller:
     # Both names come from the operating system, so they may not be valid Unicode.
     name, user = (truncated(text, NAME_CHARACTERS_MAX) for text in (name, caller.user))
-    return attrs.evolve(caller, node_id=machine.node_id, node_name=name, user=user)
+    return attrs.evolve(caller, node_id=node_id, node_name=name, user=user)

@@ -72,6 +72,8 @@ class ObjectHandle(ApiObject, Generic[S]):
 
     # The stop signal of the controller call that received this handle.
     _stop: StopSignal | None = None
+    # The form that this handle last encoded. The codec can replace it without reading it.
+    _encoded: StoredForm | None = None
 
     def __init__(self, member: Backend, codec: ObjectCodec[S], resource: Resource) -> None:
         self._backend = member
@@ -235,8 +237,10 @@ class ObjectHandle(ApiObject, Generic[S]):
     def _change(self, spec: S | None, labels: Mapping[str, str] | None) -> tuple[Any, ...]:
         """Return the arguments of the request for an update."""
         stored = form = StoredForm(self._resource.spec.payload, self.class_version)
+        if self._encoded is not None and self._encoded == stored:
+            stored = self._encoded
         if spec is not None:
-            form = self._codec.write(spec, stored, self.name)
+            form = self._encoded = self._codec.write(spec, stored, self.name)
         elif labels is not None and stored.version < self._codec.written_version:
             with suppress(UndecodableObject, InvalidArgument):  # the labels can still be changed
                 form = self._codec.write(self.spec, stored, self.name)

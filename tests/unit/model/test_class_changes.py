@@ -277,3 +277,26 @@ def test_check_releases_finds_incompatible_classes():
     renamed = record("Database", size_mb=int, remark=(str, ""))
     with pytest.raises(AssertionError, match=r"new class reads.*not as"):
         check_releases(V1, renamed, [(V1(1, "a"), renamed(1, "a"))])
+
+
+def test_an_update_does_not_read_a_form_that_its_class_has_just_written():
+    built = []
+
+    @dataclass
+    class Counted:
+        number: int
+
+        def __post_init__(self):
+            built.append(self.number)
+
+    codec = ObjectCodec(Counted)
+    first = codec.write(Counted(1), None)
+    built.clear()
+    assert codec.write(Counted(2), first) == (b'{"number":2}', 1)
+    assert 1 not in built
+
+
+def test_a_form_that_another_class_has_just_written_is_still_merged():
+    old, new = record("Size", width=int), record("Size", depth=float, width=float)
+    stored = ObjectCodec(new).write(new(2.0, 1.0), None)
+    assert ObjectCodec(old).write(old(3), stored).payload == b'{"depth":2.0,"width":3}'
