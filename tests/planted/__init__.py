@@ -5,6 +5,7 @@ from types import ModuleType
 from planted import (
     backup_bugs,
     contention_bugs,
+    follower_bugs,
     formation_bugs,
     history_bugs,
     lock_bugs,
@@ -23,6 +24,7 @@ __all__ = [
     "backup_bugs",
     "check",
     "contention_bugs",
+    "follower_bugs",
     "formation_bugs",
     "hunt",
     "lock_bugs",

@@ -15,27 +15,33 @@ from pyswarm.invariants.state import Violation
 from pyswarm.machine import Effect
 from pyswarm.node import Published, SendTo
 from pyswarm.node.messages import RaftPacket
-from pyswarm.raft.message import AppendReply, VoteReply
+from pyswarm.raft.message import AppendReply, LeaderSynced, VoteReply
 
 NAME = "promises are on disk"
 
 
 class AcknowledgedStateIsDurable:
-    """A member has the entries that it acknowledges, and its votes, on disk."""
+    """A member has the entries that it acknowledges or announces, and its votes, on disk."""
 
     def observe(self, now: float, host: Any, effect: Effect) -> Iterable[Violation]:
         if isinstance(effect, SendTo) and isinstance(effect.message, RaftPacket):
             message = effect.message.message
-            if isinstance(message, (AppendReply, VoteReply)):
+            if isinstance(message, (AppendReply, LeaderSynced, VoteReply)):
                 return self._check(host, message)
         return ()
 
-    def _check(self, host: Any, message: AppendReply | VoteReply) -> Iterator[Violation]:
+    def _check(
+        self, host: Any, message: AppendReply | LeaderSynced | VoteReply
+    ) -> Iterator[Violation]:
         disk = host.disk
         if isinstance(message, AppendReply):
             if not message.rejected and message.index > disk.last_index:
                 what = f"entries up to {message.index}, has {disk.last_index}"
                 yield Violation(NAME, f"{host.name} acknowledges {what}")
+        elif isinstance(message, LeaderSynced):
+            if message.index > disk.last_index:
+                what = f"entries up to {message.index}, has {disk.last_index}"
+                yield Violation(NAME, f"{host.name} announces {what}")
         elif message.granted and not message.pre:
             state = disk.hard_state
             if state.term < message.term or (state.term, state.vote) == (message.term, None):

@@ -10,6 +10,8 @@ from pyswarm.invariants.state import Violation
 from pyswarm.machine import Effect
 from pyswarm.model.formats import FORMAT, check_within
 from pyswarm.node import Published, SendTo
+from pyswarm.node.messages import RaftPacket
+from pyswarm.raft.message import LeaderSynced
 
 
 class OldVersionsCanRead:
@@ -34,6 +36,8 @@ class OldVersionsCanRead:
         if reader is None or reader.format >= FORMAT:
             return
         for value in values:
+            if isinstance(value, RaftPacket) and isinstance(value.message, LeaderSynced):
+                yield Violation("old versions", f"{reader.name} cannot read a LeaderSynced")
             try:
                 check_within(value, reader.format)
             except FailedPrecondition as error:

@@ -17,7 +17,7 @@ from pyswarm.invariants.versions import OldVersionsCanRead
 from pyswarm.model.session import Assignments
 from pyswarm.node import Observed, Published
 from pyswarm.node.messages import ForwardRequest
-from pyswarm.raft.message import AppendReply, VoteReply
+from pyswarm.raft.message import AppendReply, LeaderSynced, VoteReply
 
 
 def checkers_by_effect(host_at: Callable[[str], Any]) -> Mapping[type, tuple[Checker, ...]]:
@@ -32,6 +32,7 @@ def checkers_by_effect(host_at: Callable[[str], Any]) -> Mapping[type, tuple[Che
         Perform: (TasksStartOnce(),),
         AppendReply: (promises,),
         VoteReply: (promises,),
+        LeaderSynced: (promises, can_read),
         Assignments: (SecretsReachOnlyTheirNodes(), can_read),
         ForwardRequest: (can_read,),
     }

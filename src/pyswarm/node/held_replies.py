@@ -1,6 +1,7 @@
 """Lets the leader's commit notice replace its reply to a forwarded request.
 
-The follower finds the result in the committed entry, so a write needs one message less.
+The follower finds the result in the committed entry, so a write needs one message less. From format
+6 on, it may also commit that entry by itself (:mod:`pyswarm.raft.early_commit`).
 """
 
 from __future__ import annotations
@@ -14,9 +15,15 @@ from typing import Any, NamedTuple
 from pyswarm.errors import SwarmError
 from pyswarm.node.calls import Done, has_result
 from pyswarm.raft import Replica
-from pyswarm.store import Store
+from pyswarm.store import Store, Transaction
 
 RESULTS_IN_LOG_FORMAT = 5  # the format from which followers take their results from the log
+EARLY_COMMIT_FORMAT = 6
+
+LEADER_FIRST_KINDS = ("node", "swarm")
+"""The kinds that no follower may change before the leader does. The leader consults them outside
+its turns, as when it refuses a demoted manager, and must do so as soon as a caller knows of the
+change."""
 
 REPLY_HOLD_S = 0.01
 """How long after a commit the leader waits for a follower to acknowledge the entry, before it sends
@@ -41,6 +48,8 @@ class HeldReplies:
         self._replica = replica
         self._now = now
         self._held: deque[_HeldReply] = deque()
+        self.askers: dict[int, None] = {}
+        """The followers that have forwarded a request since the last turn was proposed."""
 
     def replier(self, store: Store, follower: int | None, request_id: str, reply: Done) -> Done:
         """Return the function that answers a request which has just arrived from ``follower``. It
@@ -49,6 +58,8 @@ class HeldReplies:
         is_known = store.get("request", request_id) is not None
         if follower is None or is_known or store.swarm.format < RESULTS_IN_LOG_FORMAT:
             return reply
+        if store.swarm.format >= EARLY_COMMIT_FORMAT:
+            self.askers[follower] = None
 
         def answer(value: Any, error: SwarmError | None) -> None:
             record = store.get("request", request_id)
@@ -66,6 +77,13 @@ class HeldReplies:
                 self._held.append(_HeldReply(follower, store.version, due_at, send))
 
         return answer
+
+    def on_proposed(self, tx: Transaction) -> None:
+        """Let the followers that wait for the turn of ``tx`` commit it early."""
+        if not any(map(tx.overlays.get, LEADER_FIRST_KINDS)):
+            for follower in self.askers:
+                self._replica.allow_early_commit(follower)
+        self.askers.clear()
 
     @property
     def due_at(self) -> float:

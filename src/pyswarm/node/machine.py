@@ -60,7 +60,7 @@ from pyswarm.node.clock import earlier
 from pyswarm.node.config import NodeConfig, RecoveredLog
 from pyswarm.node.effects import DropLog, Halted, SaveBlob, WrapKeys
 from pyswarm.node.forks import OTHER_HISTORY
-from pyswarm.node.history import Relation
+from pyswarm.node.history import Position, Relation
 from pyswarm.node.inputs import (
     AdvanceTokens,
     Call,
@@ -417,10 +417,11 @@ class NodeMachine:
         """Register an agent's node, unless it is a manager with commits that this leader lacks."""
         assert self.manager is not None and self.manager.leadership is not None
         position = request.position if identity.is_manager else ""
-        if self.manager.forks.meet(position, is_led=False) in (
-            Relation.FORKED,
-            Relation.DESCENDANT,
-        ):
+        relation = self.manager.forks.meet(position, is_led=False)
+        is_ahead = relation is Relation.DESCENDANT and (
+            Position.parse(position).version > self.manager.replica.announced_index
+        )
+        if relation is Relation.FORKED or is_ahead:
             refusal = SessionRefused(request.session_id, "unavailable", OTHER_HISTORY)
             self._out.send(identity.node_id, addr, refusal)
             return

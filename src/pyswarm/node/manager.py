@@ -571,6 +571,7 @@ class Manager:
             self.out.observe("leader.resigned", term=leadership.term, reason=reason)
             self.checks.end_leading()
             self.replies.release(inf)
+            self.replies.askers.clear()
             leadership.close(reason)
 
     def work(self, now: float) -> None:
@@ -591,7 +592,7 @@ class Manager:
         # Any event that ends a leadership makes the replica non-idle, so `drain` notices it.
         if leadership is not None and (self.replica.is_idle or self._still_leads()):
             try:
-                leadership.work(now)
+                self._lead(leadership, now)
             except Exception as problem:
                 # A reconciler that raises is a bug: the turn is dropped, and this member steps down
                 # so that another member can lead.
@@ -599,6 +600,15 @@ class Manager:
                 self.resign(f"internal error: {problem!r}")
                 self.replica.step_down()
         self.snapshots.work(self.store, now)
+
+    def _lead(self, leadership: Leadership, now: float) -> None:
+        if not self.replies.askers:
+            leadership.work(now)
+            return
+        index = self.replica.last_index + 1
+        leadership.work(now)
+        if (tx := leadership.transaction_for(index, leadership.term)) is not None:
+            self.replies.on_proposed(tx)
 
     def _wrap_keys(self) -> None:
         """Wrap the disk's keys with the unlock key of the swarm object, if it has changed. This

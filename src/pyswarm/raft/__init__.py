@@ -3,9 +3,9 @@
 Read in this order: ``entry``, ``configuration``, ``snapshot``, ``message``, ``ready`` (the data
 types), ``config`` (times and limits), ``role``, ``log``, ``progress``, ``state``, then what a
 member does: ``election``, ``leadership``, ``replication``, ``follower``, ``membership``, ``reads``,
-``starts``, ``dispatch`` (which handler a message goes to), and ``replica``, the public interface.
-``pipeline`` is shared by all drivers, ``wire`` encodes messages, ``disaster`` makes a new cluster
-from one member's disk.
+``early_commit``, ``starts``, ``dispatch`` (which handler a message goes to), and ``replica``, the
+public interface. ``pipeline`` is shared by all drivers, ``wire`` encodes messages, ``disaster``
+makes a new cluster from one member's disk.
 
 Section and figure numbers in this package, such as (4.2.1), refer to Diego Ongaro's dissertation
 "Consensus: Bridging Theory and Practice" (2014). A *Ready* is one batch of work that a replica

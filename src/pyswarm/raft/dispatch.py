@@ -10,13 +10,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, TypeAlias
 
-from pyswarm.raft import election, follower, leadership, reads, replication, starts
+from pyswarm.raft import early_commit, election, follower, leadership, reads, replication, starts
 from pyswarm.raft.message import (
     AppendEntries,
     AppendReply,
     Heartbeat,
     HeartbeatReply,
     InstallSnapshot,
+    LeaderSynced,
     Message,
     ReadReply,
     ReadRequest,
@@ -56,6 +57,7 @@ FOLLOWER_HANDLERS: dict[type[Message], Handler] = {
     AppendEntries: follower.on_append,
     Heartbeat: follower.on_heartbeat,
     InstallSnapshot: follower.on_install_snapshot,
+    LeaderSynced: early_commit.on_leader_synced,
     VoteRequest: election.on_vote_request,
     VoteReply: ignore,
     AppendReply: ignore,
@@ -88,7 +90,7 @@ HANDLERS: dict[Role, dict[type[Message], Handler]] = {
     Role.LEADER: LEADER_HANDLERS,
 }
 """Each role's handlers for messages of its own term."""
-FROM_LEADER = (AppendEntries, Heartbeat, InstallSnapshot)
+FROM_LEADER = (AppendEntries, Heartbeat, InstallSnapshot, LeaderSynced)
 """Messages that only the leader of their term sends."""
 
 

@@ -100,6 +100,14 @@ class HeartbeatReply(Message):
 
 
 @frozen
+class LeaderSynced(Message):
+    """The leader's disk has its log up to ``index``, and the leader and the receiver are a
+    majority; see :mod:`pyswarm.raft.early_commit`."""
+
+    index: int
+
+
+@frozen
 class InstallSnapshot(Message):
     """InstallSnapshot (5.3): one chunk. Chunks are sent in order, a few of them before the first is
     answered."""

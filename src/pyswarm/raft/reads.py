@@ -6,6 +6,9 @@ must answer a round of heartbeats. The member that was asked answers the read on
 that index. A follower gets the read index from the leader, so any member can serve reads. With
 ``lease_reads`` a recent round is proof enough (6.4.1).
 
+A follower's request counts as its answer to a round: it was sent in the leader's term, after the
+read began. Where the two are a majority, the read therefore needs no round.
+
 Many reads share a round: reads that arrive during a round wait for the next round.
 """
 
@@ -42,13 +45,12 @@ def read_index(s: State, ctx: Any) -> None:
 
 
 def register(s: State, read: PendingRead) -> None:
-    """Queue a read until leadership is proved; with a lease or without other voters, answer it at
-    once."""
+    """Queue a read until leadership is proved, or answer it at once if it needs no round."""
     if s.log.commit_index < s.noop_index:
         s.unproved_reads.append(read)  # the true commit index is not known yet (6.4, step 1)
         return
-    read.index = s.log.commit_index
-    if s.configuration.voters == (s.id,) or holds_lease(s):
+    read.index = last_visible_index(s)
+    if is_proved_by_request(s, read) or holds_lease(s):
         resolve(s, read)
         return
     idle = s.confirmed_round == s.round
@@ -56,6 +58,18 @@ def register(s: State, read: PendingRead) -> None:
     s.unproved_reads.append(read)
     if idle:
         start_round(s, for_reads=True)
+
+
+def last_visible_index(s: State) -> int:
+    """Return the last entry that any member may have applied. A follower may have committed what
+    this leader has announced (:mod:`~pyswarm.raft.early_commit`)."""
+    return max(s.log.commit_index, s.announced_index)
+
+
+def is_proved_by_request(s: State, read: PendingRead) -> bool:
+    """Return True if this leader and the member that asks are a majority. Both were in this term
+    after the read began, so no later term had a leader by then."""
+    return s.log.configuration.has_quorum((s.id,) if read.reader is None else (s.id, read.reader))
 
 
 def register_waiting_reads(s: State) -> None:

@@ -23,7 +23,16 @@ from collections.abc import Sequence
 from pyswarm._util.arguments import check_type
 from pyswarm.env import Rng
 from pyswarm.errors import ResourceExhausted, Unavailable
-from pyswarm.raft import dispatch, election, leadership, membership, reads, replication, starts
+from pyswarm.raft import (
+    dispatch,
+    early_commit,
+    election,
+    leadership,
+    membership,
+    reads,
+    replication,
+    starts,
+)
 from pyswarm.raft.config import ENTRY_BYTES_MAX, RaftConfig, invalid_command_error
 from pyswarm.raft.configuration import Configuration, MembershipChange, encode_configuration
 from pyswarm.raft.entry import Entry, EntryKind, HardState, MemberID, Starts
@@ -140,6 +149,12 @@ class Replica:
         return self._s.log.commit_index
 
     @property
+    def announced_index(self) -> int:
+        """The last index that this leader has let a follower commit; see
+        :meth:`allow_early_commit`. It may be above ``commit_index``."""
+        return self._s.announced_index
+
+    @property
     def applied_index(self) -> int:
         """The index of the last entry handed out in ``Ready.committed`` (or covered by a
         snapshot)."""
@@ -155,7 +170,8 @@ class Replica:
         """Whether a commit may be waiting for this member's disk. False on a leader whose disk has
         all entries that any follower has: then the next commit needs a follower's answer first."""
         s = self._s
-        return s.role is not LEADER or s.is_sole_voter or s.acked > s.log.stable_index
+        is_awaited = s.is_sole_voter or bool(s.awaited) or s.acked > s.log.stable_index
+        return s.role is not LEADER or is_awaited
 
     @property
     def configuration(self) -> Configuration:
@@ -350,6 +366,18 @@ class Replica:
             )
         self.is_idle = False
         return s.log.push_command(s.term, data, size)
+
+    def allow_early_commit(self, id: MemberID) -> None:
+        """Let a follower commit the entries that were just proposed, as soon as its disk and this
+        leader's have them. That saves a caller on that follower one round trip. It has no effect
+        unless the two are a majority.
+
+        The follower may then apply entries before this leader does. Members of release 0.5.0 and
+        earlier cannot decode the message that this sends.
+        """
+        s = self._s
+        if s.role is LEADER:
+            s.awaited[id] = s.log.last_index
 
     def propose_membership(self, change: MembershipChange) -> int:
         """Append a membership change; return its index. The new configuration is in effect at once
@@ -546,6 +574,10 @@ class Replica:
                 leadership.advance_commit(s)
                 if s.log.commit_index > s.log.applied_index:
                     self.is_idle = False
+            if (s.awaited and early_commit.announce(s)) or (
+                s.leader_synced and early_commit.commit(s)
+            ):
+                self.is_idle = False
         if write.term_voted and s.role is not LEADER:
             self.is_idle = False
             election.own_vote_stored(s, write.term_voted)

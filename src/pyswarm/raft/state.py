@@ -59,7 +59,8 @@ class PendingRead:
         """The local caller's ctx, or the number of the request if it came from ``reader``."""
         self.reader: int | None = reader
         self.index: int = 0
-        """The read index: the commit index when the read was registered."""
+        """The read index: the last entry that may have been committed when the read was
+        registered."""
         self.round: int = 0
         """The round of heartbeats that a majority must answer first."""
 
@@ -123,6 +124,15 @@ class State:
         self.is_lease_void = False
         self.transferee: MemberID | None = None
         self.transfer_started = 0
+
+        # Volatile state of early commits, which holds for one term.
+        self.awaited: dict[MemberID, int] = {}
+        """On a leader: the index that it will announce to each follower, once that is synced."""
+        self.announced_index: int = 0
+        """On a leader: the highest index that it has announced, which a follower may have
+        committed."""
+        self.leader_synced: int = 0
+        """On a follower: the highest index that its leader has announced."""
 
         self.init_outbox()
         self.refresh_members()
@@ -232,6 +242,7 @@ class State:
         if self.role is LEADER:
             self.progress.clear()
             self.round_ticks.clear()
+            self.awaited.clear()
             self.transferee = None
             self.aborted_reads += [r.ctx for r in self.unproved_reads if r.reader is None]
             self.unproved_reads.clear()
@@ -249,8 +260,17 @@ class State:
         """Enter a later term, in which this member has not voted yet."""
         assert term > self.term, "terms only grow"
         self.term, self.vote = term, None
+        self.forget_announcements()
         if self.mark and not self.is_counted:
             self.count_start()
+
+    def forget_announcements(self) -> None:
+        """Forget the early commits of a term that has ended. A read index may name an entry that
+        was announced but never committed, and the next leader's log may not grow that far."""
+        self.announced_index = self.leader_synced = 0
+        commit = self.log.commit_index
+        self.aborted_reads += [ctx for ctx, index in self.proved_reads if index > commit]
+        self.proved_reads = [read for read in self.proved_reads if read[1] <= commit]
 
     def count_start(self) -> None:
         """Give this start its number. A joining member gets a number only with its first term:

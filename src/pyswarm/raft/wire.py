@@ -24,6 +24,7 @@ from pyswarm.raft.message import (
     Heartbeat,
     HeartbeatReply,
     InstallSnapshot,
+    LeaderSynced,
     Message,
     ReadReply,
     ReadRequest,
@@ -56,6 +57,7 @@ CODES: dict[int, type[Message]] = {
     11: ReadReply,
     12: Removed,
     13: StartReply,
+    14: LeaderSynced,
 }
 """The code of each message. A code is never reused for another message."""
 _CODE_OF = {cls: code for code, cls in CODES.items()} | {Started: 1}

@@ -7,11 +7,14 @@ from collections import deque
 import pytest
 
 from pyswarm.errors import AlreadyExists
-from pyswarm.model import Request, service_spec
+from pyswarm.model import Availability, Request, service_spec
 from pyswarm.model.requests import CreateService, RemoveService
+from pyswarm.model.session import OpenSession, SessionRefused
 from pyswarm.node import FromPeer, Wake, held_replies
 from pyswarm.node.inputs import take_next_input
 from pyswarm.node.messages import ForwardReply, ForwardRequest
+from pyswarm.raft.message import AppendReply
+from pyswarm.sim.workloads.services import node_update
 from unit.node.stepped_cluster import SteppedCluster
 
 WEB = CreateService(service_spec("web", image="web", replicas=0))
@@ -111,3 +114,45 @@ def test_forwarded_requests_that_wait_together_share_an_entry(cluster):
     cluster.step("m1", take_next_input(inbox))
     cluster.pump()
     assert [service.version for service in cluster["m1"].store.services()] == [before + 1] * 3
+
+
+def lose_acknowledgements(cluster):
+    cluster.is_lost = lambda packet: type(getattr(packet.message, "message", None)) is AppendReply
+
+
+def test_a_follower_answers_before_the_leader_commits_and_reads_wait_for_that(cluster):
+    lose_acknowledgements(cluster)
+    write = cluster.send("m2", WEB)
+    cluster.pump()
+    created, _ = cluster["m2"].replies[write]
+    reads = {name: cluster.read(name) for name in ("m1", "m3")}
+    cluster.pump()
+    assert cluster["m1"].store.service(created.id) is None
+    assert not any(token in cluster[name].replies for name, token in reads.items())
+    cluster.is_lost = lambda packet: False
+    for name, token in reads.items():
+        assert cluster.answer(name, token) == (None, None)
+        assert cluster[name].store.service(created.id) is not None
+
+
+def test_a_change_of_a_node_is_not_answered_before_the_leader_knows_of_it(cluster):
+    node = cluster["m1"].store.node(cluster["m3"].identity.node_id)
+    lose_acknowledgements(cluster)
+    token = cluster.send("m2", node_update(node, availability=Availability.PAUSE))
+    cluster.pump()
+    assert cluster["m1"].node.manager.replica.last_index > cluster["m2"].store.version
+    assert token not in cluster["m2"].replies
+
+
+def test_a_follower_that_has_committed_early_may_open_a_session(cluster):
+    lose_acknowledgements(cluster)
+    cluster.send("m2", WEB)
+    cluster.pump()
+    follower, sent = cluster["m2"], []
+    assert follower.store.version > cluster["m1"].store.version
+    cluster.is_lost = lambda packet: bool(sent.append(type(packet.message)))
+    position = follower.node.manager.forks.position.text
+    request = OpenSession("", follower.node.config.description, position=position)
+    cluster.step("m1", FromPeer(follower.identity, "m2", request))
+    cluster.pump()
+    assert SessionRefused not in sent

@@ -2,7 +2,8 @@
 
 Each call creates a job, and a consumer removes some of the jobs. A client whose answer is lost
 repeats its request at any manager, with the same id, sometimes many seconds later. No job may be
-created twice, and a linearizable read must show every acknowledged job that was not consumed.
+created twice, and a linearizable read must show every acknowledged job that was not consumed. A
+read also follows each answer at once, because a follower may answer before the leader commits.
 """
 
 from __future__ import annotations
@@ -75,6 +76,7 @@ class CallWorkload(Workload):
             return
         if not is_lost:
             self._open.pop(name, None)
+            self._world.at(0.0, self._read_anywhere)
 
     def _consume(self, store: Store) -> Any:
         """Remove a job, preferably one whose client is still waiting."""
@@ -86,8 +88,12 @@ class CallWorkload(Workload):
         return RemoveObject(job.id)
 
     def _read(self, store: Store) -> None:
-        host = self._rng.choice(list(self._world.managers()))
-        self._world.barrier(host, partial(self._on_read, host, list(self._created)))
+        self._read_anywhere()
+
+    def _read_anywhere(self) -> None:
+        if hosts := list(self._world.managers()):
+            host = self._rng.choice(hosts)
+            self._world.barrier(host, partial(self._on_read, host, list(self._created)))
 
     def _on_read(
         self, host: SimulatedHost, names: list[str], _: object, error: SwarmError | None

@@ -22,7 +22,7 @@ class Checkers:
         self.entry_of: dict[tuple[int, int], tuple[int, EntryKind, bytes]] = {}
         self.applied: dict[int, tuple[int, bytes]] = {}
         self.committed: dict[int, tuple[int, int]] = {}
-        """Index → (the entry's term, the term of a leader that knew it was committed)."""
+        """Index → (the entry's term, the term of the member that committed it first)."""
 
     def check_role(self, replica: Replica) -> None:
         """Check election safety: at most one leader in a term."""
@@ -50,9 +50,8 @@ class Checkers:
             fact = (before.term, entry.kind, entry.data)
             if self.entry_of.setdefault((entry.index, entry.term), fact) != fact:
                 raise Violation(f"two entries {entry.index} of term {entry.term}")
-        if replica.role is Role.LEADER:
-            for entry in ready.committed:
-                self.committed.setdefault(entry.index, (entry.term, replica.term))
+        for entry in ready.committed:
+            self.committed.setdefault(entry.index, (entry.term, replica.term))
 
     def check_applied(self, id: MemberID, applied: int, entry: Entry) -> None:
         """Check state machine safety: members apply the same entries, in order, without gaps."""

@@ -99,6 +99,8 @@ class RaftHost:
         self.applied: int = 0
         self.compacted: int = 0
         self.writes: dict[int, PendingOperation] = {}
+        self.forwarded: dict[tuple[int, int], PendingOperation] = {}
+        """The writes that a leader has proposed for this member, by index and term."""
         self.reads: dict[int, PendingOperation] = {}
         self.role = Role.FOLLOWER
         self.tick_ms = TICK_MS

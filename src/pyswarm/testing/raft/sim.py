@@ -11,7 +11,7 @@ properties must always hold (Ongaro, *Consensus: Bridging Theory and Practice*, 
 - *log matching*: entries of the same index and term are the same, and so are their predecessors;
 - *leader completeness*: a leader has every entry committed in an earlier term;
 - *state machine safety*: all members apply the same entry at an index, in order, without gaps;
-- the clients' history is linearizable.
+- the clients' history is linearizable, including the answers of followers.
 
 Then the faults end, and members must agree, accept a write, and know whether they were removed.
 
@@ -286,7 +286,9 @@ class Simulation(RaftWorld):
                 replica.removed or not replica.configuration.members
             ):
                 raise Violation(f"member {host.id} does not know that it was removed")
-        operations = [op for op in self.history if op.kind == "write" or op.end is not None]
+        # A write of unknown outcome that nobody has read may never have happened.
+        seen = {op.value for op in self.history if op.kind == "read"}
+        operations = [op for op in self.history if op.end is not None or op.value in seen]
         if not is_linearizable(operations):
             raise Violation("the clients' history is not linearizable")
 

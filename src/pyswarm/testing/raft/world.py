@@ -1,8 +1,9 @@
 """Raft members and their clients in virtual time, with the simulator's network and disks.
 
-The clients write and read one register through the members. The checkers see what each member does
-as it happens, and the history records the clients' operations. Faults are injected by the subclass
-in :mod:`~pyswarm.testing.raft.sim`.
+The clients write and read one register through the members. A follower passes a write to its
+leader, and answers once it has applied the entry. The checkers see what each member does as it
+happens, and the history records the clients' operations. Faults are injected by the subclass in
+:mod:`~pyswarm.testing.raft.sim`.
 """
 
 from __future__ import annotations
@@ -39,6 +40,7 @@ from pyswarm.testing.raft.host import TICK_MS, Faults, PendingOperation, RaftHos
 
 EPOCH = 77
 ELECTION_HEARTBEATS = 4  # how many heartbeats may be missed before an election
+PATIENCE_MS = 3000  # how long a client waits for a read, or for a write through a follower
 
 
 class RaftWorld:
@@ -164,8 +166,9 @@ class RaftWorld:
 
     def abandon(self, host: RaftHost) -> None:
         """End the waiting operations: writes have an unknown outcome, reads are left out."""
-        for waiting in host.writes.values():
+        for waiting in (*host.writes.values(), *host.forwarded.values()):
             self.finish(waiting, None)
+        host.forwarded.clear()
         for waiting in host.reads.values():
             self.next_turn(waiting.client)
         host.writes.clear()
@@ -192,6 +195,9 @@ class RaftWorld:
             self.elected(host)
         host.role = replica.role
         while (ready := replica.ready()) is not None:
+            is_first = ready.committed and ready.committed[-1].index not in self.checkers.committed
+            if is_first and replica.role is not Role.LEADER:
+                self.note("early-commit", host.id)
             self.checkers.check_entries(replica, ready)
             for message in ready.messages:
                 self.transmit(message)
@@ -260,6 +266,9 @@ class RaftWorld:
             if waiting is not None:
                 done = entry.term == waiting.term
                 self.finish(waiting, self.now) if done else self.next_turn(waiting.client)
+            if (waiting := host.forwarded.pop((entry.index, entry.term), None)) is not None:
+                self.note("answered-by-follower", host.id)
+                self.finish(waiting, self.now)
         for ctx, index in ready.reads:
             assert index <= host.applied
             waiting = host.reads.pop(cast("int", ctx))
@@ -318,31 +327,48 @@ class RaftWorld:
         if not hosts:
             self.next_turn(client)
             return
-        host = self.rng.choice(leaders if leaders and self.rng.chance(0.8) else hosts)
-        replica = host.replica
-        assert replica is not None
+        host = self.rng.choice(leaders if leaders and self.rng.chance(0.4) else hosts)
         try:
-            if self.rng.chance(0.6):
-                self.next_value += 1
-                value = b"%d" % self.next_value
-                waiting = PendingOperation(client, "write", value, self.now, replica.term)
-                index = replica.propose(value)
-                assert index not in host.writes
-                host.writes[index] = waiting
-            else:
-                self.next_ctx += 1
-                host.reads[self.next_ctx] = PendingOperation(client, "read", None, self.now)
-                try:
-                    replica.read_index(self.next_ctx)
-                except SwarmError:
-                    del host.reads[self.next_ctx]
-                    raise
-                incarnation, ctx = host.incarnation, self.next_ctx
-                self.at(3000, lambda: self.give_up_read(host, incarnation, ctx))
+            (self.write_at if self.rng.chance(0.6) else self.read_at)(host, client)
         except SwarmError:
             self.next_turn(client)
-            return
+
+    def write_at(self, host: RaftHost, client: int) -> None:
+        """Begin a write of a new value. A follower's leader gets it without delay."""
+        assert host.replica is not None
+        leader = self.hosts.get(host.replica.leader or 0, host)
+        if leader.replica is None:
+            leader = host
+        replica = leader.replica
+        assert replica is not None
+        self.next_value += 1
+        value = b"%d" % self.next_value
+        waiting = PendingOperation(client, "write", value, self.now, replica.term)
+        index = replica.propose(value)
+        if leader is host:
+            assert index not in host.writes
+            host.writes[index] = waiting
+        else:
+            replica.allow_early_commit(host.id)
+            key = index, replica.term
+            host.forwarded[key] = waiting
+            self.at(PATIENCE_MS, lambda: self.give_up_write(host, key))
+        self.settle(leader)
+
+    def read_at(self, host: RaftHost, client: int) -> None:
+        """Begin a linearizable read."""
+        assert host.replica is not None
+        incarnation, ctx = host.incarnation, self.next_ctx + 1
+        host.replica.read_index(ctx)
+        self.next_ctx = ctx
+        host.reads[ctx] = PendingOperation(client, "read", None, self.now)
+        self.at(PATIENCE_MS, lambda: self.give_up_read(host, incarnation, ctx))
         self.settle(host)
+
+    def give_up_write(self, host: RaftHost, key: tuple[int, int]) -> None:
+        """End a write through a follower with an unknown outcome, unless it was answered."""
+        if (waiting := host.forwarded.pop(key, None)) is not None:
+            self.finish(waiting, None)
 
     def give_up_read(self, host: RaftHost, incarnation: int, ctx: int) -> None:
         """Let a client stop waiting for a read; a later answer still enters the history."""
@@ -359,6 +385,8 @@ class RaftWorld:
         self.next_turn(waiting.client)
 
     def next_turn(self, client: int) -> None:
-        """Schedule the client's next operation after a pause."""
+        """Schedule the client's next operation. Some follow at once, while the leader may still be
+        behind the follower that has answered."""
         if client >= 0:
-            self.at(20 + self.rng.below(200), lambda: self.client_turn(client))
+            pause = 20 + self.rng.below(200) if self.rng.chance(0.8) else 1
+            self.at(pause, lambda: self.client_turn(client))
