@@ -12,7 +12,6 @@ import enum
 import json
 import logging
 import os
-import stat
 import subprocess
 import sys
 from collections.abc import Iterable, Sequence
@@ -27,14 +26,6 @@ from pyswarm.ioutil.interpreter import KEYWORD_HINT, Interpreter
 from pyswarm.ioutil.programs import source
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
-
-NODE_FILES = frozenset(
-    {"keys", "state", "raft", "certificates", "lock", "host", "page-address", "control"}
-    | {"backup", "tasks", "volumes"}
-)
-"""The names, without extensions, that are hidden in a state directory whatever their mode is, as
-after a careless copy. New names need not be listed: only the owner can read what a node creates,
-and tasks see only the entries that the group or others can read."""
 
 # the most entries that stay visible in one state directory; each needs a mount
 USER_FILES_MAX = 256
@@ -163,17 +154,9 @@ def _user_files(state_dir: str) -> list[str]:
 
 
 def _is_user_file(entry: os.DirEntry[str]) -> bool:
-    if entry.name.partition(".")[0] in NODE_FILES:
-        return False
-    with suppress(OSError):  # it was removed meanwhile
-        is_shared = entry.stat(follow_symlinks=False).st_mode & (stat.S_IRGRP | stat.S_IROTH)
-        # A directory with a key ring is a node's state, such as a backup or one that was set aside.
-        return bool(is_shared) and not _has_key_ring(entry.path)
-    return False
-
-
-def _has_key_ring(directory: str) -> bool:
-    return all(os.path.isfile(os.path.join(directory, name)) for name in ("keys", "state"))
+    # A directory with a key ring is a node's state under the user's name, such as a backup.
+    has_key_ring = all(os.path.isfile(os.path.join(entry, name)) for name in ("keys", "state"))
+    return not (private_paths.is_node_entry(entry.name) or has_key_ring)
 
 
 def _is_inside(path: str, top: str) -> bool:

@@ -19,7 +19,7 @@ from pyswarm import Cluster, Daemon
 from pyswarm.agent import task_context
 from pyswarm.executors import ProcessExecutor
 from pyswarm.executors.process import isolation, landlock
-from pyswarm.ioutil.private_paths import hide_from_tasks
+from pyswarm.ioutil.private_paths import hide_from_tasks, is_node_entry
 from pyswarm.model import Mount, Task, TaskSpec
 from pyswarm.model.engine import Command
 from pyswarm.model.states import MountType
@@ -30,8 +30,9 @@ LOOK = """
 readable() {{ cat "$2" >/dev/null 2>&1 && echo $1; }}
 readable keys {state}/keys
 readable notes {state}/notes.txt
-readable unlisted {state}/of-a-later-release
+readable unlisted {state}/state.of-a-later-release
 readable set-aside {state}/set-aside-1/keys
+readable backup {state}/monday/keys
 readable other-secret {secret}
 readable other-secret-by-proc /proc/{pid}/root{secret}
 readable keys-by-proc /proc/$PPID/root{state}/keys
@@ -56,11 +57,12 @@ async def seen(python: str, *, mounts_state: bool = False, **options: bool) -> l
         state, control = Path(top, "state"), f"{top}/elsewhere.sock"
         state.mkdir()
         (state / "set-aside-1").mkdir()
-        copies = ("set-aside-1/keys", "set-aside-1/state")
-        for name in ("keys", "notes.txt", "of-a-later-release", *copies):
+        (state / "monday").mkdir()
+        copies = ("set-aside-1/keys", "monday/keys", "monday/state")
+        for name in ("keys", "notes.txt", "state.of-a-later-release", *copies):
             (state / name).write_text("made up", encoding="ascii")
-        (state / "notes.txt").chmod(0o644)
-        (state / "of-a-later-release").chmod(0o600)
+        (state / "notes.txt").chmod(0o600)
+        (state / "state.of-a-later-release").chmod(0o644)
         listener.bind(control)
         listener.listen()
         with hide_from_tasks(state), hide_from_tasks(control):
@@ -150,7 +152,6 @@ async def test_a_kernel_without_any_method_gets_one_warning(
 
 @pytest.mark.long
 async def test_a_task_sees_no_file_of_a_daemon(tmp_path: Path) -> None:
-    """New kinds of files are hidden by their mode, so a node must create no other mode."""
     state, engine = tmp_path / "state", tmp_path / "e.sock"
     command = ["-m", "pyswarm", "daemon", "--state-dir", state, "--host", f"unix://{engine}"]
     with subprocess.Popen([sys.executable, *command], stderr=subprocess.PIPE, text=True) as daemon:
@@ -166,6 +167,7 @@ async def test_a_task_sees_no_file_of_a_daemon(tmp_path: Path) -> None:
                 await job.wait_converged()
                 assert [line.text async for line in job.logs()] == ["end"]
                 assert not [path for path in state.iterdir() if path.lstat().st_mode & 0o004]
+                assert not [name for name in os.listdir(state) if not is_node_entry(name)]
         finally:
             daemon.terminate()
             daemon.communicate()
