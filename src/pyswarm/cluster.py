@@ -409,8 +409,8 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         key: sdk.authority.Pem | None = None,
         cross_signed: sdk.authority.Pem | None = None,
     ) -> sdk.authority.Rotation:
-        """Replace the root CA, both join tokens, the managers' data keys, the key of the continuous
-        backup and the keys of encrypted networks. The swarm keeps working meanwhile.
+        """Replace the root CA, both join tokens, the managers' data keys, the key that seals
+        secrets, and the keys of the continuous backup and of networks. The swarm keeps working.
 
         This returns once no node trusts the old root. A node that is down delays that until it is
         back, or removed. After ``timeout`` it raises ``DeadlineExceeded``, and the rotation

@@ -63,7 +63,6 @@ def _new_swarm(original: Swarm, root: RootCAState, sealer: Sealer, entropy: Entr
         root_ca=root,
         sealing_keys=sealer.keys,
         unlock_key=b"",
-        network_keys=(),
         keys_version=0,
         revoked=(),
         demoted=(),

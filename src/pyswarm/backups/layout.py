@@ -194,7 +194,7 @@ def backup_key(swarm: Swarm, seed: bytes = b"") -> bytes:
     releases, and so all swarms before format 6, use no seed."""
     material = b"".join(sealing_key.key for sealing_key in swarm.sealing_keys[:1])
     if seed and swarm.format >= formats.STATED_FORMAT:
-        material = b"".join((material, *swarm.network_keys, seed))
+        material = b"".join((*(sealing_key.key for sealing_key in swarm.sealing_keys), seed))
     return hmac.digest(material, b"pyswarm backup key " + swarm.id.encode(), "sha256")
 
 

@@ -407,9 +407,9 @@ def rotate_keys(
 ) -> None:
     """Replace the swarm's keys, as after a compromise.
 
-    This replaces the root CA, both join tokens, the managers' data keys, the key of the continuous
-    backup and the keys of encrypted networks. It ends when no node trusts the old root, so remove
-    the nodes that will not come back.
+    This replaces the root CA, both join tokens, the managers' data keys, the key that seals
+    secrets, and the keys of the continuous backup and of networks. It ends when no node trusts the
+    old root, so remove the nodes that will not come back.
     """
     check_detach(detach, timeout)
     files = ca_cert, ca_key, cross_signed

@@ -134,10 +134,7 @@ def secret_of(network: Network | None, view: Reader) -> bytes:
     if network is None or not network.is_encrypted or not view.swarm.sealing_keys:
         return b""
     number = str(view.swarm.network_key_clock).encode()
-    key = (
-        view.swarm.network_keys[-1] if view.swarm.keys_version else view.swarm.sealing_keys[-1].key
-    )
-    return hmac.digest(key, b"encrypted networks " + number, "sha256")
+    return hmac.digest(view.swarm.sealing_keys[-1].key, b"encrypted networks " + number, "sha256")
 
 
 def without_prefix(address: str) -> str:

@@ -370,9 +370,9 @@ class UpdateSwarm:
     root_ca: RootCAState | None = attrs.field(default=None, repr=False)
     reschedule: bool = attrs.field(default=False, metadata=since(3))
     remove_plugin: str = attrs.field(default="", metadata=since(3))
-    rotate_network_key: bytes = attrs.field(default=b"", repr=False, metadata=since(6))
-    """Sent by ``rotate_keys()``. It also makes the managers replace their data keys and the key of
-    the backup."""
+    rotate_sealing_key: bytes = attrs.field(default=b"", repr=False, metadata=since(6))
+    """Sent by ``rotate_keys()``. The keys of networks and of the backup are derived from it, and
+    it makes the managers replace their data keys."""
 
 
 @value

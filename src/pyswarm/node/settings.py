@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.machine import Reason
-from pyswarm.model import Swarm, replace
+from pyswarm.model import SealingKey, Swarm, replace
 from pyswarm.model.requests import UpdateSwarm
 from pyswarm.model.validate import validate_swarm_spec
 from pyswarm.node.context import Context
 from pyswarm.node.plugins import without_plugin
+from pyswarm.secretstore.sealer import KEY_BYTES
 from pyswarm.store import Transaction
 
 
@@ -44,8 +45,9 @@ def update_swarm(tx: Transaction, request: UpdateSwarm, context: Context) -> Swa
     if spec.ca.node_cert_expiry < swarm.spec.ca.node_cert_expiry:
         valid_until = max(valid_until, tx.now + swarm.spec.ca.node_cert_expiry)
     swarm = replace(swarm, reschedules=swarm.reschedules + request.reschedule)
-    if request.rotate_network_key:
-        swarm = replace(swarm, network_keys=(request.rotate_network_key,), keys_version=tx.version)
+    if request.rotate_sealing_key:
+        keys = _with_key(swarm.sealing_keys, request.rotate_sealing_key)
+        swarm = replace(swarm, sealing_keys=keys, keys_version=tx.version)
     if request.remove_plugin:
         swarm = replace(swarm, plugins=without_plugin(tx, request.remove_plugin))
     written: Swarm = tx.update(
@@ -56,3 +58,14 @@ def update_swarm(tx: Transaction, request: UpdateSwarm, context: Context) -> Swa
         expect=request.version,
     )
     return written
+
+
+def _with_key(keys: tuple[SealingKey, ...], key: bytes) -> tuple[SealingKey, ...]:
+    """Return the keys with a new one, which seals everything from now on.
+
+    The earlier keys only open what they have sealed, which includes the specs that programs hold.
+    Sealing those values again would not protect them, since the old ciphertexts have been stored.
+    """
+    if len(key) != KEY_BYTES:
+        raise InvalidArgument(f"a sealing key must have {KEY_BYTES} bytes, not {len(key)}")
+    return (*keys, SealingKey(keys[-1].id + 1 if keys else 1, key))

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 Pem = bytes | str  # PEM text
 
-NETWORK_KEY_BYTES = 32
+SEALING_KEY_BYTES = 32
 
 
 @exported_by("pyswarm")
@@ -199,7 +199,7 @@ def _with_other_keys(request: UpdateSwarm) -> UpdateSwarm:
         request,
         rotate_worker_token=str(core.JoinToken.parse(root.worker_token).rotated()),
         rotate_manager_token=str(core.JoinToken.parse(root.manager_token).rotated()),
-        rotate_network_key=system_entropy(NETWORK_KEY_BYTES),
+        rotate_sealing_key=system_entropy(SEALING_KEY_BYTES),
     )
 
 

@@ -215,6 +215,7 @@ if TYPE_CHECKING:
     from pyswarm.scheduler.rebalance import Move as Move
     from pyswarm.secretstore import (
         Kind as Kind,
+        Sealer as Sealer,
         UnlockKey as UnlockKey,
         check_name as check_name,
         check_payload_size as check_payload_size,
@@ -314,7 +315,7 @@ else:
             "pyswarm.scheduler.explain": "Explanation Explanations show_rejections",
             "pyswarm.scheduler.policy": "MakeScheduler",
             "pyswarm.scheduler.rebalance": "Move",
-            "pyswarm.secretstore": "Kind UnlockKey check_name check_payload_size version_of",
+            "pyswarm.secretstore": "Kind Sealer UnlockKey check_name check_payload_size version_of",
             "pyswarm.secretstore.rules": "DATA_BYTES_LIMIT",
             "pyswarm.storage": "Storage",
             "pyswarm.store": "Change Watch",

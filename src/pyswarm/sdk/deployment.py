@@ -384,8 +384,10 @@ async def _rotated_from(
     rotated = list(takewhile(lambda version: version.predecessors, existing))
     if not rotated or payload is None:
         return []
-    digest = (await backend.seal(payload)).digest
-    return [one for one in rotated if one.predecessors and digest in one.predecessors.digests]
+    # Each digest was made with the sealing key of its time.
+    sealer = core.Sealer(await backend.read(lambda view: view.swarm.sealing_keys))
+    digests = {sealer.digest(payload, key.id) for key in sealer.keys}
+    return [one for one in rotated if one.predecessors and digests & {*one.predecessors.digests}]
 
 
 async def _is_same(

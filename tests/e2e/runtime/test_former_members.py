@@ -7,6 +7,7 @@ import sys
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from types import SimpleNamespace
 
+import attrs
 import pytest
 import trio
 
@@ -15,12 +16,17 @@ from pyswarm import Cluster, TlsNetwork
 from pyswarm.ca import RootCA
 from pyswarm.dataplane.mesh.tunnel import ACCEPT, HEAD, OPEN, StreamRequest
 from pyswarm.dispatch.network_table import secret_of
-from pyswarm.errors import DeadlineExceeded, InvalidArgument, SwarmError
+from pyswarm.errors import DeadlineExceeded, InvalidArgument, PayloadDamaged, SwarmError
 from pyswarm.executors import ProcessExecutor
 from pyswarm.ioutil.clock import wall_time
+from pyswarm.model import Identity, Role
+from pyswarm.model.auth import sealed_auth
 from pyswarm.node.nodes import drop_replica
 from pyswarm.node.rights import earliest_start
 from pyswarm.runtime.tls.endpoint import TlsEndpoint
+from pyswarm.runtime.tls.readmission import Readmission
+from pyswarm.secretstore import Sealer
+from pyswarm.testing import LocalSwarm
 from swarms import WAIT_S, executor, free_ports, until
 
 ECHO = """import socket, threading
@@ -167,8 +173,8 @@ async def test_a_dropped_replica_returns_only_with_the_current_secret(tmp_path):
         leadership = node_of(first).machine.manager.leadership
         leadership.submit_alone(lambda tx: drop_replica(tx, tx.node(extra_id)), lambda *_: None)
         await first.configs.create("later", b"x")
-    events = []
-    observer = SimpleNamespace(event=lambda name, _: events.append(name), observe=lambda *_: None)
+    events = {}
+    observer = SimpleNamespace(event=events.__setitem__, observe=lambda *_: None)
     async with replica("a", new, observer=observer) as first:
         async with trio.open_nursery() as nursery:
 
@@ -178,7 +184,7 @@ async def test_a_dropped_replica_returns_only_with_the_current_secret(tmp_path):
                         await trio.sleep_forever()
 
             nursery.start_soon(try_old_secret)
-            await until(lambda: "replica.refused" in events)
+            await until(lambda: "no secret in common" in str(events.get("replica.refused")))
             nursery.cancel_scope.cancel()
         assert [node.hostname for node in await first.nodes.list()] == ["a"]
         async with replica("x", new) as extra:
@@ -234,3 +240,64 @@ async def test_tunnels_follow_rotations_and_removals(tmp_path):
         await (await first.nodes.get(worker.node_id)).remove(force=True)
         assert not await request_stream(tunnel, 2)
         assert await worker.wait_stopped() == "removed"
+
+
+async def test_an_earlier_sealing_key_opens_nothing_that_is_sealed_after_rotate_keys():
+    async with Cluster.init(executor=executor()) as cluster:
+        await cluster.configs.create("earlier", b"1")
+        leaked = Sealer(node_of(cluster).store.swarm.sealing_keys)
+        await cluster.rotate_keys()
+        await cluster.configs.create("later", b"2")
+        login = {"username": "deploy", "password": "made up"}
+        web = await cluster.services.create("web", image="web", replicas=0, registry_auth=login)
+        auth = sealed_auth(web.spec.task.container.registry_auth)
+        config = node_of(cluster).store.by_name("config", "later").payload
+        for sealed in (auth, config):
+            with pytest.raises(PayloadDamaged):
+                leaked.open(attrs.evolve(sealed, key_id=leaked.key_id))
+        assert config.digest != leaked.digest(b"2")
+        assert sorted([await one.data() for one in await cluster.configs.list()]) == [b"1", b"2"]
+
+
+async def test_a_manager_that_lags_waits_for_the_new_sealing_key(monkeypatch):
+    async with LocalSwarm(managers=3, workers=0, virtual_time=True) as swarm:
+        leader = await swarm.leader()
+        behind = next(one for one in swarm.managers if one is not leader)
+        machine = node_of(behind).machine
+        monkeypatch.setattr(machine, "_from_replica", lambda *_: None)  # its log stands still
+        await leader.rotate_keys()
+        sealed = await leader._store_backend.seal(b"1")
+        await swarm.advance(0.1)
+        assert len(machine.store.swarm.sealing_keys) == 1
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(behind.configs.create, "later", b"2")
+            await trio.sleep(0.1)
+            monkeypatch.undo()
+            assert await behind._store_backend.open_sealed(sealed) == b"1"
+        assert machine.store.by_name("config", "later").payload.key_id == sealed.key_id == 2
+
+
+async def test_an_outdated_stack_file_is_still_recognized_after_rotate_keys(tmp_path):
+    stack = tmp_path / "stack.yml"
+    stack.write_text(
+        "services: {web: {image: web, secrets: [key], deploy: {replicas: 0}}}\n"
+        "secrets: {key: {file: ./key}}\n"
+    )
+    (tmp_path / "key").write_text("leaked")
+    async with Cluster.init(executor=executor()) as cluster:
+        await cluster.stacks.deploy("app", stack)
+        await cluster.secrets.rotate("app_key", b"new")
+        await cluster.rotate_keys()
+        await cluster.stacks.deploy("app", stack)
+        assert [secret.name for secret in await cluster.secrets.list()] == ["app_key_v2"]
+
+
+@pytest.mark.parametrize(("keys", "reason"), [([b"k"], "cannot reach"), ([], "has no secret")])
+async def test_a_refused_replica_is_logged_with_the_real_cause(keys, reason):
+    logged, (port,) = [], free_ports(1)
+    node = SimpleNamespace(observe=lambda *event: logged.append(event[-1]["reason"]))
+    readmission = Readmission(node, keys, None)
+    readmission._pass_on = lambda *_: None
+    for _ in range(2):
+        await readmission._verify(Identity("n", Role.MANAGER, "s"), f"127.0.0.1:{port}", None)
+    assert len(logged) == 1 and reason in logged[0]

@@ -6,6 +6,7 @@ payload. Payloads are encrypted before they enter a request.
 
 from __future__ import annotations
 
+import hmac
 from collections.abc import Callable, Generator, Mapping, Sequence
 from functools import partial
 from typing import Any, Literal, NamedTuple, TypeAlias
@@ -177,17 +178,19 @@ def _find_version(
     kind: Kind = "secret" if isinstance(spec, SecretSpec) else "config"
 
     def has_same_spec(obj: Any) -> bool:
-        return (
+        return bool(
             obj.version_of == spec.name
             and obj.spec.labels.get(NAMESPACE) == stack
-            and _has_same_payload(payload, obj.payload)
             and attrs.evolve(obj.spec, name=spec.name, labels=spec.labels) == spec
         )
 
-    version: Secret | Config | None = yield Read(
-        lambda reader, _: next(filter(has_same_spec, reader.all(kind)), None), stale=True
+    versions: list[Secret | Config] = yield Read(
+        lambda reader, _: list(filter(has_same_spec, reader.all(kind))), stale=True
     )
-    return version
+    for version in versions:
+        if (yield from _has_same_payload(payload, version.payload)):
+            return version
+    return None
 
 
 def create(kind: Kind, request: HttpRequest) -> Conversation:
@@ -213,7 +216,8 @@ def update(kind: Kind, request: HttpRequest, reference: str) -> Conversation:
     version = version_of(request, kind)
     current = yield Read(lookup_query(kind, reference))
     payload = yield from _seal_payload(body.data("Data"))
-    if body.text("Name") == current.spec.name and _has_same_payload(payload, current.payload):
+    has_same_name = body.text("Name") == current.spec.name
+    if has_same_name and (yield from _has_same_payload(payload, current.payload)):
         yield Submit(form.update(current.id, version, body.map("Labels")))
         return EMPTY_OK
     spec = form.spec_of(body)
@@ -227,9 +231,13 @@ def update(kind: Kind, request: HttpRequest, reference: str) -> Conversation:
     return EMPTY_OK
 
 
-def _has_same_payload(payload: Sealed | None, current: Sealed | None) -> bool:
+def _has_same_payload(payload: Sealed | None, current: Sealed | None) -> Generator[Any, Any, bool]:
     """Whether the request has no payload, or a payload that equals ``current``."""
-    return payload is None or (current is not None and payload.digest == current.digest)
+    if payload is None or current is None:
+        return payload is None
+    if payload.key_id == current.key_id:  # digests of different keys cannot be compared
+        return payload.digest == current.digest
+    return hmac.compare_digest((yield OpenSealed(payload)), (yield OpenSealed(current)))
 
 
 def remove(kind: Kind, request: HttpRequest, reference: str) -> Conversation:

@@ -214,8 +214,7 @@ class Engine:
         return await self.host.member().node.request(operation.body)
 
     async def _seal(self, operation: operations.SealPayload) -> Any:
-        # A manager that knows its swarm has the key.
-        return self.host.member().node.seal(operation.data)
+        return await self.host.member().seal(operation.data)
 
     async def _open_sealed(self, operation: operations.OpenSealed) -> bytes:
         return await self.host.member().open_sealed(operation.sealed)

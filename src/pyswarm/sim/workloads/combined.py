@@ -66,7 +66,7 @@ class _Rotations(RotationWorkload):
 
     def _rotate_keys(self, store: Store) -> Any:
         request = self._begin_rotation(store)
-        return request and attrs.evolve(request, rotate_network_key=self._rng.bytes(32))
+        return request and attrs.evolve(request, rotate_sealing_key=self._rng.bytes(32))
 
     def mend(self, host: SimulatedHost, store: Store) -> bool:
         return False

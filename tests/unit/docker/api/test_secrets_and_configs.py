@@ -6,6 +6,8 @@ import json
 
 import pytest
 
+from pyswarm.model import Sealed
+from unit.docker.api import in_memory_api
 from unit.docker.api.in_memory_api import InMemoryApi
 
 
@@ -49,6 +51,17 @@ def test_update_may_repeat_the_existing_data(api: InMemoryApi, kind: str) -> Non
         version = api.get(f"/{kind}/one")["Version"]["Index"]
         api.post(f"/{kind}/one/update?version={version}", body)
         assert api.get(f"/{kind}/one")["Spec"]["Labels"] == body.get("Labels", {})
+
+
+def test_data_is_compared_across_a_rotation_of_the_sealing_key(
+    api: InMemoryApi, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    api.post("/secrets/create", {"Name": "one", "Data": "eA=="})
+    monkeypatch.setattr(in_memory_api, "seal", lambda data: Sealed(2, b"", data, len(data), b"2"))
+    target = f"/secrets/one/update?version={api.get('/secrets/one')['Version']['Index']}"
+    assert api.status_and_message("POST", target, {"Name": "one", "Data": "eQ=="})[0] == 400
+    api.post(target, {"Name": "one", "Data": "eA==", "Labels": {"v": "2"}})
+    assert api.get("/secrets/one")["Spec"]["Labels"] == {"v": "2"}
 
 
 @pytest.mark.parametrize("kind", ["secrets", "configs"])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any, ClassVar, TypeVar
 
@@ -11,7 +12,7 @@ import trio
 
 from pyswarm.agent import Executor
 from pyswarm.dataplane.mesh import Mesh
-from pyswarm.errors import FailedPrecondition, SwarmError, Unavailable
+from pyswarm.errors import FailedPrecondition, SwarmError, Unavailable, UnknownSealingKey
 from pyswarm.ioutil.fork import check_not_forked
 from pyswarm.ioutil.loops import TrioLoop
 from pyswarm.model import NetworkSpec, Node, Sealed, ServiceSpec, Swarm
@@ -350,13 +351,18 @@ class Member(NodeBackend):
     # -- keys and payloads
 
     async def seal(self, data: bytes) -> Sealed:
-        # Sealing keys are never removed, so even a stale store has a valid key.
-        if not self.node.store.has_swarm:
+        # A store that lags may lack the newest key. The node's session learns of every rotation
+        # before that ends, so a barrier is needed only if the session is ahead, or has yet to open.
+        store, trust = self.node.store, self.node.machine.agent.trust
+        if not (store.has_swarm and trust.root and trust.as_of <= store.as_of):
             while not (await self.node.barrier()).has_swarm:
                 await self.node.wait_changed()  # the swarm is still being initialized
         return self.node.seal(data)
 
     async def open_sealed(self, sealed: Sealed) -> bytes:
+        with suppress(UnknownSealingKey):
+            return self.node.open_sealed(sealed)
+        await self.node.barrier(timeout_s=READ_TIMEOUT_S)  # another manager may have a newer key
         return self.node.open_sealed(sealed)
 
     async def unlock_key_of(self, swarm: Swarm) -> str:
