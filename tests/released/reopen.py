@@ -1,7 +1,8 @@
 """Opens state directories and backups with whatever package ``PYTHONPATH`` names.
 
 ``python reopen.py JSON`` takes a list of places. For each, it prints a JSON line with the swarm's
-contents or with the name of the error.
+contents or with the name of the error. A place may also be a running ``replica`` to back up, or the
+state of a replica that starts with ``peers``.
 """
 
 from __future__ import annotations
@@ -31,9 +32,21 @@ async def contents(state, addr, backup=None, unlock_key=None):
         return await facts(cluster)
 
 
+async def downloaded(replica, target):
+    async with pyswarm.Cluster.connect(f"pyswarm://{replica}", secret=FORM_SECRET) as client:
+        await client.backup(target)
+
+
+async def returned(state, addr, peers):
+    given = {"peers": peers, "secret": FORM_SECRET, **options(addr, Path(state).name)}
+    async with pyswarm.Cluster.form(state, managers=1, bootstrap_expect=2, timeout=WAIT_S, **given):
+        pass
+
+
 for place in json.loads(sys.argv[1]):
+    action = downloaded if "replica" in place else returned if "peers" in place else contents
     try:
-        found = trio.run(partial(contents, **place))
+        found = trio.run(partial(action, **place))
     except pyswarm.SwarmError as error:
         print(error, file=sys.stderr)
         found = type(error).__name__

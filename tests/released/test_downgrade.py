@@ -22,7 +22,7 @@ from pyswarm.model.formats import FORMAT
 from pyswarm.node import upgrade
 from released.member import exercise
 from released.releases import FORMATS, NEWEST
-from released.stored import FORM_SECRET, LOCKED, MANAGER, WORKER, facts
+from released.stored import FORM_SECRET, LOCKED, MANAGER, WORKER, facts, options
 from released.test_mixed_versions import HERE, Lives, program
 from released.test_stored import known, opened
 from swarms import WAIT_S, free_ports, until
@@ -102,6 +102,40 @@ async def test_the_previous_release_refuses_them_after_the_move(
     assert await reopened(previous, *places(stored)) == ["NewerFormat"] * 3
     async with opened(stored / "manager", MANAGER) as manager:
         assert await facts(manager) == expected
+
+
+async def test_a_swarm_of_mixed_releases_is_founded_and_moves_without_an_old_spare(
+    previous, tmp_path
+) -> None:
+    peers = sorted(f"127.0.0.1:{port}" for port in free_ports(2))  # the first one founds the swarm
+    spare = {"state": tmp_path / "spare", "addr": peers[1], "peers": peers}
+    download = {"replica": peers[0], "target": tmp_path / "backup"}
+
+    def replica(name: str, addr: str):
+        given = {"peers": peers, "secret": FORM_SECRET, **options(addr, name)}
+        return Cluster.form(tmp_path / name, managers=1, bootstrap_expect=2, **given)
+
+    async def run_old_spare() -> None:
+        assert await reopened(previous, spare) == [None]
+
+    async with trio.open_nursery() as nursery:
+        lives = Lives(nursery)
+        async with trio.open_nursery() as founding:
+            founding.start_soon(run_old_spare)
+            first = await lives.begin("first", replica("first", peers[0]))
+        assert (await first.status()).format == FORMATS[NEWEST]
+
+        async def has_no_older_manager() -> bool:
+            return "moves to format" in (await first.status()).format_delay
+
+        await until(has_no_older_manager)
+        await first.rotate_keys(wait=False)
+        assert await reopened(previous, spare, download) == ["NewerFormat", "FailedPrecondition"]
+        assert not download["target"].exists()
+        async with replica("spare", peers[1]) as upgraded:
+            assert (await upgraded.swarm()).format == FORMAT
+        assert not list(spare["state"].glob("set-aside-*"))
+        await lives.end_all()
 
 
 async def test_a_rollout_is_undone_at_every_stage_under_writes(previous, tmp_path) -> None:

@@ -37,7 +37,7 @@ ADDITIONS = {
         cluster._begin_key_rotation configs.get:default locks._acquire:partitions
         locks._release_partitions locks._wait_share networks.get:default node._set_maintenance
         node._wait_empty nodes.get:default objects._remove:generation objects._updates:stale
-        objects._wait_changed secrets.get:default services.get:default stacks.get:default
-        tasks.get:default
+        objects._wait_changed rescue._backup_parts:client_format secrets.get:default
+        services.get:default stacks.get:default tasks.get:default
     """,
 }

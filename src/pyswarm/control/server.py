@@ -297,6 +297,8 @@ class _ClientSession:
             if wants_all_events and self._wire.peer_format < 3:
                 # An older client cannot decode a lock.
                 options["kinds"] = [kind for kind in EVENT_KINDS if kind != "lock"]
+            if method_name == "_backup_parts":
+                options["client_format"] = self._wire.peer_format
             stream = method(*self._wire.decode(args), **options)
             if not isinstance(stream, Stream):
                 raise InvalidArgument(f"{target}.{method_name} does not return a stream")

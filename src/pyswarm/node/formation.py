@@ -29,7 +29,15 @@ from typing import Literal
 
 import attrs
 
-from pyswarm.errors import DuplicateIdentity, ForeignPeer, PeerUnreachable, SwarmError, WrongSecret
+from pyswarm.errors import (
+    DuplicateIdentity,
+    ForeignPeer,
+    NewerFormat,
+    PeerUnreachable,
+    SwarmError,
+    WrongSecret,
+)
+from pyswarm.model.formats import FORMAT, release_of
 from pyswarm.model.replicas import is_replica
 from pyswarm.model.session import ManagerAddress
 from pyswarm.node.config import RecoveredLog
@@ -110,6 +118,8 @@ class PeerState:
     is_unformed: bool = False
     """Whether its application has not started, and its disk has no write of its swarm that the
     backup lacks (:func:`is_unformed`)."""
+    format: int = FORMAT
+    """The newest storage format that its release reads."""
 
     @property
     def has_leader(self) -> bool:
@@ -144,7 +154,9 @@ Survey = Mapping[str, PeerState | NoAnswer]
 
 @attrs.frozen
 class FoundSwarm:
-    """The decision to found a swarm."""
+    """The decision to found a swarm, in a storage format that all peers read."""
+
+    format: int = FORMAT
 
 
 @attrs.frozen
@@ -220,7 +232,7 @@ class Formation:
             return Wait(reason)
         self._runs_to_confirm = runs
         if self._is_confirmed(previous):
-            return FoundSwarm()
+            return FoundSwarm(min([FORMAT, *(peer.format for peer in states.values())]))
         return Wait(_waiting_error("the peers to confirm that they have no state", ()))
 
     def _rejoin(self, states: Mapping[str, PeerState]) -> Join | Wait:
@@ -345,6 +357,23 @@ def member_state(own: PeerState, machine: NodeMachine, caller: str = "") -> Peer
         is_leader=machine.is_leader,
         has_removed_caller=any(revoked.node_id == caller for revoked in swarm.revoked),
     )
+
+
+def check_caller_format(machine: NodeMachine, caller: PeerState) -> None:
+    """Raise ``NewerFormat`` if a replica of this swarm has returned with a release that cannot read
+    its log. The caller's start ends with that error, before its disk has changed."""
+    if not machine.is_leader:
+        return  # errors from several peers would reach an earlier release's program as a group
+    if not (store := machine.store).has_swarm or caller.swarm_id != store.swarm.id:
+        return
+    node, format = store.node(caller.node_id), store.swarm.format
+    if caller.format < format and (node is None or node.should_be_manager):
+        raise NewerFormat(
+            f"the swarm has moved to storage format {format}, which the release of this replica "
+            "cannot read",
+            hint=f"upgrade this replica to pyswarm {release_of(format)} or later",
+            details={"release": release_of(format)},
+        )
 
 
 def _with_log_state(own: PeerState, manager: Manager) -> PeerState:

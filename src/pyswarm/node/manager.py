@@ -395,10 +395,12 @@ class Manager:
         return made_progress or self.leadership is not leadership
 
     def _send(self, messages: Iterable[Message]) -> None:
-        members = self._addresses_by_member()
+        members, window = self._addresses_by_member(), self.undo_window
         for message in messages:
             peer = members.get(message.to) or self._peers.get(message.to)
-            if peer is not None:
+            if peer is not None and not (
+                peer.node_id in window.older_spares and window.withholds(message)
+            ):
                 position = self.forks.position_to_send(message)
                 self.out.send(peer.node_id, peer.addr, RaftPacket(message, position))
 
@@ -496,7 +498,7 @@ class Manager:
             self.out.add(Published(commit))
             self._on_applied(self.store, commit)
         self._lock_timers.on_commit(commit.changes, self._now)
-        if self.undo_window.is_open:
+        if self.undo_window.is_open or self.undo_window.older_spares:
             self.undo_window.on_commit(commit)
 
     def expedite(self, node_id: str) -> None:

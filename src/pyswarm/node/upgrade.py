@@ -21,7 +21,9 @@ from pyswarm.model import Node, replace
 from pyswarm.model.formats import FORMAT, check_within, format_of, release_of, version_of
 from pyswarm.model.replicas import has_stopped, is_replica
 from pyswarm.model.requests import UpdateSwarm
+from pyswarm.raft.message import AppendEntries, Message
 from pyswarm.store import Commit, Store, Transaction
+from pyswarm.store.entry import stated_format
 
 UNDO_WINDOW_S = 15 * 60.0  # long enough to notice a bad release, and to undo its rollout
 
@@ -92,23 +94,40 @@ class UndoWindow:
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self.older: dict[str, Node] = {
-            node.id: node for node in store.nodes() if is_older_manager(node)
-        }
+        self.older: dict[str, Node] = {}
         """The managers that keep the window from starting, by id."""
+        self.older_spares: set[str] = set()
+        """The ids of older managers without a vote. The swarm may move while they are stopped."""
         self.is_open: bool = True
-        """False once the swarm has moved. Commits are then of no further interest."""
+        """False once the swarm has moved."""
         self._began_at = inf
+        for node in store.nodes():
+            self._track(node.id, node)
         self._review()
 
     def on_commit(self, commit: Commit) -> None:
         """Follow a commit that the store has applied."""
         for change in commit.changes:
-            if change.kind == "node" and is_older_manager(change.new):
-                self.older[change.id] = change.new
-            elif change.kind == "node":
-                self.older.pop(change.id, None)
+            if change.kind == "node":
+                self._track(change.id, change.new)
         self._review()
+
+    def _track(self, node_id: str, node: Node | None) -> None:
+        if node is not None and is_older_manager(node):
+            self.older[node_id] = node
+        else:
+            self.older.pop(node_id, None)
+        is_spare = node is not None and node.manager is not None and not node.manager.is_voter
+        if node is not None and is_spare and format_of(node.description) < FORMAT:
+            self.older_spares.add(node_id)
+        else:
+            self.older_spares.discard(node_id)
+
+    def withholds(self, message: Message) -> bool:
+        """Return whether a Raft message must not go to one of :attr:`older_spares`, which would
+        store entries that it cannot read. Replication resumes when it reports this release."""
+        entries = message.entries if isinstance(message, AppendEntries) else ()
+        return not self.is_open or any(stated_format(entry.data) >= FORMAT for entry in entries)
 
     def _review(self) -> None:
         if not self._store.has_swarm:

@@ -322,7 +322,7 @@ class Startup:
             )
             is_own_cause = bool(swarm_id) or isinstance(decision, FoundSwarm)
             if isinstance(decision, FoundSwarm):
-                decision = yield from self._consult_backup(own.addr or found_at or "")
+                decision = yield from self._consult_backup(decision, own.addr or found_at or "")
             if not isinstance(decision, Wait):
                 self._announce(decision)
                 return NewNode(decision, listing, found_at or only_address(listing.own))
@@ -340,7 +340,9 @@ class Startup:
         first: Listing = yield Resolve(only_first=True)
         return found_at in first.addrs or bool(first.own)
 
-    def _consult_backup(self, addr: str) -> Procedure[FoundSwarm | Restored | Join | Wait]:
+    def _consult_backup(
+        self, founding: FoundSwarm, addr: str
+    ) -> Procedure[FoundSwarm | Restored | Join | Wait]:
         """Decide what to do, now that the peers would let this replica found a swarm."""
         location, may_found = self.arguments.backup, self.arguments.may_found
         if location:
@@ -362,7 +364,7 @@ class Startup:
                 joining = found.join((yield Ask(others, self.own)))
                 return joining or Wait(in_use_error(location, found))
         if may_found:
-            return FoundSwarm()
+            return founding
         where = f" in {location}" if location else ""
         return Wait(
             PeerUnreachable(

@@ -22,6 +22,7 @@ from pyswarm.node import NodeMachine
 from pyswarm.node.formation import (
     PeerState,
     Survey,
+    check_caller_format,
     check_member,
     find_run,
     is_forming,
@@ -102,6 +103,11 @@ class Supervisor:
         if self.has_begun or not is_unformed(self.machine, is_new=self._startup.is_new):
             return state
         return attrs.evolve(state, is_unformed=True)
+
+    def note_caller(self, caller: PeerState) -> None:
+        """Act on the state that came with a question. Raises ``NewerFormat`` for the caller."""
+        self.note_peer(caller)
+        check_caller_format(self.machine, caller)
 
     def note_peer(self, peer: PeerState) -> None:
         """Act on the state that a peer has reported, in an answer or with a question."""

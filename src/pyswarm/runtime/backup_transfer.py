@@ -11,17 +11,22 @@ from collections.abc import Sequence
 import msgpack
 
 from pyswarm.errors import Unavailable
+from pyswarm.model.formats import FORMAT, needs_newer_release
 from pyswarm.node import NodeRecord
 from pyswarm.raft import Entry, EntryKind, Snapshot
 from pyswarm.raft.configuration import decode_configuration, encode_configuration
 from pyswarm.raft.records import decode_hard_state, encode_hard_state
 from pyswarm.runtime.backup import Image
+from pyswarm.runtime.node_disk import format_of_log
 from pyswarm.secretstore import UnlockKey
 
 
-def encode_image(image: Image) -> list[bytes]:
-    """Return the parts of ``image``. They include the swarm's keys."""
+def encode_image(image: Image, client_format: int = FORMAT) -> list[bytes]:
+    """Return the parts of ``image``. They include the swarm's keys. Raises ``FailedPrecondition``
+    if a client of ``client_format`` could not read them."""
     snapshot = image.snapshot
+    if (format := format_of_log(image.entries, snapshot)) > client_format:
+        raise needs_newer_release("a backup of this swarm", format, "client")
     chunks = () if snapshot is None else snapshot.chunks
     header = {
         "record": image.record.to_bytes(),

@@ -122,7 +122,7 @@ class Disk:
             state = HardState(epoch=record.epoch) if recovered.is_empty else recovered.hard_state
             log = RecoveredLog(record.member_id, state, recovered.snapshot, recovered.entries)
             self.notes += recovered.notes
-            if self._format > 1 and _format_of((), log.snapshot) < self._format:
+            if self._format > 1 and format_of_log((), log.snapshot) < self._format:
                 self._move_index = _first_index_in(self._format, log.entries)
         return RecoveredState(record, log, dict(self._load_tasks()))
 
@@ -169,8 +169,8 @@ class Disk:
         )
         if index and not is_replaced:
             return False
-        format = _format_of(entries, snapshot)
-        is_final = format == 1 or _format_of((), snapshot) == format
+        format = format_of_log(entries, snapshot)
+        is_final = format == 1 or format_of_log((), snapshot) == format
         self._move_index = 0 if is_final else _first_index_in(format, entries)
         if index and format == 1:
             self._format = 1
@@ -324,7 +324,7 @@ class Disk:
             await self.directory.aclose()
 
 
-def _format_of(entries: Iterable[Entry], snapshot: Snapshot | None) -> int:
+def format_of_log(entries: Iterable[Entry], snapshot: Snapshot | None) -> int:
     """Return the newest format that these entries and this snapshot state."""
     parts = [entry.data for entry in entries if entry.kind is EntryKind.NORMAL]
     if snapshot is not None:
@@ -334,7 +334,7 @@ def _format_of(entries: Iterable[Entry], snapshot: Snapshot | None) -> int:
 
 
 def _first_index_in(format: int, entries: Iterable[Entry]) -> int:
-    return next((entry.index for entry in entries if _format_of((entry,), None) == format), 0)
+    return next((entry.index for entry in entries if format_of_log((entry,), None) == format), 0)
 
 
 async def set_aside(

@@ -17,6 +17,7 @@ from pyswarm.ioutil.addresses import (
     source_host,
     split,
 )
+from pyswarm.ioutil.errorgroups import first_error
 from pyswarm.ioutil.resolver import PATIENCE_S, Resolver
 from pyswarm.ioutil.shared_secret import derive_keys
 from pyswarm.node.formation import NoAnswer, PeerState, states_of
@@ -168,9 +169,10 @@ class PeerList:
             if is_manager or not awaited:
                 end_soon()
 
-        async with trio.open_nursery() as nursery:
-            for addr in answers:
-                nursery.start_soon(ask, addr)
+        with first_error():  # the leader may refuse this replica's release
+            async with trio.open_nursery() as nursery:
+                for addr in answers:
+                    nursery.start_soon(ask, addr)
         if is_behind_nat and all(peer.run != own.run for peer in states_of(answers).values()):
             answer = answers[own.addr]
             if isinstance(answer, NoAnswer) and answer.cause == "unreachable":

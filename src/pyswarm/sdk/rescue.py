@@ -9,6 +9,7 @@ from functools import partial
 import trio
 
 from pyswarm.ioutil.clock import wall_time
+from pyswarm.model.formats import FORMAT
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import Backend, NodeBackend, require_node
 from pyswarm.sdk.operations import ApiObject, reads, streams, writes
@@ -34,21 +35,24 @@ class Rescue(ApiObject, target="rescue"):
         await require_node(self._store_backend, "recover").recover(plan)
 
     @streams
-    def _backup_parts(self, stale: bool) -> Stream[bytes]:
+    def _backup_parts(self, stale: bool, client_format: int = FORMAT) -> Stream[bytes]:
+        """The control server passes ``client_format``, since older clients do not."""
         backend = require_node(self._store_backend, "backup")
-        return Stream(backend.loop, _BackupParts(backend, stale))
+        return Stream(backend.loop, _BackupParts(backend, stale, client_format))
 
 
 class _BackupParts:
     """The state of a manager at the moment when the stream is opened."""
 
-    def __init__(self, backend: NodeBackend, stale: bool) -> None:
+    def __init__(self, backend: NodeBackend, stale: bool, client_format: int) -> None:
         self._backend = backend
         self._stale = stale
+        self._client_format = client_format
         self._parts: deque[bytes] = deque()
 
     async def open(self) -> None:
-        self._parts.extend(core.encode_image(await self._backend.capture(stale=self._stale)))
+        image = await self._backend.capture(stale=self._stale)
+        self._parts.extend(core.encode_image(image, self._client_format))
 
     async def take(self) -> list[bytes] | None:
         count = min(len(self._parts), PARTS_PER_FRAME)

@@ -168,6 +168,10 @@ class Transaction(Reader):
         """The storage format of the writes. It follows a change of ``Swarm.format`` at once."""
         return self._format
 
+    def found_in(self, format: int) -> None:
+        """Set the format of the transaction that creates the swarm, before its first write."""
+        self._format = format
+
     # -- writing
 
     def create(self, obj: T, because: Reason) -> T:

@@ -35,6 +35,8 @@ from pyswarm.runtime.tls.connection import PeerConnection, PeerRefused
 from pyswarm.runtime.tls.exchange import FormAnswer, FormChallenge, FormOpen, FormQuestion
 from pyswarm.runtime.tls.joining import connect_to_manager
 
+UNREPORTED_FORMAT = 5  # that of the last release whose replicas do not report their format
+
 
 def new_secret() -> str:
     """Return a new random secret for ``Cluster.form``. Handle it like a manager's join token."""
@@ -54,6 +56,11 @@ class PromotionRequest:
 def _load(cls: Any, fields: dict[str, Any]) -> Any:
     """Create ``cls`` from the fields that this version knows."""
     return cls(**{name: fields[name] for name in attrs.fields_dict(cls) if name in fields})
+
+
+def _load_state(fields: dict[str, Any]) -> PeerState:
+    state: PeerState = _load(PeerState, {"format": UNREPORTED_FORMAT, **fields})
+    return state
 
 
 async def ask_peer(
@@ -98,8 +105,7 @@ async def ask_peer(
     fields = json.loads(answer.body)
     if "error" in fields:
         raise decode_error(fields["error"])
-    state: PeerState = _load(PeerState, fields)
-    return state
+    return _load_state(fields)
 
 
 class Responder:
@@ -149,7 +155,7 @@ class Responder:
         try:
             request, is_promoted = json.loads(question), False
             if self._on_caller is not None and "caller" in request:
-                self._on_caller(_load(PeerState, request["caller"]))
+                self._on_caller(_load_state(request["caller"]))
             if self._recover is not None and "recover" in request:
                 self._recover(request["recover"])
             if (admission := request.get("admission")) is not None:

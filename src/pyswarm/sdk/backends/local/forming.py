@@ -187,7 +187,7 @@ class ReplicaStartup:
         assert isinstance(prepared.network, NodeNetwork)
         keys, supervisor = self._peers.keys, self._supervisor
         responder = Responder(
-            keys, supervisor.state, self._admit, supervisor.note_peer, supervisor.begin_recovery
+            keys, supervisor.state, self._admit, supervisor.note_caller, supervisor.begin_recovery
         )
         prepared.network.on_formation = responder.receive
         prepared.network.secret_keys = keys
@@ -357,6 +357,7 @@ class ReplicaStartup:
             return await bootstrap.restore_swarm(settings, way, is_forming=waits)
         if isinstance(way, FoundSwarm):
             swarm, self._swarm = self._swarm, _another_swarm(self._swarm)
+            swarm = attrs.evolve(swarm, format=way.format)
             return await bootstrap.init_swarm(settings, swarm, is_claimed=True)()
         try:
             return await bootstrap.join(settings, way.managers, way.token)()
