@@ -13,8 +13,8 @@ mutual TLS for peers and clients, unless ``--plain-etcd`` is given.
 those between a client and its member of etcd. It needs root and the command ``ip``.
 
 The systems take turns, and the columns are those of the ``cluster`` benchmark. Those figures need
-an idle machine. The Python calls and the messages hardly depend on the load. They are medians, and
-count all replicas, which run in one process for this. ``--rounds 0`` measures only these.
+an idle machine. The Python calls and the messages hardly depend on the load. They are lower
+quartiles, of all replicas together in one process. ``--rounds 0`` measures only these.
 """
 
 from __future__ import annotations
@@ -28,7 +28,6 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, ExitStack
 from itertools import count, product
 from pathlib import Path
-from statistics import median
 from types import FrameType
 from typing import Any, NamedTuple
 
@@ -173,7 +172,7 @@ async def count_in(directory: str, voters: int, workloads: list[str]) -> list[Ro
             operation = operations[place][name]
             samples = [await tally.sample(operation, inflight) for _ in range(SAMPLES[inflight])]
             samples = [one for one in samples if not one.has_heartbeats] or samples
-            calls, messages, _ = map(median, zip(*samples, strict=True))
+            calls, messages, _ = sorted(samples)[len(samples) // 4]  # timers only add work
             what = f"{name} on {place}, {inflight} in flight"
             heading = f"the work of all {voters} replicas for one operation"
             rows.append(row(what, round(calls), "calls", heading, messages=messages))

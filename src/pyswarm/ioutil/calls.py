@@ -1,14 +1,16 @@
-"""A pool of trio tasks that run the calls which arrive from other loops or threads.
+"""The calls that arrive in a trio loop from other loops or threads.
 
-Creating and ending a task with its cancel scope costs as much as a short call itself. A task
-therefore waits briefly for another call when it has finished one. Each call still runs in its
-caller's context and can be cancelled on its own.
+A :class:`DirectCall` only hands something to a driver and waits for its answer, so it needs no
+task. Any other :class:`Call` runs a coroutine in a pool of tasks. Creating and ending a task with
+its cancel scope costs as much as a short call itself, so a task waits briefly for another call when
+it has finished one. Each call still runs in its caller's context and can be cancelled on its own.
 """
 
 from __future__ import annotations
 
 import contextvars
 from collections.abc import Awaitable, Callable
+from math import inf
 from typing import Any
 
 import trio
@@ -63,6 +65,53 @@ class Call:
             return self.value
         finally:
             self.error = None
+
+
+class DirectCall(Call):
+    """Takes the place of a ``Waiter`` for a caller in another loop. ``function`` is a plain
+    function here, which passes this call to whoever will answer it. ``then`` converts the answer
+    before it leaves the loop."""
+
+    __slots__ = ("_batch", "answered", "deadline", "then")
+
+    def __init__(
+        self, begin: Callable[..., Any], then: Callable[[Any], Any] | None, batch: list[DirectCall]
+    ) -> None:
+        super().__init__(begin, ())
+        self.then, self._batch = then, batch
+        self.answered, self.deadline = False, inf
+
+    def start(self) -> None:
+        """Pass the call on. Call this in the target's loop."""
+        try:
+            self.function(self)  # type: ignore[unused-coroutine, unused-ignore]
+        except Exception as error:
+            self.answer(None, error)
+
+    def answer(self, value: Any, error: BaseException | None = None) -> None:
+        """Add the call to the batch that :func:`deliver` ends. Only the first answer counts."""
+        if not self.answered:
+            self.answered, self.value, self.error = True, value, error
+            self._batch.append(self)
+
+    def cancel(self) -> None:
+        self.answer(None, Cancelled("the caller was cancelled"))
+
+
+def deliver(batch: list[DirectCall]) -> None:
+    """Return the answers of ``batch`` to their callers, and empty it. Waking a thread hands it the
+    GIL, so it would otherwise take the answers one by one."""
+    calls = batch.copy()
+    batch.clear()
+    for call in calls:
+        if call.then is not None and call.error is None:
+            try:
+                call.value = call.context.run(call.then, call.value)
+            except Exception as error:
+                call.error = error
+        call.notify()
+    for call in calls:
+        call.context.run(call.flush)  # a paused process of a LocalSwarm delays only its own calls
 
 
 class _Worker:

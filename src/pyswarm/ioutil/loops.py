@@ -3,7 +3,9 @@
 A node runs in a trio loop. Its callers may be tasks of that loop, tasks of another trio or asyncio
 loop, or plain threads. A :class:`Loop` is a handle on an event loop that all of them can use: the
 coroutine runs in that loop while the caller waits, and cancelling the caller cancels it. The same
-mechanism runs an application's callbacks in the application's own loop (:func:`call_user`).
+mechanism runs an application's callbacks in the application's own loop (:func:`call_user`). A
+caller that only needs one answer from a driver stays in its own loop, and uses
+:meth:`TrioLoop.await_answer`.
 
 Waking another thread costs more than most calls do. Each loop therefore has a queue, and only the
 first entry wakes it: calls in flight at the same time share their wake-ups in both directions.
@@ -29,12 +31,13 @@ import trio
 
 from pyswarm.errors import Cancelled, SwarmError, Unavailable
 from pyswarm.ioutil import fork, greenlets
-from pyswarm.ioutil.calls import STOPPED as STOPPED, Call, Workers, nothing
+from pyswarm.ioutil.calls import STOPPED as STOPPED, Call, DirectCall, Workers, deliver, nothing
 from pyswarm.ioutil.clock import simulated_clock
 from pyswarm.ioutil.determinism import report_wrong_loop
 from pyswarm.ioutil.errorgroups import is_exit
 from pyswarm.ioutil.fork import check_not_forked
 from pyswarm.ioutil.trio_clock import RealTrioClock, keep_clock_running
+from pyswarm.ioutil.waiter import Waiter
 from pyswarm.ioutil.wsgi_servers import adapt_to_server
 
 T = TypeVar("T")
@@ -254,6 +257,7 @@ class TrioLoop(Loop):
         super().__init__()
         self._token: trio.lowlevel.TrioToken | None = None
         self._workers = Workers()
+        self._answered: list[DirectCall] = []
 
     def _attach(self) -> None:
         """Bind this handle to the running trio loop."""
@@ -283,6 +287,52 @@ class TrioLoop(Loop):
             # The cancellation takes precedence, so that the caller sees only the cause.
             await trio.lowlevel.checkpoint_if_cancelled()
             raise
+
+    def run_in_place(self, function: Callable[[], Awaitable[T]]) -> Awaitable[T]:
+        """Like :meth:`run`, for a coroutine that works in any loop and stays in its own."""
+        return self.run(function) if self.is_current else function()
+
+    async def await_answer(
+        self,
+        begin: Callable[[Waiter | DirectCall], object],
+        then: Callable[[Any], Any] | None = None,
+    ) -> Any:
+        """Call ``begin(waiter)`` in this loop, and return the waiter's answer, converted in this
+        loop by ``then``. The caller may be a task of any loop, and no task is started for it.
+
+        Whoever answers must call :meth:`deliver_answers` afterwards. Raises ``Cancelled`` if the
+        loop has ended.
+        """
+        if self.is_current:
+            begin(waiter := Waiter())
+            value = await waiter.wait()
+            return value if then is None else then(value)
+        check_not_forked(self._pid)
+        call = DirectCall(begin, then, self._answered)
+        send = partial(self._queue.append, (call.start, call.refuse))
+        await current_loop()._wait(call, self, send)
+        return call.result()
+
+    async def evaluate(self, function: Callable[[], T]) -> T:
+        """Return ``function()``, called in this loop. The caller may be a task of any loop."""
+        if self.is_current:
+            return function()
+        value: T = await self.await_answer(lambda waiter: waiter.answer(None), lambda _: function())
+        return value
+
+    def deliver_answers(self) -> None:
+        """Wake the callers in other loops whose waiters have been answered."""
+        if self._answered:
+            deliver(self._answered)
+
+    @property
+    def has_queued_calls(self) -> bool:
+        """Whether further calls from other loops or threads are about to begin."""
+        return bool(self._queue)
+
+    def _drain(self) -> None:
+        super()._drain()
+        self.deliver_answers()
 
     def _wake(self, function: Callable[[], object]) -> None:
         if self._token is None:

@@ -150,6 +150,8 @@ class Manager:
         self._is_current = False  # whether a read has succeeded since it last had no leader
         self._is_checking = False  # whether such a read is in progress
         self.store: Store = restore(log.snapshot.chunks) if log.snapshot else Store()
+        self.applied_term: int = log.snapshot.term if log.snapshot else 0
+        """The term of the last entry in the store."""
         self._raft_config = attrs.evolve(config.raft or RaftConfig(id=1), id=log.member_id)
         if replica_policy(config.description) is not None:
             self._raft_config = attrs.evolve(self._raft_config, batch_learners=True)
@@ -452,6 +454,7 @@ class Manager:
             if (store := self._restorer.step()) is None:
                 return
             self.store, self._restorer, self.undo_window = store, None, UndoWindow(store)
+            self.applied_term = ready.restore.term
             self.clock.follow(store, ready.restore.term, self._now)
             self.out.add(Published(None, restored=True))
             self._wrap_keys()
@@ -480,7 +483,7 @@ class Manager:
     def _install(self, entry: Entry) -> None:
         """Install a committed entry: the leader installs the transaction that it decided, and other
         members apply the entry."""
-        leadership = self.leadership
+        leadership, self.applied_term = self.leadership, entry.term
         tx = leadership.transaction_for(entry.index, entry.term) if leadership is not None else None
         if leadership is not None and tx is not None and self._still_leads():
             commit = self.store.install(tx)

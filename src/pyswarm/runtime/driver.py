@@ -2,9 +2,10 @@
 
 Any thread may put inputs into the inbox. The driver takes them out in order (``gather`` may combine
 several inputs into one), steps the machine, and hands each effect to ``perform``, which must not
-wait. With an empty inbox it sleeps until the next input or the machine's next deadline. While it
-sleeps, :meth:`Driver.act` can step the machine directly in the caller's task. This avoids a task
-switch, which often costs more than the step itself.
+wait. It calls ``after_batch`` before it lets other tasks run. With an empty inbox it sleeps until
+the next input or the machine's next deadline. While it sleeps, :meth:`Driver.act` can step the
+machine directly in the caller's task. This avoids a task switch, which often costs more than the
+step itself.
 
 The swarm may share its program's loop, and a busy loop delays heartbeats. So the driver measures
 how late it wakes and reports it (``on_lag``).
@@ -58,6 +59,7 @@ class Driver:
         perform: Callable[[Effect], None],
         on_lag: Callable[[float], None] | None = None,
         gather: Callable[[deque[Any]], Any] = deque.popleft,
+        after_batch: Callable[[], None] = lambda: None,
     ) -> None:
         self._machine = machine
         self._clock = clock
@@ -65,6 +67,7 @@ class Driver:
         self._perform = perform
         self._on_lag = on_lag
         self._gather = gather
+        self._after_batch = after_batch
         self._inbox: deque[Any] = deque()
         self._effects: deque[Effect] = deque()
         """The effects that a long step has not performed yet. The machine is not stepped again
@@ -186,6 +189,7 @@ class Driver:
                 self._next_deadline = self._machine.wake_at()
                 if self._is_simulated and self._next_deadline is not None:
                     self._next_deadline = max(self._next_deadline, self._clock.monotonic() + STEP_S)
+        self._after_batch()
         self._wakeup.is_pending = bool(self._inbox or self._effects)
 
     def _step(self, input: Any, until: float) -> None:
@@ -265,6 +269,7 @@ class VirtualDriver(Driver):
             if at is not None and at <= clock.now and not self._stopped:
                 self._step_in_virtual_time(self._wake())
                 at = self._machine.wake_at()
+            self._after_batch()
         except Exception as error:
             self.stop()
             clock.fail(error)

@@ -15,14 +15,19 @@ disk, a network and an executor. Only this module carries out the machine's effe
 ``Observed``     to the logger and the observer
 ``Halted``       ends the run
 ================ =============================================================================
+
+``call``, ``request`` and ``read`` may be awaited in any loop, and run there. They touch the machine
+and its store only in functions that they pass to the node's loop.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import AsyncIterator, Callable, Collection
-from contextlib import asynccontextmanager
-from typing import Any
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from itertools import count
+from typing import Any, TypeVar
 
 import attrs
 import trio
@@ -39,8 +44,10 @@ from pyswarm.env import Clock, Entropy, Rng, system_entropy
 from pyswarm.errors import Cancelled, Compacted, DeadlineExceeded, SwarmError, Unavailable
 from pyswarm.executors.bridge import ExecutorBridge, open_bridge
 from pyswarm.ids import new_id
+from pyswarm.ioutil.calls import DirectCall
 from pyswarm.ioutil.clock import LagMonitor, SystemClock, lease_clock, simulated_clock
 from pyswarm.ioutil.concurrency import ConcurrencyHint
+from pyswarm.ioutil.loops import trio_loop
 from pyswarm.ioutil.observe import Counters, Observer, SafeObserver, log_event
 from pyswarm.ioutil.outcomes import note_write, uncertain_refusal, with_unknown_outcome
 from pyswarm.ioutil.temporary import has_temporary_directory
@@ -95,6 +102,8 @@ from pyswarm.storage.protocol import SyncTimes
 from pyswarm.store import Commit, Store
 from pyswarm.store.records import keeps_records
 
+T = TypeVar("T")
+
 REQUEST_TIMEOUT_S = 20.0
 """The default timeout of a request: the same as Docker's."""
 
@@ -112,6 +121,8 @@ and ``CRASHED`` means that it stopped as if it had been killed."""
 
 STOP_SLACK_S = 5.0
 """The extra time that a stopping node gets, beyond the longest grace period of its tasks."""
+
+_BARRIER = Barrier()
 
 
 class _CallTimedOut(Exception):
@@ -157,11 +168,13 @@ class RunningNode:
         )
         self._rng = Rng(int.from_bytes(entropy(16), "big"))
         self._disk = disk
-        self._waiters: dict[int, Waiter] = {}
-        self._next_token = 0
+        self._loop = trio_loop()
+        self._waiters: dict[int, Waiter | DirectCall] = {}
+        """Callers remove their own entries, from any thread."""
+        self._tokens = count(1)
         self._request_id_prefix = new_id(self._rng)
         """The common prefix of this run's request ids; a number follows it."""
-        self._next_request = 0
+        self._request_numbers = count(1)
         self._concurrency = ConcurrencyHint()
         self._change_listeners: dict[Callable[[], None], None] = {}
         self._sealer: tuple[Any, Sealer] | None = None
@@ -187,6 +200,7 @@ class RunningNode:
             perform=self._perform,
             on_lag=self._note_lag,
             gather=take_next_input,
+            after_batch=self._loop.deliver_answers,
         )
         self.endpoint: Endpoint = network.attach(addr, lambda: machine.identity, self._receive)
         self._revocations: Revocations | None = None
@@ -220,33 +234,49 @@ class RunningNode:
         return self.machine.store
 
     async def call(
-        self, body: Any, *, timeout_s: float = REQUEST_TIMEOUT_S, remaining_s: float | None = None
+        self,
+        body: Any,
+        *,
+        timeout_s: float = REQUEST_TIMEOUT_S,
+        remaining_s: float | None = None,
+        then: Callable[[Any], Any] | None = None,
     ) -> Any:
         """Give ``body`` to the machine, once, and return its answer or raise its error.
-        ``remaining_s`` is the part of the timeout that earlier attempts have left."""
+        ``remaining_s`` is the part of the timeout that earlier attempts have left. ``then``
+        converts the answer, in the node's loop."""
         wait_s = timeout_s if remaining_s is None else remaining_s
-        if self.halted is not None:
-            raise Unavailable("this node has stopped")
-        if self.driver.waiting >= INBOX_MAX:
-            raise Unavailable(f"{INBOX_MAX} inputs are queued for this node", hint="retry later")
-        now = self.clock.monotonic()
-        token = self._next_token = self._next_token + 1
-        waiter = self._waiters[token] = Waiter(deadline=now + wait_s)
+        token = next(self._tokens)
+        submit = partial(self._submit, token, body, wait_s)
         try:
-            # Concurrent callers wait for the driver, so that their requests share a turn.
-            is_concurrent = self._concurrency.has(id(trio.lowlevel.current_task()), now)
-            submit = self.driver.post if is_concurrent else self.driver.act
-            submit(Call(token, body, waiter.deadline))
             if self.machine.manager is not None:  # a manager enforces deadlines itself
-                return await waiter.wait()
-            with trio.fail_after(wait_s):
-                return await waiter.wait()
+                return await self._loop.await_answer(submit, then)
+            return await self._loop.run(self._call_as_worker, submit, then, wait_s)
         except (_CallTimedOut, trio.TooSlowError):
             raise DeadlineExceeded(
                 f"no answer within {timeout_s:g} s", details={"outcome": "unknown"}
             ) from None
         finally:
             self._waiters.pop(token, None)
+
+    async def _call_as_worker(
+        self, submit: Callable[..., None], then: Callable[[Any], Any] | None, wait_s: float
+    ) -> Any:
+        with trio.fail_after(wait_s):
+            return await self._loop.await_answer(submit, then)
+
+    def _submit(self, token: int, body: Any, wait_s: float, waiter: Waiter | DirectCall) -> None:
+        if self.halted is not None:
+            raise Unavailable("this node has stopped")
+        if self.driver.waiting >= INBOX_MAX:
+            raise Unavailable(f"{INBOX_MAX} inputs are queued for this node", hint="retry later")
+        now = self.clock.monotonic()
+        waiter.deadline, self._waiters[token] = now + wait_s, waiter
+        # Concurrent callers wait for the driver, so that their requests share a turn.
+        if type(waiter) is DirectCall:
+            is_concurrent = self._loop.has_queued_calls
+        else:
+            is_concurrent = self._concurrency.has(id(trio.lowlevel.current_task()), now)
+        (self.driver.post if is_concurrent else self.driver.act)(Call(token, body, waiter.deadline))
 
     async def request(
         self,
@@ -267,52 +297,77 @@ class RunningNode:
         if call is not None:
             request_id = request_id or call.request_id(body)
             if call.age is not None:
-                call.find_earlier_requests(await self._current_store(timeout_s))
+                await self._read_current(call.find_earlier_requests, timeout_s)
                 call.repeat(request_id)
         elif not request_id:
-            self._next_request += 1
-            request_id = f"{self._request_id_prefix}.{self._next_request}"
+            request_id = f"{self._request_id_prefix}.{next(self._request_numbers)}"
         started = self.clock.monotonic()
         caller = current_caller(self.machine)
         request = Request(request_id, body, None, scope, caller, call.id if call else "")
-        answer = await self._call_with_retries(request, timeout_s)
+
+        def measure(answer: Any) -> Any:
+            if (manager := self.machine.manager) is not None:
+                manager.times.writes.add(self.clock.monotonic() - started)
+            return answer
+
+        answer = await self._call_with_retries(request, timeout_s, measure)
         note_write()
-        if (manager := self.machine.manager) is not None:
-            manager.times.writes.add(self.clock.monotonic() - started)
         return answer
 
     async def barrier(self, *, timeout_s: float = REQUEST_TIMEOUT_S) -> Store:
-        """Return the store once it contains everything that was committed before the call. A
-        retried call gets the state that its first execution read; see :mod:`~.request_ids`."""
-        store = await self._current_store(timeout_s)
-        call = current_call()
-        return store if call is None or call.age is None else call.view(store)
+        """Return the store once it contains everything that was committed before the call."""
+        return await self.read(lambda store: store, timeout_s=timeout_s)
 
-    async def _current_store(self, timeout_s: float) -> Store:
+    async def read(
+        self, question: Callable[[Store], T], *, timeout_s: float = REQUEST_TIMEOUT_S
+    ) -> T:
+        """Return ``question(store)`` once the store contains everything that was committed before
+        the call. A retried call gets the state that its first execution read; see
+        :mod:`~.request_ids`."""
+        call = current_call()
+        if call is None or call.age is None:
+            return await self._read_current(question, timeout_s)
+        return await self._read_current(lambda store: question(call.view(store)), timeout_s)
+
+    async def _read_current(self, question: Callable[[Store], T], timeout_s: float) -> T:
         manager = self.machine.manager
         if manager is not None and manager.is_sole_voting_leader and self.halted is None:
-            return manager.store
+            return await self._loop.evaluate(lambda: question(manager.store))
         started = self.clock.monotonic()
-        await self._call_with_retries(Barrier(), timeout_s)
-        if manager is not None:
-            manager.times.reads.add(self.clock.monotonic() - started)
-        return self.machine.store
 
-    async def _call_with_retries(self, body: Any, timeout_s: float) -> Any:
+        def ask(_: None) -> tuple[Any, Exception | None]:
+            if manager is not None:
+                manager.times.reads.add(self.clock.monotonic() - started)
+            try:
+                return question(self.machine.store), None
+            except Exception as error:  # it is not a failure of the attempt, to be retried
+                return None, error
+
+        value: T
+        value, error = await self._call_with_retries(_BARRIER, timeout_s, ask)
+        try:
+            if error is not None:
+                raise error
+            return value
+        finally:
+            del error  # its traceback refers to this frame
+
+    async def _call_with_retries(
+        self, body: Any, timeout_s: float, then: Callable[[Any], Any]
+    ) -> Any:
         deadline = self.clock.monotonic() + timeout_s
         started = self._elapsed()
         remaining, retries, is_in_doubt = timeout_s, 0, False
         while True:
-            is_sent, term = False, self._committed_term()
+            is_sent, term = False, self._applied_term()
             try:
                 if is_in_doubt and self._elapsed() - started > RECORD_RETENTION_MIN_S:
-                    store = await self._current_store(remaining)
-                    has_record = store.get("request", body.id) is not None
-                    if not has_record and not keeps_records(store, self._elapsed() - started):
+                    may_repeat = partial(self._may_repeat, body, started)
+                    if not await self._read_current(may_repeat, remaining):
                         break
                     remaining = max(deadline - self.clock.monotonic(), 0.001)
                 is_sent = True
-                return await self.call(body, timeout_s=timeout_s, remaining_s=remaining)
+                return await self.call(body, timeout_s=timeout_s, remaining_s=remaining, then=then)
             except Unavailable as error:
                 is_in_doubt |= error.outcome == "unknown" and isinstance(body, Request)
                 pause = backoff(RETRY_FIRST_S, RETRY_MAX_S, retries)
@@ -325,21 +380,26 @@ class RunningNode:
                 if is_in_doubt and not (is_sent and self._was_rejected_by_leader(error)):
                     raise uncertain_refusal(error)  # noqa: B904  (it sets the cause)
                 raise
-            await self._wait_for_new_term(term, pause * (0.5 + self._rng.random()))
+            with suppress(Cancelled):  # if the loop has ended, the next attempt reports that
+                await self._loop.run(self._wait_for_new_term, term, pause)
             remaining = max(deadline - self.clock.monotonic(), 0.001)
         raise history_lost_error()
 
-    def _committed_term(self) -> int:
-        """Return the term of the last entry that this node knows to be committed."""
-        manager = self.machine.manager
-        return 0 if manager is None else manager.replica.committed_position[2]
+    def _may_repeat(self, request: Request, started: float, store: Store) -> bool:
+        """Return whether ``store`` would still have the record of an earlier attempt."""
+        has_record = store.get("request", request.id) is not None
+        return has_record or keeps_records(store, self._elapsed() - started)
 
-    async def _wait_for_new_term(self, term: int, timeout_s: float) -> None:
+    def _applied_term(self) -> int:
+        manager = self.machine.manager
+        return 0 if manager is None else manager.applied_term
+
+    async def _wait_for_new_term(self, term: int, pause_s: float) -> None:
         """Pause between two attempts, but only until a new leader has committed something. By the
         end of an election the back-off is long, and waiting it out would add much to the outage."""
-        with trio.move_on_after(timeout_s):
+        with trio.move_on_after(pause_s * (0.5 + self._rng.random())):
             await trio.lowlevel.checkpoint()
-            while self.halted is None and self._committed_term() == term:
+            while self.halted is None and self._applied_term() == term:
                 await self.wait_changed()
 
     def _was_rejected_by_leader(self, error: SwarmError) -> bool:
@@ -347,7 +407,7 @@ class RunningNode:
         Other errors come from this node (after a demotion, or because the leader runs an older
         version) or from a bug."""
         is_local = self.machine.manager is None or "format" in error.details
-        return not is_local and "outcome" not in error.details
+        return not (is_local or isinstance(error, Cancelled) or "outcome" in error.details)
 
     async def watch(
         self, after: int | None = None, kinds: Collection[str] | None = None
@@ -420,7 +480,7 @@ class RunningNode:
 
     def _wake(self) -> Wake:
         now = self.clock.monotonic()
-        for waiter in self._waiters.values():
+        for waiter in list(self._waiters.values()):
             if waiter.deadline <= now:
                 waiter.answer(None, _CallTimedOut())
         return Wake(self.clock.realtime())
@@ -567,9 +627,10 @@ class RunningNode:
         self.halted = halted
         self.driver.stop()
         self._halted.set()
-        for waiter in self._waiters.values():
+        for waiter in list(self._waiters.values()):
             error = Cancelled(f"the node has stopped: {halted.reason}")
             waiter.answer(None, with_unknown_outcome(error))
+        self._loop.deliver_answers()
         for listener in tuple(self._change_listeners):
             listener()
 

@@ -83,14 +83,14 @@ class ObjectRequests(ApiObject, target="objects"):
     def __init__(self, member: Backend) -> None:
         self._backend = member
 
-    @reads
+    @reads(in_any_loop=True)
     async def _find(self, kind: str, name: str, stale: bool = False) -> Resource | None:
         check_not_worker(self._store_backend, "objects")
         return await self._store_backend.read(
             lambda store: core.find_object(store, kind, name), stale=stale
         )
 
-    @reads
+    @reads(in_any_loop=True)
     async def _list(self, kind: str, labels: Sequence[str], stale: bool) -> list[Resource]:
         check_not_worker(self._store_backend, "objects")
         objects = await self._store_backend.read(
@@ -116,13 +116,13 @@ class ObjectRequests(ApiObject, target="objects"):
             if not resource.spec.kind.startswith(core.RESERVED_PREFIX)
         ]
 
-    @writes
+    @writes(in_any_loop=True)
     async def _create(
         self, kind: str, name: str, payload: bytes, labels: Mapping[str, str], version: int = 0
     ) -> Resource:
         return await self._write(CreateObject(kind, name, payload, labels, version))
 
-    @writes
+    @writes(in_any_loop=True)
     async def _update(
         self, id: str, generation: int, payload: bytes, labels: Mapping[str, str], version: int = 0
     ) -> Resource:
@@ -137,7 +137,7 @@ class ObjectRequests(ApiObject, target="objects"):
             )
         return written
 
-    @writes
+    @writes(in_any_loop=True)
     async def _remove(self, id: str, force: bool, generation: int = 0) -> None:
         await self._store_backend.request(RemoveObject(id, generation, force))
 

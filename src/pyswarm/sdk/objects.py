@@ -213,7 +213,7 @@ class ObjectHandle(ApiObject, Generic[S]):
             "owner": self.owner,
         }
 
-    @local
+    @local(in_any_loop=True)
     async def refresh(self, *, stale: bool = False) -> None:
         """Read the object again. Raises ``NotFound`` if it was removed."""
         resource = await ObjectRequests(self._backend)._find(self.kind, self.name, stale)
@@ -221,7 +221,7 @@ class ObjectHandle(ApiObject, Generic[S]):
             raise NotFound(f"{self.kind} {self.name} not found", hint="it was removed")
         self._resource = resource
 
-    @local
+    @local(in_any_loop=True)
     async def update(
         self, spec: S | None = None, *, labels: Mapping[str, str] | None = None
     ) -> None:
@@ -248,7 +248,7 @@ class ObjectHandle(ApiObject, Generic[S]):
         version = version_argument(self._backend, form.version, stored.version)
         return self.id, self.generation, form.payload, labels, *version
 
-    @local
+    @local(in_any_loop=True)
     async def remove(self, *, force: bool = False, if_unchanged: bool = False) -> None:
         """Remove the object and everything that it owns.
 
@@ -374,7 +374,7 @@ class Objects(ApiObject, Generic[S]):
     def _wrap(self, resource: Resource) -> ObjectHandle[S]:
         return ObjectHandle(self._backend, self._codec, resource)
 
-    @local
+    @local(in_any_loop=True)
     async def create(
         self, name: str, spec: S, *, labels: Mapping[str, str] | None = None
     ) -> ObjectHandle[S]:
@@ -424,7 +424,7 @@ class Objects(ApiObject, Generic[S]):
             handle._claim = claim
             yield handle
 
-    @local
+    @local(in_any_loop=True)
     async def apply(
         self, name: str, spec: S, *, labels: Mapping[str, str] | None = None
     ) -> ObjectHandle[S]:
@@ -452,7 +452,7 @@ class Objects(ApiObject, Generic[S]):
     @overload
     async def get(self, name: str, *, stale: bool = False, default: D) -> ObjectHandle[S] | D: ...
     @takes_default
-    @local
+    @local(in_any_loop=True)
     async def get(self, name: str, *, stale: bool = False, default: object = REQUIRED) -> object:
         """Return the object of that name, or ``default``. Without one, raises ``NotFound``."""
         resource = await self._requests._find(self.kind, checked_name(name), stale)
@@ -460,7 +460,7 @@ class Objects(ApiObject, Generic[S]):
             raise NotFound(f"{self.kind} {name} not found")
         return self._wrap(resource)
 
-    @local
+    @local(in_any_loop=True)
     async def list(
         self, *, label: LabelFilter = (), stale: bool = False
     ) -> builtins.list[ObjectHandle[S]]:

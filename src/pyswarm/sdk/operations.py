@@ -141,7 +141,9 @@ def remote_methods(cls: type) -> dict[str, Operation]:
 @overload
 def reads(function: A, /) -> A: ...
 @overload
-def reads(*, prepare: Prepare | None = None, on_workers: bool = False) -> Callable[[A], A]: ...
+def reads(
+    *, prepare: Prepare | None = None, on_workers: bool = False, in_any_loop: bool = False
+) -> Callable[[A], A]: ...
 def reads(function: Any = None, /, **properties: Any) -> Any:
     """Declare an async method that changes nothing. See :class:`Operation` for the keywords."""
     if function is None:
@@ -152,7 +154,9 @@ def reads(function: Any = None, /, **properties: Any) -> Any:
 @overload
 def writes(function: A, /) -> A: ...
 @overload
-def writes(*, prepare: Prepare | None = None, on_workers: bool = False) -> Callable[[A], A]: ...
+def writes(
+    *, prepare: Prepare | None = None, on_workers: bool = False, in_any_loop: bool = False
+) -> Callable[[A], A]: ...
 def writes(function: Any = None, /, **properties: Any) -> Any:
     """Declare an async method that may change the swarm."""
     if function is None:
@@ -160,9 +164,15 @@ def writes(function: Any = None, /, **properties: Any) -> Any:
     return _dispatching(Operation(function, "writes", **properties))
 
 
-def local(function: A, /) -> A:
+@overload
+def local(function: A, /) -> A: ...
+@overload
+def local(*, in_any_loop: bool) -> Callable[[A], A]: ...
+def local(function: Any = None, /, **properties: Any) -> Any:
     """Declare an async method that is never sent to a daemon, but may call methods that are."""
-    return cast("A", _dispatching(Operation(function, "local")))
+    if function is None:
+        return functools.partial(local, **properties)
+    return _dispatching(Operation(function, "local", **properties))
 
 
 def streams(function: F, /) -> F:
@@ -230,10 +240,11 @@ def _dispatching(operation: Operation) -> Callable[..., Any]:
             await backend.loop.run(backend.wait_cleaned_up)
         if forwards(backend) and not is_local:
             return await backend.loop.run(backend.call, operation, self, args, kwargs)
+        run = backend.loop.run_in_place if operation.in_any_loop else backend.loop.run
         if is_write:
             with TrackedWrites():
-                return await backend.loop.run(functools.partial(function, self, *args, **kwargs))
-        return await backend.loop.run(functools.partial(function, self, *args, **kwargs))
+                return await run(functools.partial(function, self, *args, **kwargs))
+        return await run(functools.partial(function, self, *args, **kwargs))
 
     return _declared(method, operation)
 

@@ -64,6 +64,9 @@ class Operation:
     prepare: Prepare | None = None
     on_workers: bool = False
     """Whether a daemon answers while its node is a worker."""
+    in_any_loop: bool = False
+    """Whether the body stays in its caller's loop, which saves a task in the node's. It may then
+    await only other declared methods, and the ``read`` and ``request`` of a node's backend."""
 
     @property
     def name(self) -> str:

@@ -295,11 +295,15 @@ class Member(NodeBackend):
         return await self.node.barrier()
 
     async def read(self, question: Callable[[Store], T], *, stale: bool = False) -> T:
-        if stale:
+        if not stale:
+            return await self.node.read(question, timeout_s=READ_TIMEOUT_S)
+
+        def read_copy() -> T:
             if self.node.machine.disk_refusal:
                 self.check_alive()  # the state is not just old, but may be wrong
             return question(self.node.store)
-        return question(await self.node.barrier(timeout_s=READ_TIMEOUT_S))
+
+        return await self.loop.evaluate(read_copy)
 
     async def wait_changed(self) -> None:
         if self.replaced is not None and self.is_rejoining:
@@ -333,7 +337,7 @@ class Member(NodeBackend):
 
     async def call(self, body: Any) -> Any:
         """Send the machine a call that is not a request, such as ``HandOver``, from any loop."""
-        return await self.loop.run(self.node.call, body)
+        return await self.node.call(body)
 
     def ignored_settings(self, spec: ServiceSpec | NetworkSpec) -> tuple[str, ...]:
         if isinstance(spec, NetworkSpec):

@@ -1,0 +1,89 @@
+"""An asyncio caller's reads and writes of objects reach the node without a task in its loop."""
+
+import asyncio
+from dataclasses import dataclass
+
+import pytest
+
+from pyswarm import LeaseLost, NotFound, SwarmError
+from pyswarm.ioutil.calls import Workers
+from pyswarm.testing import LocalSwarm, VirtualEventLoop
+
+
+@dataclass
+class Count:
+    number: int
+
+
+def in_swarm(test):
+    """Run ``test(swarm, follower, handle)`` under asyncio in virtual time."""
+
+    async def main():
+        async with LocalSwarm(3, 0, virtual_time=True, seed=77) as swarm:
+            leader = await swarm.leader()
+            follower = next(one for one in swarm.managers if one is not leader)
+            await test(swarm, follower, await follower.objects(Count).create("one", Count(0)))
+
+    with asyncio.Runner(loop_factory=VirtualEventLoop) as runner:
+        runner.run(main())
+
+
+def test_no_task_is_started_and_concurrent_writes_share_an_entry(monkeypatch):
+    async def test(swarm, follower, handle):
+        counts, leading = follower.objects(Count), (await swarm.leader()).objects(Count)
+        with monkeypatch.context() as patch:
+            patch.setattr(Workers, "start", lambda self, call: call.refuse())
+            await handle.update(Count(1))
+            assert (await leading.get("one")).spec == Count(1)
+            assert (await counts.get("one", stale=True)).spec == Count(1)
+            made = await asyncio.gather(*(leading.create(name, Count(2)) for name in "abc"))
+            assert len({one.version for one in made}) == 1
+            await handle.remove()
+            with pytest.raises(NotFound):
+                await counts.get("one")
+
+    in_swarm(test)
+
+
+def test_a_write_is_retried_across_an_election():
+    async def test(swarm, follower, handle):
+        await swarm.crash(await swarm.leader())
+        await handle.update(Count(1))
+        assert (handle.spec, handle.generation) == (Count(1), 2)
+
+    in_swarm(test)
+
+
+def test_a_cancelled_caller_returns_at_once_and_leaves_no_waiter():
+    async def test(swarm, follower, handle):
+        swarm.network.isolate(follower)
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(0.1):
+                await handle.update(Count(1))
+        assert not follower._backend.node._waiters
+
+    in_swarm(test)
+
+
+def test_a_write_whose_node_stops_has_an_unknown_outcome():
+    async def test(swarm, follower, handle):
+        swarm.network.isolate(follower)
+        write = asyncio.create_task(handle.update(Count(1)))
+        await asyncio.sleep(0.1)
+        await swarm.crash(follower)
+        with pytest.raises(SwarmError) as raised:
+            await write
+        assert raised.value.details["outcome"] == "unknown"
+
+    in_swarm(test)
+
+
+def test_a_write_through_a_lost_lease_is_refused():
+    async def test(swarm, follower, handle):
+        async with follower.lock("guard") as lease:
+            fenced = await lease.cluster.objects(Count).get("one")
+            await fenced.update(Count(1))
+        with pytest.raises(LeaseLost):
+            await fenced.update(Count(2))
+
+    in_swarm(test)
