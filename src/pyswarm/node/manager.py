@@ -597,7 +597,10 @@ class Manager:
         # Any event that ends a leadership makes the replica non-idle, so `drain` notices it.
         if leadership is not None and (self.replica.is_idle or self._still_leads()):
             try:
-                self._lead(leadership, now)
+                if self.replies.askers:
+                    self._work_for_followers(leadership, now)
+                else:
+                    leadership.work(now)
             except Exception as problem:
                 # A reconciler that raises is a bug: the turn is dropped, and this member steps down
                 # so that another member can lead.
@@ -606,10 +609,8 @@ class Manager:
                 self.replica.step_down()
         self.snapshots.work(self.store, now)
 
-    def _lead(self, leadership: Leadership, now: float) -> None:
-        if not self.replies.askers:
-            leadership.work(now)
-            return
+    def _work_for_followers(self, leadership: Leadership, now: float) -> None:
+        """Run the next turn, for which callers on followers wait."""
         index = self.replica.last_index + 1
         leadership.work(now)
         if (tx := leadership.transaction_for(index, leadership.term)) is not None:

@@ -2,9 +2,9 @@
 
 ``Cluster``, its collections and their handles derive from :class:`ApiObject`, and each of their
 async methods has one of the decorators below. The method's body is plain trio code that runs in the
-backend's loop. The decorator takes it there from asyncio or another thread, or has a forwarding
-backend send the call to the node's process. :mod:`pyswarm.blocking` and the control server find the
-methods by their declarations.
+backend's loop, unless it is declared ``in_any_loop``. The decorator takes it there from asyncio or
+another thread, or has a forwarding backend send the call to the node's process.
+:mod:`pyswarm.blocking` and the control server find the methods by their declarations.
 
 ========== ======================================================================================
 decorator  for a method that
