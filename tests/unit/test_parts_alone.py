@@ -1,5 +1,6 @@
 """The parts accept the natural form of an argument, or refuse it at the call."""
 
+import random
 from ipaddress import ip_address, ip_network
 
 import pytest
@@ -12,13 +13,14 @@ from pyswarm.ca import (
     create_csr,
     create_key,
     lock_key,
+    renewal_time,
     role_of_token,
     unlock_key,
 )
 from pyswarm.errors import InvalidArgument, PortInUse
 from pyswarm.ipam import AddressPool, PortAllocator, Subnet, VxlanIds
 from pyswarm.model import Identity, Role, Task, TaskState
-from pyswarm.raft import Configuration, RaftConfig, Replica
+from pyswarm.raft import Configuration, RaftConfig, Replica, Rng
 from pyswarm.scheduler import Scheduler, explain, plan
 from pyswarm.secretstore import Sealer, SecretStore
 from pyswarm.testing.placement import node, service
@@ -103,6 +105,8 @@ def test_strings_are_accepted_for_secrets_passphrases_and_pem():
         lambda: Sealer().seal(b"x", purpose=b"backup"),
         lambda: Replica(RaftConfig(id=1), 1),
         lambda: Configuration([1, 2, 3]),
+        lambda: Replica(RaftConfig(id=1), Rng(1)).step(b"encoded"),
+        lambda: renewal_time(0, 3600, random.Random(1)),
     ],
 )
 def test_other_forms_are_refused(call):

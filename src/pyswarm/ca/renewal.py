@@ -42,6 +42,9 @@ def renewal_time(not_before: float, not_after: float, rng: Rng) -> float:
 
     If that is in the past, renew now.
     """
+    check_type("not_before", not_before, float | int, "seconds since the epoch")
+    check_type("not_after", not_after, float | int, "seconds since the epoch")
+    check_type("rng", rng, Rng, "a pyswarm.raft.Rng")
     minutes = (not_after - not_before) / 60
     low, high = int(minutes * RENEW_FROM), int(minutes * RENEW_UNTIL)
     chosen = low + rng.below(high - low) if high > low else low
@@ -56,6 +59,7 @@ class Renewal:
     """
 
     def __init__(self, rng: Rng) -> None:
+        check_type("rng", rng, Rng, "a pyswarm.raft.Rng")
         self.failures: int = 0  # the number of failures since the last certificate
         self.at: float = 0.0  # when the next renewal is due
         self._rng = rng

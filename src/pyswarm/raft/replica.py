@@ -340,7 +340,9 @@ class Replica:
 
     def step(self, message: Message) -> None:
         """Handle a received message. This method never raises because of a message from another
-        member."""
+        member. Raises ``InvalidArgument`` for anything else, such as encoded bytes."""
+        if not isinstance(message, Message):  # only then the slower call, since this path is hot
+            check_type("message", message, Message, "a Message from pyswarm.raft.decode")
         if not dispatch.step(self._s, message):
             self.is_idle = False
 
