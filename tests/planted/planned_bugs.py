@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from planted.swarms import Swarm, scenario
 from planted.table import Patch, planted
-from pyswarm.model import replace
+from pyswarm.model import Task, replace
 from pyswarm.model.draining import DRAIN_PACE, GRACEFUL
-from pyswarm.orchestrator.rollout import Rollout
+from pyswarm.orchestrator.rollout import Rollout, SlotPhase
 from pyswarm.scheduler import Scheduler
+from pyswarm.store import Reader
 
 
 @scenario("planned")
@@ -56,6 +57,18 @@ def updates_one_slot_too_many(patch: Patch) -> None:
             self.settings = settings
 
     patch.setattr(Rollout, "next_slot", hasty)
+
+
+@planted(an_update_takes_one_slot_at_a_time, finds="completed updates: .* has an earlier spec")
+def completes_an_update_that_has_left_a_slot_out(patch: Patch) -> None:
+    """An update takes the second slot for one that already has the new spec."""
+    phase = Rollout.phase
+
+    def forgetful(self: Rollout, tasks: list[Task], reader: Reader) -> tuple[SlotPhase, float]:
+        is_left_out = any(task.slot == 2 for task in tasks)
+        return (SlotPhase.SETTLED, 0.0) if is_left_out else phase(self, tasks, reader)
+
+    patch.setattr(Rollout, "phase", forgetful)
 
 
 @scenario("planned")
