@@ -36,6 +36,7 @@ from pyswarm.testing.placement.few_losses import FewLosses
 from pyswarm.testing.placement.history import Step
 from pyswarm.testing.placement.requests import set_nodes
 from pyswarm.testing.placement.timing import (
+    TURN_WORK,
     NodeChanges,
     Outcome,
     TooManyOrders,
@@ -59,6 +60,7 @@ FAILED_PROOF_WORK = 10
 PLACEMENTS_PER_WORK = 2
 VISITS_PER_WORK = 100  # of single nodes, in a proof
 BOUNDS_PER_PREVIEW = 4  # the cost of the bounds after a loss, compared with its preview
+FEW_TASKS_MAX = 100  # the cost of placing this many is part of the other estimates
 QUICK_NODES_MAX = 3  # up to this many lost nodes, searching all orders of events is fast
 
 Runs = list[list[str]]
@@ -225,8 +227,10 @@ class Losses:
         store = step.preview().store
         if self._lacks_tasks(store):
             return Outcome(store), False
-        self._other_work += work_of(store)
-        work_left = inf if is_limited else self._work_left() - PREVIEWS_WORK
+        # Every run places the lost tasks again, which is most of its work in a large fleet.
+        placing = TURN_WORK * len(step.placed) if len(step.placed) > FEW_TASKS_MAX else 0
+        self._other_work += work_of(store) + placing
+        work_left = inf if is_limited else self._work_left() - PREVIEWS_WORK - placing
         if work_left <= 0 and not step.is_certain:
             raise TooManyOrders
         self._other_work += BOUNDS_PER_PREVIEW * work_of(store)
@@ -244,6 +248,7 @@ class Losses:
         work_max = 1 if self._is_undecided else work_left
         if is_limited:
             work_max = min(work_max, SEARCH_WORK_MAX - self._search_work)
+        self._other_work += placing
         try:
             outcomes = step.other_outcomes(work_max)
             return next((each for each in outcomes if self._lacks_tasks(each.store)), None), False

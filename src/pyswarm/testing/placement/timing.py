@@ -49,8 +49,11 @@ count, so that the result does not depend on the machine."""
 SAMPLING_WORK_MAX = 40_000  # the limit of a search that only samples random orders
 TURN_WORK = 20  # the cost of one turn, and the fixed cost of a new preview
 SCAN_WORK_MAX = 100_000
-"""Each turn also scans a part of the swarm, which matters only in a large one. After this much of
-that work, the search ends its run with all remaining events at once, and begins no other run."""
+"""Each turn also scans a part of the swarm, and may change many tasks, which matters only in a large
+one. After this much of that work, the search ends its run with all remaining events at once, and
+begins no other run."""
+TURN_CHANGES = 20  # the number of changed objects that TURN_WORK covers
+CHANGE_WORK = 5  # the cost of each further change
 OBJECTS_PER_SCAN_WORK = 8
 # With more possible events than this, a full search would exceed WORK_MAX, so orders are sampled.
 EVENTS_MAX = 8
@@ -228,6 +231,9 @@ class OrderSearch:
             self.work += TURN_WORK
             if self._is_sampling:
                 self.scan_work += work_of(preview.store) // OBJECTS_PER_SCAN_WORK
+                changes = sum(len(commit.changes) for commit in preview.commits)
+                self.scan_work += CHANGE_WORK * max(changes - TURN_CHANGES, 0)
+            preview.forget_changes()
             events = self._events(preview, position)
             if len(events) > 1:
                 choice = self._choose(preview, position, events)
@@ -302,7 +308,7 @@ class OrderSearch:
         tasks = preview.unreported()
         if not tasks and not position.nodes:
             return []
-        updating = [service for service in preview.incomplete() if is_updating(service)]
+        updating = list(filter(is_updating, store.services()))
         has_rules = bool(scheduler.on_neighbours or scheduler.filters or not scheduler.spreads)
         delayed = self._next_delayed_on_lost_node(preview, position)
         paced = _paced_services(preview, position)
