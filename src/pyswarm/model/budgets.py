@@ -19,6 +19,7 @@ from pyswarm.model.states import NodeState, UpdateOrder
 
 MAX_UNAVAILABLE = "pyswarm.max-unavailable"
 BUDGETS_FORMAT = 5  # older managers would ignore budgets, graceful drains and limits per label
+PROBATION_FORMAT = 6  # the format that introduced ``Task.is_on_probation``
 
 _amount = re.compile(r"([0-9]{1,9})|(100|[0-9]{1,2})%")
 
@@ -122,11 +123,12 @@ def budget_of(
 ) -> Budget:
     """Return the state of a budget of ``limit`` for a service with these tasks.
 
-    A slot is available if it has a running, healthy task on a ready node.
+    A slot is available if it has a running, healthy task on a ready node. A task on probation does
+    not count, or each start in a crash loop would let planned work stop a replica that works.
     """
     available: dict[int | str, dict[str, None]] = {}
     for task in tasks:
-        node = node_of(task.node_id) if task.takes_traffic else None
+        node = node_of(task.node_id) if task.takes_traffic and not task.is_on_probation else None
         if node is not None and node.state is NodeState.READY:
             available.setdefault(slot_of(task), {})[task.id] = None
     return Budget(limit, replicas, available)

@@ -337,7 +337,8 @@ class Task(Serializable):
     move_to: str = attrs.field(default="", metadata=since(2))
     """The node to which a rebalance moves the task."""
     queued_at: float = attrs.field(default=0.0, metadata=since(4))
-    """When the slot first waited for a node, if this task replaces another task; otherwise 0."""
+    """When the slot first waited for a node, if this task replaces another task or a later change
+    has admitted its global service to the node; otherwise 0."""
     kept_room: KeptRoom | None = attrs.field(default=None, metadata=since(4))
     """The resources that the slot keeps reserved until this task has a node."""
     reserved_on: str = attrs.field(default="", metadata=since(4))
@@ -348,6 +349,9 @@ class Task(Serializable):
     unhealthy, or 0. The crashed task itself may be deleted."""
     is_in_replicated_job: bool = attrs.field(default=False, metadata=since(4))
     """Whether its service is a replicated job, whose slots are numbered from 0."""
+    is_on_probation: bool = attrs.field(default=False, metadata=since(6))
+    """Whether the task follows a crash, and has not yet run for the ``monitor`` period of its
+    service's updates. Until then, it is unavailable as far as the service's budget is concerned."""
 
     @property
     def name(self) -> str:

@@ -24,7 +24,6 @@ from pyswarm.model import (
     UpdateOrder,
 )
 from pyswarm.model.backoff import ended_by_itself
-from pyswarm.model.objects import UNHEALTHY
 from pyswarm.model.step_notes import split_note
 from pyswarm.node.convergence_results import (
     Blocked as Blocked,
@@ -35,7 +34,7 @@ from pyswarm.node.convergence_results import (
 )
 from pyswarm.node.waiting import is_waiting_for_placement, lasting_obstacles
 from pyswarm.orchestrator.approval import is_paused_for_approval
-from pyswarm.orchestrator.budget import budget_waits
+from pyswarm.orchestrator.budget import budget_waits, may_free_budget
 from pyswarm.orchestrator.depends_on import awaited_services
 from pyswarm.orchestrator.global_ import occupants, wants_task_on
 from pyswarm.orchestrator.moves import is_updating
@@ -214,10 +213,7 @@ class ConvergenceWatcher:
         ):
             tasks = view.tasks_of_service(service.id)
             waits = budget_waits(service, tasks, view.node)
-            # An unhealthy task recovers or is replaced, which frees its part of the budget.
-            if any(is_wanted(t) and t.message == UNHEALTHY for t in tasks) or not all(
-                task.id in waits for task in stuck.queued
-            ):
+            if any(map(may_free_budget, tasks)) or not all(t.id in waits for t in stuck.queued):
                 return None
             reasons += dict.fromkeys(waits.values())
         explanations: tuple[Explanation, ...] = ()

@@ -13,10 +13,12 @@ from collections.abc import Sequence
 import attrs
 
 from pyswarm.model import NodeState, Service, Task, TaskOrigin, TaskState
+from pyswarm.model.policies import policy_of
 from pyswarm.node.explain import explain_task, unattached_network
 from pyswarm.orchestrator.address_usage import awaits_subnets
 from pyswarm.orchestrator.allocate import Allocator
-from pyswarm.orchestrator.budget import budget_waits
+from pyswarm.orchestrator.budget import budget_waits, may_free_budget
+from pyswarm.orchestrator.moves import is_updating
 from pyswarm.orchestrator.task import Outdated, has_stopped, is_unplaced, is_wanted
 from pyswarm.scheduler.explain import Explanation
 from pyswarm.scheduler.policy import MakeScheduler
@@ -86,16 +88,19 @@ class _LeavingTasks:
         self._view = view
         # By service id; None unless an update is advancing.
         self._updates: dict[str, Outdated | None] = {}
+        self._rebalances: dict[str, bool] = {}  # by service id
 
     def __call__(self, task: Task) -> bool:
         view = self._view
         if has_stopped(task, view):
             return False  # the task holds nothing, or its node is down and cannot release anything
-        if task.desired_state > TaskState.RUNNING or task.move_to:
+        if task.desired_state > TaskState.RUNNING:
             return True
         service = view.service(task.service_id)
         if service is None:
             return bool(task.service_id)
+        if task.move_to and self._is_rebalance_advancing(service):
+            return True
         if task.job_iteration is not None:
             return not service.after  # a job in its restart delay
         if service.id not in self._updates:
@@ -105,14 +110,25 @@ class _LeavingTasks:
         outdated = self._updates[service.id]
         return outdated is not None and outdated(task, view)
 
+    def _is_rebalance_advancing(self, service: Service) -> bool:
+        """Return whether a service's marked tasks can move. They wait for its update, and for the
+        successors of its tasks on drained nodes."""
+        if service.id not in self._rebalances:
+            tasks = self._view.tasks_of_service(service.id)
+            waits = any(task.takes_over and task.err and is_unplaced(task) for task in tasks)
+            waits = waits or (is_updating(service) and not self._is_update_advancing(service))
+            self._rebalances[service.id] = not waits
+        return self._rebalances[service.id]
+
     def _is_update_advancing(self, service: Service) -> bool:
         """Return whether an update is in progress, and is not itself waiting for a node, an
         address or its budget."""
-        if service.update_status is None or not service.update_status.state.is_under_way:
+        if not is_updating(service):
             return False
         tasks = self._view.tasks_of_service(service.id)
-        waits = any(task.origin is TaskOrigin.UPDATED and is_unplaced(task) for task in tasks)
-        if not any(map(_is_starting, tasks)):
+        is_gang = policy_of(service.spec).is_gang  # its waiting tasks hold up each other
+        waits = any(is_unplaced(t) and (is_gang or t.origin is TaskOrigin.UPDATED) for t in tasks)
+        if not any(_is_starting(task) or may_free_budget(task) for task in tasks):
             waits = waits or bool(budget_waits(service, tasks, self._view.node))
         return not waits or _has_stopping_task(self._view, service.id)
 

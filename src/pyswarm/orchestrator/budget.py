@@ -76,7 +76,10 @@ def budget_waits(service: Service, tasks: Collection[Task], node_of: NodeOf) -> 
     """
     running = [task for task in tasks if task.takes_traffic]
     nodes = {id: node for id in {t.node_id: None for t in running} if (node := node_of(id))}
-    is_any_graceful = any(map(is_graceful, nodes.values()))
+    # A slot that a graceful drain has emptied holds up an update even if the node is empty.
+    serving = {slot_of(task): None for task in running}
+    left = (node_of(t.node_id) for t in tasks if t.node_id and slot_of(t) not in serving)
+    is_any_graceful = any(map(is_graceful, (*nodes.values(), *left)))
     if not is_any_graceful and MAX_UNAVAILABLE not in service.spec.labels:
         return {}
     if (budget := _budget(service, tasks, node_of, is_any_graceful)) is None:
@@ -96,6 +99,13 @@ def budget_waits(service: Service, tasks: Collection[Task], node_of: NodeOf) -> 
         if operation and not budget.allows_stopping([task]):
             waits[task.id] = f"{operation} waits for {limit}: {budget}"
     return waits
+
+
+def may_free_budget(task: Task) -> bool:
+    """Return whether a running task uses up a part of the budget only for now: it is unhealthy or
+    on probation, and will either recover or be replaced."""
+    is_running = task.state is TaskState.RUNNING and task.desired_state <= TaskState.RUNNING
+    return is_running and (task.is_on_probation or not task.takes_traffic)
 
 
 def _is_dirty(task: Task, service: Service) -> bool:

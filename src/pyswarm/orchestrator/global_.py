@@ -49,6 +49,7 @@ from pyswarm.orchestrator.task import (
     new_task,
     updatable,
     with_desired,
+    with_late_admission,
 )
 from pyswarm.scheduler.neighbours import on_neighbours
 from pyswarm.store import Change, Changes, Reader, Transaction
@@ -252,8 +253,8 @@ def _reconcile_node(
                 tx.update(with_desired(task, TaskState.SHUTDOWN), reason)
         if len(stale) < len(current):
             return
-    service = approved_service(service, tx)
-    tx.create(new_task(tx, service, rng, node_id=node_id), because("node-joined", node_id))
+    task = new_task(tx, approved_service(service, tx), rng, node_id=node_id)
+    tx.create(with_late_admission(tx, service, task), because("node-joined", node_id))
 
 
 def _update_again(tx: Transaction, service: Service, ended: UpdateStatus, node_id: str) -> None:

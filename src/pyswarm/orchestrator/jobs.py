@@ -33,6 +33,7 @@ from pyswarm.orchestrator.task import (
     should_restart,
     tasks_of_slot,
     with_desired,
+    with_late_admission,
 )
 from pyswarm.store import Changes, Reader, Transaction
 
@@ -246,6 +247,7 @@ def _create(
 ) -> None:
     assert service.job_status is not None
     task = new_task(tx, service, rng, slot=slot, node_id=node_id, desired=TaskState.COMPLETE)
+    task = with_late_admission(tx, service, task) if node_id else task
     tx.create(task, because("job-slot-free", service.job_status.iteration))
 
 

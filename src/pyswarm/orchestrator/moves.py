@@ -17,16 +17,17 @@ would stop the whole gang. A task whose node no longer meets its constraints is 
 A rebalance moves as many tasks of a service at once as the ``parallelism`` of its updates and its
 budget allow, and none during an update. If a successor fails, or its node has no room any more, all
 marks are removed: every task then stays where it is, moved or not. After a drain, a successor that
-failed is followed by another successor, after a longer delay each time.
+failed is followed by another successor, after a longer delay each time. A forced drain stops the
+old task instead.
 """
 
 from __future__ import annotations
 
 from pyswarm.env import Rng
-from pyswarm.model.backoff import failures_in_row
+from pyswarm.model.backoff import ended_by_itself, failures_in_row
 from pyswarm.model.budgets import MAX_UNAVAILABLE, Budget
 from pyswarm.model.defaults import restart_delay
-from pyswarm.model.draining import is_draining, is_graceful
+from pyswarm.model.draining import DRAIN_PACE, FORCED, is_draining, is_graceful
 from pyswarm.model.objects import Node, Service, Task
 from pyswarm.model.policies import policy_of, untolerated
 from pyswarm.model.replace import replace
@@ -242,7 +243,7 @@ def _drain(
                 successor = continuing_wait(tx, successor, task)
             tx.update(successor, because("restart", task.id))
             pace.note_stop()
-    elif waits_for_successor(tx, service, task, node):
+    elif waits_for_successor(tx, service, task, node) and not _is_forced_out(tx, task, node):
         if not (successor or _is_replaced_by_update(tx, task)) and pace.may_move(task, node):
             pace.note_move()
             _replace_drained(tx, service, task, rng)
@@ -255,6 +256,15 @@ def _drain(
     elif pace.may_stop(task, node):
         restart(tx, service, task, tx.now, rng)
         pace.note_stop()
+
+
+def _is_forced_out(view: Reader, task: Task, node: Node) -> bool:
+    """Return whether the drain is forced, and a successor of the task has already failed."""
+    if not is_draining(node) or node.spec.labels.get(DRAIN_PACE) != FORCED:
+        return False
+    slot = view.tasks_of_slot(task.service_id, task.slot)
+    later = (other for other in slot if other.created_at > task.created_at)
+    return any(other.failed_before or ended_by_itself(other) for other in later)
 
 
 def _has_room(task: Task) -> bool:

@@ -42,6 +42,7 @@ CODES: dict[str, str] = {
     "retry": "it replaces a task that failed: {0} times in a row, next try in {1} s",
     "first-start": "the services that it waited for are ready",
     "start": "the task before it has stopped, and the restart delay is over",
+    "probation-passed": "the task has run for the monitor period, and counts as available again",
     # moves
     "drained": "its node ({0}) is drained; the task there runs until this one does",
     "rebalanced": "a rebalance takes it from node {0}; the task there runs until this one does",

@@ -12,6 +12,9 @@ All state is in the tasks. ``origin`` marks a restart, ``start_after`` is the en
 over, so a crash loop respects the delay. Attempts are counted from the tasks in the store that
 ended by themselves, so a drain or the loss of a node uses up no attempt.
 
+If the service has a budget, the successor of a crashed task is *on probation* until it has run for
+the update's ``monitor`` period. Its end is written to the task, so budgets need no clock.
+
 The first tasks of a service that starts after other services wait in the same way (see
 ``depends_on``).
 
@@ -29,7 +32,8 @@ from collections.abc import Sequence
 from pyswarm.env import Rng
 from pyswarm.machine import Reason
 from pyswarm.model.backoff import NODE_UNFIT, crash_counts_until, ended_by_itself, failures_in_row
-from pyswarm.model.defaults import OLD_TASK_TIMEOUT, restart_delay
+from pyswarm.model.budgets import MAX_UNAVAILABLE, PROBATION_FORMAT
+from pyswarm.model.defaults import OLD_TASK_TIMEOUT, monitor, restart_delay
 from pyswarm.model.objects import Node, Service, Task
 from pyswarm.model.replace import replace
 from pyswarm.model.states import Availability, NodeState, TaskOrigin, TaskState
@@ -123,7 +127,7 @@ class Restarts:
         # A task that waits to start stays on a lost node, and may then be told to start there.
         moved = old is None or (old.node_id, old.desired_state) != (new.node_id, new.desired_state)
         misplaced = moved and new.node_id and is_invalid_node(tx.node(new.node_id))
-        if has_ended(new) or new.desired_state is TaskState.READY or misplaced:
+        if _is_between_states(new) or misplaced:
             self._to_check.add(new.id)
 
     def _on_node(self, tx: Transaction, change: Change) -> None:
@@ -163,6 +167,11 @@ class Restarts:
         elif task.desired_state is TaskState.READY:
             desired = TaskState.COMPLETE if is_job(service) else TaskState.RUNNING
             tx.update(with_desired(task, desired), because("start"))
+        elif task.is_on_probation and task.state is TaskState.RUNNING:
+            if now < (ends_at := task.running_at + monitor(service.spec.update)):
+                self._delays.set(task.id, ends_at)
+            else:
+                tx.update(replace(task, is_on_probation=False), because("probation-passed"))
 
     def _may_start(self, tx: Transaction, task: Task, now: float) -> bool:
         service = tx.service(task.service_id)
@@ -205,7 +214,10 @@ def restart(tx: Transaction, service: Service, task: Task, now: float, rng: Rng)
     kept_room = resources_to_keep(tx, [task])
     if (existing := _successor(tx, service, siblings)) is not None:
         if kept_room is not None and is_unplaced(existing) and existing.kept_room is None:
-            tx.update(replace(existing, kept_room=kept_room), why_stopped(tx, task))
+            existing = tx.update(replace(existing, kept_room=kept_room), why_stopped(tx, task))
+        if existing.takes_over == existing.replaces == task.id and has_stopped(ended, tx):
+            # The member of a gang was lost before its move, so the gang must not run without it.
+            tx.update(replace(existing, replaces=""), why_stopped(tx, task))
         return
     if not was_waiting and not should_restart(ended, siblings):
         if not ended_by_itself(task):
@@ -240,10 +252,21 @@ def restart(tx: Transaction, service: Service, task: Task, now: float, rng: Rng)
         succeeds=[task],
         kept_room=kept_room,
     )
+    if is_current and _needs_probation(tx, service, task):
+        successor = replace(successor, is_on_probation=True)
     if was_waiting:
         successor = continuing_wait(tx, successor, task)
     reason = ("retry", failed, round(delay)) if failed > 1 else ("restart", task.id)
     tx.create(successor, because(*reason))
+
+
+def _needs_probation(view: Reader, service: Service, task: Task) -> bool:
+    """Return whether the successor of ``task`` may be part of a crash loop that a budget must not
+    rely on."""
+    if MAX_UNAVAILABLE not in service.spec.labels or not view.has_swarm:
+        return False
+    is_suspect = task.is_on_probation or bool(crash_counts_until(task))
+    return is_suspect and view.swarm.format >= PROBATION_FORMAT
 
 
 def continuing_wait(view: Reader, successor: Task, task: Task) -> Task:
@@ -258,6 +281,7 @@ def continuing_wait(view: Reader, successor: Task, task: Task) -> Task:
         start_after=max(successor.start_after, task.start_after),
         failed_before=task.failed_before,
         crash_counts_until=task.crash_counts_until,
+        is_on_probation=task.is_on_probation,
     )
 
 
@@ -296,11 +320,17 @@ def _is_over(task: Task) -> bool:
     return desired > TaskState.COMPLETE or desired is task.state is TaskState.COMPLETE
 
 
+def _is_between_states(task: Task) -> bool:
+    """Return whether a task waits for its restart, its start or the end of its probation."""
+    is_watched = task.is_on_probation and task.state is TaskState.RUNNING
+    return has_ended(task) or task.desired_state is TaskState.READY or is_watched
+
+
 def _needs_check(task: Task, view: Reader) -> bool:
     """Return whether a new leader must check the task."""
     if _is_over(task):
         return False
-    if task.desired_state is TaskState.READY or has_ended(task):
+    if _is_between_states(task):
         return True
     return bool(task.node_id) and is_invalid_node(view.node(task.node_id))
 

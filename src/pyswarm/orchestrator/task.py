@@ -150,6 +150,17 @@ def new_task(
     )
 
 
+def with_late_admission(tx: Transaction, service: Service, task: Task) -> Task:
+    """Return the new task of a global service or job. If its node or the service has changed since
+    the service began, ``queued_at`` tells the scheduler that the task results from planned work."""
+    node, job = tx.need("node", task.node_id), service.job_status
+    began_at = service.created_at if job is None else job.last_execution
+    is_updated = job is None and service.previous_spec is not None
+    # A fleet may have copied its nodes from a swarm whose clock is ahead.
+    has_changed = began_at < node.updated_at <= tx.now
+    return replace(task, queued_at=tx.now) if is_updated or has_changed else task
+
+
 def resources_to_keep(view: Reader, tasks: Iterable[Task]) -> KeptRoom | None:
     """Return the resources that a slot keeps reserved for the successor of ``tasks``, which are
     about to be shut down. A node that is down or drained keeps no reservation."""

@@ -396,6 +396,8 @@ def _stop_outdated(tx: Transaction, service: Service, keys: dict[Key, None]) -> 
         tasks = [task for task in tx.tasks_of_slot(service.id, *key) if is_wanted(task)]
         if len(tasks) < 2 or _withdraw_needless(tx, tasks, outdated):
             continue
+        if len(tasks := _stop_abandoned(tx, tasks, outdated)) < 2:
+            continue
         running = [
             task
             for task in tasks
@@ -434,6 +436,20 @@ def _withdraw_needless(tx: Transaction, tasks: list[Task], outdated: Outdated) -
         return False
     tx.update(with_desired(new, TaskState.SHUTDOWN), because("update-needless", old.id))
     return True
+
+
+def _stop_abandoned(tx: Transaction, tasks: list[Task], outdated: Outdated) -> list[Task]:
+    """Undo a replacement that was rolled back while the task before it still runs. Return the
+    slot's other live tasks.
+
+    The rollback may not reach the slot for a long time, and may need the replacement's resources.
+    """
+    oldest = min(tasks, key=lambda task: task.created_at)
+    if not oldest.takes_traffic or outdated(oldest, tx):
+        return tasks
+    abandoned = [task for task in tasks if not task.takes_over and outdated(task, tx)]
+    _stop(tx, abandoned, oldest)
+    return [task for task in tasks if task not in abandoned]
 
 
 def _stop_superseded(tx: Transaction, tasks: list[Task], outdated: Outdated) -> None:

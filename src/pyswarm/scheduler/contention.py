@@ -15,6 +15,7 @@ from math import inf
 
 from pyswarm.model.draining import is_graceful
 from pyswarm.model.objects import KeptRoom, Task
+from pyswarm.model.policies import Policy
 from pyswarm.model.replace import replace
 from pyswarm.model.states import TaskOrigin, TaskState
 from pyswarm.scheduler.backfill import Backfill
@@ -195,7 +196,7 @@ class Contention(GroupPlacement):
         if is_returning:
             self._restore_kept([task], decisions)
         self._set_room_aside([group], decisions, limit)
-        if task.err != (text := rejected.explain(1)):
+        if task.err != (text := rejected.explain(1) + self._budget_note(group)):
             self._rewrite(task, decisions, err=text, status_at=self.now)
         self.preassigned_due.pop(task.id, None)
 
@@ -214,7 +215,10 @@ class Contention(GroupPlacement):
             groups = self._groups_of(service_id)
             will_fit = self._set_room_aside(groups, decisions, NO_LIMIT)
             is_incomplete = len(members) < (size or NO_LIMIT)
-            if not will_fit and is_incomplete and not _is_stuck_update(members, waiting):
+            may_stay = _is_stuck_update(members, waiting) or _is_within_budget(
+                self.policy(service_id), members, waiting
+            )
+            if not will_fit and is_incomplete and not may_stay:
                 self._stop(members, MESSAGE_GANG_STOPPED, decisions)
                 for task in waiting if members and self.may_evict else ():
                     if task.id in self.reservations.kept:
@@ -323,6 +327,11 @@ class Contention(GroupPlacement):
     def _awaited_budget(self, group: TaskGroup) -> str:
         """Return the name of a service whose budget keeps tasks of the group from preempting."""
         return min((name for id, name in self._held_back.items() if id in group.tasks), default="")
+
+    def _budget_note(self, group: TaskGroup) -> str:
+        """Return the last part of a waiting group's reason; "" unless it waits for a budget."""
+        name = self._awaited_budget(group)
+        return name and f"; preemption would exceed the budget max_unavailable of {name}"
 
     def _may_preempt(self, group: TaskGroup) -> bool:
         """Return whether any task is stopping, or has a lower priority than ``group``."""
@@ -538,6 +547,22 @@ def _fits_kept_room(task: Task) -> bool:
         and needs.memory_bytes <= kept.memory_bytes
         and all(need.amount <= amounts.get(need.kind, 0) for need in needs.generic)
         and all(port in kept.ports for port in host_ports(task))
+    )
+
+
+def _is_within_budget(policy: Policy, members: Sequence[Task], waiting: Sequence[Task]) -> bool:
+    """Return whether a gang lacks only members that an update or a move has stopped within its
+    budget. Their successors had room then, and have lost it, as when that node is drained too."""
+    slots = {member.slot: None for member in members}
+    if (
+        policy.budget is None
+        or not policy.gang_size - len(slots) <= policy.budget[0] < policy.gang_size
+    ):
+        return False
+    return all(
+        task.replaces and (task.takes_over or task.origin is TaskOrigin.UPDATED)
+        for task in waiting
+        if task.slot not in slots
     )
 
 

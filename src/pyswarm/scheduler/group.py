@@ -46,9 +46,17 @@ def succeeds_stopped_task(task: Task) -> bool:
 
 
 def is_planned(task: Task) -> bool:
-    """Return whether the task exists because the swarm has stopped or will stop its predecessor on
-    purpose, as in an update or a drain. Such a task preempts others only within their budgets."""
-    return bool(task.replaces or task.takes_over) or task.origin is TaskOrigin.UPDATED
+    """Return whether placing the task is a consequence of planned work, so that it preempts others
+    only within their budgets.
+
+    That is so if the swarm stops its predecessor on purpose, as in an update or a drain. It is also
+    so for a slot's first task if only a later change, such as one of a node's labels, admits it:
+    the task has found no room before, or belongs to a global service that is older than the task.
+    """
+    if task.replaces or task.takes_over or task.origin is TaskOrigin.UPDATED:
+        return True
+    has_waited = task.queued_at or (task.err and not task.reserved_on)
+    return task.origin is TaskOrigin.CREATED and bool(has_waited)
 
 
 def queued_at(task: Task) -> float:

@@ -530,8 +530,7 @@ class Scheduler(Contention):
             explanation = sentence(numbers)
         if group.policy.is_gang:
             explanation = "; ".join(filter(None, (MESSAGE_GANG, explanation)))
-        if name := self._awaited_budget(group):
-            explanation += f"; preemption would exceed the budget max_unavailable of {name}"
+        explanation += self._budget_note(group)
         return f"no suitable node ({explanation})" if explanation else "no suitable node"
 
 

@@ -32,6 +32,7 @@ from pyswarm.model import (
     NodeState,
     Role,
     Task,
+    TaskOrigin,
     TaskState,
     UpdateOrder,
 )
@@ -124,8 +125,8 @@ class NodeHandle(Handle[Node], target="node"):
         The tasks of a service with ``max_unavailable`` leave only as fast as that budget allows.
         With ``graceful``, every other service is paced by its update parallelism, and an order from
         an earlier drain no longer applies. The tasks of global services then stop last, when all
-        replicated tasks have ended. ``force`` ignores all budgets, and also applies to a drain that
-        is already in progress.
+        replicated tasks have ended. ``force`` ignores all budgets, stops a task whose start-first
+        successor has failed, and also applies to a drain that is already in progress.
 
         ``wait`` waits until the node is empty. It raises ``FailedPrecondition`` if a task stays
         because no node can take its successor, and ``DeadlineExceeded`` after ``timeout`` seconds;
@@ -348,7 +349,8 @@ class DrainWatcher:
             # Any other budget may become free, as when another node's maintenance ends.
             if max_unavailable(service.spec, 1) == 0:
                 stuck |= {t.id: waits[t.id] for t in tasks if t.id in of_service}
-        reasons = _failing_replacements(view, tasks) | waits | stuck
+        reasons = _awaited_replacements(view, tasks) | _failing_replacements(view, tasks)
+        reasons |= waits | stuck
         self._remaining = {
             core.short_task_name(task, names): reasons.get(task.id, "is about to stop")
             for task in tasks
@@ -403,6 +405,22 @@ def _obstacles(
             if not any(core.is_wanted(t) and _is_starting(t) for t in others):
                 obstacles.update(dict.fromkeys(queued.get(service_id, ()), text))
     return obstacles
+
+
+def _awaited_replacements(view: Reader, tasks: list[Task]) -> dict[str, str]:
+    """Return, by task id, which replacement a task waits for. That may be the replacement in
+    another slot, since only so many tasks of a service move at once."""
+    staying = [task for task in tasks if task.slot and core.is_wanted(task)]
+    awaited: dict[str, str] = {}
+    for service_id in {task.service_id: None for task in staying}:
+        for new in filter(core.is_wanted, view.tasks_of_service(service_id)):
+            if new.state < TaskState.RUNNING and (
+                new.takes_over or new.origin is TaskOrigin.UPDATED
+            ):
+                text = f"stays until the replacement of {core.short_task_name(new, {})} runs"
+                if new.err or service_id not in awaited:
+                    awaited[service_id] = f"{text}: {new.err or f'it is {new.state}'}"
+    return {task.id: awaited[task.service_id] for task in staying if task.service_id in awaited}
 
 
 def _failing_replacements(view: Reader, tasks: list[Task]) -> dict[str, str]:

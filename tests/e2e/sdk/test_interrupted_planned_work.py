@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from e2e.sdk.test_planned_work import converged, running
-from pyswarm.errors import DeadlineExceeded
+from pyswarm.errors import DeadlineExceeded, FailedPrecondition
 from pyswarm.model import Availability
 
 
@@ -56,8 +56,8 @@ async def test_a_drain_says_that_it_waits_for_a_replacement_that_fails():
         await web.update(image="missing")
         await trio.sleep(5)
         with pytest.raises(DeadlineExceeded, match=r"its replacement runs.*failed.*missing"):
-            await world.nodes["b1"].drain(force=True, wait=True, timeout=20)
-        await world.nodes["b1"].drain(force=True, order="stop-first", wait=True, timeout=20)
+            await world.nodes["b1"].drain(wait=True, timeout=20)
+        await world.nodes["b1"].drain(force=True, wait=True, timeout=20)
 
 
 async def test_an_abandoned_maintenance_does_not_outlast_the_drain_that_replaced_it():
@@ -123,3 +123,33 @@ async def test_the_update_of_a_gang_continues_when_a_full_node_takes_tasks_again
         await world.nodes["a1"].activate()
         await converged(web)
         assert world.fewest == 1
+
+
+async def test_a_drain_says_that_it_waits_for_a_replacement_that_is_slow_to_start():
+    async with running("a1", "b1") as world:
+        await world.create(replicas=2, update_order="start-first")
+        with pytest.raises(DeadlineExceeded, match=r"replacement of web\.\d runs: it is starting"):
+            await world.nodes["a1"].drain(wait=True, timeout=1)
+
+
+async def test_a_drain_expects_no_room_from_a_rebalance_that_waits_for_the_drain():
+    async with running("a1", "a2", "b1") as world:
+        await world.nodes["a2"].pause()
+        options = {"max_unavailable": 0, "update_order": "start-first"}
+        await world.create(replicas=4, max_replicas_per={"zone": 2}, **options)
+        await world.nodes["a2"].activate()
+        await world.nodes["b1"].drain()
+        with pytest.raises(DeadlineExceeded):
+            await world.cluster.rebalance(timeout=1)
+        with pytest.raises(FailedPrecondition, match="max replicas per zone"):
+            await world.nodes["b1"].drain(wait=True, timeout=20)
+
+
+async def test_an_update_says_that_it_waits_for_a_slot_that_a_maintenance_has_emptied():
+    async with running("a1", "b1") as world:
+        web = await world.create(replicas=2, max_replicas_per_node=1)
+        async with world.nodes["a1"].maintenance():
+            await web.update(env_add="MODE=fast")
+            outcome = await web.wait_converged(timeout=20)
+            assert "the update waits for the update parallelism" in outcome.reason
+        await converged(web)

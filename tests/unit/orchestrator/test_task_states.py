@@ -6,12 +6,13 @@ import pytest
 from pyswarm import service_spec
 from pyswarm.invariants import check_view
 from pyswarm.invariants.planned import check_planned_work
-from pyswarm.model import Availability, NodeState, TaskState, UpdateState, replace
+from pyswarm.model import Availability, NodeState, Resources, TaskState, UpdateState, replace
 from pyswarm.model.backoff import NODE_RESTARTED
 from pyswarm.model.draining import DRAIN_ORDER, DRAIN_PACE
 
 from .harness import WHY, Program, ReconcilerHarness
 
+CPUS = 4  # of each node
 SSD = {"disk": "ssd"}
 DONE = (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
 
@@ -23,9 +24,15 @@ class Swarm(ReconcilerHarness):
         super().__init__(0, twins=twins, ingress=False)
         for number in range(1, 6):
             self.node(f"n{number}", labels=SSD)
+        self.turn(self._offer_cpus)
         keys = {"replicas": 3, "update_monitor": 1, "rollback_monitor": 1} | keys
         self.web = self.create(service_spec("web", image="v1", **keys))
         self.run(2)
+
+    def _offer_cpus(self, tx):
+        for node in tx.nodes():
+            description = attrs.evolve(node.description, resources=Resources(CPUS * 10**9))
+            tx.update(replace(node, description=description), WHY)
 
     def _installed(self, commit):
         assert not [*check_view(self.store), *check_planned_work(self.store, commit)]
@@ -271,3 +278,105 @@ def test_an_update_stops_no_member_of_a_gang_whose_drain_waits_for_room(order):
     swarm.node("n5", availability=Availability.ACTIVE)
     swarm.run(10)
     assert swarm.images() == ["v2", "v2"]
+
+
+def test_a_forced_drain_waits_for_only_one_start_first_successor():
+    swarm = Swarm(twins=True, replicas=1, update_order="start-first", max_unavailable=0)
+    old = swarm.latest()
+    swarm.drain(old.node_id, "forced")
+    assert swarm.serving() == [old]
+    swarm.report(swarm.latest(), TaskState.FAILED)
+    swarm.run(2)
+    assert not swarm.holds_tasks(old.node_id)
+    swarm.run(6)
+    assert len(swarm.serving()) == 1
+
+
+def test_a_replica_in_a_crash_loop_does_not_free_the_budget_by_starting():
+    swarm = Swarm(twins=True, max_unavailable=1, update_monitor=10)
+    working = {swarm.latest(1).id, swarm.latest(2).id}
+    swarm.report(swarm.latest(3), TaskState.FAILED)
+    swarm.drain(swarm.latest(1).node_id)
+    swarm.run(9)
+    assert len(swarm.serving()) == 3
+    swarm.report(swarm.latest(3), TaskState.FAILED)
+    swarm.run(12)
+    assert len(swarm.serving()) == 3 and working < {task.id for task in swarm.serving()}
+    swarm.run(10)
+    assert len(swarm.serving()) == 3 and swarm.latest(1).id not in working
+
+
+def test_a_rollback_removes_a_started_replacement_before_it_reaches_that_slot():
+    swarm = Swarm(twins=True, update_order="start-first", update_parallelism=2, max_unavailable=0)
+    swarm.change(swarm.web, image="v2")
+    swarm.report(swarm.latest(1), TaskState.RUNNING)
+    for number in range(1, 6):
+        swarm.node(f"n{number}", availability=Availability.PAUSE)
+    swarm.rollback(swarm.web)  # it finds no node for the first slot
+    swarm.run(10)
+    assert swarm.images() == ["v1", "v1", "v2"]
+
+
+def full_swarm(**keys):
+    """Return a swarm in which web fills n1 to n3, and the other nodes are paused."""
+    swarm = Swarm(twins=True, reserve_cpu=CPUS, max_unavailable=1, **keys)
+    for node_id in ("n4", "n5"):
+        swarm.node(node_id, availability=Availability.PAUSE)
+    return swarm
+
+
+@pytest.mark.parametrize(
+    "keys", [{"mode": "global"}, {"mode": "global-job"}, {"mode": "replicated", "replicas": 2}]
+)
+def test_tasks_that_a_change_of_labels_admits_preempt_only_within_budgets(keys):
+    swarm = full_swarm()
+    keys = keys | {"reserve_cpu": CPUS, "priority": 10, "constraints": ["node.labels.gpu==yes"]}
+    urgent = swarm.create(service_spec("urgent", image="v1", **keys))
+    for node_id in ("n1", "n2"):
+        swarm.run(1)
+        swarm.node(node_id, labels={"gpu": "yes"})
+    swarm.run(10)
+    (waiting,) = swarm.live(urgent, TaskState.PENDING)
+    assert len(swarm.serving()) == 2 and "budget max_unavailable of web" in waiting.err
+    swarm.node("n4", availability=Availability.ACTIVE)
+    swarm.run(10)
+    assert (len(swarm.serving()), len(swarm.live(urgent))) == (2, 2)
+
+
+def test_a_new_global_service_may_preempt_beyond_a_budget():
+    swarm = full_swarm()
+    swarm.create(service_spec("urgent", image="v1", mode="global", reserve_cpu=CPUS, priority=10))
+    assert not swarm.serving()
+
+
+def test_a_gang_continues_when_the_node_that_was_reserved_for_a_member_is_drained():
+    swarm = full_swarm(gang=True, priority=10)
+    swarm.node("n4", availability=Availability.ACTIVE)
+    swarm.create(service_spec("batch", image="v1", reserve_cpu=CPUS))
+    swarm.run(1)
+    swarm.drain("n1", "graceful")
+    assert (swarm.latest().reserved_on, len(swarm.serving())) == ("n4", 2)
+    swarm.drain("n4", "graceful")
+    swarm.run(10)
+    assert len(swarm.serving()) == 2 and swarm.latest().err
+    swarm.node("n1", availability=Availability.ACTIVE)
+    swarm.run(1)
+    assert len(swarm.serving()) == 3
+
+
+def test_a_gang_continues_when_the_node_of_its_last_updated_member_is_drained():
+    swarm = full_swarm(gang=True)
+    swarm.change(swarm.web, image="v2")
+    while not swarm.latest(3).reserved_on:
+        swarm.run(0.5)
+    swarm.drain("n3", "graceful")
+    swarm.run(10)
+    assert swarm.images() == ["v2", "v2"]
+
+
+def test_a_gang_stops_if_a_member_is_lost_while_its_move_waits_for_room():
+    swarm = full_swarm(gang=True)
+    swarm.drain("n1", "graceful")
+    assert len(swarm.serving()) == 3
+    swarm.node("n1", state=NodeState.DOWN)
+    assert not swarm.serving()
