@@ -49,9 +49,9 @@ count, so that the result does not depend on the machine."""
 SAMPLING_WORK_MAX = 40_000  # the limit of a search that only samples random orders
 TURN_WORK = 20  # the cost of one turn, and the fixed cost of a new preview
 SCAN_WORK_MAX = 100_000
-"""Each turn also scans a part of the swarm, and may change many tasks, which matters only in a large
-one. After this much of that work, the search ends its run with all remaining events at once, and
-begins no other run."""
+"""Each turn also scans a part of the swarm, and may change many tasks, which matters only in a
+large one. After this much of that work, the search ends its run with all remaining events at once,
+and begins no other run."""
 TURN_CHANGES = 20  # the number of changed objects that TURN_WORK covers
 CHANGE_WORK = 5  # the cost of each further change
 OBJECTS_PER_SCAN_WORK = 8
