@@ -77,6 +77,7 @@ if TYPE_CHECKING:
         FailureAction as FailureAction,
         Global as Global,
         GlobalJob as GlobalJob,
+        Grants as Grants,
         Healthcheck as Healthcheck,
         Limits as Limits,
         Mount as Mount,
@@ -184,6 +185,7 @@ if TYPE_CHECKING:
         Requeue as Requeue,
     )
     from pyswarm.sdk.convergence import Chained as Chained
+    from pyswarm.sdk.credentials import Credential as Credential, Credentials as Credentials
     from pyswarm.sdk.dashboard import Dashboard as Dashboard
     from pyswarm.sdk.events import Event as Event, Position as Position
     from pyswarm.sdk.handles import Collection as Collection, Handle as Handle
@@ -266,7 +268,7 @@ _NAMES_BY_MODULE = {
     "pyswarm.machine": "Caller Reason",
     "pyswarm.model": """
         Availability Config ConfigReference ConfigSpec ContainerSpec EndpointSpec FailureAction
-        Global GlobalJob Healthcheck Limits Mount MountType Network NetworkAttachmentConfig
+        Global GlobalJob Grants Healthcheck Limits Mount MountType Network NetworkAttachmentConfig
         NetworkSpec Node NodeSpec NodeState Placement PortConfig Preference PublishMode Replicated
         ReplicatedJob ResourceRequirements Resources RestartCondition RestartPolicy Role Secret
         SecretReference SecretSpec Service ServiceChanges ServiceOptions ServiceSpec Swarm SwarmSpec
@@ -298,6 +300,7 @@ _NAMES_BY_MODULE = {
     "pyswarm.sdk.authority": "Rotation RotationProgress",
     "pyswarm.sdk.controllers": "Controller ControllerMetrics Requeue",
     "pyswarm.sdk.convergence": "Chained",
+    "pyswarm.sdk.credentials": "Credential Credentials",
     "pyswarm.sdk.dashboard": "Dashboard",
     "pyswarm.sdk.events": "Event Position",
     "pyswarm.sdk.handles": "Collection Handle",

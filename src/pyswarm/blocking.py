@@ -32,6 +32,7 @@ __all__ = [  # noqa: F822 - __getattr__ creates most of these classes
     "ConfigHandle",
     "Configs",
     "Controller",
+    "Credentials",
     "Daemon",
     "FunctionCaller",
     "Handle",

@@ -101,6 +101,11 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """The swarm's locks."""
         return sdk.Locks(self._backend)
 
+    @cached_property
+    def credentials(self) -> sdk.Credentials:
+        """The swarm's credentials with limited rights."""
+        return sdk.Credentials(self._backend)
+
     # -- constructors
 
     @classmethod
@@ -239,7 +244,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     @checks_keywords
     def connect(
         cls,
-        url: str | os.PathLike[str],
+        url: str | os.PathLike[str] | None = None,
         *,
         write: bool | None = None,
         certificates: str | os.PathLike[str] | None = None,
@@ -250,13 +255,16 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         ``url`` is one of these:
 
         - ``pyswarm://app.internal`` or ``pyswarm://10.0.0.5,10.0.0.6:2378``: the replicas of
-          :meth:`form`, with their ``secret``. The client fails over between them (see
-          docs/how-to/replicas.md).
+          :meth:`form`, with their ``secret``, or any managers, with the secret of one of their
+          :attr:`credentials`. The client fails over between them (see docs/how-to/replicas.md).
         - ``unix:///path`` of a daemon's control socket (see docs/reference/daemon.md).
         - ``unix://``, ``tcp://`` (with ``certificates``, a directory with ``ca.pem``, ``cert.pem``
           and ``key.pem``) or ``ssh://`` of a Docker engine, a docker context's name, or
           ``"docker"`` for the engine that the docker CLI would use (see
           docs/how-to/containers.md).
+
+        Without a URL, a task of a service with ``grants`` connects to its own swarm, with those
+        rights (see docs/how-to/credentials.md). Other callers get ``FailedPrecondition``.
 
         ``write`` allows changes to the swarm. By default a connection to pyswarm is writable, and a
         connection to Docker is read-only.
@@ -265,6 +273,17 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         if nothing answers, ``WrongSecret``, and ``FailedPrecondition`` or ``Locked`` if the server
         is not a running manager (use :class:`Daemon` to make pyswarm's daemon a manager).
         """
+        if url is None:
+            if secret is not None or certificates is not None:
+                raise InvalidArgument(
+                    "a secret or certificates were given, but no URL",
+                    hint="pass the swarm's address; a task with grants needs no arguments",
+                )
+            from pyswarm.ioutil.virtual_threads import loop_of_virtual_thread
+            from pyswarm.sdk.backends.network import open_task_connection
+
+            connection = open_task_connection(write=write is not False)
+            return Startable("Cluster", _as_cluster(cls, connection), loop_of_virtual_thread())
         if certificates is not None:
             certificates = absolute_path(certificates, "certificates")
         return Startable("Cluster", _connect(cls, absolute_url(url), write, certificates, secret))
@@ -901,7 +920,7 @@ async def _connect(
         if secret is None or certificates is not None:
             raise InvalidArgument(
                 "a pyswarm:// URL needs a secret, and takes no certificates",
-                hint="pass as secret= what the replicas pass to Cluster.form",
+                hint="pass as secret= what the replicas pass to Cluster.form, or a credential",
             )
         connection = open_connection(str(url), secret, write=write is not False)
         async with _as_cluster(cls, connection) as cluster:

@@ -49,12 +49,12 @@ class Caller:
     node_name: str = ""
     via: str = "unknown"
     """The entry point: ``"python"`` (the program that runs the manager), ``"control-socket"``,
-    ``"network"`` (a client of ``pyswarm://``) or ``"engine-api"``; ``"swarm"`` for an automatic
-    rollback, which has no other fields. A forwarded request has no caller while some managers run
-    an older version."""
+    ``"network"`` (a client of ``pyswarm://``), ``"credential"`` (such a client with limited
+    rights), ``"task"`` or ``"engine-api"``; ``"swarm"`` for an automatic rollback, which has no
+    other fields. A forwarded request has no caller while some managers run an older version."""
     user: str = ""
-    """The common name in the client's verified certificate, or the name of the user who connected
-    to the Unix socket, if the system reports it."""
+    """The name of the credential or task, the common name in the client's verified certificate, or
+    the name of the user who connected to the Unix socket, if the system reports it."""
     uid: int | None = None
     """The numeric id of a Unix socket's user. It is None for a client with a certificate."""
     organizations: tuple[str, ...] = ()

@@ -1,12 +1,13 @@
 """Turns a restored state into that of another swarm, which shares no key with the original.
 
 The clone has the application's objects, including its secrets, but a new id and none of the
-original's nodes. Every payload is sealed again, because the keys of the original's networks and
-backup are derived from its sealing key.
+original's nodes or credentials. Every payload is sealed again, because the keys of the original's
+networks and backup are derived from its sealing key.
 """
 
 from __future__ import annotations
 
+from itertools import filterfalse
 from operator import is_
 from typing import Any
 
@@ -20,7 +21,7 @@ from pyswarm.model import KINDS, Predecessors, Resource, RootCAState, Sealed, Sw
 from pyswarm.model.auth import auth_text, sealed_auth
 from pyswarm.model.requests import Together
 from pyswarm.model.wire import packed, unpacked
-from pyswarm.node import stack_record
+from pyswarm.node import credentials, stack_record
 from pyswarm.node.nodes import drop_replica
 from pyswarm.node.snapshots import SnapshotTaker
 from pyswarm.raft import Configuration, Snapshot
@@ -37,7 +38,8 @@ def clone_of(restored: Restored, root: RootCAState, entropy: Entropy) -> Restore
     store.add_restored("swarm", [_new_swarm(source.swarm, root, sealer, entropy)])
     for kind in KINDS:
         if kind not in ("swarm", "request"):
-            store.add_restored(kind, [resealer.convert(obj) for obj in source.all(kind)])
+            kept = filterfalse(_is_credential, source.all(kind))
+            store.add_restored(kind, [resealer.convert(obj) for obj in kept])
     store.restored(source.version, source.stamp)
     tx = store.begin(restored.state.index + 1, store.stamp, changes_max=2**62)
     for node in list(store.nodes()):
@@ -52,6 +54,10 @@ def clone_of(restored: Restored, root: RootCAState, entropy: Entropy) -> Restore
     return attrs.evolve(
         restored, state=State(record, restored.state.key, snapshot), store=store, owners=()
     )
+
+
+def _is_credential(obj: object) -> bool:
+    return isinstance(obj, Resource) and obj.spec.kind == credentials.KIND
 
 
 def _new_swarm(original: Swarm, root: RootCAState, sealer: Sealer, entropy: Entropy) -> Swarm:

@@ -20,6 +20,7 @@ from pyswarm.cli.address import ON, STALE, TYPED_ADDRESS, connected, default_sta
 from pyswarm.cli.backups import SECRET_FILE, backups, restore
 from pyswarm.cli.completion import completion
 from pyswarm.cli.containers import container, execute, inspect, volume
+from pyswarm.cli.credentials import credential
 from pyswarm.cli.events import events
 from pyswarm.cli.locks import lock
 from pyswarm.cli.names import HAS_FAILED
@@ -87,7 +88,7 @@ def _reporting_errors(ctx: click.Context) -> Iterator[None]:
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
     commands=[
         *(swarm, node, service, secret, config, stack, run, events, object_group, objects, lock),
-        *(network, volume, execute, inspect, container),
+        *(network, volume, execute, inspect, container, credential),
         *(status, ls, ps, logs, *QUERIES, simulate, completion, backups, restore),
     ],
     epilog="Every command has --help. For shell completion of commands and names, see "

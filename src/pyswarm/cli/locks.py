@@ -17,7 +17,7 @@ from pyswarm.cli.formatting import FORMAT
 from pyswarm.cli.output import JSON, print_failure, print_result, print_rows, wants_json
 from pyswarm.cli.payloads import created
 from pyswarm.cli.waiting import waiting_for
-from pyswarm.errors import FailedPrecondition
+from pyswarm.errors import FailedPrecondition, PermissionDenied
 
 CANNOT_RUN, NOT_FOUND = 126, 127  # the exit statuses that shells use
 
@@ -38,7 +38,9 @@ def ls(name: str | None, stale: bool, control: str, as_json: bool) -> None:
     """List the holders and waiters of all locks, or of the lock NAME."""
     with connected(control) as cluster:
         locks = cluster.locks.list(name, stale=stale)
-        hostnames = {node.id: node.hostname for node in cluster.nodes.list(stale=stale)}
+        hostnames = {}
+        with suppress(PermissionDenied):  # a credential may be granted locks, but not monitoring
+            hostnames = {node.id: node.hostname for node in cluster.nodes.list(stale=stale)}
     rows = [
         {
             **lock.to_dict(),

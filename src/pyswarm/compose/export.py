@@ -25,11 +25,11 @@ from pyswarm.compose.writer import merged_document
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.differences import differences
 from pyswarm.model.images import ImageReference
+from pyswarm.model.label_settings import fields_as_labels
 from pyswarm.model.labels import FrozenDict
 from pyswarm.model.objects import Config, Network, Node, Service
 from pyswarm.model.references import reference_parts, with_id_and_name, with_networks
 from pyswarm.model.resources import NANO
-from pyswarm.model.shares import shares_as_labels
 from pyswarm.model.specs import (
     ContainerSpec,
     EndpointSpec,
@@ -461,7 +461,7 @@ def _text(content: bytes) -> str | None:
 
 def _deploy(spec: ServiceSpec) -> dict[str, Any]:
     """Return the ``deploy`` section: the number of tasks, their placement, and how they change."""
-    spec = shares_as_labels(spec)
+    spec = fields_as_labels(spec)
     task = spec.task
     limits, reserved = task.resources.limits, task.resources.reservations
     pids = limits.pids or (task.container.pids_limit if task.container else 0)

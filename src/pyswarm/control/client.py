@@ -8,7 +8,6 @@ made, :mod:`pyswarm.daemon.shared` as soon as another process has taken over the
 from __future__ import annotations
 
 import os
-import secrets
 from typing import Any
 
 import msgpack
@@ -25,9 +24,16 @@ from pyswarm.control.frames import (
     Frames,
     Op,
 )
-from pyswarm.errors import InvalidArgument, Unavailable, WriteOutcome, decode_error
+from pyswarm.errors import (
+    InvalidArgument,
+    PermissionDenied,
+    SwarmError,
+    Unavailable,
+    WriteOutcome,
+    decode_error,
+)
 from pyswarm.ioutil import fork
-from pyswarm.ioutil.clock import boot_time, wall_time
+from pyswarm.ioutil.clock import boot_time, loop_entropy, wall_time
 from pyswarm.ioutil.outcomes import uncertain_refusal
 from pyswarm.ioutil.paths import checked_path
 from pyswarm.model.formats import CALLS_FORMAT, FORMAT
@@ -72,9 +78,10 @@ class Connection:
         self._outgoing: trio.MemorySendChannel[bytes] | None = None  # to the current socket
         self._needs_socket = trio.Event()
         self._is_closed = False
+        self._denial: SwarmError | None = None  # set once the client's credential has ended
         self._greeting: list[Any] = [MAGIC, VERSION, FORMAT]
         if repeats_calls:
-            self._greeting.append(secrets.token_hex(16))  # the daemon derives request ids from it
+            self._greeting.append(loop_entropy(16).hex())  # the daemon derives request ids from it
         self.established: trio.Event = trio.Event()
         self.node_info: list[Any] | None = None
         """The node as the server last described it; None outside a swarm."""
@@ -94,6 +101,8 @@ class Connection:
 
         Raises ``InvalidArgument`` for a call that cannot be sent; the connection stays usable.
         """
+        if self._denial is not None:
+            raise PermissionDenied(self._denial.message, details=self._denial.details)
         if self._is_closed:
             raise Unavailable(self._lost, hint="connect again")
         if op == Op.TAKE and number not in self._streams:
@@ -137,6 +146,10 @@ class Connection:
         self._pending.pop(number, None)
         if pending.answer is None:
             outcome: WriteOutcome = "not_applied" if pending.sent_at is None else "unknown"
+            if (denial := self._denial) is not None:
+                if pending.is_write and outcome == "unknown":  # it may have been applied before
+                    raise Unavailable(denial.message, outcome=outcome)
+                raise PermissionDenied(denial.message, details=denial.details)
             if (reason := pending.failure) is not None:
                 raise Unavailable(reason.message, outcome=outcome, hint=reason.hint)
             hint = "connect again" if self._is_closed else "retry when the node runs again"
@@ -248,12 +261,19 @@ class Connection:
         self._is_closed = True
         self.fail_calls()
 
+    def end(self, denial: SwarmError) -> None:
+        """End the connection permanently, because its credential has ended."""
+        self._denial = denial
+        self.close()
+
     def _handle_frame(self, frame: list[Any]) -> None:
         op, number, *content = frame
         if op == Op.DONE and len(content) == 3 and content[2] is not None:
             self.node_info = _with_clock_offset(content[2])
         if op == Op.PULSE:
             self.leaderless_pulses = 0 if content[0] else self.leaderless_pulses + 1
+        elif op == Op.END:
+            self.end(decode_error(content[0]))
         elif (pending := self._pending.get(number)) is not None:
             pending.answer = frame
             is_deferred = op == Op.FAIL and content[1:] == [True] and pending.op == Op.CALL

@@ -11,16 +11,32 @@ from __future__ import annotations
 import os
 import random
 import ssl
+from abc import ABC, abstractmethod
 from collections.abc import Sequence
 
 import attrs
 import trio
 
 from pyswarm._util.backoff import backoffs
-from pyswarm.control.authentication import DESCRIPTION_BYTES_MAX, Description, authenticate_replica
+from pyswarm.control.authentication import (
+    DESCRIPTION_BYTES_MAX,
+    Description,
+    NamedKeys,
+    authenticate_replica,
+    parse_secret,
+)
 from pyswarm.control.client import Connection
 from pyswarm.control.frames import ANSWER_BYTES_MAX, PULSE_S, BadFrame, Frames
-from pyswarm.errors import InvalidArgument, PeerUnreachable, Unavailable, WrongSecret, shown
+from pyswarm.errors import (
+    InvalidArgument,
+    PeerUnreachable,
+    PermissionDenied,
+    SwarmError,
+    Unavailable,
+    WrongSecret,
+    decode_error,
+    shown,
+)
 from pyswarm.ioutil.addresses import (
     DEFAULT_PORT,
     SWARM_SCHEME,
@@ -33,7 +49,7 @@ from pyswarm.ioutil.channel import Channel
 from pyswarm.ioutil.errorgroups import cause_of, run_alongside
 from pyswarm.ioutil.observe import log_event
 from pyswarm.ioutil.resolver import PATIENCE_S, PENDING, STAGGER_S, Resolver
-from pyswarm.ioutil.shared_secret import CONTROL_PROTOCOL, derive_keys, unverified_context
+from pyswarm.ioutil.shared_secret import CONTROL_PROTOCOL, unverified_context
 from pyswarm.ioutil.tls_server import TlsStream
 from pyswarm.model.strings import trimmed
 
@@ -73,31 +89,42 @@ def parse_url(url: str) -> tuple[HostPort, ...]:
     return tuple(addresses)
 
 
+Address = HostPort | str
+"""The address of a replica, or for a task, the id of a manager."""
+
+
 @attrs.frozen
-class _Replica:
+class Replica:
     """An authenticated connection, on which the control protocol has not begun yet."""
 
-    address: HostPort
+    address: Address
     description: Description
-    channel: Channel
     frames: Frames
 
 
-class Failover:
-    """Finds the replicas behind a URL, and moves a connection between them as they fail."""
+class Failover(ABC):
+    """Moves a connection between replicas as they fail. A subclass says how they are reached."""
 
-    def __init__(self, url: str, secret: str | Sequence[str]) -> None:
-        """Check the arguments. Raises ``InvalidArgument``."""
-        self._entries = parse_url(url)
-        self._keys = derive_keys(secret)
-        self._context = unverified_context()
-        self._context.set_alpn_protocols([CONTROL_PROTOCOL])
-        self._resolver = Resolver()
+    def __init__(self) -> None:
         self._last: Description | None = None
-        self._successor: _Replica | None = None
+        self._successor: Replica | None = None
         self._reasons: dict[str, str] = {}  # why each address failed in the last round
-        self._random = random.Random()  # the application may have seeded the global generator
-        self.url: str = SWARM_SCHEME + ",".join(map(str, self._entries))
+        self._refusal: SwarmError | None = None  # the reason that a replica gave in that round
+
+    @abstractmethod
+    async def _addresses(self) -> list[Address]:
+        """Return the addresses to try, in order."""
+
+    @abstractmethod
+    async def _dial(self, address: Address) -> Replica:
+        """Connect and authenticate. Raises ``Unavailable``, and the errors of connections."""
+
+    @abstractmethod
+    def _unreachable(self) -> PeerUnreachable:
+        """Return the error for a round in which no replica answered."""
+
+    def _check_secret(self) -> None:  # noqa: B027
+        """Raise ``WrongSecret`` if that is why the last round has failed."""
 
     async def run(self, connection: Connection) -> None:
         """Keep ``connection`` connected until cancelled.
@@ -114,20 +141,26 @@ class Failover:
                     deadline = trio.current_time() + FAILOVER_S
                     pauses = backoffs(RETRY_FIRST_S, RETRY_MAX_S)
                 elif not connection.established.is_set():
+                    if self._refusal is not None:
+                        raise self._refusal
                     self._check_secret()
                     if PENDING in self._reasons.values():
                         deadline = trio.current_time() + FIRST_CONNECTION_S
                     elif trio.current_time() >= deadline:
                         raise self._unreachable()
+                elif isinstance(self._refusal, PermissionDenied):
+                    connection.end(self._refusal)
                 elif trio.current_time() >= deadline:
                     connection.fail_calls(self._unreachable())
+                if connection.is_closed:
+                    await trio.sleep_forever()
                 if self._successor is None:
                     await trio.sleep(next(pauses))
         finally:
             if self._successor is not None:
-                self._successor.channel.close()
+                await self._successor.frames.aclose()
 
-    async def _use(self, replica: _Replica, connection: Connection) -> bool:
+    async def _use(self, replica: Replica, connection: Connection) -> bool:
         """Use this replica until the client leaves it. Return False if the handshake failed."""
         self._last = replica.description
         log_event("client", "client.connected", "debug", {"addr": str(replica.address)})
@@ -136,7 +169,7 @@ class Failover:
             await self._watch(replica, connection)
             scope.cancel()
 
-        with replica.channel, trio.CancelScope() as scope:
+        with trio.CancelScope() as scope:
             try:
                 async with run_alongside(watch):
                     await connection.run_on(replica.frames)
@@ -145,7 +178,7 @@ class Failover:
                 return False
         return True
 
-    async def _watch(self, replica: _Replica, connection: Connection) -> None:
+    async def _watch(self, replica: Replica, connection: Connection) -> None:
         """Return when the client should leave this replica."""
 
         def silence() -> float:
@@ -166,7 +199,7 @@ class Failover:
                 self._successor = other
                 return
             if other is not None:
-                other.channel.close()
+                await other.frames.aclose()
             if trio.current_time() - healthy_at > ELECTION_S:
                 connection.deliver_deferred_errors()
             # If this process was paused, it must read the pending frames before it concludes that
@@ -177,17 +210,17 @@ class Failover:
 
     # -- finding a replica
 
-    async def _find(self, instead_of: HostPort | None = None) -> _Replica | None:
+    async def _find(self, instead_of: Address | None = None) -> Replica | None:
         """Return a replica that has a leader, other than the one at ``instead_of``.
 
         If there is none and ``instead_of`` is not given, a replica without a leader is returned,
         since it can still report its state.
         """
-        self._reasons = {}
-        replicas: list[_Replica] = []
+        self._reasons, self._refusal = {}, None
+        replicas: list[Replica] = []
         best = None
 
-        async def attempt(address: HostPort, finished: trio.Event) -> None:
+        async def attempt(address: Address, finished: trio.Event) -> None:
             if (replica := await self._connect(address)) is not None:
                 replicas.append(replica)
                 if replica.description.has_leader:
@@ -211,9 +244,54 @@ class Failover:
         finally:
             for replica in replicas:
                 if replica is not best:
-                    replica.channel.close()
+                    await replica.frames.aclose()
 
-    async def _addresses(self) -> list[HostPort]:
+    async def _connect(self, address: Address) -> Replica | None:
+        """Connect to one address. If no replica of this swarm answers there, note the reason."""
+        try:
+            with trio.fail_after(CONNECT_S):
+                replica = await self._dial(address)
+        except Unavailable as error:
+            reason = error.message
+        except trio.TooSlowError:
+            reason = "timed out"
+        except (BadFrame, trio.BrokenResourceError):
+            reason = "it is starting or stopping, or was not started with Cluster.form"
+        except OSError as problem:
+            reason = _describe(cause_of(problem))
+        else:
+            description = replica.description
+            if self._last is not None and description.swarm_id != self._last.swarm_id:
+                reason = "it belongs to another swarm than before, so connect again"
+            elif description.refusal is not None:
+                self._refusal = decode_error(description.refusal)
+                reason = self._refusal.message
+            else:
+                replica.frames.bytes_max = ANSWER_BYTES_MAX
+                return replica
+            await replica.frames.aclose()
+        self._reasons[str(address)] = reason
+        return None
+
+    def _listed_reasons(self) -> str:
+        return "; ".join(f"{addr}: {reason}" for addr, reason in sorted(self._reasons.items()))
+
+
+class UrlFailover(Failover):
+    """Finds the replicas behind a ``pyswarm://`` URL."""
+
+    def __init__(self, url: str, secret: str | Sequence[str]) -> None:
+        """Check the arguments. Raises ``InvalidArgument``."""
+        super().__init__()
+        self._entries = parse_url(url)
+        self._secret = parse_secret(secret)
+        self._context = unverified_context()
+        self._context.set_alpn_protocols([CONTROL_PROTOCOL])
+        self._resolver = Resolver()
+        self._random = random.Random()  # the application may have seeded the global generator
+        self.url: str = SWARM_SCHEME + ",".join(map(str, self._entries))
+
+    async def _addresses(self) -> list[Address]:
         """Return the URL's current addresses in random order, then the other known managers."""
         listed = [entry for entry in self._entries if is_ip(entry.host)]
         named = [entry for entry in self._entries if not is_ip(entry.host)]
@@ -227,58 +305,42 @@ class Failover:
         known = () if self._last is None else self._last.managers
         return list(dict.fromkeys([*listed, *map(split, known)]))
 
-    async def _connect(self, address: HostPort) -> _Replica | None:
-        """Connect to one address. If no replica of this swarm answers there, note the reason."""
+    async def _dial(self, address: Address) -> Replica:
+        assert isinstance(address, HostPort)
+        channel = Channel(await trio.open_tcp_stream(address.host, address.port), self._context)
         try:
-            with trio.fail_after(CONNECT_S):
-                tcp = await trio.open_tcp_stream(address.host, address.port)
-                channel = Channel(tcp, self._context)
-                try:
-                    return await self._authenticate(address, channel)
-                except BaseException:
-                    channel.close()
-                    raise
-        except Unavailable as error:
-            reason = error.message
-        except trio.TooSlowError:
-            reason = "timed out"
-        except (BadFrame, trio.BrokenResourceError):
-            reason = "it is starting or stopping, or was not started with Cluster.form"
-        except OSError as problem:
-            reason = _describe(cause_of(problem))
-        self._reasons[str(address)] = reason
-        return None
-
-    async def _authenticate(self, address: HostPort, channel: Channel) -> _Replica:
-        await channel.handshake()
-        if channel.protocol != CONTROL_PROTOCOL:
-            raise Unavailable("it is not a pyswarm node, or runs a version that serves no clients")
-        frames = Frames(TlsStream(channel), bytes_max=DESCRIPTION_BYTES_MAX)
-        description = await authenticate_replica(frames, self._keys, channel.peer_certificate)
-        if description is None:
-            raise Unavailable(WRONG_SECRET)
-        if self._last is not None and description.swarm_id != self._last.swarm_id:
-            raise Unavailable("it belongs to another swarm than before, so connect again")
-        frames.bytes_max = ANSWER_BYTES_MAX
-        return _Replica(address, description, channel, frames)
-
-    # -- errors
+            await channel.handshake()
+            if channel.protocol != CONTROL_PROTOCOL:
+                raise Unavailable(
+                    "it is not a pyswarm node, or runs a version that serves no clients"
+                )
+            frames = Frames(TlsStream(channel), bytes_max=DESCRIPTION_BYTES_MAX)
+            description = await authenticate_replica(frames, self._secret, channel.peer_certificate)
+            if description is None:
+                raise Unavailable(WRONG_SECRET)
+            return Replica(address, description, frames)
+        except BaseException:
+            channel.close()
+            raise
 
     def _check_secret(self) -> None:
         if peers := sorted(
             address for address, reason in self._reasons.items() if reason == WRONG_SECRET
         ):
+            hint = (
+                f"the credential {self._secret.name} was removed, or belongs to another swarm"
+                if isinstance(self._secret, NamedKeys)
+                else "use the secret that they were given for Cluster.form"
+            )
             raise WrongSecret(
                 f"the replicas at {', '.join(peers)} do not accept this secret",
-                hint="use the secret that they were given for Cluster.form, and connect without a "
-                "proxy that terminates TLS",
+                hint=f"{hint}; connect without a proxy that terminates TLS",
                 details={"peers": peers},
             )
 
     def _unreachable(self) -> PeerUnreachable:
-        reasons = "; ".join(f"{addr}: {reason}" for addr, reason in sorted(self._reasons.items()))
         return PeerUnreachable(
-            f"no replica answers at {self.url} ({reasons})",
+            f"no replica answers at {self.url} ({self._listed_reasons()})",
             hint="check that the replicas run, and that this host can reach their port; "
             "a replica that is still starting logs the reason as form.waiting",
             details={"peers": sorted(self._reasons)},

@@ -17,7 +17,8 @@ The id and a call's number then identify the call on every connection.
 
 On a swarm's port, the server also sends ``[PULSE, 0, has_leader]`` every second. If a call fails
 because the server has no leader, the server appends ``True`` to the ``FAIL`` frame, which tells the
-client that another server may succeed.
+client that another server may succeed. ``[END, 0, error]`` is the last frame to a client whose
+credential has ended.
 
 A stream's items are sent only on request (``TAKE``), so a slow reader delays nobody else. A frame
 that is too large, late or not an array ends the connection.
@@ -27,11 +28,12 @@ from __future__ import annotations
 
 import struct
 from enum import IntEnum
-from typing import Any, Protocol
+from typing import Any
 
 import msgpack
 import trio
 
+from pyswarm.ioutil.task_identity import ByteStream as ByteStream
 from pyswarm.model.limits import Limit
 
 MAGIC = "pyswarm-control"
@@ -68,20 +70,11 @@ class Op(IntEnum):
     DONE = 6
     FAIL = 7
     PULSE = 8
+    END = 9
 
 
 class BadFrame(Exception):
     """The peer sent data that is not a frame of this version."""
-
-
-class ByteStream(Protocol):
-    """The byte stream below the frames."""
-
-    async def receive_some(self, max_bytes: int, /) -> bytes | bytearray: ...
-
-    async def send_all(self, data: bytes, /) -> None: ...
-
-    async def aclose(self) -> None: ...
 
 
 class Frames:
@@ -104,7 +97,7 @@ class Frames:
             self.size = size
             if size > self.bytes_max:
                 raise BadFrame(f"a frame of {size} bytes; at most {self.bytes_max} are read")
-            return _unpack(await self._read_exactly(size))
+            return await self._read_body(size)
         raise BadFrame(f"a frame took more than {FRAME_S:g} s")
 
     async def write(self, frame: list[Any]) -> None:
@@ -124,6 +117,9 @@ class Frames:
             scope.cancel()  # at once, whatever is in progress
             await self._stream.aclose()
 
+    async def _read_body(self, size: int) -> list[Any]:
+        return self._unpack(await self._read_exactly(size))
+
     async def _read_exactly(self, size: int) -> bytes:
         while len(self._buffer) < size:
             if not await self._receive_more():
@@ -138,12 +134,13 @@ class Frames:
         self._buffer += data
         return bool(data)
 
-
-def _unpack(data: bytes) -> list[Any]:
-    try:
-        frame = msgpack.unpackb(data, strict_map_key=False)
-    except Exception as problem:
-        raise BadFrame(f"no msgpack: {type(problem).__name__}") from None
-    if not isinstance(frame, list) or not frame:
-        raise BadFrame("a frame must be an array")
-    return frame
+    def _unpack(self, data: bytes, **hooks: Any) -> list[Any]:
+        try:
+            frame = msgpack.unpackb(data, strict_map_key=False, **hooks)
+        except BadFrame:
+            raise
+        except Exception as problem:
+            raise BadFrame(f"no msgpack: {type(problem).__name__}") from None
+        if not isinstance(frame, list) or not frame:
+            raise BadFrame("a frame must be an array")
+        return frame

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from math import inf
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 import trio
 
@@ -50,6 +50,9 @@ from pyswarm.sdk.operations import ApiObject, has_state, remote_methods, target_
 from pyswarm.sdk.streams import Stream
 from pyswarm.sdk.swarm import own_node
 
+if TYPE_CHECKING:
+    from pyswarm.control.guard import Guard
+
 CALLS_MAX = 1024  # calls and streams on one connection; a web application has one per viewer
 # The limit for the total size of the calls in flight on one connection.
 REQUESTS_BYTES_MAX = 2 * REQUEST_BYTES_MAX
@@ -62,6 +65,8 @@ ITEMS_MAX = 500
 
 DISCONNECT_ERRORS = (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError)
 """The errors that end a connection which the client did not close cleanly."""
+
+GOODBYE_S = 0.5  # how long a client may take to read that its credential has ended
 
 DESCRIBE_EVERY_S = 10.0  # an unchanged description is repeated, because it has the swarm's time
 
@@ -111,8 +116,11 @@ class ControlServer:
         frames = Frames(stream, bytes_max=REQUEST_BYTES_MAX)
         await self.serve_frames(frames, stream.caller("control-socket"))
 
-    async def serve_frames(self, frames: Frames, caller: Caller) -> None:
-        """Serve one connection of an authenticated caller to its end."""
+    async def serve_frames(
+        self, frames: Frames, caller: Caller, guard: Guard | None = None
+    ) -> None:
+        """Serve one connection of an authenticated caller to its end. Without a ``guard``, the
+        caller has full rights."""
         callers.client.set(caller)
         try:
             client = _ClientSession(
@@ -122,6 +130,7 @@ class ControlServer:
                 self._has_leader,
                 frames,
                 self._limit_factor,
+                guard,
             )
             await client.run(only_if_known=not self.accepts_new_clients)
         except* (BadFrame, *DISCONNECT_ERRORS) as problems:
@@ -129,6 +138,10 @@ class ControlServer:
             log_event("daemon", "control.ended", "debug", {"reason": "; ".join(reasons)})
         finally:
             await frames.aclose()
+
+
+def _call_method(method: Any, args: Any, kwargs: Any) -> Any:
+    return method(*args, **kwargs)
 
 
 class _ClientSession:
@@ -142,7 +155,9 @@ class _ClientSession:
         has_leader: Callable[[], bool] | None,
         frames: Frames,
         limit_factor: int,
+        guard: Guard | None,
     ) -> None:
+        self._guard = guard
         self._calls_max = CALLS_MAX * limit_factor
         self._bytes_max = REQUESTS_BYTES_MAX * limit_factor
         self._has_leader = has_leader
@@ -153,7 +168,7 @@ class _ClientSession:
         self._make_cluster = make_cluster
         self._frames = frames
         self._writing = trio.Lock()
-        self._wire = Wire(self._handle, trusted=False)
+        self._wire = (Wire if guard is None else guard.wire_class)(self._handle, trusted=False)
         self._calls: dict[int, trio.CancelScope] = {}
         self._running = 0
         self._bytes = 0
@@ -162,12 +177,37 @@ class _ClientSession:
         self._described_at = -inf
 
     async def run(self, *, only_if_known: bool) -> None:
+        if (guard := self._guard) is None:
+            await self._serve(only_if_known)
+            return
+
+        async def say_goodbye() -> None:
+            async with self._writing:
+                await self._frames.write([Op.END, 0, encode_error(guard.access.ended())])
+            nursery.cancel_scope.cancel()
+
+        def end() -> None:
+            if nursery.cancel_scope.deadline == inf:
+                nursery.cancel_scope.deadline = trio.current_time() + GOODBYE_S
+                nursery.start_soon(say_goodbye)
+
+        async with trio.open_nursery() as nursery:
+            guard.connections[end] = None
+            try:
+                await self._serve(only_if_known)
+            finally:
+                del guard.connections[end]
+                nursery.cancel_scope.cancel()
+
+    async def _serve(self, only_if_known: bool) -> None:
         with trio.fail_after(HANDSHAKE_S):
             handshake = await self._frames.read()
         if handshake is None or (only_if_known and len(handshake) <= 4):
             return
         self._wire.peer_format = peer_format(handshake[2:])
         self._client_id = str(handshake[3]) if len(handshake) > 3 else ""
+        if self._guard is not None:
+            self._client_id = self._guard.client_id(self._client_id)
         try:
             repeated = handshake[4] if len(handshake) > 4 else ()
             self._ages = {int(number): float(age) for number, age in repeated}
@@ -208,17 +248,25 @@ class _ClientSession:
             if self._running >= 2 * self._calls_max:
                 raise BadFrame("too many unanswered calls")
             scope = self._calls[number] = trio.CancelScope()
-            self._running += 1
             size = self._frames.size
-            self._bytes += size
+            self._count(1, size)
             job: Any = self._next_items if op == Op.TAKE else self._call
             if op != Op.TAKE and not self._has_room():
                 job, rest = self._refuse, []
+            elif op != Op.TAKE and self._guard and (refusal := self._guard.lack_of_room()):
+                job, rest = self._outcome_frame, [refusal]
             elif op == Op.OPEN:
                 job, rest = self._outcome_frame, [self._open(number, rest)]
             nursery.start_soon(self._answer, scope, number, job, rest, size)
         else:
             raise BadFrame(f"an unknown operation: {op!r}")
+
+    def _count(self, calls: int, size: int) -> None:
+        """Count a call that begins, or with negative numbers, one that has ended."""
+        self._running, self._bytes = self._running + calls, self._bytes + size
+        if self._guard is not None:
+            self._guard.calls += calls
+            self._guard.call_bytes += size
 
     def _has_room(self) -> bool:
         """Whether another call is accepted; the one just read is counted."""
@@ -231,6 +279,25 @@ class _ClientSession:
         self, scope: trio.CancelScope, number: int, job: Any, rest: list[Any], size: int
     ) -> None:
         """Run the call and send its outcome, unless the caller cancelled it."""
+        # The calls of a limited caller count until their answers are sent, since it may not read.
+        try:
+            answer = await self._run_job(scope, number, job, rest)
+            if self._guard is None:
+                self._count(-1, -size)
+            if self._calls.get(number) is scope:
+                del self._calls[number]
+            if answer:
+                async with self._writing:
+                    await self._frames.write(answer)
+        finally:
+            if self._guard is not None:
+                self._count(-1, -size)
+                self._guard.note_sent()
+
+    async def _run_job(
+        self, scope: trio.CancelScope, number: int, job: Any, rest: list[Any]
+    ) -> list[Any]:
+        """Return the frame with a call's outcome; an empty one if the caller cancelled it."""
         answer: list[Any] = []
         with scope:
             await trio.lowlevel.checkpoint()  # a call cancelled meanwhile does not start
@@ -244,15 +311,12 @@ class _ClientSession:
                 if is_cut_off and isinstance(error, Unavailable | Cancelled):
                     answer.append(True)
             except Exception as problem:  # a bug fails this call, not the daemon
-                log_event("daemon", "control.failed", "error", {"exc": problem})
+                # A limited caller must not be able to flood the log with malformed calls.
+                level = "error" if self._guard is None else "debug"
+                log_event("daemon", "control.failed", level, {"exc": problem})
                 internal = Internal(f"{type(problem).__name__}: {problem}")
                 answer = [Op.FAIL, number, encode_error(internal)]
-        self._running, self._bytes = self._running - 1, self._bytes - size
-        if self._calls.get(number) is scope:
-            del self._calls[number]
-        if answer:
-            async with self._writing:
-                await self._frames.write(answer)
+        return answer
 
     # -- methods
 
@@ -273,13 +337,14 @@ class _ClientSession:
         kwargs: Any,
         scope: Any = None,
     ) -> list[Any]:
-        wire = self._wire
-        if (scope := wire.decode(scope)) is not None:
-            if not isinstance(scope, RequestScope):
-                raise InvalidArgument("the scope of a call is malformed", hint=OTHER_VERSION)
+        wire, guard = self._wire, self._guard
+        run = _call_method if guard is None else guard.caller_of(target, method_name)
+        if not isinstance(scope := wire.decode(scope), RequestScope | None):
+            raise InvalidArgument("the scope of a call is malformed", hint=OTHER_VERSION)
+        if (scope := scope if guard is None else guard.scope(scope)) is not None:
             wire = wire.with_handles(partial(self._handle, scope=scope))
         api_object, method = self._resolve(target, method_name, state, scope)
-        value = await method(*wire.decode(args), **wire.decode(kwargs))
+        value = await run(method, wire.decode(args), wire.decode(kwargs))
         new_state = self._wire.encode(api_object) if isinstance(api_object, Handle) else None
         return [await self._encode(value), new_state, self._changed_description()]
 
@@ -291,6 +356,8 @@ class _ClientSession:
         """
         try:
             target, method_name, state, args, kwargs = call_fields
+            guard = self._guard
+            run = _call_method if guard is None else guard.opener_of(target, method_name)
             _, method = self._resolve(target, method_name, state)
             options = self._wire.decode(kwargs)
             wants_all_events = method_name == "events" and options.get("kinds") is None
@@ -299,11 +366,13 @@ class _ClientSession:
                 options["kinds"] = [kind for kind in EVENT_KINDS if kind != "lock"]
             if method_name == "_backup_parts":
                 options["client_format"] = self._wire.peer_format
-            stream = method(*self._wire.decode(args), **options)
+            stream = run(method, self._wire.decode(args), options)
             if not isinstance(stream, Stream):
                 raise InvalidArgument(f"{target}.{method_name} does not return a stream")
         except Exception as problem:
             return problem
+        if (replaced := self._streams.get(number)) is not None:
+            replaced.close()
         self._streams[number] = stream
         return None
 
@@ -320,6 +389,8 @@ class _ClientSession:
         if items is None:
             self._streams.pop(number, None)
             return [None]
+        if self._guard is not None:
+            await self._guard.wait_to_send(items)
         return [[self._wire.encode(item) for item in items]]
 
     def _resolve(
@@ -388,6 +459,8 @@ class _ClientSession:
         if member is None:
             return None
         node: Node = own_node(member).value
+        if self._guard is not None and not self._guard.access.grants.monitor:
+            node = Node(node.id)
         return [
             *(member.node_id, member.addr, member.is_manager, member.is_leader),
             self._wire.encode(node),

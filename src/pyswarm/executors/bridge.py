@@ -25,7 +25,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Container, Itera
 from contextlib import aclosing, asynccontextmanager, suppress
 from functools import partial
 from math import inf
-from typing import Literal
+from typing import Literal, Protocol
 
 import attrs
 import trio
@@ -106,6 +106,22 @@ _CANCELS: dict[Operation, tuple[Operation, ...]] = {
 }
 
 
+class GivesCredentials(Protocol):
+    """Gives the tasks with grants their credentials."""
+
+    async def give(self, context: TaskContext) -> TaskContext:
+        """Return the context with a credential."""
+        ...
+
+    def has(self, task_id: str) -> bool:
+        """Return whether the task can connect."""
+        ...
+
+    def end(self, task_id: str) -> None:
+        """Withdraw the credential of a task that has ended."""
+        ...
+
+
 class _Pending:
     """An operation in progress."""
 
@@ -164,6 +180,7 @@ class ExecutorBridge:
         """These two open and close the ports that a task with a namespace publishes on this node
         alone."""
         self.names: TaskNames | None = None  # provides service discovery to tasks
+        self._credentials: GivesCredentials | None = None  # set by the node, just after its start
 
     @property
     def busy(self) -> int:
@@ -243,6 +260,8 @@ class ExecutorBridge:
         match effect.operation:
             case Operation.PREPARE:
                 context = await with_api_socket(self.context(await self._fetch_payloads(effect)))
+                if effect.task.spec.grants is not None:
+                    context = await (await self._wait_for_credentials()).give(context)
                 await executor.prepare(
                     await self._with_network_namespace(with_context_file(context))
                 )
@@ -261,7 +280,7 @@ class ExecutorBridge:
                 return started
             case Operation.WAIT:
                 await self._restore(effect)
-                if task_id not in self._prepared and await mounts_own_socket(effect.task):
+                if task_id not in self._prepared and await self._has_lost_socket(effect.task):
                     await self._shut_down(effect.task)
                     await self._detach(task_id)
                     return LOST_SOCKET
@@ -282,6 +301,19 @@ class ExecutorBridge:
                 self._prepared.discard(task_id)
                 await self._remove(task_id)
         return None
+
+    async def _wait_for_credentials(self) -> GivesCredentials:
+        if self._credentials is None:
+            await trio.sleep(REJOIN_S)
+        if self._credentials is None:
+            raise TaskRejected("a task with grants needs a node, which gives it its credential")
+        return self._credentials
+
+    async def _has_lost_socket(self, task: Task) -> bool:
+        """Return whether a task from before a restart of the node can no longer reach the node."""
+        if task.spec.grants is not None and not (await self._wait_for_credentials()).has(task.id):
+            return True
+        return await mounts_own_socket(task)
 
     async def _start(self, task: Task) -> Started | Exited:
         """Start a task and wait until it is healthy. Meanwhile, report the progress that a function
@@ -401,6 +433,8 @@ class ExecutorBridge:
         return self.publish(task)
 
     async def _detach(self, task_id: str) -> None:
+        if self._credentials is not None:
+            self._credentials.end(task_id)
         if self.withdraw is not None:
             self.withdraw(task_id)
         if self.networks is not None:

@@ -47,6 +47,7 @@ from pyswarm.errors import InvalidArgument, TaskFailed, TaskGone, TaskRejected, 
 from pyswarm.executors.field_support import FUNCTIONS, Support, reject_unsupported
 from pyswarm.executors.images import find_image
 from pyswarm.executors.process.logwriter import split_line
+from pyswarm.ioutil import task_identity
 from pyswarm.ioutil.clock import SystemClock, simulated_clock, virtual_clock
 from pyswarm.ioutil.loops import (
     AsyncioLoop,
@@ -591,8 +592,15 @@ def finish(run: _Run, exited: Exited) -> None:
     run.changed.set()
 
 
+def _set_credential(context: TaskContext) -> None:
+    """Let ``Cluster.connect()`` in the current task find this task's credential."""
+    file = context.files.get(task_identity.FILE_PATH)
+    task_identity.current_file.set(b"" if file is None else file.data)
+
+
 async def call(context: TaskContext, function: _AsyncFunction, log: TaskLog) -> Exited:
     """Call the function and turn its outcome into an exit code."""
+    _set_credential(context)
     try:
         result = await function(context)
     except Exception as error:
@@ -607,6 +615,7 @@ async def call(context: TaskContext, function: _AsyncFunction, log: TaskLog) -> 
 async def health_exit_code(run: _Run, check: _AsyncFunction) -> int:
     """Turn a health check's answer into an exit code: 0 is healthy."""
     run.probe_output = ""
+    _set_credential(run.context)
     try:
         answer = await check(run.context)
     except Exception as error:

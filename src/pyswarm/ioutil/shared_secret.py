@@ -32,6 +32,9 @@ SECRET_CHARACTERS_MIN = 32
 SECRETS_MAX = 4  # a rotation needs two
 NEW_SECRET = "create one with: python -c 'import pyswarm; print(pyswarm.new_secret())'"
 
+CREDENTIAL_PREFIX = "pyswarm-credential:"
+"""Begins the secret of a credential with limited rights; its name and its keys follow."""
+
 CONTROL_PROTOCOL = "pyswarm-control"
 """The ALPN protocol of clients' connections to the swarm's port."""
 
@@ -43,14 +46,18 @@ def derive_keys(secret: str | Sequence[str]) -> tuple[bytes, ...]:
         raise InvalidArgument("the secret must be a string or a list of strings", hint=NEW_SECRET)
     if not 1 <= len(secrets) <= SECRETS_MAX:
         raise InvalidArgument(f"expected 1 to {SECRETS_MAX} secrets, not {len(secrets)}")
-    # A secret that was read from a file may have a byte order mark and a line end.
-    cleaned = [text.removeprefix("\ufeff").strip() for text in secrets]
+    cleaned = [cleaned_secret(text) for text in secrets]
     if (shortest := min(map(len, cleaned))) < SECRET_CHARACTERS_MIN:
         raise InvalidArgument(
             f"the secret has {shortest} characters, but needs at least {SECRET_CHARACTERS_MIN}",
             hint=NEW_SECRET,
         )
     return tuple(_hkdf(text.encode(errors="surrogatepass")) for text in cleaned)
+
+
+def cleaned_secret(text: str) -> str:
+    """Return a secret without the byte order mark and line end that it may have had in a file."""
+    return text.removeprefix("\ufeff").strip()
 
 
 def _hkdf(secret: bytes) -> bytes:

@@ -33,7 +33,7 @@ from pyswarm.errors import Cancelled, FailedPrecondition, Unimplemented
 from pyswarm.ioutil.calls import STOPPED, Call
 from pyswarm.ioutil.clock import virtual_clock
 from pyswarm.ioutil.determinism import deterministic
-from pyswarm.ioutil.loops import Loop, LoopThread, trio_loop
+from pyswarm.ioutil.loops import Loop, LoopThread, TrioLoop, trio_loop
 from pyswarm.ioutil.startable import THREAD_NAME, HostedBlock
 
 T = TypeVar("T")
@@ -74,6 +74,24 @@ _this = _ThisThread()
 def current_virtual_thread() -> VirtualThread | None:
     """Return the calling thread, if it takes turns with a loop in virtual time."""
     return _this.virtual
+
+
+def loop_of_virtual_thread() -> TrioLoop | None:
+    """Return the loop with which the calling thread takes turns, if any, ready for its blocking
+    calls. The loop of an async test is an ordinary one, whose ``call`` would stop virtual time."""
+    if (thread := _this.virtual) is None:
+        return None
+    loop = thread._loop
+    assert isinstance(loop, TrioLoop)
+    if not loop.has_virtual_threads:
+        vars(loop)["call"] = partial(_call_in_turn, loop)
+    return loop
+
+
+def _call_in_turn(loop: TrioLoop, function: Any, *args: Any, poll: Any = None) -> Any:
+    if (thread := _this.virtual) is not None:
+        return thread.call(function, *args)
+    return TrioLoop.call(loop, function, *args, poll=poll)
 
 
 class VirtualThread:

@@ -20,6 +20,7 @@ from pyswarm._util.keywords import check_keywords
 from pyswarm.model import policies
 from pyswarm.model.auth import auth_header
 from pyswarm.model.budgets import MAX_UNAVAILABLE, budget_label
+from pyswarm.model.grants import GRANTS_LABEL, Grants, parse_grants
 from pyswarm.model.keyword_rules import (
     CAPABILITIES,
     ENDPOINT,
@@ -48,7 +49,13 @@ from pyswarm.model.keyword_rules import (
     sets,
     user_labels,
 )
-from pyswarm.model.label_settings import OVERLAP, PAUSE_AFTER, SCHEDULE, TIMEZONE
+from pyswarm.model.label_settings import (
+    OVERLAP,
+    PAUSE_AFTER,
+    SCHEDULE,
+    TIMEZONE,
+    fields_from_labels,
+)
 from pyswarm.model.objects import Config, Network, Secret
 from pyswarm.model.parse import (
     parse_bytes,
@@ -61,7 +68,7 @@ from pyswarm.model.parse import (
     parse_preference,
 )
 from pyswarm.model.resources import GenericResource, Platform
-from pyswarm.model.shares import SHARE_PREFIX, shares_from_labels
+from pyswarm.model.shares import SHARE_PREFIX
 from pyswarm.model.spec_paths import with_values
 from pyswarm.model.specs import (
     ConfigReference,
@@ -154,6 +161,9 @@ class ServiceOptions(TypedDict, total=False):
     """Secrets that tasks receive as files: names, handles or ``"source=NAME,target=FILE"``."""
     configs: Annotated[Sequence[ConfigLike], in_container("configs", each("configs", config))]
     """Configs that tasks receive as files, in the same forms as ``secrets``."""
+    grants: Annotated[Grants | str | None, sets("task.grants", optional(parse_grants))]
+    """The rights with which each task can connect to the swarm, such as
+    ``"read=Flag, write=Progress:ada, lock=reports/*, monitor"``. By default it has none."""
     networks: Annotated[Sequence[NetworkLike], sets("task.networks", each("networks", network))]
     """The networks that tasks are attached to: names, ids or handles."""
     ports: Annotated[Sequence[int | str | PortConfig], ENDPOINT]
@@ -351,7 +361,9 @@ def with_options(spec: ServiceSpec, options: Options) -> ServiceSpec:
         if overridden and key not in winners.values():
             raise contradiction(key, winners[overridden[0]])
     labelled = with_values(spec, values)
-    result = shares_from_labels(labelled)
+    result = fields_from_labels(labelled)
+    if "grants" in options and result.task.grants != labelled.task.grants:
+        raise contradiction("grants", f"the label {GRANTS_LABEL}")
     before, after = (built.task.resources.reservations.generic for built in (labelled, result))
     if "generic" in options and any(resource not in after for resource in before):
         raise contradiction("generic", f"a label that begins with {SHARE_PREFIX}")

@@ -33,7 +33,9 @@ from pyswarm.model.build import (
     ServiceOptions,
     with_options,
 )
+from pyswarm.model.grants import GRANTS_LABEL
 from pyswarm.model.keyword_rules import config, contradiction, network, secret
+from pyswarm.model.label_settings import fields_as_labels, fields_from_labels
 from pyswarm.model.list_options import (
     ListOption,
     Present,
@@ -64,7 +66,7 @@ from pyswarm.model.parse import (
 )
 from pyswarm.model.references import reference_parts, with_id_and_name
 from pyswarm.model.resources import GenericResource
-from pyswarm.model.shares import SHARE_PREFIX, shares_as_labels, shares_from_labels
+from pyswarm.model.shares import SHARE_PREFIX
 from pyswarm.model.spec_paths import value_at, with_values, without_empty_part
 from pyswarm.model.specs import (
     ConfigReference,
@@ -350,10 +352,12 @@ def apply_list_edits(
         if name == "publish":
             check_port_count(to_remove)
             check_port_count(to_add)
-        # A share that was added as a label is stored as a reservation.
-        removes_share = name == "label" and any(SHARE_PREFIX in str(item) for item in to_remove)
-        if removes_share:
-            spec = shares_as_labels(spec)
+        # Shares and grants that were added as labels are stored as fields.
+        removes_field = name == "label" and any(
+            SHARE_PREFIX in str(item) or GRANTS_LABEL in str(item) for item in to_remove
+        )
+        if removes_field:
+            spec = fields_as_labels(spec)
         by_key: dict[Any, list[Any]] = {}
         for entry in _current_entries(spec, option):
             by_key.setdefault(option.key(entry), []).append(entry)
@@ -363,8 +367,8 @@ def apply_list_edits(
         if name == "network":
             added = [attrs.evolve(entry, target=network_id(entry.target)) for entry in added]
         spec = _apply_option(spec, option, _removed_entries(spec, option, removals), added)
-        if removes_share:
-            spec = shares_from_labels(spec)
+        if removes_field:
+            spec = fields_from_labels(spec)
     return spec
 
 

@@ -8,12 +8,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+import attrs
+
 from pyswarm._util.spelling import closest_match
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.budgets import MAX_UNAVAILABLE, check_budget
+from pyswarm.model.grants import GRANTS_LABEL, parse_grants
 from pyswarm.model.labels import Labels
 from pyswarm.model.policies import MAX_REPLICAS_PER, POLICY_LABELS, TAINT_PREFIX, parse_policy
 from pyswarm.model.schedule import Schedule, known_schedule, parse_schedule
+from pyswarm.model.shares import shares_as_labels, shares_from_labels
 from pyswarm.model.specs import GlobalJob, NodeSpec, ReplicatedJob, ServiceSpec
 
 PAUSE_AFTER = "pyswarm.update.pause-after"
@@ -38,9 +42,32 @@ SETTINGS: tuple[str, ...] = (
 """All labels that are settings, except those that begin with ``MAX_REPLICAS_PER``."""
 
 _JOBS = (ReplicatedJob, GlobalJob)
-_FAMILIES = ("pyswarm.update.", "pyswarm.scheduling.", "pyswarm.max-", "pyswarm.max_", SCHEDULE)
+_FAMILIES = (
+    *("pyswarm.update.", "pyswarm.scheduling.", "pyswarm.max-", "pyswarm.max_"),
+    *(SCHEDULE, f"{GRANTS_LABEL}."),
+)
 """Labels with these prefixes are settings: an unknown label among them is rejected, since it is a
 typo that would have no effect."""
+
+
+def fields_from_labels(spec: ServiceSpec) -> ServiceSpec:
+    """Return ``spec`` with fields in place of the labels that are only a notation for them, in
+    Docker's formats: shares of resources, and grants. Raises ``InvalidArgument``."""
+    spec = shares_from_labels(spec)
+    if GRANTS_LABEL not in spec.labels:
+        return spec
+    task = attrs.evolve(spec.task, grants=parse_grants(spec.labels[GRANTS_LABEL]))
+    labels = {key: text for key, text in spec.labels.items() if key != GRANTS_LABEL}
+    return attrs.evolve(spec, task=task, labels=labels)
+
+
+def fields_as_labels(spec: ServiceSpec) -> ServiceSpec:
+    """The inverse of :func:`fields_from_labels`."""
+    spec = shares_as_labels(spec)
+    if spec.task.grants is None:
+        return spec
+    labels = {**spec.labels, GRANTS_LABEL: str(spec.task.grants)}
+    return attrs.evolve(spec, task=attrs.evolve(spec.task, grants=None), labels=labels)
 
 
 def own_settings(labels: Labels) -> dict[str, str]:
@@ -95,7 +122,7 @@ def overlap_of(spec: ServiceSpec) -> str:
 
 def check_settings(spec: ServiceSpec) -> None:
     """Raise ``InvalidArgument`` for a setting with a wrong name, value or kind of service."""
-    known = sorted((*SETTINGS, f"{MAX_REPLICAS_PER}LABEL"))
+    known = sorted((*SETTINGS, GRANTS_LABEL, f"{MAX_REPLICAS_PER}LABEL"))
     for name in spec.labels:
         if name.startswith(_FAMILIES) and not _is_setting(name):
             near = closest_match(name, known, cutoff=0.0)[0]

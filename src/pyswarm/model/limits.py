@@ -122,6 +122,8 @@ LOCK_NAME_CHARACTERS = Limit("characters in a lock's name", 255)
 LOCK_SECONDS = Limit("seconds in a lock's ttl", 86_400, "a lease is renewed, so it can be short")
 """Nobody can take the lock of a dead holder for this long."""
 
+CREDENTIALS = Limit("credentials", 10_000, "give services grants, in place of a credential each")
+
 CERTIFICATE_SECONDS = Limit("seconds of certificate validity", 1000 * 365 * 86_400)
 """A thousand years: the dates in a certificate end with the year 9999."""
 

@@ -838,6 +838,8 @@ class Lock(Serializable):
     """The owned partitions that it has been asked to release."""
     declined: tuple[int, ...] = attrs.field(default=(), metadata=since(6))
     """The partitions that it does not accept for now, because their function has failed."""
+    credential: str = attrs.field(default="", metadata=since(6))
+    """The id of the credential or task that requested it; "" for a caller with full rights."""
 
     @property
     def is_held(self) -> bool:

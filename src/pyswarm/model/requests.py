@@ -19,6 +19,7 @@ from pyswarm.model.objects import Certificate, NodeDescription, RootCAState, Sea
 from pyswarm.model.specs import (
     ConfigSpec,
     ExtensionSpec,
+    Grants,
     IPAMConfig,
     NetworkSpec,
     NodeSpec,
@@ -68,6 +69,8 @@ __all__ = [
     "RenewLock",
     "ReleaseLock",
     "ReleasePartitions",
+    "CreateCredential",
+    "RemoveCredential",
     "Step",
     "Together",
     "RegisterNode",
@@ -465,6 +468,24 @@ class ReleasePartitions:
     error: str = attrs.field(default="", metadata=since(6))
 
 
+@value
+@attrs.frozen(weakref_slot=False)
+class CreateCredential:
+    """Create a credential with limited rights. ``keys`` are the managers' keys for it."""
+
+    name: str = attrs.field(default="", metadata=since(6))
+    grants: Grants = attrs.field(default=Grants(), metadata=since(6))
+    keys: Sealed | None = attrs.field(default=None, repr=False, metadata=since(6))
+
+
+@value
+@attrs.frozen(weakref_slot=False)
+class RemoveCredential:
+    """Remove a credential."""
+
+    name: str = attrs.field(default="", metadata=since(6))
+
+
 Step = (
     CreateNetwork
     | RemoveNetwork
@@ -603,6 +624,8 @@ UserBody = (
     | RenewLock
     | ReleaseLock
     | ReleasePartitions
+    | CreateCredential
+    | RemoveCredential
 )
 """A request that a client or a joining node may send."""
 InternalBody = (
@@ -632,6 +655,8 @@ class RequestScope:
 
     fences: tuple[Fence, ...] = ()
     owner: str = ""
+    credential: str = attrs.field(default="", metadata=since(6))
+    """The id of the credential or task whose rights limit the request. Its server sets this."""
 
 
 @value

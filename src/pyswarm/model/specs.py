@@ -25,6 +25,7 @@ from pyswarm.model.container import (
     Ulimit as Ulimit,
     VolumeOptions as VolumeOptions,
 )
+from pyswarm.model.grants import Grants as Grants
 from pyswarm.model.labels import Labels as Labels, no_labels
 from pyswarm.model.resources import Platform, ResourceRequirements
 from pyswarm.model.serializable import Variant
@@ -155,6 +156,8 @@ class TaskSpec(Spec):
     given: tuple[str, ...] = unordered()
     """The sections that a Docker client sent empty, such as ``Placement``. The Engine API returns
     them as empty instead of absent. They have no other effect."""
+    grants: Grants | None = attrs.field(default=None, metadata=since(6))
+    """The rights with which each task can connect to the swarm. None gives it no credential."""
 
 
 @attrs.frozen(weakref_slot=False, repr=False)

@@ -19,6 +19,7 @@ from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.limits import REQUEST_BYTES, STEPS, check_spec, size_of
 from pyswarm.node import (
     attachments,
+    credentials,
     extensions,
     locks,
     networks,
@@ -133,6 +134,8 @@ HANDLERS: dict[type, Callable[[Transaction, Any, Context], Any]] = {
     requests.RenewLock: locks.renew_lock,
     requests.ReleaseLock: locks.release_lock,
     requests.ReleasePartitions: locks.release_partitions,
+    requests.CreateCredential: credentials.create_credential,
+    requests.RemoveCredential: credentials.remove_credential,
     requests.CreateObject: objects.create_object,
     requests.UpdateObject: objects.update_object,
     requests.RemoveObject: objects.remove_object,

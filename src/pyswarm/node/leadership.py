@@ -38,6 +38,7 @@ from pyswarm.model import (
 )
 from pyswarm.model.defaults import heartbeat_period
 from pyswarm.model.formats import FORMAT
+from pyswarm.model.grants import account_of
 from pyswarm.model.replicas import replica_policy
 from pyswarm.model.requests import (
     InternalBody,
@@ -52,6 +53,7 @@ from pyswarm.model.requests import (
     UpdateNode,
 )
 from pyswarm.node import control, replacement, voters
+from pyswarm.node.access import run_limited
 from pyswarm.node.admission import Admission
 from pyswarm.node.calls import Done
 from pyswarm.node.clock import ClusterClock, Timings, earlier
@@ -295,8 +297,11 @@ class Leadership:
             lost := replacement.unreachable_managers(self._store, request, self._replica)
         ):
             self._out.observe("manager.extra-voter", "warning", unreachable=",".join(lost))
-        if request.scope is not None:
-            run = partial(_run_in_scope, run, request.scope)
+        scope = request.scope
+        if account_of(request.caller) or (scope is not None and scope.credential):
+            run = partial(run_limited, run, scope or RequestScope())
+        elif scope is not None:
+            run = partial(_run_in_scope, run, scope)
         if swarm is not None and swarm.format < FORMAT:
             run = partial(run_in_needed_format, run)
         self._queue.append(

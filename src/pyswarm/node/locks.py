@@ -98,7 +98,9 @@ def acquire_lock(tx: Transaction, request: AcquireLock, context: Context) -> Loc
         check_partitions(request.partitions)
     queue = queue_of(tx, name)
     lock = Lock(request.id, name, request.ttl, request.node_id, request.pid, limit=request.limit)
-    lock = replace(lock, rank=request.rank, partitions=request.partitions)
+    lock = replace(
+        lock, rank=request.rank, partitions=request.partitions, credential=_credential(context)
+    )
     must_wait = bool(queue) and not (queue[-1].is_held and _has_room(queue, lock))
     if must_wait and not request.wait:
         raise DeadlineExceeded(
@@ -119,9 +121,14 @@ def acquire_lock(tx: Transaction, request: AcquireLock, context: Context) -> Loc
 def renew_lock(tx: Transaction, request: RenewLock, context: Context) -> Lock:
     """Restart the ``ttl`` of a holder or waiter. Raises ``LeaseLost`` if it has expired."""
     lock: Lock | None = tx.get("lock", request.id)
-    if lock is None:
+    # Another caller may have taken the id of a lease that an operator has released.
+    if lock is None or lock.credential != _credential(context):
         raise LeaseLost("the lease has expired")
     return tx.update(replace(lock, renewals=lock.renewals + 1), _reason(tx, lock, RENEWED))
+
+
+def _credential(context: Context) -> str:
+    return context.scope.credential if context.scope is not None else ""
 
 
 def _reason(tx: Transaction, lock: Lock, code: str) -> Reason:

@@ -10,6 +10,7 @@ that a controller has written meanwhile causes no conflict.
 
 from __future__ import annotations
 
+from hashlib import sha256
 from typing import TYPE_CHECKING
 
 from pyswarm.errors import (
@@ -24,7 +25,13 @@ from pyswarm.machine import Reason
 from pyswarm.model import Extension, ExtensionSpec, Resource, ResourceSpec, replace
 from pyswarm.model.formats import check_within
 from pyswarm.model.kinds import RESERVED_PREFIX as RESERVED_PREFIX, check_kind as check_kind
-from pyswarm.model.limits import NAME_CHARACTERS, OBJECT_BYTES, STATUS_BYTES, check_spec
+from pyswarm.model.limits import (
+    LOCK_NAME_CHARACTERS,
+    NAME_CHARACTERS,
+    OBJECT_BYTES,
+    STATUS_BYTES,
+    check_spec,
+)
 from pyswarm.model.requests import (
     CreateObject,
     Fence,
@@ -73,6 +80,17 @@ def objects_of(view: Reader, kind: str) -> list[Resource]:
 def controller_lock(kind: str) -> str:
     """Return the name of the lock that the active controller of a kind holds."""
     return f"controller/{kind}"
+
+
+def hold_queue(kind: str, name: str) -> str:
+    """Return the name of the lock for which the callers queue that want to hold an object. A long
+    name is shortened, but keeps its beginning, by which grants match it."""
+    queue = f"hold/{kind}/{name.lower()}"
+    if len(queue) <= LOCK_NAME_CHARACTERS.maximum and name.isprintable():
+        return queue
+    digest = sha256(ascii(name.lower()).encode()).hexdigest()
+    start = queue if name.isprintable() else f"hold/{kind}/"
+    return start[: LOCK_NAME_CHARACTERS.maximum - len(digest)] + digest
 
 
 def controller_rank(version: int, has_finalizer: bool) -> int:

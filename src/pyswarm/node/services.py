@@ -32,12 +32,11 @@ from pyswarm.model import (
     replace,
 )
 from pyswarm.model.formats import check_within
-from pyswarm.model.label_settings import pause_after, schedule_of
+from pyswarm.model.label_settings import fields_from_labels, pause_after, schedule_of
 from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.limits import check_spec
 from pyswarm.model.references import names_in, with_names
 from pyswarm.model.requests import CreateService, RemoveService, RemoveTask, UpdateService
-from pyswarm.model.shares import shares_from_labels
 from pyswarm.model.specs import NetworkAttachmentConfig, TaskSpec
 from pyswarm.model.states import EndpointMode, PublishMode
 from pyswarm.model.validate import check_name_servers, validate_service_spec
@@ -369,7 +368,7 @@ def remove_task(tx: Transaction, request: RemoveTask, context: Context) -> None:
 
 def _validate_spec(tx: Transaction, spec: ServiceSpec, context: Context) -> ServiceSpec:
     """Return ``spec`` as it will be stored, or raise the first validation error."""
-    if (converted := shares_from_labels(spec)) is not spec:
+    if (converted := fields_from_labels(spec)) is not spec:
         check_within(spec := converted, tx.swarm.format)
     validate_service_spec(
         spec, check_constraints=lambda _: check_constraints(tx, spec), expand=check_container

@@ -10,7 +10,7 @@ import msgpack
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Identity, Role
-from pyswarm.runtime import log_broker, usage  # noqa: F401  (they register their messages)
+from pyswarm.runtime import log_broker, relay, usage  # noqa: F401  (they register their messages)
 from pyswarm.runtime.tls import wire
 
 

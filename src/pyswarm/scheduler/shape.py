@@ -13,6 +13,8 @@ from collections.abc import Callable, Collection, Mapping
 
 import attrs
 
+from pyswarm.model.formats import FORMAT_LABEL, format_of, release_of
+from pyswarm.model.grants import GRANTS_FORMAT
 from pyswarm.model.objects import Network, Node, Task
 from pyswarm.model.platforms import can_run
 from pyswarm.model.policies import untolerated
@@ -55,6 +57,17 @@ class TunnelNeed(PluginNeed):
 
 
 TUNNELS = TunnelNeed("Network", "encrypted")
+
+
+class GrantsNeed(PluginNeed):
+    """The need for a release that gives tasks their credentials. A node passes if it does not
+    report its format, as the nodes of placement tests do not."""
+
+    def __str__(self) -> str:
+        return f"pyswarm {release_of(GRANTS_FORMAT)} or later, for grants"
+
+
+GRANTS = GrantsNeed("Task", "grants")
 
 
 @attrs.frozen
@@ -101,6 +114,7 @@ def needs_of(task: Task, drivers: Mapping[str, tuple[PluginNeed, ...]]) -> Needs
         and task.endpoint is None
         and not task.networks
         and spec.log_driver is None
+        and spec.grants is None
         and (container is None or not container.mounts)
     )
     if plain:
@@ -148,15 +162,19 @@ def _plugins_of(
         needs.update(dict.fromkeys(drivers.get(attachment.network_id, ())))
     if spec.log_driver is not None and spec.log_driver.name not in ("", "none"):
         needs[PluginNeed("Log", spec.log_driver.name, True)] = None
+    if spec.grants is not None:
+        needs[GRANTS] = None
     return tuple(needs)
 
 
 def has_plugin(node: Node, need: PluginNeed) -> bool:
     """Return whether ``node`` lists the plugin; ``NAME:latest`` equals ``NAME``."""
     description = node.description
+    labels = description.engine_labels if description is not None else {}
     if need is TUNNELS:
-        labels = description.engine_labels if description is not None else {}
         return labels.get(OVERLAY_LABEL) != "kernel" or TUNNEL_LABEL in labels
+    if need is GRANTS:
+        return FORMAT_LABEL not in labels or format_of(description) >= GRANTS_FORMAT
     if description is None or not (description.plugins or description.engine_version):
         return True  # a node that reports no engine is assumed to have every plugin
     names = [plugin.name for plugin in description.plugins if plugin.type == need.type]

@@ -103,6 +103,7 @@ if TYPE_CHECKING:
         until_joined as until_joined,
         until_ready as until_ready,
     )
+    from pyswarm.sdk.credentials import Credentials as Credentials
     from pyswarm.sdk.dashboard import Dashboard as Dashboard
     from pyswarm.sdk.events import (
         After as After,
@@ -200,6 +201,7 @@ else:
             "pyswarm.sdk.backends.local.startup": """
                 Wait at_once entered running until_joined until_ready
             """,
+            "pyswarm.sdk.credentials": "Credentials",
             "pyswarm.sdk.dashboard": "Dashboard",
             "pyswarm.sdk.events": "After Event EventKind Position",
             "pyswarm.sdk.health": "Health",

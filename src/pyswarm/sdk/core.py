@@ -74,6 +74,11 @@ if TYPE_CHECKING:
         Outcome as Outcome,
         Progress as Progress,
     )
+    from pyswarm.node.credentials import (
+        all_credentials as all_credentials,
+        check_credential_name as check_credential_name,
+        credential_of as credential_of,
+    )
     from pyswarm.node.explain import (
         explain_service as explain_service,
         explain_task as explain_task,
@@ -105,6 +110,7 @@ if TYPE_CHECKING:
         controller_lock as controller_lock,
         controller_rank as controller_rank,
         find_object as find_object,
+        hold_queue as hold_queue,
         object_name as object_name,
         object_problem as object_problem,
         objects_of as objects_of,
@@ -221,6 +227,7 @@ if TYPE_CHECKING:
         check_payload_size as check_payload_size,
         version_of as version_of,
     )
+    from pyswarm.secretstore.credential_keys import new_credential_keys as new_credential_keys
     from pyswarm.secretstore.rules import DATA_BYTES_LIMIT as DATA_BYTES_LIMIT
     from pyswarm.storage import Storage as Storage
     from pyswarm.store import Change as Change, Watch as Watch
@@ -259,6 +266,8 @@ else:
             """,
             "pyswarm.node.convergence_results": "Blocked Converged Failed Outcome Progress",
             "pyswarm.node.explain": "explain_service explain_task",
+            "pyswarm.node.credentials": "all_credentials check_credential_name credential_of",
+            "pyswarm.secretstore.credential_keys": "new_credential_keys",
             "pyswarm.node.locks": """
                 ERROR_CHARACTERS_MAX HOLD_FRACTION RENEWED RENEW_FRACTION check_lock
                 check_partitions
@@ -267,7 +276,7 @@ else:
             "pyswarm.node.object_watch": "Bookmark ObjectCursor ObjectMirror Update",
             "pyswarm.node.objects": """
                 RELEASES_FORMAT RESERVED_PREFIX check_kind controller_lock controller_rank
-                find_object object_name object_problem objects_of
+                find_object hold_queue object_name object_problem objects_of
             """,
             "pyswarm.node.partitions": "count_in_use",
             "pyswarm.node.plugins": "without_plugin",

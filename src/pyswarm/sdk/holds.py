@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing, suppress
-from hashlib import sha256
 from typing import TYPE_CHECKING, Any
 
 import trio
@@ -32,7 +31,6 @@ from pyswarm.ioutil.errorgroups import plain_errors, prevailing_error
 from pyswarm.ioutil.stop_signal import StopSignal
 from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.model import Resource
-from pyswarm.model.limits import LOCK_NAME_CHARACTERS
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import Backend, with_timeout
 from pyswarm.sdk.locks import (
@@ -89,9 +87,7 @@ class Holds:
 
     async def _acquire(self, creation: tuple[Any, ...], ttl: float, wait: bool) -> Claim:
         kind, name, *_ = creation
-        cluster, queue = self._cluster, f"hold/{kind}/{name.lower()}"
-        if len(queue) > LOCK_NAME_CHARACTERS.maximum or not name.isprintable():
-            queue = f"hold/{kind}/{sha256(ascii(name.lower()).encode()).hexdigest()}"
+        cluster, queue = self._cluster, core.hold_queue(kind, name)
         while True:
             if (session := self._sessions.get((kind, ttl))) is None or session.is_ending:
                 session = self._sessions[kind, ttl] = _Session(cluster, kind, ttl)

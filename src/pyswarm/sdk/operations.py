@@ -50,7 +50,7 @@ TARGETS: dict[str, type[ApiObject]] = {}
 
 _TARGET_MODULES = (
     *("nodes", "tasks", "services", "networks", "payloads", "locks", "object_requests"),
-    *("transactions", "authority", "stacks", "jobs", "scaling", "rescue"),
+    *("transactions", "authority", "stacks", "jobs", "scaling", "rescue", "credentials"),
 )
 
 

@@ -15,7 +15,8 @@ from bisect import bisect_left, insort
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping
 from typing import Any
 
-from pyswarm.model.objects import Node, Service, Task
+from pyswarm.model.grants import account_of
+from pyswarm.model.objects import Node, Resource, Service, Task
 from pyswarm.model.references import reference_parts, references
 from pyswarm.model.states import EndpointMode, PublishMode
 
@@ -201,6 +202,21 @@ def _rotated(payload: Any) -> tuple[str, ...]:
     return (payload.spec.name.lower().rpartition("_v")[0],) if payload.predecessors else ()
 
 
+SIZE_CLASSES = tuple(2**bits for bits in range(9, 24))
+"""The sizes to which objects are rounded up, so that a few counts give their total size."""
+
+LABEL_BYTES = 128  # what a label takes in memory, besides its characters
+
+
+def _limited_writer(resource: Resource) -> tuple[tuple[str, int], ...]:
+    """Return the account and the size class of an object that a limited caller wrote last."""
+    if not (account := account_of(resource.edited_by)):
+        return ()
+    spec = resource.spec
+    size = len(spec.payload) + sum(len(k) + len(v) + LABEL_BYTES for k, v in spec.labels.items())
+    return ((account, SIZE_CLASSES[bisect_left(SIZE_CLASSES, size, hi=len(SIZE_CLASSES) - 1)]),)
+
+
 def eager_indexes(kind: str) -> dict[str, Index]:
     """Return the indexes that a table of ``kind`` maintains from the start."""
     if kind == "task":
@@ -222,5 +238,7 @@ LAZY_INDEXES: dict[tuple[str, str], Keys] = {
     ("secret", "rotated"): _rotated,
     ("config", "rotated"): _rotated,
     ("lock", "queue"): lambda lock: (lock.name,),
+    ("lock", "credential"): lambda lock: (lock.credential,) if lock.credential else (),
+    ("resource", "writer"): _limited_writer,
 }
 """Indexes that are built on first use."""

@@ -438,6 +438,12 @@ class Transaction(Reader):
             return objects
         return list(filterfalse(self.hides, objects))
 
+    def count_selected(self, kind: str, index: str, key: Any) -> int:
+        """Return ``len(select(…))``, in a time that does not depend on that number."""
+        ids = self._tables[kind].index(index).ids(key)
+        moved = self._delta(kind, index).moves.get(key, {})
+        return len(ids) + sum(is_present - (id in ids) for id, is_present in moved.items())
+
     @staticmethod
     def _select_with_delta(
         ids: Collection[str],

@@ -48,6 +48,16 @@ def test_the_database_operator_backs_up_and_cleans_up() -> None:
 
 
 @pytest.mark.long
+def test_each_notebook_server_reports_only_its_own_progress() -> None:
+    assert _run("notebook_servers.py") == (
+        0,
+        "ada: sees ['ada'], lacks read=Progress:grace\n"
+        "grace: sees ['grace'], lacks read=Progress:ada\n",
+    )
+    assert len((EXAMPLES / "notebook_servers.py").read_text().splitlines()) <= 60
+
+
+@pytest.mark.long
 def test_the_failover_operator_promotes_a_replica() -> None:
     output = "the primary is orders-node-2\nthe primary is orders-node-3\n"
     assert _run("failover_operator.py") == (0, output)

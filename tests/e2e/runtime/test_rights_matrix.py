@@ -61,7 +61,7 @@ MANAGER_REQUESTS = {
     "RemoveSecret", "RemoveService", "RemoveTask", "RemoveVolume", "RenewLock", "SetFinalizer",
     "SetNodeStates", "SubnetsReleased", "Together", "UpdateConfig_", "UpdateNode", "UpdateObject",
     "UpdateResource", "UpdateSecret", "UpdateService", "UpdateSwarm", "UpdateVolume",
-    "ReleasePartitions",
+    "ReleasePartitions", "CreateCredential", "RemoveCredential",
 }  # fmt: skip
 
 

@@ -166,6 +166,10 @@ class ProcessExecutor(Recreatable):
         """How this executor treats each field of a spec."""
         return FIELD_SUPPORT if self._confined else as_ordinary_user(FIELD_SUPPORT)
 
+    async def _hidden_directory(self) -> Path:
+        """Return a directory that no task can see, for a node without a state directory."""
+        return await self._files.run(self._preparer.hidden_directory)
+
     @property
     def joins_networks(self) -> bool:
         """Whether tasks may have network namespaces of their own."""

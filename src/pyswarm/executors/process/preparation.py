@@ -64,11 +64,7 @@ class Preparer:
         driver = task.task.log_driver or task.task.spec.log_driver
         size_max, files_max = log_limits(driver)
         has_own_limits = driver is not None and {"max-size", "max-file"} & driver.options.keys()
-        uses_landlock = False
-        with suppress(OSError, TaskFailed):  # a broken interpreter is reported at the start
-            uses_landlock = self._method() is Method.LANDLOCK
-        if uses_landlock:
-            self._directories.avoid_shared_memory()
+        uses_landlock = self._adapt_to_landlock()
         cgroups: tuple[str, ...] = ()
         try:
             work = self._directories.make(task.id, user)
@@ -124,6 +120,20 @@ class Preparer:
             chosen_ports(task),
         )
         return self._make_survivable(prepared) if self._live_restore else prepared
+
+    def hidden_directory(self) -> Path:
+        """Return the directory with the secrets of all tasks, which is hidden from each of them."""
+        self._adapt_to_landlock()
+        return self._directories.memory_root()
+
+    def _adapt_to_landlock(self) -> bool:
+        """Return whether tasks are isolated with Landlock, and if so, move their secrets."""
+        uses_landlock = False
+        with suppress(OSError, TaskFailed):  # a broken interpreter is reported at the start
+            uses_landlock = self._method() is Method.LANDLOCK
+        if uses_landlock:
+            self._directories.avoid_shared_memory()
+        return uses_landlock
 
     def _make_survivable(self, task: ProcessTask) -> ProcessTask:
         """Let the task outlive its node, together with its secrets and its hosts file."""

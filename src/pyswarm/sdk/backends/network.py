@@ -1,4 +1,5 @@
-"""The backend for ``pyswarm://``: a remote backend whose server is any replica of the swarm."""
+"""The backend for ``pyswarm://`` and for tasks with grants: a remote backend whose server is any
+manager of the swarm."""
 
 from __future__ import annotations
 
@@ -8,8 +9,11 @@ from functools import partial
 from typing import Any, ClassVar, cast
 
 from pyswarm.control.client import Connection
-from pyswarm.control.failover import Failover
+from pyswarm.control.failover import Failover, UrlFailover
+from pyswarm.control.task_failover import TaskFailover
+from pyswarm.ioutil.clock import loop_entropy
 from pyswarm.ioutil.errorgroups import run_alongside
+from pyswarm.ioutil.task_identity import own_credential
 from pyswarm.sdk.backends import support
 from pyswarm.sdk.backends.protocols import Operation, Target, require
 from pyswarm.sdk.backends.remote import RemoteBackend
@@ -22,6 +26,9 @@ class NetworkBackend(RemoteBackend):
     """Forwards calls to the replica that currently serves this client."""
 
     unsupported: ClassVar[support.Unsupported] = support.NETWORK
+
+    def entropy(self, size: int) -> bytes:
+        return loop_entropy(size)  # a task of a `LocalSwarm` may run in virtual time
 
     async def call(
         self, operation: Operation, target: Target, args: tuple[Any, ...], kwargs: dict[str, Any]
@@ -43,7 +50,22 @@ async def open_connection(
 
     Raises ``InvalidArgument``, ``WrongSecret`` and ``PeerUnreachable``.
     """
-    failover = Failover(url, secret)
+    async with _connected(UrlFailover(url, secret), write) as backend:
+        yield backend
+
+
+@asynccontextmanager
+async def open_task_connection(*, write: bool = True) -> AsyncIterator[NetworkBackend]:
+    """Connect as the task that calls this, for the duration of the block.
+
+    Raises ``FailedPrecondition`` outside a task with grants, and ``PeerUnreachable``.
+    """
+    async with _connected(TaskFailover(own_credential()), write) as backend:
+        yield backend
+
+
+@asynccontextmanager
+async def _connected(failover: Failover, write: bool) -> AsyncIterator[NetworkBackend]:
     with closing(Connection(repeats_calls=True, lost=LOST)) as connection:
         async with run_alongside(partial(failover.run, connection)):
             await connection.established.wait()

@@ -18,6 +18,7 @@ Feature = Literal[
     "ca_rotation",
     "collector",
     "crash",
+    "credentials",
     "drain_order",
     "driver_functions",
     "image_resolver",
@@ -115,6 +116,10 @@ DOCKER: Unsupported = {
     "ca_rotation": _not_on_docker("rotating the root CA", "docker swarm ca --rotate"),
     "collector": _not_on_docker("collector()", _NEEDS_A_NODE),
     "crash": _not_on_docker("crash()", "use LocalSwarm or the simulator to test failures"),
+    "credentials": Refusal(
+        "a Docker swarm has no credentials with limited rights",
+        "run a pyswarm node in the application, or connect to a pyswarm daemon",
+    ),
     "drain_order": Refusal(
         "Docker's managers stop the tasks of a drained node at once", error=FailedPrecondition
     ),

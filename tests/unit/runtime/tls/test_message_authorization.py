@@ -43,6 +43,7 @@ from pyswarm.node.messages import (
 from pyswarm.node.rights import Rights
 from pyswarm.raft.message import VoteRequest
 from pyswarm.runtime.log_broker import LogQuery, LogsCancel, LogsRequest, LogsResponse
+from pyswarm.runtime.relay import FromTask, ToTask
 from pyswarm.runtime.tls import connection, wire
 from pyswarm.runtime.tls.exchange import (
     CertificateRequest,
@@ -91,6 +92,7 @@ MEMBERS: list[Any] = [
     SessionRefused("s", "unavailable", "no"),
     LogsResponse(1, 1),
     UsageResponse(1, (TaskUsage("task", 1.5),)),
+    FromTask(1, read=1),
 ]
 """Messages that any member may send, whatever its role."""
 
@@ -111,6 +113,7 @@ MANAGERS: list[Any] = [
     LogsRequest(1, 1, WISH),
     LogsCancel(1),
     UsageRequest(1, ("task",)),
+    ToTask(1, read=1),
 ]
 
 EVERYTHING = [*ANYONE, *MEMBERS, *MANAGERS]

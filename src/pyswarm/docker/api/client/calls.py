@@ -30,6 +30,7 @@ from pyswarm.errors import (
 )
 from pyswarm.model import Config, Secret, ServiceSpec, requests
 from pyswarm.model.auth import sealed_auth
+from pyswarm.model.grants import GRANTS_LABEL
 from pyswarm.model.label_settings import own_settings
 from pyswarm.model.labels import NAMESPACE, Labels, no_labels
 from pyswarm.model.shares import SHARE_PREFIX, shares_as_labels
@@ -114,6 +115,10 @@ def _update_service(request: requests.UpdateService, mirror: Mirror) -> Call:
 
 def _check_settings(spec: ServiceSpec, current_labels: Labels = no_labels) -> None:
     """Refuse pyswarm's own settings, which Docker would treat as labels without effect."""
+    if spec.task.grants is not None or GRANTS_LABEL in spec.labels:
+        raise Unimplemented(
+            "a Docker swarm cannot give grants to its tasks", hint="leave the grants out"
+        )
     for name, value in own_settings(spec.labels).items():
         if current_labels.get(name) != value:
             raise Unimplemented(f"a Docker swarm does not have the setting {name}")

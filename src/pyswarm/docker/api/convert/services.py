@@ -54,7 +54,7 @@ from pyswarm.model import (
     UpdateStatus,
 )
 from pyswarm.model.defaults import RESTART, ROLLBACK, STOP_GRACE_PERIOD, UPDATE
-from pyswarm.model.shares import shares_as_labels, shares_from_labels
+from pyswarm.model.label_settings import fields_as_labels, fields_from_labels
 from pyswarm.model.specs import PLACEMENT, RESOURCES
 
 
@@ -76,11 +76,11 @@ def service_spec_of(data: GoStruct) -> ServiceSpec:
         mode=Global() if is_plugin else _mode_of(data.struct("Mode")),
         labels=data.map("Labels"),
     )
-    return shares_from_labels(spec)
+    return fields_from_labels(spec)
 
 
 def show_service_spec(spec: ServiceSpec) -> dict[str, Any]:
-    spec = shares_as_labels(spec)
+    spec = fields_as_labels(spec)
     return {
         **name_and_labels(spec.name, spec.labels),
         "TaskTemplate": show_task_spec(spec.task),

@@ -1,107 +1,233 @@
-"""Serves the clients of ``pyswarm://`` on a replica's port.
+"""Serves the clients of ``pyswarm://`` on a manager's port, and tasks through their nodes.
 
-The node's endpoint authenticates a client as part of its handshake, so a peer without the secret is
+The node's endpoint authenticates a client as part of its handshake, so a peer without a secret is
 subject to the endpoint's limits on the number and duration of handshakes. The connections end as
-soon as the node begins to stop, and the clients then repeat their calls on another replica.
+soon as the node begins to stop, and the clients then repeat their calls on another manager.
 """
 
 from __future__ import annotations
 
 import socket
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
+from itertools import chain
 from typing import Any
 
+import attrs
 import trio
 
-from pyswarm.control.authentication import PROOF_FRAME_BYTES_MAX, Description, authenticate_client
-from pyswarm.control.frames import PULSE_S, REQUEST_BYTES_MAX, BadFrame, Frames
+from pyswarm.control.authentication import (
+    PROOF_FRAME_BYTES_MAX,
+    Claim,
+    Description,
+    accept_credential,
+    accept_secret,
+    read_claim,
+    refuse,
+)
+from pyswarm.control.frames import PULSE_S, REQUEST_BYTES_MAX, BadFrame, ByteStream, Frames
+from pyswarm.control.guard import CONNECTIONS, Guard, GuardedFrames
 from pyswarm.control.server import ControlServer
-from pyswarm.errors import Unavailable
+from pyswarm.errors import PermissionDenied, SwarmError, Unavailable, encode_error
 from pyswarm.ioutil.observe import log_event
 from pyswarm.ioutil.tls_server import TlsStream
 from pyswarm.machine import Caller
+from pyswarm.model.grants import VIA_CREDENTIAL, VIA_TASK
+from pyswarm.model.limits import Limit
+from pyswarm.node.access import Access, find_access
+from pyswarm.node.credentials import credential_of, find_credential
 from pyswarm.node.formation import lacks_leader
 from pyswarm.runtime.commit_hint import wait_replayed
+from pyswarm.runtime.relay import RelayStream
 from pyswarm.runtime.tls.connection import HANDSHAKE_S, PeerConnection, PeerRefused
 from pyswarm.runtime.tls.endpoint import TlsEndpoint
 from pyswarm.sdk.backends.local.member import Member
 from pyswarm.sdk.operations import target_class
+from pyswarm.secretstore.credential_keys import CredentialKeys
 
 CLIENTS_MAX = 1024  # the limit per replica; further clients go to another replica
+
+LIMITED_CLIENTS = {
+    VIA_CREDENTIAL: Limit("connections of all credentials to one manager", 1024),
+    VIA_TASK: Limit("connections of all tasks to one manager", 16_384),
+}
+"""These are counted apart, so that they never keep out a client with full rights."""
 
 UNACKNOWLEDGED_MS = 60_000
 """The kernel closes a connection whose heartbeats stay unacknowledged for this long, because the
 client's host is gone. A client that is only paused keeps its connection."""
 
+REVIEW_S = PULSE_S / 2  # how often the credentials of open connections are checked
+CATCH_UP_S = 2.0  # how long a manager waits for its leader before it looks up a credential
+
 NETWORK_CLIENT = Caller(via="network")
 
 
 class ClientServer:
-    """Serves the clients that know one of ``keys``, for as long as the node is a manager."""
+    """Serves the clients that know one of ``keys`` or have a credential, for as long as the node is
+    a manager."""
 
-    def __init__(self, member: Member, keys: Sequence[bytes]) -> None:
+    def __init__(self, member: Member, keys: Sequence[bytes] = ()) -> None:
         self._member = member
         self._keys = keys
         cluster_class: Any = target_class("cluster")
         self._control = ControlServer(self, cluster_class, has_leader=self._has_leader)
-        self._clients: dict[PeerConnection, trio.CancelScope] = {}
+        self._clients: dict[trio.CancelScope, None] = {}  # those with full rights
+        self._limited: dict[str, dict[trio.CancelScope, None]] = {VIA_CREDENTIAL: {}, VIA_TASK: {}}
+        self._guards: dict[str, Guard] = {}
         self._nursery: trio.Nursery | None = None
 
     async def run(self) -> None:
-        """Serve clients until cancelled."""
+        """Serve clients on the node's port until cancelled."""
         endpoint = self._member.node.endpoint
         assert isinstance(endpoint, TlsEndpoint)
         await wait_replayed(self._member.node)
         async with trio.open_nursery() as self._nursery:
-            endpoint.on_client = self._accept
+            endpoint.on_client = self.accept
             try:
-                while True:
-                    await trio.sleep(PULSE_S)
-                    if not self._can_serve():
-                        for scope in self._clients.values():
-                            scope.cancel()
+                await self._review()
             finally:
                 self._nursery = endpoint.on_client = None
 
-    async def _accept(self, connection: PeerConnection) -> None:
+    def run_in(self, nursery: trio.Nursery) -> None:
+        """Serve the connections that are passed to :meth:`accept` or :meth:`serve_task`."""
+        self._nursery = nursery
+        nursery.start_soon(self._review)
+
+    async def _review(self) -> None:
+        """End the connections that this node may no longer serve."""
+        while True:
+            await trio.sleep(REVIEW_S if self._guards else PULSE_S)
+            if not (can_serve := self._can_serve()):
+                for scope in chain(self._clients, *self._limited.values()):
+                    scope.cancel()
+            for id, guard in list(self._guards.items()):
+                if guard.is_idle:
+                    del self._guards[id]
+                elif can_serve and not guard.is_valid:
+                    for end in list(guard.connections):
+                        end()
+
+    # -- clients of the port
+
+    async def accept(self, connection: PeerConnection) -> None:
         """Authenticate a client, and take over its connection. Raises ``PeerRefused``."""
         self._check_available()
-        frames = Frames(TlsStream(connection.channel), bytes_max=PROOF_FRAME_BYTES_MAX)
+        stream = TlsStream(connection.channel)
+        frames = Frames(stream, bytes_max=PROOF_FRAME_BYTES_MAX)
         try:
             with trio.fail_after(HANDSHAKE_S):
-                certificate = connection.own_certificate
-                is_authenticated = await authenticate_client(
-                    frames, self._keys, certificate, self._describe
-                )
+                claim = await read_claim(frames, connection.own_certificate)
+                if claim.credential:
+                    access = await self._accept_credential(frames, claim)
+                else:
+                    await self._accept_secret(frames, claim)
         except (BadFrame, trio.TooSlowError) as problem:
             raise PeerRefused(str(problem) or "a client's authentication took too long") from None
-        if not is_authenticated:
-            raise PeerRefused("a client has another secret")
         self._check_available()
         assert self._nursery is not None
-        frames.bytes_max = REQUEST_BYTES_MAX
-        self._clients[connection] = trio.CancelScope()
-        self._nursery.start_soon(self._serve, connection, frames)
+        with suppress(AttributeError, OSError):  # the option exists on Linux
+            sock = connection.channel.sock
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNACKNOWLEDGED_MS)
+        if claim.credential:
+            self._nursery.start_soon(self._serve_limited, stream, access, connection.close)
+        else:
+            frames.bytes_max = REQUEST_BYTES_MAX
+            self._nursery.start_soon(self._serve, frames, None, connection.close)
+
+    async def _accept_secret(self, frames: Frames, claim: Claim) -> None:
+        if not self._keys:
+            raise PeerRefused("this node was not started with Cluster.form, and has no secret")
+        if len(self._clients) >= CLIENTS_MAX:
+            raise PeerRefused(f"this replica already has {CLIENTS_MAX} clients")
+        if not await accept_secret(frames, claim, self._keys, self._describe()):
+            raise PeerRefused("a client has another secret")
+
+    async def _accept_credential(self, frames: Frames, claim: Claim) -> Access:
+        is_current = await self._catch_up()
+        store = self._member.store
+        if (resource := find_credential(store, claim.credential)) is not None:
+            sealed, access = credential_of(resource).keys, find_access(store, resource.id)
+            assert sealed is not None and access is not None
+            keys = CredentialKeys(await self._member.open_sealed(sealed))
+            if claim.is_signed_by(keys):
+                description = self._admit(access)
+                await accept_credential(frames, claim, keys, description)
+                if description.refusal is not None:
+                    raise PeerRefused(f"{access} has too many connections")
+                return access
+        if is_current:  # otherwise the credential may be newer than this manager's state
+            await refuse(frames)
+        raise PeerRefused("a client has an unknown credential")
 
     def _check_available(self) -> None:
         if self._nursery is None or not self._can_serve():
-            raise PeerRefused("this replica cannot serve clients now")
-        if len(self._clients) >= CLIENTS_MAX:
-            raise PeerRefused(f"this replica already has {CLIENTS_MAX} clients")
+            raise PeerRefused("this node cannot serve clients now")
 
-    async def _serve(self, connection: PeerConnection, frames: Frames) -> None:
+    # -- tasks
+
+    async def serve_task(self, stream: RelayStream) -> None:
+        """Serve a connection that a node has opened for one of its tasks."""
+        frames = Frames(stream, bytes_max=0)
         try:
-            with suppress(AttributeError, OSError):  # the option exists on Linux
-                sock = connection.channel.sock
-                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNACKNOWLEDGED_MS)
-            with self._clients[connection]:
-                await self._control.serve_frames(frames, NETWORK_CLIENT)
+            with suppress(PeerRefused, trio.BrokenResourceError):
+                task_id = (await stream.receive_some()).decode("ascii", "replace")
+                is_current = await self._catch_up()
+                task = self._member.store.task(task_id)
+                access = find_access(self._member.store, task_id)
+                if access is not None and task is not None and task.node_id == stream.node_id:
+                    description = self._admit(access)
+                    await frames.write(description.fields())
+                    if description.refusal is None:
+                        await self._serve_limited(stream, access, stream.close)
+                elif is_current:
+                    error = encode_error(PermissionDenied(f"task {task_id:.25} no longer runs"))
+                    await frames.write(attrs.evolve(self._describe(), refusal=error).fields())
+        finally:
+            stream.close()
+
+    # -- callers with limited rights
+
+    async def _catch_up(self) -> bool:
+        """Return whether the store has every credential that has been created. Without a leader it
+        may not, but its credentials can still read what is stale. Raises ``PeerRefused``."""
+        self._check_available()
+        is_current = False
+        with trio.move_on_after(CATCH_UP_S), suppress(SwarmError):
+            if self._has_leader():
+                await self._member.barrier()
+                is_current = True
+        self._check_available()
+        return is_current
+
+    def _admit(self, access: Access) -> Description:
+        """Return the description that accepts or refuses a caller's connection."""
+        guard, via = self._guards.get(access.id), access.caller.via
+        try:
+            access.check_limit(CONNECTIONS, len(guard.connections if guard else ()) + 1)
+            access.check_limit(LIMITED_CLIENTS[via], len(self._limited[via]) + 1)
+        except SwarmError as error:
+            return attrs.evolve(self._describe(), refusal=encode_error(error))
+        return self._describe()
+
+    async def _serve_limited(
+        self, stream: ByteStream, access: Access, close: Callable[[], None]
+    ) -> None:
+        guard = self._guards.setdefault(access.id, Guard(access, self._member))
+        await self._serve(GuardedFrames(stream, guard), guard, close)
+
+    async def _serve(self, frames: Frames, guard: Guard | None, close: Callable[[], None]) -> None:
+        caller = NETWORK_CLIENT if guard is None else guard.access.caller
+        scopes = self._limited.get(caller.via, self._clients)
+        scopes[scope := trio.CancelScope()] = None
+        try:
+            with scope:
+                await self._control.serve_frames(frames, caller, guard)
         except Exception as problem:  # a bug ends this connection, not the node
             log_event(self._member.log_name, "control.failed", "error", {"exc": problem})
         finally:
-            del self._clients[connection]
-            connection.close()
+            del scopes[scope]
+            close()
 
     def _can_serve(self) -> bool:
         member = self._member

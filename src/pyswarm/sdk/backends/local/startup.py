@@ -32,7 +32,9 @@ from pyswarm.runtime.ipam_drivers import IpamDrivers
 from pyswarm.runtime.node import RunningNode, run_node
 from pyswarm.runtime.self_check import CHECK_EVERY_S, SelfCheck
 from pyswarm.runtime.tls import TlsNetwork
+from pyswarm.runtime.tls.network import NodeNetwork
 from pyswarm.runtime.tls.renewer import start_certificates
+from pyswarm.sdk.backends.local.limited import serve_limited_callers
 from pyswarm.sdk.backends.local.member import Member
 from pyswarm.sdk.backends.local.readiness import POLL_S, wait_joined, wait_ready, wait_upgraded
 from pyswarm.storage import MemoryDirectory
@@ -126,8 +128,11 @@ async def run_prepared(settings: Settings, prepared: PreparedNode) -> AsyncItera
             if settings.backup is not None:
                 stream = node.backup = BackupStream(node, settings.backup)
                 node_tasks.start_soon(stream.run)
+            member = Member(node, trio_loop(), nursery, prepared.disk)
+            is_replica = isinstance(prepared.network, NodeNetwork) and prepared.network.secret_keys
+            node_tasks.start_soon(serve_limited_callers, member, bool(is_replica))
             try:
-                yield Member(node, trio_loop(), nursery, prepared.disk)
+                yield member
             finally:
                 if stream is not None:
                     stream.note_stopping()

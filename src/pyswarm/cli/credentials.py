@@ -1,0 +1,76 @@
+"""``pyswarm credential``: creates, lists and removes credentials with limited rights."""
+
+from __future__ import annotations
+
+import click
+
+from pyswarm.cli.address import CONTROL, ON, STALE, connected
+from pyswarm.cli.completion import names_of
+from pyswarm.cli.formatting import FORMAT
+from pyswarm.cli.options import AliasGroup
+from pyswarm.cli.output import JSON, print_result, print_rows
+from pyswarm.cli.payloads import created
+from pyswarm.model import Grants
+
+
+@click.group(cls=AliasGroup)
+@ON
+def credential() -> None:
+    """Manage credentials with limited rights, for clients of pyswarm://."""
+
+
+@credential.command()
+@click.argument("name")
+@click.option("--read", multiple=True, metavar="KIND[:NAME]", help="Objects to read (repeatable).")
+@click.option(
+    "--write", multiple=True, metavar="KIND[:NAME]", help="Objects to read and write (repeatable)."
+)
+@click.option("--lock", multiple=True, metavar="NAME", help="Locks to take (repeatable).")
+@click.option(
+    "--monitor", is_flag=True, help="Read status, health, events, logs, nodes, services and tasks."
+)
+@CONTROL
+@JSON
+def create(
+    name: str,
+    read: tuple[str, ...],
+    write: tuple[str, ...],
+    lock: tuple[str, ...],
+    monitor: bool,
+    control: str,
+    as_json: bool,
+) -> None:
+    """Create a credential, and print its secret, which cannot be shown again.
+
+    A NAME of objects or locks that ends with * is a prefix.
+    """
+    grants = Grants(read=read, write=write, locks=lock, monitor=monitor)
+    if grants == Grants():
+        raise click.UsageError("give at least one of --read, --write, --lock and --monitor")
+    with connected(control, write=True) as cluster:
+        secret = cluster.credentials.create(name, grants)
+    print_result({"name": name, "secret": secret}, secret)
+
+
+@credential.command()
+@FORMAT
+@STALE
+@CONTROL
+@JSON
+def ls(stale: bool, control: str, as_json: bool) -> None:
+    """List the credentials with their grants."""
+    with connected(control) as cluster:
+        listed = cluster.credentials.list(stale=stale)
+    rows = [{**one.to_dict(), "grants": str(one.grants)} for one in listed]
+    print_rows(rows, "name", "grants", created)
+
+
+@credential.command()
+@click.argument("name", shell_complete=names_of("credentials"))
+@CONTROL
+@JSON
+def rm(name: str, control: str, as_json: bool) -> None:
+    """Remove a credential. Its connections end, and its locks pass on when their TTL ends."""
+    with connected(control, write=True) as cluster:
+        cluster.credentials.remove(name)
+    print_result({"removed": name}, name)

@@ -1,0 +1,244 @@
+"""Applies the rights and limits of one credential to all its connections to one manager.
+
+Besides refusing what exceeds a limit, a guard paces its caller. Each piece of work has an estimated
+cost in seconds, and a caller that has spent more than the time that has passed waits. The estimates
+are a few times the real cost, so one credential gets only a part of the manager's event loop.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Sequence
+from functools import cache, partial
+from hashlib import sha256
+from math import inf
+from typing import Any, TypeVar
+
+import attrs
+import trio
+
+from pyswarm.control.codec import Wire
+from pyswarm.control.frames import REQUEST_BYTES_MAX, BadFrame, ByteStream, Frames
+from pyswarm.control.permissions import Permission, permission_for, redacted
+from pyswarm.errors import InvalidArgument, ResourceExhausted
+from pyswarm.model.limits import Limit
+from pyswarm.model.requests import RequestScope
+from pyswarm.node.access import FENCES, Access, is_valid
+from pyswarm.sdk.backends.protocols import StoreBackend
+from pyswarm.sdk.logs import TaskLine
+from pyswarm.sdk.streams import Source, Stream
+
+T = TypeVar("T", list[Any], dict[Any, Any])
+Run = Callable[[Any, Any, Any], Any]  # calls a method with its arguments and keywords
+
+CONNECTIONS = Limit("connections to one manager", 128, "share one connection in each process")
+STREAMS = Limit("watches and streams", 512, "watch a whole kind, in place of single objects")
+"""Every commit wakes every stream and every call that waits."""
+CALLS = Limit("calls in progress", 2048, "wait for an answer")
+CALL_BYTES = Limit("bytes of calls in progress", 4 * REQUEST_BYTES_MAX, "wait for an answer")
+
+VALUES_MAX = 100_000  # the most values in one frame; decoding them takes up to 0.1 s
+
+CALL_S, VALUE_S, OBJECT_S = 1e-3, 10e-6, 10e-6
+"""The costs of a frame, of each value in it, and of each stored object that a call looks at."""
+READ_BYTE_S, SENT_BYTE_S = 1 / 5e6, 1 / 50e6
+BURST_S = 2.0  # how much a caller that has been idle may spend at once
+
+SHORT_LIST_MAX = 4
+LONG_ANSWERS_MAX = 4
+"""How many longer lists may be on their way at once. Each is a copy of its objects in memory, until
+the client has read it."""
+
+
+class Guard:
+    """The state of one credential or task at one manager."""
+
+    def __init__(self, access: Access, member: StoreBackend) -> None:
+        self.access = access
+        self.wire_class: type[Wire] = _GuardedWire
+        self.connections: dict[Callable[[], None], None] = {}
+        """For each connection, the function that ends it."""
+        self.calls: int = 0
+        self.call_bytes: int = 0
+        self.streams: int = 0
+        self._long_answers = trio.CapacityLimiter(LONG_ANSWERS_MAX)
+        self._member = member
+        self._spent_until = -inf
+
+    @property
+    def is_valid(self) -> bool:
+        """Whether the credential still exists, as far as this manager knows."""
+        return is_valid(self._member.store, self.access.id)
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether forgetting this guard would lift no limit."""
+        return not self.connections and self._spent_until <= trio.current_time() - BURST_S
+
+    def check_valid(self) -> None:
+        """Raise ``PermissionDenied`` once the credential has ended."""
+        if not self.is_valid:
+            raise self.access.ended()
+
+    def lack_of_room(self) -> ResourceExhausted | None:
+        """Return the error if the call that has just been counted is one too many."""
+        try:
+            self.access.check_limit(CALLS, self.calls)
+            self.access.check_limit(CALL_BYTES, self.call_bytes)
+        except ResourceExhausted as error:
+            return error
+        return None
+
+    async def wait_to_send(self, result: object) -> None:
+        """Wait until the current task may encode a result. It must call :meth:`note_sent`."""
+        if isinstance(result, list) and len(result) > SHORT_LIST_MAX:
+            await self._long_answers.acquire()
+
+    def note_sent(self) -> None:
+        """Note that the current task's answer has left this process, or never will."""
+        if trio.lowlevel.current_task() in self._long_answers.statistics().borrowers:
+            self._long_answers.release()
+
+    async def spend(self, seconds: float) -> None:
+        """Wait until the earlier work is paid for, and charge the cost of the next."""
+        now = trio.current_time()
+        start = max(self._spent_until, now - BURST_S)
+        self._spent_until = start + seconds
+        if start > now:
+            await trio.sleep_until(start)
+
+    def client_id(self, claimed: str) -> str:
+        """Return the id from which a client's request ids are derived. Those are the keys to the
+        answers of repeated calls, so no other credential must be able to produce them."""
+        return claimed and sha256(ascii((self.access.id, claimed)).encode()).hexdigest()[:32]
+
+    def scope(self, given: RequestScope | None) -> RequestScope:
+        """Return the scope of a call, which tells the leader whose rights apply."""
+        scope = given or RequestScope()
+        self.access.check_limit(FENCES, len(scope.fences))
+        return attrs.evolve(scope, credential=self.access.id)
+
+    def caller_of(self, target: object, name: object) -> Run:
+        """Return the function that runs a call of this method. Raises ``PermissionDenied``."""
+        return partial(self._call, permission_for(self.access, target, name))
+
+    def opener_of(self, target: object, name: object) -> Run:
+        """Return the function that opens this stream. Raises ``PermissionDenied``."""
+        return partial(self._open, permission_for(self.access, target, name))
+
+    async def _call(
+        self, permission: Permission, method: Any, args: Sequence[Any], kwargs: dict[str, Any]
+    ) -> Any:
+        """Check and run a call, and return the granted part of its result."""
+        if method._operation.kind == "streams":
+            raise InvalidArgument(f"{method.__name__} is a stream, and cannot be called")
+        await self.spend(self._cost(permission))
+        if permission.is_by_id:
+            await self._member.barrier()
+        self._check(permission, method, args, kwargs)
+        result = await method(*args, **kwargs)
+        if method._operation.kind != "writes":  # the leader has checked a write in its own turn
+            self.check_valid()
+        await self.wait_to_send(result := permission.show(self.access, result))
+        return result
+
+    def _open(
+        self, permission: Permission, method: Any, args: Sequence[Any], kwargs: dict[str, Any]
+    ) -> Stream[Any]:
+        """Check and open a stream, and return one with the granted items."""
+        if method._operation.kind != "streams":
+            raise InvalidArgument(f"{method.__name__} does not return a stream")
+        self._check(permission, method, args, kwargs)
+        self.access.check_limit(STREAMS, self.streams + 1)
+        return Stream(self._member.loop, _GrantedItems(self, permission, method(*args, **kwargs)))
+
+    def _check(
+        self, permission: Permission, method: Any, args: Sequence[Any], kwargs: dict[str, Any]
+    ) -> None:
+        self.check_valid()
+        try:
+            arguments = _signature(method.__func__).bind(None, *args, **kwargs).arguments
+            permission.check(self.access, self._member.store, arguments)
+        except (TypeError, ValueError):
+            raise InvalidArgument(f"the arguments of {method.__name__} are malformed") from None
+
+    def _cost(self, permission: Permission) -> float:
+        return OBJECT_S * sum(map(self._member.store.count, permission.scans))
+
+
+_signature = cache(inspect.signature)
+
+
+class _GrantedItems:
+    """The source of a limited caller's stream. It filters the batches of the original source, each
+    of which consists of whole log entries."""
+
+    def __init__(self, guard: Guard, permission: Permission, stream: Stream[Any]) -> None:
+        self._guard = guard
+        self._permission = permission
+        self._stream: Stream[Any] | None = stream
+        self._source: Source[Any] = stream._source
+        guard.streams += 1
+
+    async def open(self) -> None:
+        await self._guard.spend(self._guard._cost(self._permission))
+        await self._source.open()
+
+    async def take(self) -> Sequence[Any] | None:
+        guard = self._guard
+        if (batch := await self._source.take()) is None:
+            return None
+        await guard.spend(OBJECT_S * len(batch))
+        if batch and isinstance(batch[0], TaskLine):
+            # Logs reach even a manager that is cut off, and so cannot learn of a removal.
+            await guard._member.barrier()
+        guard.check_valid()
+        granted: Sequence[Any] = self._permission.show(guard.access, batch)
+        return granted
+
+    def close(self) -> None:
+        if self._stream is not None:
+            self._stream.close()
+            self._stream = None
+            self._guard.streams -= 1
+
+
+class GuardedFrames(Frames):
+    """The frames of a limited caller, which pays for what it sends and receives."""
+
+    def __init__(self, stream: ByteStream, guard: Guard) -> None:
+        super().__init__(stream, bytes_max=REQUEST_BYTES_MAX)
+        self._guard = guard
+        self._values = 0
+
+    async def _read_body(self, size: int) -> list[Any]:
+        await self._guard.spend(CALL_S + size * READ_BYTE_S)
+        data, self._values = await self._read_exactly(size), 0
+        try:
+            return self._unpack(data, list_hook=self._count, object_hook=self._count)
+        finally:
+            await self._guard.spend(min(self._values, VALUES_MAX) * VALUE_S)
+
+    def _count(self, container: T) -> T:
+        self._values += len(container) + 1
+        if self._values > VALUES_MAX:
+            raise BadFrame(f"a frame with more than {VALUES_MAX} values")
+        return container
+
+    async def write_packed(self, data: bytes) -> None:
+        await super().write_packed(data)
+        if len(data) > 1024:  # so that pulses are never delayed
+            await self._guard.spend(len(data) * SENT_BYTE_S)
+
+
+class _GuardedWire(Wire):
+    """The codec of a limited caller. It sends no sealed data, and accepts none of the values that
+    are costly to decode, since no granted method takes those."""
+
+    def _encode_stored(self, value: Any) -> Any:
+        return super()._encode_stored(redacted(value))
+
+    def _decode_special(self, tag: Any, content: list[Any], depth: int) -> Any:
+        if tag not in ("h", "at"):
+            raise InvalidArgument(f"a credential cannot send a value of the kind {tag!r:.40}")
+        return super()._decode_special(tag, content, depth)

@@ -1,0 +1,232 @@
+"""The methods that a caller with limited rights may call, and what it sees of their results.
+
+A method that is not in :data:`METHODS` is refused. Its decorator says nothing about that, because
+``@reads`` and ``@streams`` include join tokens and backups. The leader checks every write again
+(:mod:`pyswarm.node.access`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+import attrs
+
+from pyswarm.errors import InvalidArgument, shown
+from pyswarm.model import Config, Lock, Resource, Service, ServiceSpec, Task, TaskSpec, replace
+from pyswarm.node.access import STEPS, Access
+from pyswarm.sdk.events import Event
+from pyswarm.sdk.health import Health
+from pyswarm.store import Store
+
+Arguments = Mapping[str, Any]
+
+
+def _always(access: Access, store: Store, arguments: Arguments) -> None:
+    """Allow the call."""
+
+
+def _unchanged(access: Access, result: Any) -> Any:
+    return result
+
+
+@attrs.frozen
+class Permission:
+    """The conditions under which one method may be called."""
+
+    check: Callable[[Access, Store, Arguments], None] = _always
+    """Raises ``PermissionDenied``, given the arguments by name."""
+    show: Callable[[Access, Any], Any] = _unchanged
+    """Returns the granted part of the result, or of a batch of a stream."""
+    needs_monitor: bool = False
+    is_by_id: bool = False
+    """Whether ``check`` looks up an id, and so needs an up-to-date store."""
+    scans: tuple[str, ...] = ()
+    """The kinds of stored objects whose number determines the cost of the call."""
+
+
+def _text(arguments: Arguments, name: str) -> str:
+    if not isinstance(value := arguments[name], str):
+        raise InvalidArgument(f"{name} must be a string, not {shown(value)}")
+    return value
+
+
+# -- objects
+
+LABEL_FILTERS_MAX = 64  # each filter is tested against every object of the kind
+
+
+def _read_kind(access: Access, store: Store, arguments: Arguments) -> None:
+    access.check_read(_text(arguments, "kind"))
+    if arguments.get("owned"):
+        raise access.denied("watch what objects own")
+    if len(arguments.get("labels", ())) > LABEL_FILTERS_MAX:
+        raise InvalidArgument(f"a credential can list by at most {LABEL_FILTERS_MAX} labels")
+
+
+def _read_name(access: Access, store: Store, arguments: Arguments) -> None:
+    access.check_read(_text(arguments, "kind"), _text(arguments, "name"))
+
+
+def _write_name(access: Access, store: Store, arguments: Arguments) -> None:
+    access.check_write(_text(arguments, "kind"), _text(arguments, "name"))
+
+
+def _by_id(right: str) -> Callable[[Access, Store, Arguments], None]:
+    def check(access: Access, store: Store, arguments: Arguments) -> None:
+        if (resource := store.get("resource", _text(arguments, "id"))) is not None:
+            access.check_stored(right, resource)
+
+    return check
+
+
+def _transaction(access: Access, store: Store, arguments: Arguments) -> None:
+    """Refuse other changes before they are prepared, which may involve asking a registry."""
+    access.check_limit(STEPS, len(arguments["changes"]))
+    for action, kind, *_ in arguments["changes"]:
+        if kind != "object":
+            raise access.denied(f"{action!s:.10} a {kind!s:.10}")
+
+
+def _seen_objects(access: Access, resources: Sequence[Resource]) -> list[Resource]:
+    return [resource for resource in resources if access.sees(resource)]
+
+
+def _seen_updates(access: Access, updates: Sequence[tuple[str, Any]]) -> list[tuple[str, Any]]:
+    """Filter a batch of an ``ObjectCursor``. Each listed object has a ``put`` in the same batch."""
+    kept = [
+        (action, content)
+        for action, content in updates
+        if action in ("list", "at") or (action in ("put", "remove") and access.sees(content))
+    ]
+    ids = {content.id for action, content in kept if action == "put"}
+    return [
+        (action, tuple(id for id in content if id in ids) if action == "list" else content)
+        for action, content in kept
+    ]
+
+
+# -- locks
+
+
+def _lock_name(access: Access, store: Store, arguments: Arguments) -> None:
+    access.check_lock(_text(arguments, "name"))
+
+
+def _own_lease(access: Access, store: Store, arguments: Arguments) -> None:
+    lock: Lock | None = store.get("lock", _text(arguments, "id"))
+    if lock is not None and lock.credential != access.id:
+        raise access.denied("use the lease of another caller")
+
+
+def _lock_list(access: Access, store: Store, arguments: Arguments) -> None:
+    if arguments.get("name") is not None:
+        _lock_name(access, store, arguments)
+
+
+def _seen_locks(access: Access, locks: Sequence[Lock]) -> list[Lock]:
+    return [lock for lock in locks if _sees_lock(access, lock)]
+
+
+def _sees_lock(access: Access, lock: Lock) -> bool:
+    is_session = lock.name.startswith("held/")  # it owns objects that the caller may not see
+    return lock.credential == access.id if is_session else access.may_lock(lock.name)
+
+
+# -- monitoring
+
+MONITORED = ("swarm", "node", "service", "task", "network", "secret", "config", "volume")
+
+
+def _sees_event(access: Access, event: Event) -> bool:
+    subject = event.old if event.new is None else event.new
+    if isinstance(subject, Resource):
+        return access.sees(subject)
+    if isinstance(subject, Lock):
+        return _sees_lock(access, subject)
+    return access.grants.monitor and event.kind in MONITORED
+
+
+def _seen_events(access: Access, events: Sequence[Event]) -> list[Event]:
+    """Filter the events of whole log entries, and mark the last remaining event of each."""
+    kept = [event for event in events if _sees_event(access, event)]
+    last = {event.version: event for event in kept}
+    return [attrs.evolve(event, is_last=last[event.version] is event) for event in kept]
+
+
+def _health(access: Access, health: Health) -> Health:
+    """Hide the names and errors of stuck objects."""
+    message = "an object is stuck; a connection with full rights shows which"
+    problems = [
+        attrs.evolve(problem, message=message) if problem.code == "object-stuck" else problem
+        for problem in health.problems
+    ]
+    return attrs.evolve(health, problems=tuple(problems))
+
+
+def redacted(value: Any) -> Any:
+    """Return a stored value without the sealed data that callers with full rights receive: the
+    payload of a config, and the credentials for a registry."""
+    if isinstance(value, Config):
+        predecessors = value.predecessors and replace(value.predecessors, digests=())
+        return replace(value, payload=None, predecessors=predecessors)
+    if isinstance(value, Service):
+        return replace(
+            value, spec=redacted(value.spec), previous_spec=redacted(value.previous_spec)
+        )
+    if isinstance(value, Task):
+        return replace(value, spec=redacted(value.spec))
+    if isinstance(value, ServiceSpec):
+        return replace(value, task=redacted(value.task))
+    if isinstance(value, TaskSpec) and value.container and value.container.registry_auth:
+        return replace(value, container=replace(value.container, registry_auth=""))
+    return value
+
+
+_OBJECTS, _SWARM = ("resource",), ("node", "service", "task")
+_MONITOR = Permission(needs_monitor=True)
+_MONITOR_ALL = Permission(needs_monitor=True, scans=_SWARM)
+
+METHODS: Mapping[str, Permission] = {
+    "cluster.wait_ready": Permission(),
+    "cluster.events": Permission(show=_seen_events),
+    # Objects.
+    "objects._find": Permission(_read_name),
+    "objects._list": Permission(_read_kind, _seen_objects, scans=_OBJECTS),
+    "objects._list_all": Permission(show=_seen_objects, scans=_OBJECTS),
+    "objects._updates": Permission(_read_kind, _seen_updates, scans=_OBJECTS),
+    "objects._last_change": Permission(_read_kind),
+    "objects._wait_changed": Permission(_by_id("read"), is_by_id=True),
+    "objects._is_permanent": Permission(_by_id("read"), is_by_id=True),
+    "objects._create": Permission(_write_name),
+    "objects._update": Permission(_by_id("write")),
+    "objects._remove": Permission(_by_id("write")),
+    "transactions._commit": Permission(_transaction),
+    # Locks.
+    "locks.list": Permission(_lock_list, _seen_locks, scans=("lock",)),
+    "locks._acquire": Permission(_lock_name),
+    "locks._renew": Permission(_own_lease),
+    "locks._release": Permission(_own_lease),
+    "locks._release_partitions": Permission(_own_lease),
+    "locks._wait_granted": Permission(_own_lease, is_by_id=True),
+    "locks._wait_share": Permission(_own_lease, is_by_id=True),
+    # Monitoring.
+    "cluster._health": Permission(show=_health, needs_monitor=True, scans=(*_SWARM, *_OBJECTS)),
+    **dict.fromkeys(("node.refresh", "service.refresh", "task.refresh", "task.logs"), _MONITOR),
+    **dict.fromkeys(("cluster.status", "cluster.explain", "nodes.get", "nodes.list"), _MONITOR_ALL),
+    **dict.fromkeys(("node.tasks", "services.get", "services.list", "service.logs"), _MONITOR_ALL),
+    **dict.fromkeys(("service.tasks", "service.running", "service.explain"), _MONITOR_ALL),
+    **dict.fromkeys(("tasks.get", "tasks.list", "tasks.running", "task.explain"), _MONITOR_ALL),
+}
+
+
+def permission_for(access: Access, target: object, method: object) -> Permission:
+    """Return the conditions of a method. Raises ``PermissionDenied`` if no call of it can be
+    allowed."""
+    name = f"{target!s:.40}.{method!s:.40}"
+    permission = METHODS.get(name)
+    if permission is None:
+        raise access.denied(f"call {name}()")
+    if permission.needs_monitor and not access.grants.monitor:
+        raise access.denied(f"call {name}()", "monitor")
+    return permission

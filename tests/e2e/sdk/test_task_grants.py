@@ -1,0 +1,173 @@
+"""The identity of a task with grants, in virtual time."""
+
+from dataclasses import dataclass
+
+import pytest
+import trio
+
+from pyswarm import Cluster, Grants, InvalidArgument, PermissionDenied, blocking, service_spec
+from pyswarm.compose import load_stack
+from pyswarm.docker.api.convert.services import show_service_spec
+from pyswarm.model.change import changed
+from pyswarm.model.grants import parse_grants
+from pyswarm.testing import LocalSwarm
+
+
+@dataclass
+class Progress:
+    loaded: float = 0
+
+
+OWN = Grants(write={Progress: "ada"})
+ON_WORKER = ["node.role==worker"]
+
+
+async def count(task):
+    async with Cluster.connect() as cluster:
+        progress = await cluster.objects(Progress).apply("ada", Progress())
+        while True:
+            await progress.update(Progress(progress.spec.loaded + 1))
+            await trio.sleep(1)
+
+
+async def wait_for(swarm, loaded):
+    async with swarm.managers[0].objects(Progress).watch(name="ada") as changes:
+        with trio.fail_after(120):
+            while (change := await anext(changes)).spec.loaded < loaded:
+                pass
+            return change
+
+
+async def test_a_task_on_a_worker_follows_the_managers_when_all_of_them_move():
+    async with LocalSwarm(1, 1, images={"count": count}, virtual_time=True) as swarm:
+        first = swarm.managers[0]
+        service = await first.services.create(
+            "ada", image="count", grants=OWN, constraints=ON_WORKER
+        )
+        writer = (await wait_for(swarm, 2)).updated_by
+        (task,) = await service.tasks()
+        assert (writer.via, writer.user) == ("task", task.name)
+        await swarm.join("new", "manager")
+        await first.node.demote()
+        await swarm.advance("10s")
+        await swarm.crash("node-1")
+        change = await wait_for(swarm, 30)
+        assert (change.updated_by.user, change.updated_by.node_name) == (task.name, "new")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [8730001, 8730002])
+async def test_a_task_counts_exactly_once_through_crashes_and_partitions(seed):
+    async with LocalSwarm(3, 1, images={"count": count}, virtual_time=True, seed=seed) as swarm:
+        await swarm.managers[0].services.create(
+            "ada", image="count", grants=OWN, constraints=ON_WORKER
+        )
+        change = await wait_for(swarm, 2)
+        task = change.updated_by.user
+        await swarm.restart(await swarm.crash(change.updated_by.node_name))
+        change = await wait_for(swarm, change.spec.loaded + 5)
+        swarm.network.isolate(change.updated_by.node_name)
+        await swarm.advance("20s")
+        swarm.network.heal()
+        later = await wait_for(swarm, change.spec.loaded + 25)
+        assert later.generation == later.spec.loaded + 1 and later.updated_by.user == task
+
+
+async def test_a_credential_ends_with_its_task_and_a_task_without_grants_has_none():
+    connections = []
+
+    async def stay_connected(task_status):
+        async with Cluster.connect() as cluster:
+            task_status.started(cluster)
+            await trio.sleep_forever()
+
+    async def leak(task):
+        connections.append(await nursery.start(stay_connected))
+        await connections[0].objects(Progress).apply("ada", Progress())
+
+    async with (
+        LocalSwarm(1, 0, images={"leak": leak}, virtual_time=True) as swarm,
+        trio.open_nursery() as nursery,
+    ):
+        cluster = swarm.managers[0]
+        result = await cluster.run(["x"], image="leak")
+        assert "this task's service has no grants" in result.stderr
+        assert (await cluster.run(["x"], image="leak", grants=OWN)).exit_code == 0
+        with pytest.raises(PermissionDenied, match="no longer runs"):
+            await connections[0].objects(Progress).apply("ada", Progress(1))
+        nursery.cancel_scope.cancel()
+
+
+async def test_one_grant_is_enough_for_partitions_singletons_and_a_stale_cache():
+    held, caches = {}, []
+
+    async def work(*arguments):
+        await trio.sleep_forever()
+
+    async def share(task):
+        async with (
+            Cluster.connect() as cluster,
+            cluster.partitions("orders", 4, work) as held[task.slot],
+            cluster.singleton("orders/beat", work),
+        ):
+            await quorum_lost.wait()
+            async with Cluster.connect() as new, new.objects(Progress).cache(stale=True) as cache:
+                caches.append(dict(cache))
+            await trio.sleep_forever()
+
+    quorum_lost = trio.Event()
+    async with LocalSwarm(2, 1, images={"share": share}, virtual_time=True) as swarm:
+        cluster, grants = swarm.managers[0], "read=Progress:ada, lock=orders*"
+        for name in ("ada", "grace"):
+            await cluster.objects(Progress).create(name, Progress())
+        await cluster.services.create(
+            "s", image="share", replicas=2, grants=grants, constraints=ON_WORKER
+        )
+        await swarm.advance("10s")
+        assert [len(partitions.held) for partitions in held.values()] == [2, 2]
+        assert len(await cluster.locks.list("orders/beat")) == 2
+        await swarm.crash("node-2")
+        await swarm.advance("15s")
+        quorum_lost.set()
+        await swarm.advance("20s")
+        assert caches == [{"ada": Progress()}] * 2
+
+
+def report(task):
+    with blocking.Cluster.connect() as cluster:
+        cluster.objects(Progress).apply("ada", Progress(0.5))
+        task.wait_stop(None)
+
+
+async def test_a_blocking_function_connects_and_new_grants_replace_its_task():
+    async with LocalSwarm(1, 0, virtual_time=True) as swarm:
+        function = f"{__name__}:report"
+        service = await swarm.managers[0].services.apply("ada", function=function, grants=OWN)
+        first = await wait_for(swarm, 0.5)
+        await first.remove()
+        await service.update(grants=Grants(write=[Progress]))
+        assert (await wait_for(swarm, 0.5)).updated_by.user != first.updated_by.user
+
+
+def test_a_label_stands_for_grants_in_stack_files_and_for_docker():
+    grants = Grants(read={Progress: ["a,b%2C", "c:*"]}, locks=["a=b"], monitor=True)
+    assert parse_grants(str(grants)) == grants and grants.read == (
+        "Progress:a,b%2c",
+        "Progress:c:*",
+    )
+    text = b"services: {ada: {image: x, deploy: {labels: {pyswarm.grants: 'write=Progress:ada'}}}}"
+    (spec,) = load_stack("s", ["stack.yml"], env={}, read=lambda path: text).services.values()
+    assert spec.task.grants == OWN and "pyswarm.grants" not in spec.labels
+    assert show_service_spec(spec)["Labels"]["pyswarm.grants"] == "write=Progress:ada"
+    assert changed(spec, {"label_rm": ["pyswarm.grants"]}).task.grants is None
+    with pytest.raises(InvalidArgument, match="contradict"):
+        service_spec("s", grants=OWN, labels={"pyswarm.grants": "monitor"})
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["read=pyswarm.credential", "read=*", "write=Report:", "write=Report:a*b", "lock=", "admin"],
+)
+def test_an_invalid_grant_is_refused(text):
+    with pytest.raises(InvalidArgument):
+        parse_grants(text)
