@@ -28,6 +28,7 @@ from pyswarm.invariants.state import Violation
 from pyswarm.machine import Caller
 from pyswarm.model.build import ServiceOptions
 from pyswarm.model.change import ServiceChanges
+from pyswarm.model.grants import Grants
 from pyswarm.model.labels import LabelFilter
 from pyswarm.model.objects import Config
 from pyswarm.model.objects import Endpoint
@@ -81,6 +82,7 @@ from pyswarm.sdk.authority import RotationProgress
 from pyswarm.sdk.cached_specs import CachedSpecs
 from pyswarm.sdk.controller_watches import Watches
 from pyswarm.sdk.controllers import ControllerMetrics
+from pyswarm.sdk.credentials import Credential
 from pyswarm.sdk.dashboard import Dashboard
 from pyswarm.sdk.deployment import Files
 from pyswarm.sdk.deployment import ResolveImage
@@ -143,6 +145,7 @@ __all__ = [
     "ConfigHandle",
     "Configs",
     "Controller",
+    "Credentials",
     "Daemon",
     "FunctionCaller",
     "Handle",
@@ -239,6 +242,22 @@ class Rotation(SyncProxy):
         """Yield the progress whenever it changes, until the rotation is done."""
     def progress_after(self, known: RotationProgress) -> RotationProgress:
         """Wait until the progress differs from ``known``, and return it."""
+
+class Credentials(SyncProxy):
+    """``cluster.credentials``: secrets for ``Cluster.connect`` that have limited rights. See
+    docs/how-to/credentials.md.
+    """
+    def create(self, name: str, grants: Grants) -> str:
+        """Create a credential and return its secret, which cannot be read again.
+
+        Raises ``AlreadyExists`` and ``InvalidArgument``. Names ignore case.
+        """
+    def list(self, *, stale: bool = False) -> builtins.list[Credential]:
+        """Return the credentials in order of creation. Those of tasks are not listed."""
+    def remove(self, name: str) -> None:
+        """Remove a credential. Its writes are refused at once, its connections end within two
+        seconds, and its locks pass on when their ``ttl`` ends. Raises ``NotFound``.
+        """
 
 class JobRequests(SyncProxy):
     """Starts jobs, in the node or in a daemon."""
@@ -448,6 +467,9 @@ class Cluster(Block[Cluster]):
     @property
     def locks(self) -> Locks:
         """The swarm's locks."""
+    @property
+    def credentials(self) -> Credentials:
+        """The swarm's credentials with limited rights."""
     @classmethod
     def init(
         cls,
@@ -570,7 +592,7 @@ class Cluster(Block[Cluster]):
     @classmethod
     def connect(
         cls,
-        url: str | PathLike[str],
+        url: str | PathLike[str] | None = None,
         *,
         write: bool | None = None,
         certificates: str | PathLike[str] | None = None,
@@ -581,13 +603,16 @@ class Cluster(Block[Cluster]):
         ``url`` is one of these:
 
         - ``pyswarm://app.internal`` or ``pyswarm://10.0.0.5,10.0.0.6:2378``: the replicas of
-          :meth:`form`, with their ``secret``. The client fails over between them (see
-          docs/how-to/replicas.md).
+          :meth:`form`, with their ``secret``, or any managers, with the secret of one of their
+          :attr:`credentials`. The client fails over between them (see docs/how-to/replicas.md).
         - ``unix:///path`` of a daemon's control socket (see docs/reference/daemon.md).
         - ``unix://``, ``tcp://`` (with ``certificates``, a directory with ``ca.pem``, ``cert.pem``
           and ``key.pem``) or ``ssh://`` of a Docker engine, a docker context's name, or
           ``"docker"`` for the engine that the docker CLI would use (see
           docs/how-to/containers.md).
+
+        Without a URL, a task of a service with ``grants`` connects to its own swarm, with those
+        rights (see docs/how-to/credentials.md). Other callers get ``FailedPrecondition``.
 
         ``write`` allows changes to the swarm. By default a connection to pyswarm is writable, and a
         connection to Docker is read-only.

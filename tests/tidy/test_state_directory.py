@@ -25,6 +25,7 @@ OTHER_DIRECTORIES = {
     "runtime.object_store": "self._path, location",
     "runtime.tls.keyfiles": "self.path",
     "sdk.backends.child.supervisor": "temporary.ensure()",
+    "sdk.backends.local.task_credentials": "root, root / task.id",
     "storage.filestorage": "self.directory",
     "storage.staging": "path, target",
     "storage.wal": "self.directory",

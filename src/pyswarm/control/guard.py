@@ -135,8 +135,7 @@ class Guard:
         await self.spend(self._cost(permission))
         if permission.is_by_id:
             await self._member.barrier()
-        self._check(permission, method, args, kwargs)
-        result = await method(*args, **kwargs)
+        result = await self._checked(permission, method, args, kwargs)()
         if method._operation.kind != "writes":  # the leader has checked a write in its own turn
             self.check_valid()
         await self.wait_to_send(result := permission.show(self.access, result))
@@ -148,17 +147,19 @@ class Guard:
         """Check and open a stream, and return one with the granted items."""
         if method._operation.kind != "streams":
             raise InvalidArgument(f"{method.__name__} does not return a stream")
-        self._check(permission, method, args, kwargs)
+        open_stream = self._checked(permission, method, args, kwargs)
         self.access.check_limit(STREAMS, self.streams + 1)
-        return Stream(self._member.loop, _GrantedItems(self, permission, method(*args, **kwargs)))
+        return Stream(self._member.loop, _GrantedItems(self, permission, open_stream()))
 
-    def _check(
+    def _checked(
         self, permission: Permission, method: Any, args: Sequence[Any], kwargs: dict[str, Any]
-    ) -> None:
+    ) -> Callable[[], Any]:
+        """Return the call with its arguments, if they are granted."""
         self.check_valid()
         try:
-            arguments = _signature(method.__func__).bind(None, *args, **kwargs).arguments
-            permission.check(self.access, self._member.store, arguments)
+            bound = _signature(method.__func__).bind(None, *args, **kwargs)
+            permission.check(self.access, self._member.store, bound.arguments)
+            return partial(method, *bound.args[1:], **bound.kwargs)
         except (TypeError, ValueError):
             raise InvalidArgument(f"the arguments of {method.__name__} are malformed") from None
 

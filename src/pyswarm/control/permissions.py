@@ -19,7 +19,10 @@ from pyswarm.sdk.events import Event
 from pyswarm.sdk.health import Health
 from pyswarm.store import Store
 
-Arguments = Mapping[str, Any]
+Arguments = dict[str, Any]
+
+QUERY_CHARACTERS_MAX = 8192
+"""The most that a call may have of filters and positions, whose cost grows with their length."""
 
 
 def _always(access: Access, store: Store, arguments: Arguments) -> None:
@@ -35,7 +38,7 @@ class Permission:
     """The conditions under which one method may be called."""
 
     check: Callable[[Access, Store, Arguments], None] = _always
-    """Raises ``PermissionDenied``, given the arguments by name."""
+    """Raises ``PermissionDenied``, given the arguments by name, which it may change."""
     show: Callable[[Access, Any], Any] = _unchanged
     """Returns the granted part of the result, or of a batch of a stream."""
     needs_monitor: bool = False
@@ -51,17 +54,26 @@ def _text(arguments: Arguments, name: str) -> str:
     return value
 
 
-# -- objects
+def _short_query(access: Access, store: Store, arguments: Arguments) -> None:
+    query = [arguments.get(name) for name in ("filters", "labels", "after", "kinds")]
+    if len(repr(query)) > QUERY_CHARACTERS_MAX:
+        raise InvalidArgument(
+            f"the filters of a credential's call may have {QUERY_CHARACTERS_MAX} characters"
+        )
 
-LABEL_FILTERS_MAX = 64  # each filter is tested against every object of the kind
+
+# -- objects
 
 
 def _read_kind(access: Access, store: Store, arguments: Arguments) -> None:
     access.check_read(_text(arguments, "kind"))
     if arguments.get("owned"):
         raise access.denied("watch what objects own")
-    if len(arguments.get("labels", ())) > LABEL_FILTERS_MAX:
-        raise InvalidArgument(f"a credential can list by at most {LABEL_FILTERS_MAX} labels")
+    _short_query(access, store, arguments)
+    if len(arguments.get("labels", ())) > 1:
+        arguments[
+            "labels"
+        ] = ()  # each is tested against every object; the client filters too
 
 
 def _read_name(access: Access, store: Store, arguments: Arguments) -> None:
@@ -185,11 +197,11 @@ def redacted(value: Any) -> Any:
 
 _OBJECTS, _SWARM = ("resource",), ("node", "service", "task")
 _MONITOR = Permission(needs_monitor=True)
-_MONITOR_ALL = Permission(needs_monitor=True, scans=_SWARM)
+_MONITOR_ALL = Permission(_short_query, needs_monitor=True, scans=_SWARM)
 
 METHODS: Mapping[str, Permission] = {
     "cluster.wait_ready": Permission(),
-    "cluster.events": Permission(show=_seen_events),
+    "cluster.events": Permission(_short_query, _seen_events),
     # Objects.
     "objects._find": Permission(_read_name),
     "objects._list": Permission(_read_kind, _seen_objects, scans=_OBJECTS),

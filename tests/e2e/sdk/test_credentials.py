@@ -491,7 +491,7 @@ async def test_a_process_on_a_worker_keeps_its_identity_when_its_node_restarts(t
         async with Cluster.open(state, **options()):
             assert await ask(2) == pid
             await service.remove()
-            await until(lambda: not [*(state / "sockets").iterdir()])
+            await until(lambda: not [*(state / "state.sockets").iterdir()])
 
 
 async def test_connect_without_a_url_explains_itself_outside_a_task():

@@ -48,7 +48,7 @@ from pyswarm.runtime.relay import CHUNK_BYTES, Relay, RelayStream
 
 T = TypeVar("T")
 
-DIRECTORY = "sockets"  # in the state directory
+DIRECTORY = "state.sockets"  # in the state directory, where such a name is hidden from tasks
 MOUNT_TARGET = "/run/pyswarm/node"
 
 CONNECTIONS_MAX = 256

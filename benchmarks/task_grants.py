@@ -1,0 +1,99 @@
+"""The memory and CPU that three managers need for tasks that are connected with their grants.
+
+The managers and one worker run as processes on loopback, with TLS. The tasks are functions in the
+worker's process, since a thousand interpreters would measure the host instead. The managers serve
+them exactly as they serve processes and containers. Each figure is the difference from the same
+running tasks before they connect.
+"""
+
+from __future__ import annotations
+
+import sys
+import tempfile
+import time
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import ExitStack
+from dataclasses import dataclass
+
+import harness
+import trio
+from harness import Row, row
+from harness.processes import Child, answer, cpu_seconds, free_ports, memory_bytes
+
+from pyswarm import CallableExecutor, Cluster, Grants, TaskContext, blocking, new_secret
+
+
+@dataclass
+class Progress:
+    loaded: float
+
+
+def manager(directory: str, peers: list[str], number: int, secret: str) -> None:
+    options = {"peers": peers, "secret": secret, "listen_addr": peers[number]}
+    with blocking.Cluster.form(f"{directory}/{number}", executor=CallableExecutor(), **options):
+        answer("ready")
+        sys.stdin.read()
+
+
+def worker(address: str, token: str, count: int) -> None:
+    may_connect, starting, managers = trio.Event(), trio.Semaphore(20), Counter[str]()
+
+    async def report(task: TaskContext) -> None:
+        await may_connect.wait()
+        await starting.acquire()
+        async with Cluster.connect() as cluster:
+            await cluster.objects(Progress).apply(str(task.slot), Progress(0.5))
+            managers[cluster.node_id] += 1
+            starting.release()
+            await trio.sleep_forever()
+
+    async def main() -> None:
+        executor = CallableExecutor({"report": report}, own_thread=False)
+        async with Cluster.join(address, token, listen_addr="127.0.0.1:0", executor=executor):
+            answer("ready")
+            await trio.to_thread.run_sync(sys.stdin.readline)
+            may_connect.set()
+            while managers.total() < count:  # noqa: ASYNC110
+                await trio.sleep(0.1)
+            answer(sorted(managers.values()))
+            await trio.to_thread.run_sync(sys.stdin.read)
+
+    trio.run(main)
+
+
+def measure(count: int = 1000, seconds: float = 10.0) -> Iterator[Row]:
+    peers, secret = [f"127.0.0.1:{port}" for port in free_ports(3)], new_secret()
+    with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
+        nodes = [stack.enter_context(Child(manager, directory, peers, n, secret)) for n in range(3)]
+        for node in nodes:
+            node.read()
+
+        def usage() -> list[tuple[float, int]]:
+            before = [cpu_seconds(node.pid) for node in nodes]
+            time.sleep(seconds)
+            return [
+                (100 * (cpu_seconds(node.pid) - start) / seconds, memory_bytes(node.pid))
+                for node, start in zip(nodes, before, strict=True)
+            ]
+
+        with blocking.Cluster.connect(f"pyswarm://{','.join(peers)}", secret=secret) as cluster:
+            nodes.append(stack.enter_context(Child(worker, peers[0], cluster.join_token(), count)))
+            nodes[-1].read()
+            grants, constraints = Grants(write=[Progress]), ["node.role==worker"]
+            cluster.services.create(
+                "report", image="report", replicas=count, grants=grants, constraints=constraints
+            ).wait_converged()
+        running = usage()
+        work = f"{count} tasks, {nodes[-1].ask('connect')} for each manager"
+        connected = usage()
+        for what, part in (("a manager", slice(3)), ("the worker with its tasks", slice(3, 4))):
+            pairs = [*zip(running[part], connected[part], strict=True)]
+            cpu, memory = (sum(b[n] - a[n] for a, b in pairs) / len(pairs) for n in range(2))
+            total = max(after[1] for _, after in pairs) / 2**20
+            yield row(f"added idle CPU of {what}", cpu, "%", work)
+            yield row(f"added memory of {what}", memory / 2**20, "MiB", f"{total:.0f} MiB in all")
+
+
+if __name__ == "__main__":
+    harness.main(measure)
