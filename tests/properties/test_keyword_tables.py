@@ -47,6 +47,7 @@ SAMPLES = {
     "command": [["a"], ["b", "-x"], ["c"]],
     "args": [["a"], ["b", "two words"], ["c"]],
     "function": ["app:a", "app:b", "app:c"],
+    "grants": ["read=A", "write=B:b*, monitor", "lock=c"],
     "env": [{"A": "1"}, {"B": "x=y"}, {"C": ""}],
     "workdir": ["/a", "/b", "/c"],
     "dir": ["/a", "/b", "/c"],
@@ -446,6 +447,8 @@ def stack_entry(keyword: str, value, spec) -> tuple[list[str], object]:
     if (path := KEYWORDS[keyword].paths[0])[:-1] == ("labels",):
         name = min(name for name in spec.labels if name.startswith(path[-1]))
         return ["deploy", "labels", name], spec.labels[name]
+    if keyword == "grants":
+        return ["deploy", "labels", "pyswarm.grants"], value
     if field and group in ("restart", "update", "rollback"):
         return [*STACK_KEYS[group].split("."), field], value
     value = STACK_VALUES[keyword](value) if keyword in STACK_VALUES else value

@@ -77,9 +77,9 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "runner": IO,
     # The SDK knows the backends only by their protocols. Its table of names is the exception.
     "sdk": IO | {"runner", "runtime", "storage", "dataplane", "docker.registry"},
-    # A replica serves the control protocol on its port.
+    # A replica serves the control protocol on its port. A task's socket depends on its executor.
     "sdk.backends.local": FACADE
-    | {"control", "dataplane", "storage", "docker.registry", "opentelemetry"},
+    | {"control", "dataplane", "executors", "storage", "docker.registry", "opentelemetry"},
     "sdk.backends.child": VOCABULARY | {"control", "ioutil", "sdk", "sdk.backends.remote", "trio"},
     "sdk.backends.remote": VOCABULARY | {"control", "ioutil", "model", "sdk"},
     "sdk.backends.network": VOCABULARY | {"control", "ioutil", "sdk", "sdk.backends.remote"},

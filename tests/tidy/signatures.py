@@ -28,6 +28,7 @@ INTERNAL_MEMBERS = {
     # Constructors of objects that only pyswarm creates.
     *("Cluster.__init__", "HostMethods.__init__", "Handle.__init__", "Collection.__init__"),
     *("Rotation.__init__", "Stream.__init__", "Startable.__init__", "Autoscaler.__init__"),
+    "Credentials.__init__",
     *("Locks.__init__", "Lease.__init__", "Singleton.__init__", "Controller.__init__"),
     *("Chained.__init__", "PendingTask.__init__", "ExecutorBridge.__init__", "open_bridge"),
     *("Objects.__init__", "ObjectHandle.__init__", "ClusterTransaction.__init__"),

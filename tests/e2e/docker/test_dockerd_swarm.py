@@ -33,6 +33,7 @@ from pyswarm.errors import (
     Unavailable,
     Unimplemented,
 )
+from pyswarm.model import Grants
 from pyswarm.sdk import Blocked, Converged
 from pyswarm.sdk.backends.docker.backend import DockerBackend
 from registries import NEEDS_REGISTRY, REGISTRY, push, registry
@@ -460,6 +461,12 @@ async def test_unsupported_methods_raise_unimplemented(dockerd: EngineProcess) -
             swarm.transaction()
         with pytest.raises(Unimplemented, match=r"objects\(\) is not supported"):
             swarm.controller(Converged, print)
+        with pytest.raises(Unimplemented, match="no credentials"):
+            await swarm.credentials.create("dashboard", Grants(monitor=True))
+        with pytest.raises(Unimplemented, match="no credentials"):
+            await swarm.credentials.list()
+        with pytest.raises(Unimplemented, match="cannot give grants"):
+            await swarm.services.create("granted", image=IMAGE, grants="monitor")
         with pytest.raises(Unimplemented, match="cannot be secret drivers"):
             swarm.secrets.register_driver("vault", lambda *_: b"")
         status = await swarm.status()
