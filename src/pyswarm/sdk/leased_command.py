@@ -60,6 +60,7 @@ class LeasedCommand:
         self._lease = lease
         self._command = command
         self._in_foreground = in_foreground
+        self._mark = f"{MARK}={lease._id}"
         self._socket: socket.socket | None = None
         self._unsent = ""  # the messages from before the start
         self._answer = b""
@@ -135,8 +136,9 @@ class LeasedCommand:
             "PYSWARM_LOCK_TOKEN": str(lease.token),
             MARK: lease._id,
         }
-        numbers = self._deadline(), os.getpgrp() if self._in_foreground else 0, len(self._command)
-        fields = [*map(str, numbers), *self._command, *map("=".join, env.items())]
+        group = os.getpgrp() if self._in_foreground else 0
+        head = self._deadline(), group, self._mark, len(self._command)
+        fields = [*map(str, head), *self._command, *map("=".join, env.items())]
         data = "\0".join(fields).encode("utf-8", "surrogateescape")
         return len(data).to_bytes(4, "big") + data
 
@@ -180,5 +182,5 @@ class LeasedCommand:
         from pyswarm.ioutil.process_table import kill_rest
 
         if not self._answer or sys.platform != "linux":
-            kill_rest(supervisor.pid, f"{MARK}={self._lease._id}")
+            kill_rest(supervisor.pid, self._mark)
         supervisor.wait()

@@ -60,13 +60,17 @@ def test_streams_signals_the_token_and_the_exit_status_pass_through(address):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("fault", ["kill", "stop", "kill-supervisor"])
+@pytest.mark.parametrize("fault", ["kill", "stop", "kill-supervisor", "kill-both"])
 def test_the_command_and_its_descendants_end_before_the_next_holder_begins(address, fault):
     command = lock_run(address, "--ttl", "3s", fault, "--", "sh", "-c", WITH_DAEMONIZED_CHILD)
     with subprocess.Popen(command, stdout=subprocess.PIPE, process_group=0) as holder:
         *pids, supervisor = map(int, holder.stdout.readline().split())
         if fault == "kill-supervisor":
             os.kill(supervisor, signal.SIGKILL)
+        elif fault == "kill-both":
+            holder.send_signal(signal.SIGSTOP)  # so that neither cleans up after the other
+            os.kill(supervisor, signal.SIGKILL)
+            holder.kill()
         else:
             os.killpg(holder.pid, signal.SIGKILL if fault == "kill" else signal.SIGSTOP)
         try:
@@ -74,12 +78,13 @@ def test_the_command_and_its_descendants_end_before_the_next_holder_begins(addre
                 assert not any(map(is_running, pids))
         finally:
             holder.send_signal(signal.SIGCONT)
-        assert holder.wait() == {"kill": -9, "stop": 1, "kill-supervisor": 137}[fault]
+        assert holder.wait() == {"stop": 1, "kill-supervisor": 137}.get(fault, -9)
 
 
 @pytest.mark.long
 def test_the_command_can_use_the_terminal_and_gets_ctrl_c_once(address, default_sigint):
-    script = "trap 'echo interrupted' INT; read a </dev/tty; echo got $a; read b; sleep 1; exit 3"
+    script = """trap 'echo interrupted' INT; trap 'exit 3' TERM; sleep 600 &
+        read a </dev/tty; echo got $a; while :; do wait; done"""
     ours, theirs = pty.openpty()
     command = ["setsid", "--ctty", *lock_run(address, "tty", "--", "sh", "-c", script)]
     with subprocess.Popen(command, stdin=theirs, stdout=theirs, stderr=theirs) as holder:
@@ -87,7 +92,10 @@ def test_the_command_can_use_the_terminal_and_gets_ctrl_c_once(address, default_
         os.write(ours, b"yes\n")
         while b"got yes" not in output:
             output += os.read(ours, 1000)
-        os.write(ours, b"\x03\n")
+        os.write(ours, b"\x03")
+        while b"interrupted" not in output:
+            output += os.read(ours, 1000)
+        holder.terminate()  # a second SIGINT would be passed on before this signal
         assert holder.wait() == 3
         os.write(theirs, b"end")
         while not output.endswith(b"end"):

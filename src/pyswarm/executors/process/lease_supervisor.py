@@ -5,9 +5,10 @@ knows when the lease expires, so it kills the command in time even if the lease'
 killed or stopped. Unlike a task, the command has the holder's streams and terminal.
 
 The holder sends a frame with the deadline, the process group for the command (0 for a new one), the
-number of arguments, the arguments and the environment. It then sends ``signal N``, ``kill``, or
-``until T`` with a later deadline by the host's boot clock. The supervisor answers ``error ERRNO``
-or ``exit CODE``, followed by ``expired`` if the deadline has ended the command.
+environment entry that marks its processes, the number of arguments, the arguments and the
+environment. It then sends ``signal N``, ``kill``, or ``until T`` with a later deadline by the
+host's boot clock. The supervisor answers ``error ERRNO`` or ``exit CODE``, followed by ``expired``
+if the deadline has ended the command.
 """
 
 import os
@@ -22,6 +23,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pyswarm.executors.process.supervisor import (
         CONTROL,
+        IS_LINUX,
         PR_SET_CHILD_SUBREAPER,
         PR_SET_PDEATHSIG,
         Supervisor,
@@ -32,6 +34,17 @@ if TYPE_CHECKING:
 BOOT_CLOCK: int = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 SUSPEND_CHECK_S = 0.1  # the timeout of `select` does not advance while the system is suspended
 
+WATCHDOG = """
+trap '' HUP INT QUIT TERM
+read -r mark || exit
+read -r _
+while files=$(grep -lsF -e "$mark" /proc/[0-9]*/environ); [ -n "$files" ]; do
+    for file in $files; do file=${file#/proc/}; kill -9 "${file%/*}"; done
+done
+"""
+"""Kills the marked processes when its input closes, which means that the supervisor has been
+killed. It is a shell script, so that it survives an operator who kills every Python process."""
+
 
 class LeaseSupervisor(Supervisor):
     """Uses the commands, the reaping and the killing of a task's supervisor, but has no log, no
@@ -41,6 +54,7 @@ class LeaseSupervisor(Supervisor):
         values = iter(fields)
         self.deadline: float = float(next(values))
         self.group: int = int(next(values))
+        self.mark: str = next(values)
         self.argv: list[str] = [next(values) for _ in range(int(next(values)))]
         self.env: dict[str, str] = dict(x.split("=", 1) for x in values)
         self.stdin: int = stdin
@@ -56,9 +70,11 @@ class LeaseSupervisor(Supervisor):
 
     def run(self, wake_r: int) -> None:
         """Run until the command and all its descendants have ended."""
-        if self.time_left() > 0 and not self.start():
-            return
         try:
+            if IS_LINUX:
+                self.start_watchdog()
+            if self.time_left() > 0 and not self.start():
+                return
             while self.status is None and (left := self.time_left()) > 0:
                 pause = min(left, SUSPEND_CHECK_S)
                 for fd in select.select([wake_r, *self.sources], [], [], pause)[0]:
@@ -69,12 +85,27 @@ class LeaseSupervisor(Supervisor):
                 self.reap()
             reason = " expired" if self.status is None else ""
         finally:
-            if self.main:
-                self.kill_all()
+            if self.main or IS_LINUX:
+                self.kill_all()  # including the watchdog
         self.send(f"exit {self.code()}{reason}")
 
     def time_left(self) -> float:
         return self.deadline - time.clock_gettime(BOOT_CLOCK)
+
+    def start_watchdog(self) -> None:
+        try:
+            self.watchdog: subprocess.Popen[bytes] = subprocess.Popen(
+                ["/bin/sh", "-c", WATCHDOG],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.DEVNULL,
+                env={"PATH": os.defpath},
+                start_new_session=True,
+            )
+            assert self.watchdog.stdin is not None
+            os.write(self.watchdog.stdin.fileno(), f"{self.mark}\n".encode())
+        except OSError:
+            pass  # a minimal image has no shell, and the command must run there too
 
     def start(self) -> bool:
         """Start the command; return whether that succeeded."""
