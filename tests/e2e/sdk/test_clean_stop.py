@@ -16,6 +16,7 @@ from pyswarm import CallableExecutor, Cluster, blocking
 
 host, way = sys.argv[1:]
 running, ALL = set(), {"singleton", "partition", "reconcile", "finalize", "task", "lock"}
+UNDISTURBED_S = 0.3  # shows that no second cancellation comes, and that the node does not stop
 
 @dataclass(frozen=True)
 class Item:
@@ -25,9 +26,16 @@ def report(name):
     os.write(1, f"{name}\\n".encode())
 
 async def work(name, cluster):
+    if host == "asyncio" and not way.startswith("exit"):
+        async with asyncio.TaskGroup() as group:
+            group.create_task(work_alone(name, cluster))
+    else:
+        await work_alone(name, cluster)
+
+async def work_alone(name, cluster):
     try:
         running.add(name)
-        await (trio if host == "trio" else asyncio).sleep(1000)
+        await (trio if host == "trio" else asyncio).Event().wait()
     finally:
         if host == "trio":
             with trio.CancelScope(shield=True):
@@ -36,7 +44,7 @@ async def work(name, cluster):
             await clean_up(name, cluster)
 
 async def clean_up(name, cluster):
-    await (trio if host == "trio" else asyncio).sleep(0.3)
+    await (trio if host == "trio" else asyncio).sleep(UNDISTURBED_S)
     if cluster is not None:
         await cluster.configs.create(name, b"fenced")
     report(name)
@@ -74,13 +82,20 @@ async def reconcile_kept(item, cluster):
 
 async def main():
     if host == "asyncio":
-        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, sys.exit)
+        stop = asyncio.Event()
+        handler = sys.exit if way.startswith("exit") else stop.set
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, handler)
     async with node() as cluster, cluster.singleton("singleton", single):
         controller = cluster.controller(Item, reconcile_kept, finalize=finalize)
         async with controller, cluster.partitions("orders", 1, consume):
             await prepare(cluster)
-            if way == "sigterm-sibling":
+            if way == "exit-sibling":
                 await asyncio.wait([asyncio.create_task(locked(cluster))])
+            elif host == "asyncio" and way == "sigterm":
+                async with asyncio.TaskGroup() as group:
+                    holder = group.create_task(locked(cluster))
+                    await stop.wait()
+                    holder.cancel()
             elif host == "trio" and way == "sigterm":
                 async with trio.open_nursery() as nursery:
                     with trio.open_signal_receiver(signal.SIGTERM) as signals:
@@ -104,7 +119,7 @@ def script():
     def work(name, wait, cluster):
         running.add(name)
         wait(1000)
-        time.sleep(0.3)
+        time.sleep(UNDISTURBED_S)
         if cluster is not None:
             cluster.configs.create(name, b"fenced")
         report(name)
@@ -140,14 +155,17 @@ else:
     asyncio.run(notebook() if way == "aclose" else main())
 """
 
-OTHER_WAYS = ["asyncio ctrl-c", "asyncio aclose", "trio sigterm", "trio ctrl-c", "blocking sigterm"]
+OTHER_WAYS = [
+    *("asyncio sigterm", "asyncio exit", "asyncio ctrl-c", "asyncio aclose"),
+    *("trio sigterm", "trio ctrl-c", "blocking sigterm"),
+]
 
 
 @pytest.mark.parametrize(
     "way",
     [
-        "asyncio sigterm-sibling",
-        *(pytest.param(way, marks=pytest.mark.long) for way in ["asyncio sigterm", *OTHER_WAYS]),
+        "asyncio exit-sibling",
+        *(pytest.param(way, marks=pytest.mark.long) for way in OTHER_WAYS),
     ],
 )
 def test_every_function_finishes_its_clean_up_with_a_fenced_write(way):
