@@ -5,11 +5,13 @@ from __future__ import annotations
 from typing import Any
 
 from planted.swarms import search
-from planted.table import Patch, planted
+from planted.table import Histories, Patch, Report, planted
 from pyswarm.model import replace
-from pyswarm.node import leadership, locks
+from pyswarm.node import leadership, locks, partitions
 from pyswarm.node.locks import LockTimers
 from pyswarm.orchestrator.reasons import because
+from pyswarm.sim.simulation import WORKLOADS
+from pyswarm.sim.workloads.partitions import PartitionsWorkload
 
 CALLERS = search("locks", managers=1, workers=0)
 
@@ -51,3 +53,41 @@ def grants_a_lock_to_the_last_waiter(patch: Patch) -> None:
             tx.update(locks._with_token(tx, queue[-1], [removed]), because("lock-granted"))
 
     patch.setattr(locks, "_grant_next", careless)
+
+
+def _share_partitions(seed: int, patch: Patch, report: Report) -> None:
+    """Run this part of the combined histories alone, which is much quicker."""
+    patch.setitem(WORKLOADS, "partitions", PartitionsWorkload)
+    search("partitions", managers=1, workers=0).play(seed, patch, report)
+
+
+SHARERS = Histories(_share_partitions)
+
+
+@planted(SHARERS, finds="one owner")
+def grants_a_partition_before_its_release(patch: Patch) -> None:
+    """A partition counts as free as soon as its owner has been asked to release it."""
+    with_grants = partitions._with_grants
+
+    def careless(members: list[Any], count: int, token: int) -> list[Any]:
+        kept = [
+            replace(one, owned=tuple(grant for grant in one.owned if grant[0] not in one.surplus))
+            for one in members
+        ]
+        return with_grants(kept, count, token)
+
+    patch.setattr(partitions, "_with_grants", careless)
+
+
+@planted(SHARERS, finds="growing tokens")
+def gives_a_partition_the_token_of_its_owner(patch: Patch) -> None:
+    """A partition that moves to an earlier holder gets a lower token."""
+    share_out = locks.share_out
+
+    def careless(holders: list[Any], token: int) -> list[Any]:
+        return [
+            replace(one, owned=tuple((partition, one.token) for partition, _ in one.owned))
+            for one in share_out(holders, token)
+        ]
+
+    patch.setattr(locks, "share_out", careless)
