@@ -1,9 +1,9 @@
 """The idle cost of ``cluster.partitions``, and the time in which a change settles.
 
 Three replicas run as processes on loopback, with state directories. The members are asyncio
-processes that use ``Cluster.connect``. The idle cost is compared with that of the same processes
-before they enter the block. A change has settled when the last partition that moves has started
-at its new owner.
+processes that use ``Cluster.connect``. The idle cost of partitions is the CPU time of all
+processes, less that of the same processes before they enter the block. A change has settled when
+the last partition that moves has started at its new owner.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ import time
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack
+from math import ceil
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +26,8 @@ from harness import Row, row
 from harness.processes import Child, answer, cpu_seconds, free_ports
 
 from pyswarm import CallableExecutor, Cluster, Lease, new_secret
+
+RENEWAL_S = 2.5  # with the default ttl
 
 
 def replica(directory: str, peers: list[str], number: int, secret: str) -> None:
@@ -70,6 +73,7 @@ def settled_at(journal: Path, count: int, members: range) -> float:
 
 
 def measure(count: int = 1024, members: int = 20, seconds: float = 20.0) -> Iterator[Row]:
+    seconds = ceil(seconds / RENEWAL_S) * RENEWAL_S  # all leases renew at the same moments
     peers, secret = [f"127.0.0.1:{port}" for port in free_ports(3)], new_secret()
     url, work = f"pyswarm://{','.join(peers)}", f"{count} partitions on {members} processes"
     with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
@@ -99,8 +103,9 @@ def measure(count: int = 1024, members: int = 20, seconds: float = 20.0) -> Iter
         yield row("a process joins", took, "s", work)
         idle = idle_percent()
         for what, part in (("the replicas", slice(3)), ("all members", slice(3, None))):
-            without = f"{sum(connected[part]):.1f} % without partitions"
-            yield row(f"idle CPU of {what}", sum(idle[part]), "%", f"{work}; {without}")
+            yield row(f"idle CPU of {what} without partitions", sum(connected[part]), "%", work)
+            yield row(f"idle CPU of {what} with partitions", sum(idle[part]), "%", work)
+        yield row("idle cost of partitions", sum(idle) - sum(connected), "%", work)
         began = time.monotonic()
         os.kill(children[0].pid, signal.SIGTERM)
         yield row(

@@ -66,6 +66,10 @@ SUSPEND_CHECK_S = 0.25
 """How often a lease is checked against its clock, because timers do not advance while the system is
 suspended."""
 
+GATHER_FRACTION, GATHER_MAX_S = 0.025, 0.25
+"""For how long a node collects the renewals of processes that share partitions: a fraction of the
+``ttl``, up to a limit."""
+
 
 @exported_by("pyswarm")
 class Locks(ApiObject, target="locks"):
@@ -129,9 +133,15 @@ class Locks(ApiObject, target="locks"):
 
     @writes
     async def _renew(self, id: str) -> None:
+        backend = self._store_backend
+        lock: Lock | None = backend.store.get("lock", id) if backend.is_manager else None
+        if lock is not None and lock.partitions:
+            # These leases renew in step, but an idle leader would commit each one as it arrives.
+            slot = min(lock.ttl * GATHER_FRACTION, GATHER_MAX_S)
+            await trio.sleep(-backend.cluster_time() % slot)
         # For a retried request, the leader returns the lock's current state, or None if the lock is
         # gone.
-        if await self._store_backend.request(RenewLock(id)) is None:
+        if await backend.request(RenewLock(id)) is None:
             raise LeaseLost("the lease has expired")
 
     @writes
@@ -297,9 +307,12 @@ class Lease(ApiObject):
         """When to renew, by the lease's clock. Leases that renew in step do so at the same moments
         of the swarm's time, so that their renewals share a commit."""
         period = self._ttl * core.RENEW_FRACTION
-        until_step = -self._backend.cluster_time() % period if self._renews_in_step else 0.0
-        is_same_step = until_step < period / 10  # the last renewal may have been slightly early
-        return min(self._renewed_at + period, inf if is_same_step else self._now() + until_step)
+        if not self._renews_in_step:
+            return self._renewed_at + period
+        age = self._now() - self._renewed_at
+        until_step = (age - self._backend.cluster_time()) % period
+        is_same_step = until_step < period / 10  # the last renewal was slightly early
+        return self._renewed_at + until_step + (period if is_same_step else 0.0)
 
     @property
     def _deadline(self) -> float:

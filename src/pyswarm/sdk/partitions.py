@@ -31,7 +31,9 @@ from pyswarm.sdk.singletons import BACKOFF_FIRST_S, BACKOFF_MAX_S, Singleton
 if TYPE_CHECKING:
     from pyswarm import Cluster
 
-SUSPEND_CHECK_S = 1.0  # how soon after a suspend of the system the calls are cancelled
+SUSPEND_CHECK_S = 1.25
+"""How soon after a suspend of the system the calls are cancelled. With the default ``ttl``, an idle
+process wakes once between two renewals."""
 
 
 @exported_by("pyswarm")
