@@ -8,7 +8,7 @@ unrelated.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Any
 
 import attrs
@@ -58,21 +58,33 @@ def similarly_named(view: Reader, kind: str, name: str) -> list[Payload]:
 
 def later_versions(view: Reader, kind: str, old: Payload) -> list[Payload]:
     """Return the versions after ``old``, latest first."""
+    names = {first_name(old), old.spec.name.lower()}
     return [
         other
         for other in similarly_named(view, kind, old.spec.name)
         if other.id != old.id
-        and (first_name(other) == first_name(old) or _has_taken_over(view, kind, other, old))
+        and (
+            first_name(other) == first_name(old)
+            or (lacks_record(other) and has_replaced(view, kind, other, names))
+        )
     ]
 
 
-def _has_taken_over(view: Reader, kind: str, new: Payload, old: Payload) -> bool:
-    """Return whether ``new`` lacks a record, and a service has it in the place of ``old``."""
-    for service in view.services_using(kind, new.id) if lacks_record(new) else ():
-        for reference in references(service.spec.task):
-            parts = reference_parts(reference)
-            had_old = _mounted(service.previous_spec, reference, [old]) is not None
-            if parts.id == new.id and (had_old or parts.file.lower() == first_name(old)):
+def has_replaced(view: Reader, kind: str, new: Payload, names: Collection[str]) -> bool:
+    """Return whether a service has ``new`` in the place of an object with one of these lower-case
+    names: in a file of that name, or in a file that an earlier spec has filled from that object.
+    This is the only trace of a rotation that left no record."""
+    for service in view.services_using(kind, new.id):
+        earlier = [task.spec for task in view.tasks_of_service(service.id)]
+        earlier += [service.previous_spec.task] if service.previous_spec else []
+        files = {
+            parts.file
+            for spec in earlier
+            for parts in map(reference_parts, references(spec))
+            if parts.kind == kind and parts.name.lower() in names
+        }
+        for parts in map(reference_parts, references(service.spec.task)):
+            if parts.id == new.id and (parts.file in files or parts.file.lower() in names):
                 return True
     return False
 

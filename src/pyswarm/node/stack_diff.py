@@ -20,6 +20,8 @@ from pyswarm.model import Network, Service, Task
 from pyswarm.model.differences import Difference, differences
 from pyswarm.model.references import with_names, with_networks
 from pyswarm.model.requests import (
+    CreateConfig,
+    CreateSecret,
     RemoveService,
     Step,
     Together,
@@ -29,12 +31,12 @@ from pyswarm.model.requests import (
 )
 from pyswarm.model.serializable import Serializable
 from pyswarm.model.strings import printable_lines
+from pyswarm.model.value import since
 from pyswarm.node.admission import Admission
 from pyswarm.node.batch import error_details
 from pyswarm.node.whatif import WhatIf, what_if
 from pyswarm.orchestrator.task import Outdated, is_wanted
 from pyswarm.scheduler.policy import MakeScheduler
-from pyswarm.secretstore import version_of
 from pyswarm.store import Reader, Store
 
 
@@ -59,13 +61,14 @@ class StackChange(Serializable):
     """The current node of each task that a rolling update replaces afterwards."""
     waits: tuple[str, ...] = ()
     """For each task that would find no node, the reason why."""
+    version_of: str = attrs.field(default="", metadata=since(6))
+    """For a new version of a secret or config, the name that the stack's files use for it."""
 
     def lines(self, stack: str) -> Iterator[str]:
         """Describe the change for display, one difference per line."""
         name = self.name.removeprefix(f"{stack}_")
         title = name if self.kind == "service" else f"{self.kind} {name}"
-        has_versions = self.kind in ("secret", "config")
-        if self.action == "create" and has_versions and _is_later_version(self.name):
+        if self.version_of:
             yield f"{title}: new content, as a new version"
         elif self.action != "update":
             yield f"{title}: {self.action}d"
@@ -80,10 +83,6 @@ class StackChange(Serializable):
             yield f"{title}: {len(self.later)} more replaced after that, now on {node_names}"
         for reason, count in Counter(self.waits).items():
             yield f"{title}: {count} would find no node: {reason}"
-
-
-def _is_later_version(name: str) -> bool:
-    return version_of(name)[1] > 1
 
 
 @exported_by("pyswarm")
@@ -166,6 +165,8 @@ def _change(
         )
     elif isinstance(step, UpdateSecret | UpdateConfig_):
         fields = differences(old.spec.labels, step.labels, "labels")
+    elif isinstance(step, CreateSecret | CreateConfig):
+        return StackChange(kind, name, action, version_of=step.version_of)
     if kind != "service":
         return StackChange(kind, name, action, tuple(fields))
     stopped = [task for task in prediction.stopped if old is not None and task.service_id == old.id]

@@ -124,6 +124,7 @@ if TYPE_CHECKING:
     from pyswarm.node.rotations import (
         ROTATIONS_FORMAT as ROTATIONS_FORMAT,
         first_name as first_name,
+        has_replaced as has_replaced,
         later_versions as later_versions,
         rotated_versions as rotated_versions,
         similarly_named as similarly_named,
@@ -140,6 +141,7 @@ if TYPE_CHECKING:
         deployed_stack as deployed_stack,
         deployed_stacks as deployed_stacks,
         next_name as next_name,
+        stack_name as stack_name,
         versions as versions,
         with_autoscaled_replicas as with_autoscaled_replicas,
         with_force_count as with_force_count,
@@ -282,13 +284,14 @@ else:
             "pyswarm.node.plugins": "without_plugin",
             "pyswarm.node.rebalancing": "plan_moves skipped_services",
             "pyswarm.node.rotations": """
-                ROTATIONS_FORMAT first_name later_versions rotated_versions similarly_named
+                ROTATIONS_FORMAT first_name has_replaced later_versions rotated_versions
+                similarly_named
                 with_current_versions
             """,
             "pyswarm.node.stack_diff": "StackDiff changes_of",
             "pyswarm.node.stack_undo": "remaining_network_removals rollback_request",
             "pyswarm.node.stacks": """
-                DeployedStack Payload deployed_stack deployed_stacks next_name versions
+                DeployedStack Payload deployed_stack deployed_stacks next_name stack_name versions
                 with_autoscaled_replicas with_force_count
             """,
             "pyswarm.node.waiting": "lasting_obstacles",

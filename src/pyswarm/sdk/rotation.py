@@ -46,7 +46,7 @@ from pyswarm.model.requests import (
     UpdateService,
 )
 from pyswarm.sdk import core
-from pyswarm.sdk.backends.protocols import StoreBackend, with_timeout
+from pyswarm.sdk.backends.protocols import StoreBackend, supports, with_timeout
 from pyswarm.sdk.handles import retry_on_conflict
 from pyswarm.sdk.object_requests import has_format
 
@@ -65,21 +65,24 @@ def find_versions(view: Reader, kind: core.Kind, name: str) -> tuple[list[core.P
         or next(iter(rotated), None)
         or _unnamed_successor(view, kind, name)
     )
-    if old is None:
-        raise NotFound(f"{kind} {name} not found")
     later = core.later_versions(view, kind, old)
     return [old, *later[::-1]], core.next_name(view, kind, old.spec.name, ())
 
 
-def _unnamed_successor(view: Reader, kind: core.Kind, name: str) -> core.Payload | None:
+def _unnamed_successor(view: Reader, kind: core.Kind, name: str) -> core.Payload:
     """Return the latest version of a ``name`` that no longer exists, if a stack has replaced it, or
-    a rotation that left no complete record."""
-    base = core.version_of(name)[0].lower()
-    for payload in core.similarly_named(view, kind, base):
-        is_unrecorded = not payload.has_recorded_origin and payload.spec.name.lower() != base
-        if is_unrecorded or (payload.version_of and core.first_name(payload) == name.lower()):
+    a rotation that left no complete record. Raises ``NotFound``."""
+    name_and_base, hint = {name.lower(), core.version_of(name)[0].lower()}, ""
+    for payload in core.similarly_named(view, kind, name):
+        if payload.version_of and core.first_name(payload) == name.lower():
             return payload
-    return None
+        if not payload.has_recorded_origin:
+            prefix = f"{core.stack_name(payload)}_".lower()  # a stack omits it from file names
+            names = name_and_base | {one.removeprefix(prefix) for one in name_and_base}
+            if core.has_replaced(view, kind, payload, names):
+                return payload
+            hint = hint or f"if {payload.spec.name} is a version of it, rotate that name instead"
+    raise NotFound(f"{kind} {name} not found", hint=hint)
 
 
 def with_new_version(spec: ServiceSpec, old: Collection[str], new: core.Payload) -> ServiceSpec:
@@ -129,7 +132,8 @@ async def _run_rotation(
         )
     spec = attrs.evolve(old.spec, name=next_name)
     create: Any = CreateSecret if kind == "secret" else CreateConfig
-    replaces = ids if has_format(backend, core.ROTATIONS_FORMAT) else ()
+    can_record = not supports(backend, "own_store") or has_format(backend, core.ROTATIONS_FORMAT)
+    replaces = ids if can_record else ()
     new: core.Payload = await backend.request(create(spec, sealed, replaces=replaces))
     users = await backend.read(lambda view: _services_using(view, kind, ids))
     # An unused later version may have been created by hand for future use, so it is kept.

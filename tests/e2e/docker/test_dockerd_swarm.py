@@ -438,6 +438,20 @@ async def test_images_are_pinned_to_digests(dockerd: EngineProcess, tmp_path: Pa
         await web.remove()
 
 
+async def test_rotations_are_recorded_in_a_hidden_label(dockerd: EngineProcess) -> None:
+    async with Cluster.connect(dockerd.address, write=True) as swarm:
+        for payloads in swarm.secrets, swarm.configs:
+            unrelated = await payloads.create("rotated_v2", "unrelated")
+            with pytest.raises(NotFound):
+                await payloads.rotate("rotated", "1")
+            await payloads.create("rotated", "1")
+            await payloads.rotate("rotated", "2")
+            latest = await payloads.rotate("rotated", "3")
+            assert (latest.name, latest.spec.labels) == ("rotated_v4", {})
+            await latest.remove()
+            await unrelated.remove()
+
+
 async def test_join_tokens_and_unlock_keys_are_managed_on_dockerd(dockerd: EngineProcess) -> None:
     async with Cluster.connect(dockerd.address, write=True) as swarm:
         old = await swarm.join_token("worker")

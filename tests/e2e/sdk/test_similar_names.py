@@ -6,6 +6,8 @@ import pytest
 import trio
 
 from pyswarm import LocalSwarm, NotFound
+from pyswarm.model import replace
+from pyswarm.node import payloads
 
 
 def swarm_that_reports_to(seen):
@@ -68,3 +70,47 @@ async def test_configs_of_a_stack_with_similar_names_change_together(tmp_path):
             await swarm.advance("8s")
             assert seen == wanted
         await cluster.configs.get("api_schema_v9")
+
+
+@pytest.fixture
+def without_records(monkeypatch):
+    """Store secrets as releases before 0.5.0 did, which recorded nothing about a rotation."""
+
+    def forgetful(payload, **fields):
+        return replace(payload, **fields | {"has_recorded_origin": False, "predecessors": None})
+
+    monkeypatch.setattr(payloads, "replace", forgetful)
+
+
+async def test_an_old_secret_with_a_similar_name_does_not_stand_for_a_missing_one(without_records):
+    async with LocalSwarm(1, 0, virtual_time=True) as swarm:
+        (cluster,) = swarm.managers
+        await cluster.secrets.create("token_v2", "unrelated")
+        await cluster.services.create("web", image="web", replicas=0, secrets=["token_v2"])
+        with pytest.raises(NotFound) as caught:
+            await cluster.secrets.rotate("token", "a")
+        assert "if token_v2 is a version of it" in caught.value.hint
+        assert [secret.name for secret in await cluster.secrets.list()] == ["token_v2"]
+
+
+@pytest.mark.parametrize("target", ["token", "tls.pem"])
+async def test_a_service_shows_that_an_old_secret_was_rotated(without_records, target):
+    async def web(task):
+        await trio.sleep_forever()
+
+    async with LocalSwarm(1, 0, virtual_time=True, images={"web": web}) as swarm:
+        (cluster,) = swarm.managers
+        await cluster.secrets.create("token", "1")
+        await cluster.services.create("web", image="web", secrets=[f"source=token,target={target}"])
+        for number in "234":
+            await cluster.secrets.rotate("token", number)
+            assert [secret.name for secret in await cluster.secrets.list()] == [f"token_v{number}"]
+
+
+async def test_a_diff_does_not_call_a_first_version_new_because_of_its_name(tmp_path):
+    services = {"web": {"image": "web", "configs": ["x_v2"]}}
+    path = tmp_path / "stack.yml"
+    path.write_text(json.dumps({"services": services, "configs": {"x_v2": {"content": "a"}}}))
+    async with LocalSwarm(1, 0, virtual_time=True) as swarm:
+        changes = await swarm.managers[0].stacks.diff("api", path, resolve_image="never")
+    assert "config x_v2: created" in str(changes).splitlines()

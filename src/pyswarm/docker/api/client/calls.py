@@ -12,7 +12,7 @@ from typing import Any
 
 import attrs
 
-from pyswarm.docker.api.client.mirror import Mirror
+from pyswarm.docker.api.client.mirror import HIDDEN_LABELS, ORIGIN_LABEL, Mirror
 from pyswarm.docker.api.client.patch import merge_change
 from pyswarm.docker.api.client.secret_digests import DIGEST_LABEL, secret_digest
 from pyswarm.docker.api.convert import show_config, show_secret, show_service_spec
@@ -153,15 +153,26 @@ def _create_payload(request: requests.CreateSecret | requests.CreateConfig, mirr
         )
     data = b"" if request.payload is None else payload_of(request.payload)
     if isinstance(request, requests.CreateSecret):
-        spec = show_secret(Secret("", request.spec))["Spec"]
+        spec = show_secret(Secret("", _with_origin(request, "secret", mirror)))["Spec"]
         if request.payload is not None:
             spec["Data"] = base64.b64encode(data).decode()
             spec["Labels"] = _labels_with_digest(mirror, spec["Name"], spec["Labels"], data)
         return Call("POST", "/secrets/create", "secret", body=spec)
     if request.spec.driver is not None:
         raise Unimplemented("Docker has no drivers for configs")
-    spec = show_config(Config("", request.spec), data)["Spec"]
+    spec = show_config(Config("", _with_origin(request, "config", mirror)), data)["Spec"]
     return Call("POST", "/configs/create", "config", body=spec)
+
+
+def _with_origin(
+    request: requests.CreateSecret | requests.CreateConfig, kind: str, mirror: Mirror
+) -> Any:
+    """Return the spec of a new secret or config, with a label that names its first version if it
+    replaces another."""
+    if not request.replaces or (old := mirror.store.get(kind, request.replaces[0])) is None:
+        return request.spec
+    first_name = old.predecessors.first_name if old.predecessors else old.spec.name
+    return attrs.evolve(request.spec, labels={**request.spec.labels, ORIGIN_LABEL: first_name})
 
 
 def _labels_with_digest(mirror: Mirror, name: str, labels: Json, payload: bytes) -> Json:
@@ -189,13 +200,11 @@ def _update_labels(request: requests.UpdateSecret | requests.UpdateConfig_, mirr
     kind = "secret" if isinstance(request, requests.UpdateSecret) else "config"
     document = _current_json(mirror, kind, request.id, request.version)
     current_labels = document["Spec"].get("Labels") or {}
-    digest_label = (
-        {DIGEST_LABEL: current_labels[DIGEST_LABEL]} if DIGEST_LABEL in current_labels else {}
-    )
+    hidden = {name: value for name, value in current_labels.items() if name in HIDDEN_LABELS}
     return Call(
         *("POST", f"/{kind}s/{request.id}/update", kind, request.id),
         query={"version": request.version},
-        body={**document["Spec"], "Labels": {**request.labels, **digest_label}},
+        body={**document["Spec"], "Labels": {**request.labels, **hidden}},
     )
 
 

@@ -8,13 +8,13 @@ fields that are not known here.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 import attrs
 
 from pyswarm.docker.api.client.read_set import ALL_KINDS, SwarmPart
-from pyswarm.docker.api.client.secret_digests import without_digest
+from pyswarm.docker.api.client.secret_digests import DIGEST_LABEL
 from pyswarm.docker.api.convert.objects import (
     NODE_LOCAL_NETWORKS,
     Json,
@@ -29,24 +29,31 @@ from pyswarm.docker.api.convert.objects import (
 from pyswarm.docker.api.convert.task_objects import TaskConverter
 from pyswarm.errors import SwarmError
 from pyswarm.machine import Reason
-from pyswarm.model import MountType, Secret
+from pyswarm.model import Config, MountType, Predecessors, Secret
 from pyswarm.store import Change, Commit, Store
 
 CHANGE_REASON = Reason("seen")  # the reason of every change: an engine gives none
 
+ORIGIN_LABEL = "org.pyswarm.rotated-from"
+"""Names the first version of a rotated secret or config, since Docker has no field for that."""
 
-def _secret_of(data: Json) -> Secret:
-    secret = secret_of(data)
-    labels = without_digest(secret.spec.labels)
-    return attrs.evolve(secret, spec=attrs.evolve(secret.spec, labels=labels))
+HIDDEN_LABELS = (DIGEST_LABEL, ORIGIN_LABEL)
 
 
-_READERS = {
+def _without_hidden_labels(payload: Secret | Config) -> Secret | Config:
+    labels = payload.spec.labels
+    shown = {name: value for name, value in labels.items() if name not in HIDDEN_LABELS}
+    spec: Any = attrs.evolve(payload.spec, labels=shown)
+    predecessors = Predecessors(labels[ORIGIN_LABEL]) if ORIGIN_LABEL in labels else None
+    return attrs.evolve(payload, spec=spec, predecessors=predecessors)
+
+
+_READERS: dict[str, Callable[[Json], Any]] = {
     "swarm": swarm_of,
     "node": node_of,
     "network": network_of,
-    "secret": _secret_of,
-    "config": config_of,
+    "secret": lambda data: _without_hidden_labels(secret_of(data)),
+    "config": lambda data: _without_hidden_labels(config_of(data)),
 }
 
 CONVERSION_ERRORS = (SwarmError, LookupError, TypeError, ValueError, AttributeError)

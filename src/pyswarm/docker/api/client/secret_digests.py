@@ -13,7 +13,6 @@ has the same payload, and refuses any other.
 from __future__ import annotations
 
 import hmac
-from collections.abc import Mapping
 
 from pyswarm.docker.api.convert.objects import Json
 
@@ -30,8 +29,3 @@ def has_matching_digest(said: Json, token: str, payload: bytes) -> bool:
     spec = said["Spec"]
     stored = (spec.get("Labels") or {}).get(DIGEST_LABEL, "")
     return bool(token) and hmac.compare_digest(stored, secret_digest(token, spec["Name"], payload))
-
-
-def without_digest(labels: Mapping[str, str]) -> dict[str, str]:
-    """Return the labels without the digest label."""
-    return {name: value for name, value in labels.items() if name != DIGEST_LABEL}
