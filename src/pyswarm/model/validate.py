@@ -60,20 +60,18 @@ def validate_name(kind: str, name: str) -> None:
         if not name:
             raise InvalidArgument("meta: name must be provided")
         if not _dns_name.fullmatch(name):
-            raise InvalidArgument(
-                "name must be valid as a DNS name component", hint=_rule(kind, name)
-            )
+            raise _invalid_dns_name("name must be valid as a DNS name component", kind, name)
         if len(name) > DNS_NAME_MAX:
-            raise InvalidArgument("name must be 63 characters or fewer", hint=_rule(kind, name))
+            raise _invalid_dns_name("name must be 63 characters or fewer", kind, name)
     elif kind in ("secret", "config"):
         if not name:
             raise InvalidArgument("name must be provided")
         if len(name) > NAME_MAX or not _free_name.fullmatch(name):
-            raise InvalidArgument(
+            rule = (
                 "invalid name, only 64 [a-zA-Z0-9-_.] characters allowed, and the start and end "
-                "character must be [a-zA-Z0-9]",
-                hint=_rule(kind, name),
+                "character must be [a-zA-Z0-9]"
             )
+            raise _invalid_name(rule, name, shown(name))
     elif kind == "swarm":
         if name != "default":
             raise InvalidArgument('swarm spec must be named "default"')
@@ -81,14 +79,18 @@ def validate_name(kind: str, name: str) -> None:
         raise InvalidArgument(_nameless.get(kind, "meta: name must be provided"))
 
 
-def _rule(kind: str, name: str) -> str:
-    """Return the hint for an invalid name. The message is Docker's, which omits the name."""
-    is_dns = kind in ("service", "network")
-    limit, signs = (DNS_NAME_MAX, "'-' and '_'") if is_dns else (NAME_MAX, "'-', '_' and '.'")
-    return (
-        f"{shown(name)} cannot be the name of a {kind}: use at most {limit} ASCII letters, digits, "
-        f"{signs}, and begin and end with a letter or digit"
+def _invalid_dns_name(docker_message: str, kind: str, name: str) -> InvalidArgument:
+    rule = (
+        f"use at most {DNS_NAME_MAX} ASCII letters, digits, '-' and '_', and begin and end with a "
+        "letter or digit"
     )
+    return _invalid_name(docker_message, name, f"{shown(name)} cannot name a {kind}; {rule}")
+
+
+def _invalid_name(docker_message: str, name: str, addition: str) -> InvalidArgument:
+    """Add to Docker's message, which omits the name. The Engine API answers with the original."""
+    details = {"name": name[:NAME_MAX], "docker_message": docker_message}
+    return InvalidArgument(f"{docker_message}: {addition}", details=details)
 
 
 _nameless = {

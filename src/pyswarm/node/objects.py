@@ -127,7 +127,7 @@ def create_object(tx: Transaction, request: CreateObject, context: Context) -> R
     NAME_CHARACTERS.check(len(name))
     if not name or not name.isprintable():
         raise InvalidArgument(
-            f"invalid name of an object: {name!r}", hint="use one or more printable characters"
+            f"invalid name of an object: {name!r}; use one or more printable characters"
         )
     _register(tx, kind, context)
     if (existing := find_object(tx, kind, name)) is not None:

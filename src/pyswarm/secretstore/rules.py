@@ -10,8 +10,9 @@ import re
 from collections.abc import Sequence
 from typing import Literal
 
-from pyswarm.errors import AlreadyExists, InvalidArgument, NotFound, shown
+from pyswarm.errors import AlreadyExists, InvalidArgument, NotFound
 from pyswarm.model.specs import ConfigSpec, SecretSpec
+from pyswarm.model.validate import validate_name
 
 Kind = Literal["secret", "config"]
 """The two kinds of payload."""
@@ -20,22 +21,12 @@ DATA_BYTES_LIMIT = 512_000
 """Payloads must be smaller than this, for secrets and configs (500 KB in Docker's guide; newer
 engines accept configs of 1000 KiB). Each payload is copied to the log, to every snapshot, and to
 each node with a task that refers to it."""
-NAME_CHARACTERS_MAX = 64
-_NAME = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9-_.]*[a-zA-Z0-9])?\Z")
 _VERSION = re.compile(r"(?P<base>.+)_v(?P<number>[1-9][0-9]*)")
 
 
 def check_name(name: str) -> None:
     """Raise ``InvalidArgument`` unless a secret or config can have this name."""
-    if not name:
-        raise InvalidArgument("name must be provided")
-    if len(name) > NAME_CHARACTERS_MAX or not _NAME.match(name):
-        raise InvalidArgument(
-            "invalid name, only 64 [a-zA-Z0-9-_.] characters allowed, "
-            "and the start and end character must be [a-zA-Z0-9]",
-            hint=f"choose another name than {shown(name)}",
-            details={"name": name[:NAME_CHARACTERS_MAX]},
-        )
+    validate_name("secret", name)
 
 
 def version_of(name: str) -> tuple[str, int]:

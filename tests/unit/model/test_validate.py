@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from pyswarm.errors import InvalidArgument, Unimplemented
+from pyswarm.errors import InvalidArgument, Unimplemented, shown
 from pyswarm.model import (
     AttachmentSpec,
     CAConfig,
@@ -282,7 +282,10 @@ def test_invalid_names_get_dockers_messages(kind: str, name: str, text: str) -> 
         return
     with pytest.raises(InvalidArgument) as caught:
         validate_name(kind, name)
-    assert caught.value.message == text
+    error = caught.value
+    assert error.details.get("docker_message", error.message) == text
+    if name and kind != "swarm":
+        assert error.message.startswith(f"{text}: {shown(name)}")
 
 
 @pytest.mark.parametrize(

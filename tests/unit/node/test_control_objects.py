@@ -17,6 +17,7 @@ from pyswarm.errors import (
     ResourceExhausted,
     SwarmError,
     Unimplemented,
+    shown,
 )
 from pyswarm.model import (
     Availability,
@@ -97,10 +98,23 @@ def ipam(subnet: str, gateway: str = "", range: str = "") -> IPAMOptions:
     return IPAMOptions(configs=(IPAMConfig(subnet=subnet, gateway=gateway, range=range),))
 
 
+NAME_RULE = (
+    "use at most 63 ASCII letters, digits, '-' and '_', and begin and end with a letter or digit"
+)
+
 NETWORKS: dict[str, Refusal] = {
     "no name": (network(""), InvalidArgument, "meta: name must be provided"),
-    "bad name": (network("n!"), InvalidArgument, "name must be valid as a DNS name component"),
-    "long name": (network("n" * 64), InvalidArgument, "name must be 63 characters or fewer"),
+    "bad name": (
+        network("n!"),
+        InvalidArgument,
+        f"name must be valid as a DNS name component: 'n!' cannot name a network; {NAME_RULE}",
+    ),
+    "long name": (
+        network("n" * 64),
+        InvalidArgument,
+        f"name must be 63 characters or fewer: {shown('n' * 64)} cannot name a network; "
+        + NAME_RULE,
+    ),
     "predefined label": (
         network(labels={"com.docker.swarm.predefined": "true"}),
         PermissionDenied,
@@ -276,7 +290,8 @@ kinds = pytest.mark.parametrize("kind", CREATE)
     ],
 )
 def test_invalid_secret_and_config_names_are_rejected(kind: str, name: str, text: str) -> None:
-    assert_refused(ControlHarness(), CREATE[kind](name, sealed()), InvalidArgument, text)
+    message = f"{text}: {shown(name)}" if name else text
+    assert_refused(ControlHarness(), CREATE[kind](name, sealed()), InvalidArgument, message)
 
 
 @kinds

@@ -15,6 +15,7 @@ from pyswarm.errors import (
     OutOfSequence,
     SwarmError,
     Unimplemented,
+    shown,
 )
 from pyswarm.model import (
     AttachmentSpec,
@@ -86,15 +87,21 @@ def ports(*ports: PortConfig, mode: EndpointMode = EndpointMode.VIP) -> ServiceS
     return web(endpoint=EndpointSpec(mode=mode, ports=ports))
 
 
+NAME_RULE = (
+    "use at most 63 ASCII letters, digits, '-' and '_', and begin and end with a letter or digit"
+)
+NOT_DNS = "name must be valid as a DNS name component: {!r} cannot name a service; " + NAME_RULE
+
 REFUSED: dict[str, tuple[ServiceSpec, type[SwarmError], str]] = {
     "no name": (web(name=""), InvalidArgument, "meta: name must be provided"),
-    "bad name": (web(name="we b"), InvalidArgument, "name must be valid as a DNS name component"),
-    "name ends badly": (
-        web(name="web-"),
+    "bad name": (web(name="we b"), InvalidArgument, NOT_DNS.format("we b")),
+    "name ends badly": (web(name="web-"), InvalidArgument, NOT_DNS.format("web-")),
+    "long name": (
+        web(name="w" * 64),
         InvalidArgument,
-        "name must be valid as a DNS name component",
+        f"name must be 63 characters or fewer: {shown('w' * 64)} cannot name a service; "
+        + NAME_RULE,
     ),
-    "long name": (web(name="w" * 64), InvalidArgument, "name must be 63 characters or fewer"),
     "little cpu": (
         reserved(nano_cpus=999_999),
         InvalidArgument,

@@ -272,7 +272,8 @@ def test_request_is_rejected_as_recorded(case: str) -> None:
     before = harness.store.digest()
     with pytest.raises(SwarmError) as caught:
         harness.ask(body)
-    assert _id.sub("ID", str(caught.value)) == _id.sub("ID", MEANT.get(text, text))
+    message = caught.value.details.get("docker_message", str(caught.value))
+    assert _id.sub("ID", message) == _id.sub("ID", MEANT.get(text, text))
     assert caught.value.code in CODES[code]
     assert harness.store.digest() == before, "nothing is half done"
 

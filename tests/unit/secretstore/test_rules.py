@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm.errors import AlreadyExists, InvalidArgument
+from pyswarm.errors import AlreadyExists, InvalidArgument, shown
 from pyswarm.model.specs import ConfigSpec, Driver, SecretSpec
 from pyswarm.secretstore import (
     already_exists_error,
@@ -26,7 +26,7 @@ def test_invalid_names_are_rejected(name: str) -> None:
         check_name(name)
     assert str(caught.value) == (
         "invalid name, only 64 [a-zA-Z0-9-_.] characters allowed, "
-        "and the start and end character must be [a-zA-Z0-9]"
+        f"and the start and end character must be [a-zA-Z0-9]: {shown(name)}"
     )
 
 

@@ -84,6 +84,7 @@ def status_and_text(error: SwarmError, *, relayed: bool = False) -> tuple[int, s
             return status, docker_wording(error.message)
     status, name = _CODES[error.code]
     text = OUT_OF_SEQUENCE if isinstance(error, OutOfSequence) else error.message
+    text = error.details.get("docker_message", text)
     if isinstance(error, Unavailable) and "managers" in error.details:
         status, name = 500, "Unknown"  # without a leader, as in SwarmKit
     if isinstance(error, Unavailable) and error.outcome == "unknown":
