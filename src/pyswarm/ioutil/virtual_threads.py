@@ -317,6 +317,7 @@ def _noting_real_threads() -> Iterator[None]:
             _real_threads[thread] = _this.fail
         real_start(thread)
 
+    # Python has no hook that runs in the starting thread, so the method has to be replaced.
     threading.Thread.start = start  # type: ignore[method-assign,assignment]
     try:
         yield

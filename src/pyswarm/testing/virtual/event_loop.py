@@ -191,6 +191,7 @@ class VirtualEventLoop(asyncio.BaseEventLoop, TrioHost):
             handle = self._ready.popleft()
             if handle.cancelled():
                 continue
+            # `Handle.get_context` needs Python 3.12.
             process = handle._context.get(current_process)  # type: ignore[attr-defined]
             if process is None:
                 handle._run()

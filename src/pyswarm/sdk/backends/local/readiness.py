@@ -47,7 +47,7 @@ async def wait_upgraded(node: RunningNode) -> None:
     """If this node is the last manager to be upgraded, wait until the leader knows that. A call
     that uses a new feature would be refused before."""
     with trio.move_on_after(UPGRADE_WAIT_S):
-        while node.halted is None and _is_upgrade_unknown(node):  # noqa: ASYNC110
+        while node.halted is None and _is_upgrade_unknown(node):  # noqa: ASYNC110 (it has no event)
             await trio.sleep(POLL_S)
 
 
