@@ -17,6 +17,7 @@ __all__ = [
     "SwarmError",
     "InvalidArgument",
     "UnknownKeyword",
+    "UnknownNode",
     "NotFound",
     "AlreadyExists",
     "FailedPrecondition",
@@ -168,6 +169,14 @@ class InvalidArgument(SwarmError):
 class UnknownKeyword(InvalidArgument, TypeError):
     """A function was called with a keyword that it does not accept. The message suggests the most
     similar keyword. Like Python's own error, it is also a ``TypeError``."""
+
+
+class UnknownNode(InvalidArgument, KeyError):
+    """A ``LocalSwarm`` has no such node, or the node is not running. It is also a ``KeyError``,
+    because ``swarm[name]`` raises it."""
+
+    def __str__(self) -> str:
+        return self.message  # KeyError would put it in quotes
 
 
 class NotFound(SwarmError):

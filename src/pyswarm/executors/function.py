@@ -393,6 +393,11 @@ class CallableExecutor(Recreatable):
 
     # -- helpers
 
+    @property
+    def _thread(self) -> LoopThread | None:
+        """The loop that runs nothing but this executor's functions, if it has one."""
+        return None if self._runner is None else self._runner._thread
+
     def _running(self) -> Iterator[_Run]:
         return (run for run in self._runs.values() if run.started and not run.ended.is_set())
 

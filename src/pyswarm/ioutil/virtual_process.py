@@ -13,11 +13,15 @@ Like :mod:`.virtual_clock`, this module uses trio's internals.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator
+import sys
+import traceback
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import partial
+from itertools import takewhile
 from math import inf
+from types import FrameType
 from typing import Any
 
 import trio
@@ -106,11 +110,16 @@ class VirtualProcess:
         self.is_killed = True
         self._held_inputs.clear()
         self.for_asyncio_tasks(_cancel_until_done)
-        killer = _TaskKiller(self)
+        # In real time, a thread may still wait for a system task of the node's loop.
+        self.kill_trio_tasks(with_system_tasks=virtual_clock() is not None)
+        self.begin_stop()
+
+    def kill_trio_tasks(self, *, with_system_tasks: bool = True) -> None:
+        """Do the part of :meth:`kill` that concerns the current trio loop."""
+        killer = _TaskKiller(self, with_system_tasks)
         trio.lowlevel.add_instrument(killer)
         for task in self._trio_tasks():
             killer.after_task_step(task)
-        self.begin_stop()
 
     def exit(self) -> None:
         """Cancel what still runs after a clean stop in virtual time, as ``asyncio.run`` would."""
@@ -161,23 +170,78 @@ class _TaskKiller(trio.abc.Instrument):
     """Removes the shields of a killed application. The node's own tasks keep theirs, because they
     have to release the node's address and disk."""
 
-    def __init__(self, process: VirtualProcess) -> None:
+    def __init__(self, process: VirtualProcess, with_system_tasks: bool) -> None:
         self._process = process
+        self._with_system_tasks = with_system_tasks
+
+    def before_task_step(self, task: Any) -> None:
+        if not self._process.owns(task) or all(map(_is_library, _awaiting_modules(task))):
+            return
+        if _gets_result_of_thread(task) and task._cancel_status.effectively_cancelled:
+            task._next_send_fn = _wait_for_cancellation
+        elif sys.getprofile() is None:  # a profiler could not be put back
+            task._next_send_fn = partial(_step_without_shields, task, task._next_send_fn)
 
     def after_task_step(self, task: trio.lowlevel.Task) -> None:
         if not self._process.owns(task):
             return
-        if virtual_clock() is not None:  # in real time, a thread may still wait for that task
+        if self._with_system_tasks:
             _cancel_system_task(task)
         if not all(map(_is_library, _awaiting_modules(task))):
-            scopes = list(_scopes_around(task))
-            cancelled = next((n for n, scope in enumerate(scopes) if scope.cancel_called), 0)
-            for scope in scopes[:cancelled]:
-                scope.shield = False
+            _remove_shields(task)
 
     def task_exited(self, task: Any) -> None:
         if not any(map(self._process.owns, task._runner.tasks)):
             trio.lowlevel.remove_instrument(self)
+
+
+def _remove_shields(task: trio.lowlevel.Task) -> None:
+    scopes = list(_scopes_around(task))
+    cancelled = next((n for n, scope in enumerate(scopes) if scope.cancel_called), 0)
+    for scope in scopes[:cancelled]:
+        scope.shield = False
+
+
+def _step_without_shields(
+    task: trio.lowlevel.Task, step: Callable[[object], object], sent: object
+) -> object:
+    """Run one step of a task, and also remove the shields that it sets up during that step.
+
+    ``to_thread.run_sync``, ``send`` and the like check for a cancellation once, before they first
+    suspend, and then do their work. Only a profile function can act between a new shield and that
+    check.
+    """
+    check, own_frame = trio.lowlevel.checkpoint_if_cancelled.__code__, sys._getframe()
+
+    def on_event(frame: FrameType, event: str, _: object) -> None:
+        if event == "call" and frame.f_code is check:
+            callers = (caller for caller, _ in traceback.walk_stack(frame))
+            frames = takewhile(lambda caller: caller is not own_frame, callers)
+            if not all(map(_is_library, _modules_of(frames))):
+                _remove_shields(task)
+
+    sys.setprofile(on_event)
+    try:
+        return step(sent)
+    finally:
+        sys.setprofile(None)
+
+
+def _gets_result_of_thread(task: Any) -> bool:
+    """Return whether the next step of a task ends the application's ``to_thread.run_sync``, which
+    ignores a cancellation once its thread runs. Nothing else is woken with a nested outcome."""
+    return hasattr(getattr(task._next_send, "value", None), "unwrap") and _waits_in_application(
+        task
+    )
+
+
+def _wait_for_cancellation(_: object) -> object:
+    """Stand in for the step of a task, which thereby goes on waiting, but can be cancelled."""
+
+    async def wait() -> None:
+        await trio.lowlevel.wait_task_rescheduled(lambda _: trio.lowlevel.Abort.SUCCEEDED)
+
+    return wait().send(None)
 
 
 def _scopes_around(task: Any, within: Any = None) -> Iterator[trio.CancelScope]:
@@ -198,7 +262,10 @@ def _cancel_system_task(task: Any) -> None:
 
 def _awaiting_modules(task: trio.lowlevel.Task) -> list[str]:
     """Return the modules in a waiting task's call stack, outermost first, without trio's own."""
-    frames = (frame for frame, _ in task.iter_await_frames() if frame is not None)
+    return _modules_of(frame for frame, _ in task.iter_await_frames() if frame is not None)
+
+
+def _modules_of(frames: Iterable[FrameType]) -> list[str]:
     modules = (frame.f_globals.get("__name__", "") for frame in frames)
     return [name for name in modules if name.partition(".")[0] not in ("trio", "contextlib")]
 

@@ -34,6 +34,8 @@ from pyswarm.errors import (
     NotStarted,
     Unavailable,
     Unimplemented,
+    UnknownNode,
+    exception_text,
     shown,
 )
 from pyswarm.executors import CallableExecutor
@@ -85,13 +87,6 @@ is 5 s, too long for tests."""
 NodeLike: TypeAlias = Cluster | sdk.NodeHandle | Node | str  # a string is a name or an id
 
 StateOf = Path | MemoryDirectory
-
-
-class _NoSuchNode(InvalidArgument, KeyError):
-    """A node is unknown or down. Programs catch this as either class."""
-
-    def __str__(self) -> str:
-        return self.message  # KeyError would put it in quotes
 
 
 @attrs.define
@@ -193,6 +188,7 @@ class LocalSwarm(ApiObject, Closeable):
         self._faults: FaultInjector | None = None
         self._uses_processes = executor == "process"
         self._applications: list[Application] = []
+        self._failure: Exception | None = None  # the first error of an application
         self.network: MemoryNetwork = (
             self._world.network if self._world else SwarmNetwork(self._name, self._note)
         )
@@ -293,7 +289,7 @@ class LocalSwarm(ApiObject, Closeable):
         """Return the name of a node.
 
         Like every method of the swarm and its ``network``, this takes a node's name, its id, its
-        ``Cluster``, or its handle or value from ``cluster.nodes``. It raises ``InvalidArgument``
+        ``Cluster``, or its handle or value from ``cluster.nodes``. It raises ``UnknownNode``
         for a node that is not part of this swarm.
         """
         return self._name(node)
@@ -309,7 +305,7 @@ class LocalSwarm(ApiObject, Closeable):
         for name, known_id in self._node_ids.items():
             if known_id == node_id:
                 return name
-        raise _NoSuchNode(
+        raise UnknownNode(
             f"{shown(node)} is not a node of this swarm",
             hint=f"pass a node's Cluster, handle, id or name: {', '.join(self.names)}",
         )
@@ -318,7 +314,7 @@ class LocalSwarm(ApiObject, Closeable):
         """Return the name of a running node, and note the test's ``action`` on it."""
         name = self._name(node)
         if name not in self._running:
-            raise _NoSuchNode(f"{name} is not running", hint="restart it first")
+            raise UnknownNode(f"{name} is not running", hint="restart it first")
         self._note(action.format(name))
         return name
 
@@ -460,9 +456,16 @@ class LocalSwarm(ApiObject, Closeable):
         for name, node in self._running.items():
             node.start_application(application, partial(self._note_failure, name))
 
-    def _note_failure(self, name: str, error: Exception) -> None:
+    def _note_failure(self, name: str, error: Exception) -> bool:
+        """Record an application's error, and return whether it is the first. The others become its
+        notes, so that the class that a test sees does not depend on how many replicas fail."""
         if self._world is not None:
             self._world.note(f"the application on {name} raises {type(error).__name__}")
+        if self._failure is not None:
+            self._failure.add_note(f"the application on {name} also raised {exception_text(error)}")
+            return False
+        self._failure = error
+        return True
 
     # -- virtual time
 
@@ -586,6 +589,7 @@ class LocalSwarm(ApiObject, Closeable):
                 trio.open_nursery() as nursery,
             ):
                 self._nursery, self._loop, self._has_left_block = nursery, trio_loop(), False
+                self._failure = None
                 for name in self.names:
                     self._states.setdefault(name, self._new_state(name))
                 try:

@@ -16,6 +16,7 @@ from pyswarm.errors import FailedPrecondition, SwarmError, TaskRejected, excepti
 from pyswarm.executors import CallableExecutor
 from pyswarm.executors.function import TaskFunction
 from pyswarm.ioutil.clock import virtual_clock
+from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.ioutil.loops import call_user, can_use_threads, is_async, trio_loop, user_loop
 from pyswarm.ioutil.stop_signal import StopSignal
 from pyswarm.ioutil.virtual_process import VirtualProcess, current_process
@@ -71,10 +72,11 @@ class LocalNode:
         node: LocalNode | None = None
         current_process.set(process := VirtualProcess())
         try:
-            async with block as cluster, trio.open_nursery() as applications:
-                node = cls(cluster, applications, process)
-                task_status.started(node)
-                await node._leave.wait()
+            with plain_errors():
+                async with block as cluster, trio.open_nursery() as applications:
+                    node = cls(cluster, applications, process)
+                    task_status.started(node)
+                    await node._leave.wait()
         finally:
             if virtual_clock() is not None:
                 process.exit()
@@ -82,10 +84,10 @@ class LocalNode:
                 node.ended.set()
 
     def start_application(
-        self, application: Callable[[Any], object], on_error: Callable[[Exception], object]
+        self, application: Callable[[Any], object], on_error: Callable[[Exception], bool]
     ) -> None:
-        """Run ``application`` from when this node is a manager until it stops. ``on_error`` is
-        called before an error of the application ends the swarm."""
+        """Run ``application`` from when this node is a manager until it stops. ``on_error`` gets
+        an error of the application, and returns whether to end the swarm with it."""
         token = current_process.set(self.process)  # the new task copies it
         try:
             self._applications.start_soon(self._run_application, application, on_error)
@@ -93,17 +95,17 @@ class LocalNode:
             current_process.reset(token)
 
     async def _run_application(
-        self, application: Callable[[Any], object], on_error: Callable[[Exception], object]
+        self, application: Callable[[Any], object], on_error: Callable[[Exception], bool]
     ) -> None:
-        while not self.cluster.is_manager:  # noqa: ASYNC110 (a worker has no store to watch)
+        while not self.cluster.is_manager:  # noqa: ASYNC110 (no event announces a promotion)
             await trio.sleep(PROMOTION_POLL_S)
         try:
             if not (_may_block(application) and await self._run_in_thread(application)):
                 await call_user(self._run_in_loop, application)
         except Exception as error:
             # A real program would have died with its node.
-            if not (isinstance(error, SwarmError) and self.cluster._store_backend.has_stopped):
-                on_error(error)
+            is_moot = isinstance(error, SwarmError) and self.cluster._store_backend.has_stopped
+            if not is_moot and on_error(error):
                 raise
 
     async def _run_in_loop(self, application: Application) -> None:
@@ -189,6 +191,9 @@ class LocalNode:
         self._applications.cancel_scope.cancel()
         self.process.kill()
         backend = self.cluster._backend
+        executor = backend.executor if isinstance(backend, Member) else None
+        if isinstance(executor, CallableExecutor) and (thread := executor._thread) is not None:
+            thread.soon(self.process.kill_trio_tasks)
         with trio.CancelScope(shield=True):
             if isinstance(backend, Member):  # `cluster.crash` would first wait for clean-ups
                 await backend.loop.run(backend.crash)

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from pyswarm import CallableExecutor, Cluster, Converged, MemoryNetwork, service_spec
-from pyswarm.errors import InvalidArgument, SwarmError
+from pyswarm.errors import InvalidArgument, SwarmError, UnknownNode
 from pyswarm.testing import LocalSwarm, placement
 
 RUNS = []
@@ -50,8 +50,9 @@ async def test_every_form_of_a_node_is_accepted_and_an_unknown_node_is_refused()
             for call in swarm.crash, swarm.stop, swarm.restart, lambda node: swarm.pause(node, 1):
                 with pytest.raises(InvalidArgument, match="not a node of this swarm"):
                     await call(unknown)
-        with pytest.raises(KeyError, match=r"^'node-3' is not a node"):
+        with pytest.raises(KeyError, match=r"^'node-3' is not a node") as caught:
             swarm["node-3"]
+        assert caught.type is UnknownNode
         with pytest.raises(InvalidArgument, match="two different nodes"):
             swarm.network.cut(manager, "node-1")
         with pytest.raises(InvalidArgument):

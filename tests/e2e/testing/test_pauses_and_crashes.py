@@ -1,13 +1,16 @@
 """What a pause and a crash do to the applications and the tasks of a node."""
 
 import asyncio
+import threading
 from contextlib import suppress
+from functools import partial
 
 import pytest
 import trio
 
 from pyswarm.errors import FailedPrecondition, LeaseLost
 from pyswarm.testing import LocalSwarm, VirtualEventLoop
+from swarms import until
 
 
 def run(library, main, *, virtual_time=True):
@@ -228,3 +231,67 @@ def test_a_crash_ends_function_tasks_stray_tasks_timers_and_thread_calls():
 
     run(asyncio, main)
     assert not survivors
+
+
+@pytest.mark.parametrize("virtual_time", [True, False])
+def test_no_shield_lets_an_application_or_a_function_task_finish_after_a_crash(virtual_time):
+    began, survivors = [], []
+    sender, receiver = trio.open_memory_channel(10)
+
+    async def flush_at_the_end(_):
+        try:
+            began.append(True)
+            await trio.sleep_forever()
+        finally:
+            for flush in (
+                partial(trio.to_thread.run_sync, survivors.append, "thread"),
+                partial(sender.send, "message"),
+                partial(trio.sleep, 0.01),
+            ):
+                with suppress(trio.Cancelled), trio.move_on_after(5) as scope:
+                    scope.shield = True
+                    await flush()
+                    survivors.append("await")
+
+    async def main():
+        images = {"work": flush_at_the_end}
+        async with LocalSwarm(1, 0, images=images, virtual_time=virtual_time) as swarm:
+            await swarm.run_on_managers(flush_at_the_end)
+            await swarm["node-1"].services.create("work", image="work")
+            await until(lambda: len(began) == 2)
+            await swarm.crash("node-1")
+
+    trio.run(main)
+    assert not survivors and not receiver.statistics().current_buffer_used
+
+
+async def test_a_thread_that_outlasts_a_crash_does_not_return_to_its_application():
+    steps, has_crashed = [], threading.Event()
+
+    async def application(cluster):
+        await trio.to_thread.run_sync(lambda: (steps.append("began"), has_crashed.wait()))
+        steps.append("returned")
+
+    async with LocalSwarm(1, 0) as swarm:
+        await swarm.run_on_managers(application)
+        await until(lambda: bool(steps))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(swarm.crash, "node-1")
+            await until(lambda: not swarm.nodes)
+            has_crashed.set()
+    assert steps == ["began"]
+
+
+@both_libraries
+def test_applications_that_fail_together_raise_one_plain_error(library):
+    async def application(cluster):
+        raise ValueError("a bug")
+
+    async def main():
+        async with LocalSwarm(3, 0, virtual_time=True) as swarm:
+            await swarm.run_on_managers(application)
+            await swarm.advance(1)
+
+    with pytest.raises(ValueError, match="a bug") as caught:
+        run(library, main)
+    assert sum("also raised ValueError: a bug" in note for note in caught.value.__notes__) == 2
