@@ -13,7 +13,7 @@ from datetime import UTC, datetime, timedelta
 from functools import cache
 from importlib import import_module
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
 import attrs
 
@@ -21,7 +21,15 @@ from pyswarm.errors import FailedPrecondition
 
 AWS_REFRESH = timedelta(minutes=9)  # botocore renews credentials with less than 10 minutes left
 GOOGLE_SCOPE = "https://www.googleapis.com/auth/devstorage.read_write"
+METADATA_DISABLED = (
+    "there are no AWS credentials, and AWS_EC2_METADATA_DISABLED forbids using the host's role"
+)
 
+_AWS_ROLES = (  # the settings with which obstore gets a role without the instance metadata service
+    ("web_identity_token_file", "role_arn"),
+    ("container_credentials_relative_uri",),
+    ("container_credentials_full_uri", "container_authorization_token_file"),
+)
 _EXPLICIT = (
     *("credential_provider", "skip_signature", "access_key_id", "bearer_token"),
     *("service_account", "service_account_key", "service_account_path"),
@@ -44,8 +52,21 @@ def find_credentials(scheme: str, settings: Mapping[str, object]) -> Credentials
     if any(settings.get(name) not in (None, "", False, "false") for name in _EXPLICIT):
         return Credentials()
     if scheme == "s3":
-        return _from_aws_profile(settings)
+        found = _from_aws_profile(settings)
+        if not found.options and _needs_disabled_metadata(settings):
+            return attrs.evolve(found, options={"credential_provider": _refuse_metadata})
+        return found
     return _from_google_file(settings) if scheme == "gs" else Credentials()
+
+
+def _needs_disabled_metadata(settings: Mapping[str, object]) -> bool:
+    """Return whether obstore would ask the instance metadata service although it is disabled."""
+    is_disabled = str(settings.get("ec2_metadata_disabled")).lower() == "true"
+    return is_disabled and not any(all(map(settings.get, names)) for names in _AWS_ROLES)
+
+
+def _refuse_metadata() -> NoReturn:
+    raise LookupError(METADATA_DISABLED)
 
 
 def _from_aws_profile(settings: Mapping[str, object]) -> Credentials:

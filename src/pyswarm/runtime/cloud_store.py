@@ -14,7 +14,7 @@ from typing import Any
 from pyswarm.backups.policy import BackupPolicy
 from pyswarm.backups.requests import PAGE_NAMES, STALL_S
 from pyswarm.errors import FailedPrecondition, InvalidArgument
-from pyswarm.runtime.cloud_credentials import find_credentials
+from pyswarm.runtime.cloud_credentials import METADATA_DISABLED, find_credentials
 
 PIECE_BYTES = 16 * 1024  # a download reports its progress after this much
 ERROR_CHARACTERS_MAX = 800
@@ -26,6 +26,10 @@ _CLIENT_OPTIONS = re.compile(
     r"|default_content_type|(http[12]|pool|proxy)_\w+"
 )
 _STATUS = re.compile(r"status code: (\d{3}) ([\w ]*)")
+_REJECTED_LISTING = re.compile(
+    "object with invalid path|invalid list response"  # from obstore
+    "|^HTTP Error 40[03]"  # from urllib, if the bucket's policy forbids presigned URLs
+)
 _PASSING_STATUSES = (408, 409, 425, 429, 499)
 
 
@@ -87,8 +91,21 @@ class CloudStore:
         return True
 
     def list(self, folder: str, after: str, limit_s: float) -> Iterator[Sequence[str]]:
-        for page in self._client(limit_s).list(folder, offset=after or None, chunk_size=PAGE_NAMES):
-            yield [item["path"] for item in page]
+        listed: list[str] = []
+        rejections = []
+        for pages in _listings(self._client(limit_s), folder, after, limit_s):
+            seen = set(listed)
+            try:
+                for page in pages:
+                    listed += page
+                    yield [name for name in page if name not in seen]
+            except Exception as error:
+                if not _REJECTED_LISTING.search(str(error)):
+                    raise
+                rejections.append(error)
+            else:
+                return
+        raise rejections[0]  # it names the key
 
     def delete(self, names: Sequence[str], limit_s: float) -> None:
         client = self._client(limit_s)
@@ -103,6 +120,8 @@ class CloudStore:
         text = "" if error is None else _plain_text(error)
         dump = str(error).partition("Debug source")[2]
         is_refusal = type(error).__name__ in ("InvalidPathError", "NotSupportedError")
+        if METADATA_DISABLED in text:
+            text, is_refusal = METADATA_DISABLED, True
         if status := _STATUS.search(text):
             # The rest names the object and the duration, so it would differ in every attempt.
             tags = re.findall(r"<(?:Code|Message)>([^<]*?)(?: RequestId:[^<]*)?<", str(error))
@@ -123,6 +142,29 @@ class CloudStore:
             ]
             text = ": ".join([*origin, text.rpartition(" - ")[2], *reason])
         return "; ".join(filter(None, (text, self._advice))), is_refusal
+
+
+def _listings(
+    client: Any, folder: str, after: str, limit_s: float
+) -> Iterator[Iterator[list[str]]]:
+    """Yield the usual listing, and then other ways to get all the backup's names in it. obstore
+    rejects a page with a foreign key that has ``//``, ``/../`` or a control character."""
+
+    def pages(offset: str) -> Iterator[list[str]]:
+        for page in client.list(folder, offset=offset or None, chunk_size=PAGE_NAMES):
+            yield [item["path"] for item in page]
+
+    def without_subfolders() -> Iterator[list[str]]:
+        yield [item["path"] for item in client.list_with_delimiter(folder)["objects"]]
+
+    yield pages(after)
+    from pyswarm.runtime import s3_listing
+
+    if s3_listing.can_list(client):
+        yield s3_listing.list_pages(client, folder, after, limit_s)
+    if type(client).__name__ != "S3Store":  # GCS and Azure always list in order
+        yield pages(max(after, f"{folder}/0"))  # "/" and "." sort before this, and our names after
+    yield without_subfolders()
 
 
 def _options(policy: BackupPolicy) -> tuple[dict[str, Any], str]:

@@ -151,6 +151,7 @@ def as_policy(value: object, secret: str | Sequence[str] | None = None) -> Backu
     derive_keys(secret)
     location = value.location
     if value.directory is not None:
+        _check_file_url(location)
         location = str(checked_path(value.directory, "a backup location"))
         if os.path.isfile(Path(location, MANIFEST_FILE)) and not os.path.isdir(Path(location, LOG)):
             raise InvalidArgument(
@@ -159,6 +160,21 @@ def as_policy(value: object, secret: str | Sequence[str] | None = None) -> Backu
                 "continuous backup a location of its own",
             )
     return attrs.evolve(value, location=location, secret=secret)
+
+
+def _check_file_url(location: str) -> None:
+    """Raise ``InvalidArgument`` for a URL such as ``file://mnt/backup`` that has lost a slash.
+    Relative paths in this form stay valid, so only the file system can tell the two apart."""
+    path = location.removeprefix("file://")
+    first = path.partition("/")[0]
+    if path == location or not first or os.path.lexists(first):
+        return
+    if first == "localhost" or os.path.isdir(f"/{first}"):
+        raise InvalidArgument(
+            f"{location} looks like a mangled URL, because it names a relative directory",
+            hint=f"write file:///{path.removeprefix('localhost/')} for the absolute path, or "
+            f"file://./{path} for the relative one",
+        )
 
 
 class BackupLocation:
@@ -174,6 +190,8 @@ class BackupLocation:
             else DirectoryStore(Path(policy.directory))
         )
         self.requests: int = 0
+        self.on_retry: Callable[[str], None] = lambda cause: None
+        """Is told the cause when a procedure backs off, and "" when a request has succeeded."""
         self._limits = TimeLimits()
         self._threads = trio.CapacityLimiter(THREADS_MAX)
         self._download_threads = trio.CapacityLimiter(THREADS_MAX)
@@ -196,6 +214,8 @@ class BackupLocation:
                 except StopIteration as end:
                     value: T = end.value
                     return value
+                if error is not None and isinstance(request, Pause):
+                    self.on_retry(error.message)
                 result = error = None
                 if isinstance(request, Pause):
                     await trio.sleep(request.seconds)
@@ -206,6 +226,8 @@ class BackupLocation:
                         result = await self._perform(request, deadline - trio.current_time())
                     except BackupUnavailable as failure:
                         error = failure
+                    else:
+                        self.on_retry("")
 
     async def _perform(self, request: StoreRequest, left_s: float) -> Any:
         store, limit_s = self.store, self._limits.seconds(request, left_s)

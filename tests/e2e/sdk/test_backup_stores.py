@@ -9,6 +9,7 @@ import base64
 import hmac
 import json
 import os
+import re
 import shutil
 import socket
 import subprocess
@@ -20,6 +21,7 @@ from email.utils import formatdate
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from urllib.parse import parse_qsl, quote_plus, unquote, urlsplit
 
 import pytest
 import trio
@@ -27,7 +29,8 @@ import trio
 import pyswarm
 from e2e.sdk.test_continuous_backup import SECRET, backed_up, names, node, problems
 from pyswarm import BackupPolicy, Cluster
-from pyswarm.backups import requests
+from pyswarm.backups import layout, requests
+from pyswarm.runtime.cloud_store import CloudStore
 from pyswarm.sdk.backends.local.restoring import summarize
 from swarms import WAIT_S, executor, free_ports, until
 
@@ -180,7 +183,126 @@ def test_a_mangled_url_is_no_target_of_a_restore(tmp_path):
         pyswarm.restore(BackupPolicy(tmp_path / "backup", secret=SECRET), tmp_path / "s3://bucket")
 
 
+def test_a_file_url_that_has_lost_a_slash_is_refused(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for place in f"file:/{tmp_path}/backup", f"file://localhost{tmp_path}/backup":
+        assert f"write file://{tmp_path}/backup " in failure(place).hint
+    (tmp_path / tmp_path.parts[1]).mkdir()  # as an earlier release has left it
+    for place in f"file:/{tmp_path}/backup", "file://./backup", "file://relative-backup":
+        assert isinstance(failure(place), pyswarm.NotFound)
+
+
+# -- foreign keys
+
+
+class Bucket(dict):
+    """The objects of a bucket, as a proxy's ``fault`` that speaks the XML API of S3 and GCS."""
+
+    page_keys = 3
+
+    def __call__(self, request):
+        url = urlsplit(request.path)
+        key = unquote(url.path).removeprefix("/bucket").removeprefix("/")
+        if request.command == "POST":
+            keys = re.findall("<Key>(.*?)</Key>", request.body.decode())
+            for key in keys:
+                self.pop(key, None)
+            deleted = "".join(f"<Deleted><Key>{key}</Key></Deleted>" for key in keys)
+            return request.answer(200, f"<DeleteResult>{deleted}</DeleteResult>".encode())
+        if not key:
+            return request.answer(200, self.listing(dict(parse_qsl(url.query))).encode())
+        if request.command == "PUT" and self.setdefault(key, request.body) is not request.body:
+            return request.refuse(412, "PreconditionFailed")
+        if (data := self.get(key)) is None:
+            return request.refuse(404, "NoSuchKey")
+        headers = [("ETag", '"1"'), ("Last-Modified", formatdate(usegmt=True))]
+        return request.answer(200, data if request.command == "GET" else b"", headers)
+
+    def listing(self, query):
+        prefix, encoding = query["prefix"], query.get("encoding-type")
+        after = bytes.fromhex(query.get("continuation-token", "")).decode()
+        after = after or query.get("start-after", "")
+        keys = sorted(key for key in list(self) if key.startswith(prefix) and key > after)
+        text = f"<EncodingType>{encoding}</EncodingType>" if encoding else ""
+        for key in keys[: self.page_keys]:
+            if "delimiter" in query and "/" in key.removeprefix(prefix):
+                folder = prefix + key.removeprefix(prefix).partition("/")[0]
+                text += f"<CommonPrefixes><Prefix>{folder}/</Prefix></CommonPrefixes>"
+                continue
+            escaped = re.sub("[\0-\37]", lambda match: f"&#{ord(match[0])};", key)
+            text += f"<Contents><Key>{quote_plus(key) if encoding else escaped}</Key><Size>1</Size>"
+            text += "<LastModified>2027-01-04T00:00:00Z</LastModified></Contents>"
+        if len(keys) > self.page_keys:
+            token = keys[self.page_keys - 1].encode().hex()
+            text += f"<NextContinuationToken>{token}</NextContinuationToken>"
+        return f"<ListBucketResult>{text}</ListBucketResult>"
+
+
+ODD_NAMES = ["/x", "../x", "old//x", "z/./x", "a\tb", "z\1", "z\0"]
+
+
+@pytest.mark.parametrize(
+    ("scheme", "odd"), [("s3", name) for name in ODD_NAMES] + [("gs", "/x"), ("gs", "old//x")]
+)
+def test_a_key_that_obstore_rejects_hides_no_other_name(refusing, monkeypatch, scheme, odd):
+    monkeypatch.setattr("pyswarm.runtime.cloud_store.PAGE_NAMES", 2)
+    own = sorted(map(layout.record_name, range(1, 8)))
+    refusing.fault = Bucket.fromkeys(f"my app/{name}" for name in (*own, f"log/{odd}"))
+    s3 = {**S3_KEYS, "endpoint": refusing.url}
+    options = s3 if scheme == "s3" else {"base_url": refusing.url, "skip_signature": True}
+    store = CloudStore(BackupPolicy(f"{scheme}://bucket/my app", options=options))
+    for after, expected in ("", own), (own[4], own[5:]):
+        listed = [name for page in store.list("log", after, 5.0) for name in page]
+        assert [name for name in listed if name > after and layout.sequence_of(name)] == expected
+
+
+def test_a_listing_that_cannot_be_read_names_the_key_and_never_looks_empty(refusing):
+    bucket = Bucket({"app/log/a\tb": b""})
+    refusing.fault = lambda request: "X-Amz-Signature" not in request.path and bucket(request)
+    error = failure("s3://bucket/app", **S3_KEYS, endpoint=refusing.url)
+    assert isinstance(error, pyswarm.Unavailable) and "app/log/a" in error.message
+
+
+@pytest.mark.long
+async def test_foreign_keys_stop_no_start_expiry_verification_or_restore(tmp_path, refusing):
+    odd = {f"app/{folder}{name}" for folder in ("", "log/", "snapshots/") for name in ODD_NAMES}
+    bucket = refusing.fault = Bucket.fromkeys(odd, b"")
+    bucket.page_keys = 1000
+    options = {**S3_KEYS, "endpoint": refusing.url}
+    backup = BackupPolicy(
+        "s3://bucket/app", secret=SECRET, interval=0.02, keep=0.1, options=options
+    )
+    async with node(tmp_path, "first", backup) as cluster:
+        await backed_up(cluster)
+        first_objects, written = set(bucket) - odd, []
+        with trio.fail_after(WAIT_S):
+            while any(name in bucket for name in first_objects):
+                written.append(await cluster.configs.create(f"config-{len(written)}", b"x"))
+                await trio.sleep(0.2)
+        assert (await cluster.status()).backup_failures == 0
+    assert (await summarize(backup, None, None, verify=True)).is_closed
+    async with node(tmp_path, "second", backup) as cluster:
+        assert len(await names(cluster)) == len(written)
+    assert odd <= set(bucket)
+
+
 # -- credentials
+
+
+def test_a_disabled_metadata_service_is_not_asked(refusing, monkeypatch):
+    error = failure("s3://bucket/app", endpoint=refusing.url)
+    assert "AWS_EC2_METADATA_DISABLED" in error.message and not refusing.seen
+    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "false")
+    failure("s3://bucket/app", endpoint=refusing.url)
+    assert refusing.seen[0].path == "/latest/api/token"
+
+
+def test_a_pods_role_needs_no_metadata_service(tmp_path, refusing, monkeypatch):
+    (tmp_path / "token").write_text("made-up")
+    monkeypatch.setenv("AWS_CONTAINER_CREDENTIALS_FULL_URI", f"{refusing.url}/role")
+    monkeypatch.setenv("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", str(tmp_path / "token"))
+    failure("s3://bucket/app", endpoint=refusing.url)
+    assert {request.path for request in refusing.seen} == {"/role"}
 
 
 def write_aws_profile(home: Path, monkeypatch, endpoint: str) -> None:
