@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import shlex
-import time
 from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING
@@ -12,14 +11,12 @@ from typing import TYPE_CHECKING
 import click
 
 from pyswarm.cli.address import read_secrets
-from pyswarm.cli.output import JSON, print_line, print_result, print_warning, wants_json
+from pyswarm.cli.output import JSON, print_line, print_result, print_warning
 from pyswarm.errors import InvalidArgument
 
 if TYPE_CHECKING:
     from pyswarm.backups.policy import BackupPolicy
     from pyswarm.secretstore import UnlockKey
-
-PROGRESS_EVERY_S = 2.0
 
 SECRET_FILE = click.option(
     "--secret-file",
@@ -61,18 +58,6 @@ def _time(ctx: click.Context, param: click.Parameter, text: str | None) -> datet
         raise click.BadParameter(f"{text!r}: expected a time like 2027-01-05T09:30:00Z") from None
 
 
-class _Progress:
-    """Prints the progress of work that takes long on standard error, in lines that suit a log."""
-
-    def __init__(self) -> None:
-        self._due = time.monotonic() + PROGRESS_EVERY_S
-
-    def __call__(self, activity: str, done: int, total: int, unit: str) -> None:
-        if time.monotonic() >= self._due and not wants_json():
-            self._due = time.monotonic() + PROGRESS_EVERY_S
-            print_line(f"{activity}: {done}{f' of {total}' if total else ''} {unit}", err=True)
-
-
 @click.command()
 @click.argument("location")
 @click.option("--verify", is_flag=True, help="Read all of it, and rebuild every state.")
@@ -90,12 +75,13 @@ def backups(
     import attrs
     import trio
 
+    from pyswarm.cli.backup_progress import printed_progress
     from pyswarm.sdk.backends.local.restoring import summarize
 
     secrets, key = backup_secrets(secret_file), _unlock_key(unlock_key)
-    found = trio.run(
-        partial(summarize, location, secrets, key, verify=verify, progress=_Progress())
-    )
+    with printed_progress() as progress:
+        job = partial(summarize, verify=verify, progress=progress)
+        found = trio.run(job, location, secrets, key)
     earliest, latest = found.earliest.isoformat(), found.latest.isoformat()
     state = "stopped cleanly" if found.is_closed else "running, or not stopped cleanly"
     lines = [
@@ -151,6 +137,7 @@ def restore(
     """
     import trio
 
+    from pyswarm.cli.backup_progress import printed_progress
     from pyswarm.sdk.backends.local.restoring import is_continuous, is_location, restore_any
 
     if not is_location(source):
@@ -159,8 +146,9 @@ def restore(
     secrets = backup_secrets(secret_file) if is_continuous(source) else None
     key = _unlock_key(unlock_key)
     place = _with_new_secret(target) if clone and is_location(target) else target
-    job = partial(restore_any, clone=clone, progress=_Progress())
-    done = trio.run(job, source, place, secrets, at, key, advertise_addr)
+    with printed_progress() as progress:
+        job = partial(restore_any, clone=clone, progress=progress)
+        done = trio.run(job, source, place, secrets, at, key, advertise_addr)
     if done.warning:
         print_warning(done.warning)
     if done.time is not None:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import re
 import subprocess
 import sys
+import threading
 import time
 from datetime import UTC, datetime
 from pathlib import Path
@@ -17,7 +19,8 @@ from click.testing import CliRunner
 
 import pyswarm
 from pyswarm import blocking
-from pyswarm.cli import backups
+from pyswarm.cli import backup_progress, backups
+from pyswarm.runtime.object_store import DirectoryStore
 from swarms import WAIT_S, free_ports
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(sys.platform != "linux", reason="a daemon")]
@@ -55,12 +58,11 @@ def test_a_daemons_backup_is_verified_and_restored(tmp_path):
         assert (cluster.addr, cluster.configs.get("kept").name) == (addr, "kept")
 
 
-def test_the_jobs_for_kubernetes_verify_and_restore_with_progress(tmp_path, monkeypatch):
+def test_the_jobs_for_kubernetes_verify_and_restore_with_progress(tmp_path):
     secret = ENVIRONMENT["PYSWARM_SECRET"]
     source = pyswarm.BackupPolicy(tmp_path / "backup", secret=secret)
     with blocking.Cluster.open_or_init(tmp_path / "state", backup=source):
         pass
-    monkeypatch.setattr(backups, "PROGRESS_EVERY_S", 0.0)
     values = {"BACKUP": source.location, "TARGET": f"file://{tmp_path}/copy"}
     values["AT"] = datetime.now(UTC).isoformat()
 
@@ -81,3 +83,32 @@ def test_the_jobs_for_kubernetes_verify_and_restore_with_progress(tmp_path, monk
     assert "Verifying: 0 of" in verified.stderr and "Verified:" in verified.stdout
     restored = run_job(yaml.safe_load((deploy / "restore-job.yaml").read_text()))
     assert "Downloading: 0 of" in restored.stderr and "Restored the state of 2" in restored.stdout
+
+
+@pytest.mark.parametrize("command", ["restore", "backups"])
+def test_progress_continues_while_the_store_fails_or_is_silent(tmp_path, monkeypatch, command):
+    source = pyswarm.BackupPolicy(tmp_path / "backup", secret=ENVIRONMENT["PYSWARM_SECRET"])
+    with blocking.Cluster.open_or_init(tmp_path / "state", backup=source):
+        pass
+    lines, repeated, get = [], threading.Event(), DirectoryStore.get
+    failures = [OSError(errno.EIO, "Input/output error")]
+
+    def print_line(line, err):
+        lines.append(line.partition("] ")[2])
+        if sum(line.startswith("Retrying") for line in lines) > 2:
+            repeated.set()
+
+    def fail_and_then_stall(store, name, limit_s):
+        if name.startswith("snapshots/"):
+            if failures:
+                raise failures.pop()
+            assert repeated.wait(WAIT_S)
+        return get(store, name, limit_s)
+
+    monkeypatch.setattr(backup_progress, "REPEAT_EVERY_S", 0.01)
+    monkeypatch.setattr(backup_progress, "print_line", print_line)
+    monkeypatch.setattr(DirectoryStore, "get", fail_and_then_stall)
+    arguments = [source.location, str(tmp_path / "new") if command == "restore" else "--verify"]
+    done = CliRunner().invoke(getattr(backups, command), arguments, env=ENVIRONMENT)
+    assert done.exit_code == 0, done.output
+    assert any(re.fullmatch("Retrying, because .*: Input/output error", line) for line in lines)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from functools import partial
@@ -41,8 +41,19 @@ from pyswarm.secretstore import UnlockKey
 from pyswarm.storage.staging import new_path, staged_directory
 
 Place = BackupPolicy | str | os.PathLike[str]
-Progress = Callable[[str, int, int, str], None]
-"""Is told an activity, how much of it is done, the total or else 0, and their unit."""
+
+
+class Progress:
+    """Is told how a restore or a verification advances. This base class ignores it."""
+
+    def advance(self, activity: str, done: int = 0, total: int = 0, unit: str = "") -> None:
+        """Note how much of an activity is done. The total is 0 if it is unknown."""
+
+    def retry(self, cause: str) -> None:
+        """Note why a request is being repeated, or "" once one has succeeded."""
+
+
+SILENT = Progress()
 
 
 @attrs.frozen
@@ -74,7 +85,8 @@ def restore(
 
     A path as ``target`` becomes the state directory of the swarm's only manager, which advertises
     ``advertise_addr`` or else the former address. A URL or a ``BackupPolicy`` becomes a backup
-    location, from which replicas without state start. The source is never changed.
+    location, from which replicas without state start. The source is never changed. Repeating a
+    copy to a location succeeds, unless the state differs or a swarm has started from that copy.
 
     With ``clone``, the result is a swarm of its own, with a new id, new keys, no other nodes, and
     autolock off. It still contains the application's secrets. A backup location as ``target`` must
@@ -121,7 +133,7 @@ async def restore_any(
     advertise_addr: str | None,
     *,
     clone: bool = False,
-    progress: Progress = lambda *_: None,
+    progress: Progress = SILENT,
 ) -> Restoration:
     """Do the work of :func:`restore`."""
     if not all(isinstance(place, BackupPolicy | str | os.PathLike) for place in (source, target)):
@@ -150,11 +162,12 @@ async def restore_any(
         raise InvalidArgument(f"at must be a datetime with a time zone, not {shown(at)}")
     location = BackupLocation(as_policy(source, secret))
     reader = new_reader(location, unlock_key)
-    reader.on_progress = partial(progress, "Downloading")
+    reader.on_progress, location.on_retry = partial(progress.advance, "Downloading"), progress.retry
     if not isinstance(target, BackupPolicy) and not is_location(target):
         state_dir = new_path(target, "state_dir")
         _check_outside(location, state_dir)
         restored, warning = await _download(location, reader, at)
+        progress.advance("Writing the state directory")
         node_id = await _write_directory(restored, state_dir, trimmed(advertise_addr), clone)
         return Restoration(node_id, _datetime(restored.state.record.state_time), warning)
     if advertise_addr is not None:
@@ -167,7 +180,8 @@ async def restore_any(
     restored, warning = await _download(location, reader, at)
     restored = cloned(restored) if clone else restored
     target_reader = new_reader(copy, None)
-    target_reader.on_progress = partial(progress, "Uploading")
+    target_reader.on_progress = partial(progress.advance, "Uploading")
+    copy.on_retry = progress.retry
     await copy.run(retrying(write_copy(restored, target_reader)))
     return Restoration("", _datetime(restored.state.record.state_time), warning)
 
@@ -252,12 +266,12 @@ async def summarize(
     unlock_key: UnlockKey | None,
     *,
     verify: bool,
-    progress: Progress = lambda *_: None,
+    progress: Progress = SILENT,
 ) -> BackupSummary:
     """Describe a continuous backup. With ``verify``, rebuild every state in it first."""
     location = BackupLocation(as_policy(source, secret))
     reader = new_reader(location, unlock_key)
-    reader.on_progress = partial(progress, "Verifying")
+    reader.on_progress, location.on_retry = partial(progress.advance, "Verifying"), progress.retry
     first, head = await location.run(retrying(history.span(reader, location.policy.location)))
     assert head.snapshot is not None
     return BackupSummary(
