@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from pyswarm.backups import layout
 from pyswarm.backups.layout import Record
-from pyswarm.backups.reader import Reader
+from pyswarm.backups.reader import Reader, numbered
 from pyswarm.backups.requests import Procedure, delete
 
 
@@ -33,9 +33,12 @@ def delete_below(reader: Reader, floor: int, temporary: Sequence[str]) -> Proced
     seen: list[str] = []
     for folder, after in (layout.LOG, layout.record_name(floor)), (layout.SNAPSHOTS, ""):
         names = yield from reader.names(folder, after)
-        seen += filter(layout.TEMPORARY_NAME.fullmatch, names)
-        numbered = sorted((layout.sequence_of(name) or floor, name) for name in names)
-        yield from delete([name for sequence, name in numbered if sequence < floor])
+        own = yield from numbered(names)
+        seen += (
+            name for name in names if name not in own and layout.TEMPORARY_NAME.fullmatch(name)
+        )
+        expired = sorted((sequence, name) for name, sequence in own.items() if sequence < floor)
+        yield from delete([name for _, name in expired])
     yield from delete([name for name in seen if name in temporary])
     return seen
 

@@ -12,7 +12,7 @@ import attrs
 
 from pyswarm.backups import layout
 from pyswarm.backups.layout import Codec, OpenedRecord, Record, StateKey, damaged
-from pyswarm.backups.requests import BackupUnavailable, Get, List, Procedure
+from pyswarm.backups.requests import PAGE_NAMES, BackupUnavailable, Get, List, Pause, Procedure
 from pyswarm.errors import DamagedBackup, Locked, NotABackup, WrongSecret
 from pyswarm.node.snapshots import restore
 from pyswarm.raft import Entry, EntryKind, Snapshot, records
@@ -93,7 +93,7 @@ class Reader:
         """List the records from the head to at least ``down_to``."""
         names = yield List(layout.LOG, is_enough=partial(_counts_down, to=down_to))
         self._is_sorted = _counts_down(names, to=inf)
-        return _sequences(names)
+        return set((yield from numbered(names)).values())
 
     def newest_sequence(self) -> Procedure[int]:
         """Return the sequence number of the newest listed record, or 0."""
@@ -105,7 +105,8 @@ class Reader:
 
     def snapshot_sequences(self) -> Procedure[set[int]]:
         """List the sequence numbers of the snapshots, including those of incomplete uploads."""
-        return _sequences((yield List(layout.SNAPSHOTS)))
+        names = yield List(layout.SNAPSHOTS)
+        return set((yield from numbered(names)).values())
 
     def first_missing(self, head: Record, listed: set[int], down_to: int) -> Procedure[str]:
         """Return the name of a missing object of the head's state, or "". ``listed`` is the result
@@ -385,8 +386,16 @@ class Reader:
         return False
 
 
-def _sequences(names: Iterable[str]) -> set[int]:
-    return set(filter(None, map(layout.sequence_of, names)))
+def numbered(names: Sequence[str]) -> Procedure[dict[str, int]]:
+    """Return the backup's own names in a listing, with their sequence numbers. This pauses between
+    pages, because parsing a week of records at once would hold up the node and its uploads."""
+    found: dict[str, int] = {}
+    for start in range(0, len(names), PAGE_NAMES):
+        if start:
+            yield Pause(0.0)
+        page = names[start : start + PAGE_NAMES]
+        found |= {name: sequence for name in page if (sequence := layout.sequence_of(name))}
+    return found
 
 
 def _counts_down(names: Sequence[str], *, to: float) -> bool:

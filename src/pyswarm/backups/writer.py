@@ -47,7 +47,15 @@ from pyswarm.backups.requests import (
     retry,
 )
 from pyswarm.backups.uploads import SnapshotUpload
-from pyswarm.errors import AlreadyExists, FailedPrecondition, SwarmError, Unavailable
+from pyswarm.errors import (
+    AlreadyExists,
+    DamagedBackup,
+    FailedPrecondition,
+    NewerFormat,
+    SwarmError,
+    Unavailable,
+    WrongSecret,
+)
 from pyswarm.model import Swarm
 from pyswarm.model.formats import STATED_FORMAT
 from pyswarm.model.replicas import has_stopped
@@ -172,6 +180,7 @@ class Writer:
         location is empty."""
         self._is_head_known = False
         self._must_list = True  # whether the record after the head may have expired
+        self._listed_at = -inf  # when the listing began that last found the head
         self._written_at = -inf  # when the upload of this writer's last record began
         self._stored_at = -inf  # when it ended, unless a later one has failed
         self._last_write: Create | None = None
@@ -323,7 +332,8 @@ class Writer:
         is_same = known is not None and head.sequence - known.sequence in (0, 1)
         self._age_offset = max(offset, self._age_offset) if is_same else offset
         self.head, self._is_head_known = head, True
-        self._must_list = self._must_list and is_recent
+        if not is_recent:
+            self._must_list, self._listed_at = False, asked_at
         if head.owner == self._owner and self._was_restored_from(head):
             self._has_own_snapshot = True
         if known is not None and is_emptied:
@@ -453,7 +463,10 @@ class Writer:
             if failed is not None and stored == failed[0]:
                 self._note_head(*failed[1:])
             return
-        self._must_list = not self._trusts_head
+        # A record that followed a recent listing cannot have expired yet. That saves a new writer a
+        # second listing, which takes long in a large directory.
+        is_listed = self._now() < self._listed_at + min(SILENCE_S, self._policy.keep / 2)
+        self._must_list = self._must_list or not (self._trusts_head or is_listed)
         self._note_head(record, key)
         self._written_at, self._stored_at, self._last_write = now, self._now(), request
         if upload is self._upload:
@@ -708,10 +721,27 @@ class Writer:
 
 
 def write_copy(restored: Restored, target: Reader) -> Procedure[None]:
-    """Store a restored state as a closed backup at an empty location. Raises ``AlreadyExists``."""
+    """Store a restored state as a closed backup at an empty location. Raises ``AlreadyExists``,
+    unless the location holds this very copy, so that an interrupted call can be repeated."""
     state, store, codec = restored.state, restored.store, target.codec
     in_use = AlreadyExists("the target location holds a backup already", hint="choose a new prefix")
+    record = attrs.evolve(
+        state.record,
+        sequence=1,
+        owner=layout.owner_name(store.swarm.id, restored.epoch),
+        former_owners=restored.owners,
+        is_closed=True,
+        token_time=restored.token_time + COPY_TOKEN_MARGIN_S,
+        age=0.0,
+        oldest=1,
+        format=store.swarm.format,
+        earlier_keys=(),
+        segments=(),
+        segment_bytes=0,
+    )
     if (yield from target.newest_sequence()) or (yield from target.snapshot_sequences()) - {1}:
+        if (yield from _holds_unused_copy(target, record)):
+            return
         raise in_use
     configuration = latest_configuration(state.snapshot, state.entries)
     header = Snapshot(state.index, state.record.term, configuration)
@@ -725,26 +755,29 @@ def write_copy(restored: Restored, target: Reader) -> Procedure[None]:
         with suppress(BackupUnavailable):
             yield from delete(upload.sent)
         raise
-    record = attrs.evolve(
-        state.record,
-        sequence=1,
-        owner=layout.owner_name(store.swarm.id, restored.epoch),
-        former_owners=restored.owners,
-        is_closed=True,
-        token_time=restored.token_time + COPY_TOKEN_MARGIN_S,
-        age=0.0,
-        oldest=1,
-        format=store.swarm.format,
-        earlier_keys=(),
-        snapshot=upload.stored,
-        segments=(),
-        segment_bytes=0,
-    )
+    record = attrs.evolve(record, snapshot=upload.stored)
     if not (
         yield from create_exclusively(codec, record, layout.backup_key(store.swarm, codec.seed))
     ):
         yield from delete(upload.sent)
         raise in_use
+
+
+def _holds_unused_copy(target: Reader, record: Record) -> Procedure[bool]:
+    """Return whether an earlier attempt has stored ``record`` with all of its snapshot, and no
+    swarm has started from it."""
+    try:
+        head = yield from target.head()
+    except (DamagedBackup, NewerFormat, WrongSecret):
+        return False
+    if head is None or head.snapshot is None:
+        return False
+    # Each attempt draws its own epoch and names, and the source's token clock may have advanced.
+    same = attrs.evolve(head, owner=record.owner, snapshot=record.snapshot)
+    if attrs.evolve(same, token_time=record.token_time) != record:
+        return False
+    has_token_margin = head.token_time >= record.token_time - COPY_TOKEN_MARGIN_S / 2
+    return has_token_margin and not (yield from target.first_missing(head, {1}, 1))
 
 
 def _with_entries(record: Record, entries: list[Entry]) -> Record:

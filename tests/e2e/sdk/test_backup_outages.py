@@ -3,14 +3,24 @@
 from __future__ import annotations
 
 import errno
+import threading
 
 import pytest
 
-from e2e.sdk.test_continuous_backup import backed_up, names, node, with_configs
-from pyswarm import BackupPolicy, InvalidArgument
-from pyswarm.backups import layout, writer
-from pyswarm.backups.requests import Get, TimeLimits
+import pyswarm
+from e2e.sdk.test_continuous_backup import (
+    OTHER_SECRET,
+    backed_up,
+    names,
+    node,
+    policy,
+    with_configs,
+)
+from pyswarm import AlreadyExists, BackupPolicy, InvalidArgument
+from pyswarm.backups import layout, reader, writer
+from pyswarm.backups.requests import PAGE_NAMES, Get, Pause, TimeLimits
 from pyswarm.runtime.object_store import DirectoryStore
+from swarms import WAIT_S
 
 
 async def test_a_store_that_is_full_of_an_unfinished_snapshot_recovers(tmp_path, monkeypatch):
@@ -31,6 +41,58 @@ async def test_a_store_that_is_full_of_an_unfinished_snapshot_recovers(tmp_path,
         await backed_up(cluster)
     async with node(tmp_path, "second") as cluster:
         assert await names(cluster) == ["after", "before"]
+
+
+async def test_uploads_wait_only_for_a_leaders_first_listing(tmp_path, monkeypatch):
+    await with_configs(tmp_path)
+    calls, done, list_folder = [], threading.Event(), DirectoryStore.list
+
+    def list_slowly(*arguments):
+        calls.append(arguments)
+        assert len(calls) == 1 or done.wait(2 * WAIT_S)
+        return list_folder(*arguments)
+
+    monkeypatch.setattr(DirectoryStore, "list", list_slowly)
+    async with node(tmp_path, "first") as cluster:
+        try:
+            for name in "first", "second":
+                await cluster.configs.create(name, b"x")
+                await backed_up(cluster)
+        finally:
+            done.set()
+
+
+def test_parsing_a_long_listing_lets_other_work_run():
+    listing = [layout.record_name(number + 1) for number in range(3 * PAGE_NAMES)]
+    assert list(reader.numbered(listing)) == [Pause(0.0)] * 2
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("clone", [False, True])
+async def test_a_copy_can_be_repeated_until_it_differs_or_is_used(tmp_path, clone):
+    await with_configs(tmp_path, "kept")
+    source, target = policy(tmp_path), BackupPolicy(tmp_path / "copy", secret=OTHER_SECRET)
+
+    def refuses(target=target, clone=clone):
+        with pytest.raises(AlreadyExists):
+            pyswarm.restore(source, target, clone=clone)
+
+    time = pyswarm.restore(source, target, clone=clone)
+    files = sorted((tmp_path / "copy").glob("*/*"))
+    assert pyswarm.restore(source, target, clone=clone) == time
+    assert sorted((tmp_path / "copy").glob("*/*")) == files
+    refuses(clone=not clone)
+    refuses(target=BackupPolicy(target.location, secret=pyswarm.new_secret()))
+    part = files[-1].rename(tmp_path / "part")
+    refuses()
+    part.rename(files[-1])
+    async with node(tmp_path, "second", target) as cluster:
+        assert await names(cluster) == ["kept"]
+    refuses()
+    other = BackupPolicy(tmp_path / "other", secret=OTHER_SECRET)
+    pyswarm.restore(source, other, clone=clone)
+    await with_configs(tmp_path, "later")
+    refuses(target=other)
 
 
 @pytest.mark.parametrize("earlier_timeouts", [0, 5])
