@@ -14,11 +14,12 @@ import subprocess
 import tempfile
 import time
 import urllib.request
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+import attrs
 import harness
 import trio
 from harness import Row, row
@@ -26,14 +27,18 @@ from harness.processes import answer, command, free_ports, in_new_process
 from harness.runner import Unavailable
 
 import pyswarm
-from pyswarm import BackupPolicy, Cluster
+from pyswarm import BackupPolicy, Cluster, Status
+from pyswarm.backups import layout
 from pyswarm.backups.requests import Get, List
+from pyswarm.runtime.backup_restore import new_reader
 from pyswarm.runtime.object_store import BackupLocation
 
 SECRET = "the secret of this benchmark's swarms"
 KEY = "benchmark"  # the access key and its secret
-PARTS = ("loss", "writes", "restore", "memory", "idle")
+PARTS = ("loss", "writes", "restore", "memory", "history", "idle")
 CONFIG_BYTES = 256 * 1024
+WAIT_S = 300.0
+HISTORY_S = 70.0  # the leader lists the location when it starts, and then once a minute
 
 
 @dataclass(frozen=True)
@@ -215,22 +220,35 @@ async def fill(state_dir: str, mebibytes: int) -> None:
             await cluster.configs.create(f"config-{number}", os.urandom(CONFIG_BYTES))
 
 
+async def wait_for(cluster: Cluster, condition: Callable[[Status], object]) -> None:
+    """Poll the status, which has no watch. A timeout fails the benchmark."""
+    with trio.fail_after(WAIT_S):
+        while True:
+            if condition(await cluster.status()):
+                return
+            await trio.sleep(0.02)
+
+
+def is_backed_up(status: Status) -> bool:
+    return status.backup_lag_s == 0  # it is None until the leader has a writer
+
+
 async def compact(state_dir: str) -> None:
-    """Let a node take the snapshot that it owes, which would otherwise count towards the backup."""
+    """Take a snapshot now, because one that a node owes would count towards its backup."""
     async with Cluster.open(state_dir) as cluster:
-        await cluster.wait_ready()
-        with trio.move_on_after(60):
-            while not (await cluster.status()).log.snapshots:  # noqa: ASYNC110
-                await trio.sleep(0.1)
+        await cluster.update(snapshot_interval=1)
+        await wait_for(cluster, lambda status: status.log.snapshot_index == status.log.commit_index)
+        await cluster.update(snapshot_interval=10_000)
 
 
-async def peak_memory(state_dir: str, endpoint: str | None) -> int:
+async def peak_memory(state_dir: str, endpoint: str | None, mebibytes: int) -> int:
     """Run a node until its backup is complete, and return the peak memory of this process."""
     backup = policy(endpoint, "memory") if endpoint else None
     async with Cluster.open_or_init(state_dir, backup=backup) as cluster:
         await cluster.wait_ready()
-        while (await cluster.status()).backup_lag_s:  # noqa: ASYNC110
-            await trio.sleep(0.1)
+        if backup is not None:
+            await wait_for(cluster, is_backed_up)
+        assert len(await cluster.configs.list()) == mebibytes * 2**20 // CONFIG_BYTES
     words = (await trio.Path("/proc/self/status").read_text()).split()
     return int(words[words.index("VmHWM:") + 1]) * 1024
 
@@ -239,11 +257,55 @@ def memory(endpoint: str, root: Path, mebibytes: int) -> Iterator[Row]:
     workload, state_dir = f"{mebibytes} MiB of configs", str(root / "memory")
     subprocess.run(command(fill, state_dir, mebibytes), check=True)
     subprocess.run(command(compact, state_dir), check=True)
-    without = in_new_process(peak_memory, state_dir, None)
+    without = in_new_process(peak_memory, state_dir, None, mebibytes)
     yield row("peak memory without a backup", without / 2**20, "MiB", workload)
     for name, directory in ("uploading", state_dir), ("restoring", str(root / "memory-restored")):
-        peak = in_new_process(peak_memory, directory, endpoint)
+        peak = in_new_process(peak_memory, directory, endpoint, mebibytes)
         yield row(f"peak memory while {name} / that", peak / without, "x", workload)
+
+
+def add_records(backup: BackupPolicy, count: int) -> None:
+    """Extend a closed backup as if it had got a record every second, and a recent snapshot."""
+    location = BackupLocation(backup)
+    reader = new_reader(location, None)
+    head = trio.run(location.run, reader.head())
+    for sequence in range(head.sequence + 1, head.sequence + count + 1):
+        snapshot = attrs.evolve(head.snapshot, sequence=max(sequence - 600, 1))
+        record = attrs.evolve(
+            head, sequence=sequence, age=float(sequence), snapshot=snapshot, segments=()
+        )
+        path = Path(backup.location, layout.record_name(sequence))
+        path.write_bytes(reader.codec.encode(record, reader.key))
+
+
+async def longest_upload(root: Path, keep_s: float, records: int) -> float:
+    """Return the longest time from a write to its upload, after this many earlier records."""
+    backup = BackupPolicy(root / "backup", secret=SECRET, keep=keep_s)
+    async with Cluster.open_or_init(root / "state", backup=backup):
+        pass
+    await trio.to_thread.run_sync(add_records, backup, records)
+    async with Cluster.open(root / "state", backup=attrs.evolve(backup, keep="1000d")) as cluster:
+        await cluster.wait_ready()
+        await trio.sleep(5)  # each leader uploads a snapshot, so the older ones can expire
+    longest = 0.0
+    async with Cluster.open(root / "state", backup=backup) as cluster:
+        await cluster.wait_ready()
+        end = time.monotonic() + HISTORY_S
+        while (began := time.monotonic()) < end:
+            await cluster.objects(Counter).apply("c", Counter(0, began))
+            await wait_for(cluster, is_backed_up)
+            longest = max(longest, time.monotonic() - began)
+        assert not (await cluster.status()).backup_failures
+    assert not records or not (root / "backup" / layout.record_name(1)).exists(), "nothing expired"
+    return longest
+
+
+def history(root: Path, days: float) -> Iterator[Row]:
+    workload, keep_s = "1 manager, a backup in a directory", days * 86_400
+    new = trio.run(longest_upload, root / "new", keep_s, 0)
+    yield row("longest time from a write to its upload", new, "s", workload)
+    old = trio.run(longest_upload, root / "old", keep_s, int(keep_s) + 3600)  # an hour expires
+    yield row(f"with {days:g} days of records / that", old / new, "x", workload)
 
 
 async def idle_requests(endpoint: str, minutes: float) -> Row:
@@ -256,7 +318,11 @@ async def idle_requests(endpoint: str, minutes: float) -> Row:
 
 
 def measure(
-    parts: Sequence[str] = PARTS, rounds: int = 5, mebibytes: int = 100, idle_minutes: float = 2.0
+    parts: Sequence[str] = PARTS,
+    rounds: int = 5,
+    mebibytes: int = 100,
+    days: float = 7.0,
+    idle_minutes: float = 2.0,
 ) -> Iterator[Row]:
     """Run the measurements against one server."""
     with tempfile.TemporaryDirectory() as name, seaweedfs((root := Path(name)) / "s3") as endpoint:
@@ -268,6 +334,8 @@ def measure(
             yield from trio.run(restore_times, endpoint, root, mebibytes)
         if "memory" in parts:
             yield from memory(endpoint, root, 2 * mebibytes)
+        if "history" in parts:
+            yield from history(root, days)
         if "idle" in parts:
             yield trio.run(idle_requests, endpoint, idle_minutes)
 
