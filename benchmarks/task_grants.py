@@ -13,7 +13,7 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import AsyncExitStack, ExitStack
 from dataclasses import dataclass
 
 import harness
@@ -37,15 +37,15 @@ def manager(directory: str, peers: list[str], number: int, secret: str) -> None:
 
 
 def worker(address: str, token: str, count: int) -> None:
-    may_connect, starting, managers = trio.Event(), trio.Semaphore(20), Counter[str]()
+    may_connect, starting = trio.Event(), trio.Semaphore(20)
+    connected: dict[int, Cluster] = {}
 
     async def report(task: TaskContext) -> None:
         await may_connect.wait()
-        await starting.acquire()
-        async with Cluster.connect() as cluster:
-            await cluster.objects(Progress).apply(str(task.slot), Progress(0.5))
-            managers[cluster.node_id] += 1
-            starting.release()
+        async with AsyncExitStack() as stack:
+            async with starting:
+                connected[task.slot] = cluster = await stack.enter_async_context(Cluster.connect())
+                await cluster.objects(Progress).apply(str(task.slot), Progress(0.5))
             await trio.sleep_forever()
 
     async def main() -> None:
@@ -54,9 +54,9 @@ def worker(address: str, token: str, count: int) -> None:
             answer("ready")
             await trio.to_thread.run_sync(sys.stdin.readline)
             may_connect.set()
-            while managers.total() < count:  # noqa: ASYNC110
+            while len(connected) < count or starting.value < 20:  # noqa: ASYNC110
                 await trio.sleep(0.1)
-            answer(sorted(managers.values()))
+            answer(sorted(Counter(cluster.node_id for cluster in connected.values()).values()))
             await trio.to_thread.run_sync(sys.stdin.read)
 
     trio.run(main)
@@ -85,7 +85,7 @@ def measure(count: int = 1000, seconds: float = 10.0) -> Iterator[Row]:
                 "report", image="report", replicas=count, grants=grants, constraints=constraints
             ).wait_converged()
         running = usage()
-        work = f"{count} tasks, {nodes[-1].ask('connect')} for each manager"
+        work = f"{count} tasks, {nodes[-1].ask('connect', timeout=300)} for each manager"
         connected = usage()
         for what, part in (("a manager", slice(3)), ("the worker with its tasks", slice(3, 4))):
             pairs = [*zip(running[part], connected[part], strict=True)]

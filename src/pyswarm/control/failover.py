@@ -13,6 +13,7 @@ import random
 import ssl
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
+from typing import ClassVar
 
 import attrs
 import trio
@@ -105,6 +106,8 @@ class Replica:
 class Failover(ABC):
     """Moves a connection between replicas as they fail. A subclass says how they are reached."""
 
+    _idle_pulse_s: ClassVar[float] = PULSE_S
+
     def __init__(self) -> None:
         self._last: Description | None = None
         self._successor: Replica | None = None
@@ -182,7 +185,9 @@ class Failover(ABC):
         """Return when the client should leave this replica."""
 
         def silence() -> float:
-            return trio.current_time() - replica.frames.received_at
+            """Return for how long the replica has been silent, without its pauses while idle."""
+            expected_at = replica.frames.received_at + self._idle_pulse_s - PULSE_S
+            return trio.current_time() - min(expected_at, replica.frames.unanswered_at)
 
         def is_failing() -> bool:
             is_cut_off = connection.leaderless_pulses >= LEADERLESS_PULSES

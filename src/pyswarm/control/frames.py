@@ -28,6 +28,7 @@ from __future__ import annotations
 
 import struct
 from enum import IntEnum
+from math import inf
 from typing import Any
 
 import msgpack
@@ -56,6 +57,9 @@ ANSWER_BYTES_MAX = 1024 * 1024 * 1024
 FRAME_S = 30.0  # how long it may take to receive a frame that has begun, or to send one
 HANDSHAKE_S = 10.0  # how long the other end may take for its handshake
 PULSE_S = 1.0
+IDLE_PULSE_S = 5.0
+"""The pause between pulses to a task that has sent nothing since the last one, as long as there is
+a leader. A swarm may have thousands of such tasks."""
 CHUNK_BYTES = 64 * 1024
 
 
@@ -84,6 +88,7 @@ class Frames:
         self._stream = stream
         self.bytes_max: int = bytes_max  # the size limit of an incoming frame
         self.received_at: float = trio.current_time()  # when bytes last arrived
+        self.unanswered_at: float = inf  # when the first frame since then was sent
         self.size: int = 0  # the size of the frame that was read last, in bytes
         self._buffer = bytearray()
 
@@ -106,6 +111,7 @@ class Frames:
 
     async def write_packed(self, data: bytes) -> None:
         """Send a frame that is already encoded; see :meth:`write`."""
+        self.unanswered_at = min(self.unanswered_at, trio.current_time())
         with trio.move_on_after(FRAME_S) as waiting:
             await self._stream.send_all(HEAD.pack(len(data)) + data)
         if waiting.cancelled_caught:
@@ -130,7 +136,7 @@ class Frames:
 
     async def _receive_more(self) -> bool:
         data = await self._stream.receive_some(CHUNK_BYTES)
-        self.received_at = trio.current_time()
+        self.received_at, self.unanswered_at = trio.current_time(), inf
         self._buffer += data
         return bool(data)
 

@@ -16,6 +16,7 @@ import trio
 from pyswarm.control.codec import Wire, peer_format
 from pyswarm.control.frames import (
     HANDSHAKE_S,
+    IDLE_PULSE_S,
     MAGIC,
     PULSE_S,
     REQUEST_BYTES_MAX,
@@ -40,6 +41,7 @@ from pyswarm.ioutil.observe import log_event
 from pyswarm.machine import Caller
 from pyswarm.model import Node
 from pyswarm.model.formats import FORMAT
+from pyswarm.model.grants import VIA_TASK
 from pyswarm.model.requests import RequestScope
 from pyswarm.runtime import callers
 from pyswarm.runtime.request_ids import repeatable
@@ -228,10 +230,17 @@ class _ClientSession:
                     await stream.aclose()
 
     async def _send_pulses(self, has_leader: Callable[[], bool]) -> None:
+        is_task = self._guard is not None and self._guard.access.caller.via == VIA_TASK
+        sent_at, had_leader = -inf, False
         while True:
             await trio.sleep(PULSE_S)
+            now = trio.current_time()
+            is_idle = self._frames.received_at < sent_at > now - IDLE_PULSE_S + PULSE_S / 2
+            if is_task and is_idle and had_leader and has_leader():
+                continue
+            sent_at, had_leader = now, has_leader()
             async with self._writing:
-                await self._frames.write([Op.PULSE, 0, has_leader()])
+                await self._frames.write([Op.PULSE, 0, had_leader])
 
     def _handle_frame(self, nursery: trio.Nursery, frame: list[Any]) -> None:
         if len(frame) < 2 or not isinstance(frame[1], int):

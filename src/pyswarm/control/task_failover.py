@@ -7,12 +7,13 @@ then relays the connection to that manager. Without an id, the node answers with
 from __future__ import annotations
 
 from pathlib import Path
+from typing import ClassVar
 
 import trio
 
 from pyswarm.control.authentication import DESCRIPTION_BYTES_MAX, Description
 from pyswarm.control.failover import Address, Failover, Replica
-from pyswarm.control.frames import BadFrame, Frames
+from pyswarm.control.frames import IDLE_PULSE_S, BadFrame, Frames
 from pyswarm.control.meeting import SOCKET, socket_path
 from pyswarm.errors import PeerUnreachable, Unavailable
 from pyswarm.ioutil import fork
@@ -57,6 +58,8 @@ def _has_socket(directory: Path) -> bool:
 
 class TaskFailover(Failover):
     """Finds the managers through the task's node."""
+
+    _idle_pulse_s: ClassVar[float] = IDLE_PULSE_S
 
     def __init__(self, credential: TaskCredential) -> None:
         super().__init__()

@@ -73,6 +73,28 @@ async def test_a_task_counts_exactly_once_through_crashes_and_partitions(seed):
         assert later.generation == later.spec.loaded + 1 and later.updated_by.user == task
 
 
+async def test_an_idle_watch_of_a_task_leaves_only_a_manager_that_is_silent():
+    seen = []
+
+    async def watch(task):
+        async with Cluster.connect() as cluster, cluster.objects(Progress).watch() as changes:
+            seen.append(cluster.node_id)
+            async for _ in changes:
+                seen.append(cluster.node_id)
+
+    async with LocalSwarm(3, 1, images={"watch": watch}, virtual_time=True) as swarm:
+        await swarm.managers[0].services.create(
+            "w", image="watch", grants=OWN, constraints=ON_WORKER
+        )
+        await swarm.advance("30s")
+        await swarm.managers[0].objects(Progress).create("ada", Progress())
+        await swarm.advance("1s")
+        await swarm.crash(next(node for node in swarm.managers if node.node_id == seen[0]))
+        await (await swarm.leader()).objects(Progress).apply("ada", Progress(1))
+        await swarm.advance("10s")
+        assert seen[0] == seen[1] != seen[2]
+
+
 async def test_a_credential_ends_with_its_task_and_a_task_without_grants_has_none():
     connections = []
 
