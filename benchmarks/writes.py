@@ -14,7 +14,8 @@ those between a client and its member of etcd. It needs root and the command ``i
 
 The systems take turns, and the columns are those of the ``cluster`` benchmark. Those figures need
 an idle machine. The Python calls and the messages hardly depend on the load. They are lower
-quartiles, of all replicas together in one process. ``--rounds 0`` measures only these.
+quartiles, of all replicas together in one process. ``--rounds 0`` measures only these. A row says
+so if the machine was too busy to finish an operation between two heartbeats.
 """
 
 from __future__ import annotations
@@ -172,8 +173,11 @@ async def count_in(directory: str, voters: int, workloads: list[str]) -> list[Ro
             operation = operations[place][name]
             samples = [await tally.sample(operation, inflight) for _ in range(SAMPLES[inflight])]
             samples = [one for one in samples if not one.has_heartbeats] or samples
+            is_disturbed = inflight == 1 and samples[0].has_heartbeats
             calls, messages, _ = sorted(samples)[len(samples) // 4]  # timers only add work
             what = f"{name} on {place}, {inflight} in flight"
+            if is_disturbed:
+                what += ", with heartbeats"
             heading = f"the work of all {voters} replicas for one operation"
             rows.append(row(what, round(calls), "calls", heading, messages=messages))
     return rows
