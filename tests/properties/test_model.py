@@ -23,6 +23,7 @@ from pyswarm.model import (
     session,
     to_dict,
 )
+from pyswarm.model.grants import Grants
 from pyswarm.model.parse import parse_bytes, parse_duration, parse_ports
 from pyswarm.model.validate import is_image_reference, validate_name
 from pyswarm.model.wire import decode, decode_trusted, differ_of, encode, patch
@@ -56,6 +57,8 @@ def _contents(hint: Any) -> st.SearchStrategy[Any]:
 
     if hint == Labels:
         return labels
+    if hint is Grants:
+        return st.builds(Grants, read=st.sampled_from([(), ("A", "B:b*")]), monitor=st.booleans())
     origin, arguments = typing.get_origin(hint), typing.get_args(hint)
     if origin in (types.UnionType, typing.Union):
         return st.one_of([_contents(each) for each in arguments])

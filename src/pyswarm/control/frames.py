@@ -34,6 +34,7 @@ from typing import Any
 import msgpack
 import trio
 
+from pyswarm.errors import SwarmError
 from pyswarm.ioutil.task_identity import ByteStream as ByteStream
 from pyswarm.model.limits import Limit
 
@@ -143,7 +144,7 @@ class Frames:
     def _unpack(self, data: bytes, **hooks: Any) -> list[Any]:
         try:
             frame = msgpack.unpackb(data, strict_map_key=False, **hooks)
-        except BadFrame:
+        except SwarmError:  # from a hook
             raise
         except Exception as problem:
             raise BadFrame(f"no msgpack: {type(problem).__name__}") from None

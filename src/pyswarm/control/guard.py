@@ -15,6 +15,7 @@ from math import inf
 from typing import Any, TypeVar
 
 import attrs
+import msgpack
 import trio
 
 from pyswarm.control.codec import Wire
@@ -37,7 +38,8 @@ STREAMS = Limit("watches and streams", 512, "watch a whole kind, in place of sin
 CALLS = Limit("calls in progress", 2048, "wait for an answer")
 CALL_BYTES = Limit("bytes of calls in progress", 4 * REQUEST_BYTES_MAX, "wait for an answer")
 
-VALUES_MAX = 100_000  # the most values in one frame; decoding them takes up to 0.1 s
+VALUES = Limit("values in one call", 150_000, "make the change in several smaller steps")
+"""Decoding them holds up the manager for about 0.1 s."""
 
 CALL_S, VALUE_S, OBJECT_S = 1e-3, 10e-6, 10e-6
 """The costs of a frame, of each value in it, and of each stored object that a call looks at."""
@@ -132,10 +134,11 @@ class Guard:
         """Check and run a call, and return the granted part of its result."""
         if method._operation.kind == "streams":
             raise InvalidArgument(f"{method.__name__} is a stream, and cannot be called")
-        await self.spend(self._cost(permission))
         if permission.is_by_id:
             await self._member.barrier()
-        result = await self._checked(permission, method, args, kwargs)()
+        call, cost = self._checked(permission, method, args, kwargs)
+        await self.spend(cost)
+        result = await call()
         if method._operation.kind != "writes":  # the leader has checked a write in its own turn
             self.check_valid()
         await self.wait_to_send(result := permission.show(self.access, result))
@@ -147,24 +150,22 @@ class Guard:
         """Check and open a stream, and return one with the granted items."""
         if method._operation.kind != "streams":
             raise InvalidArgument(f"{method.__name__} does not return a stream")
-        open_stream = self._checked(permission, method, args, kwargs)
+        open_stream, cost = self._checked(permission, method, args, kwargs)
         self.access.check_limit(STREAMS, self.streams + 1)
-        return Stream(self._member.loop, _GrantedItems(self, permission, open_stream()))
+        return Stream(self._member.loop, _GrantedItems(self, permission, open_stream(), cost))
 
     def _checked(
         self, permission: Permission, method: Any, args: Sequence[Any], kwargs: dict[str, Any]
-    ) -> Callable[[], Any]:
-        """Return the call with its arguments, if they are granted."""
+    ) -> tuple[Callable[[], Any], float]:
+        """Return the call with its arguments, if they are granted, and its cost."""
         self.check_valid()
         try:
             bound = _signature(method.__func__).bind(None, *args, **kwargs)
             permission.check(self.access, self._member.store, bound.arguments)
-            return partial(method, *bound.args[1:], **bound.kwargs)
+            cost = OBJECT_S * permission.scans(self._member.store, bound.arguments)
+            return partial(method, *bound.args[1:], **bound.kwargs), cost
         except (TypeError, ValueError):
             raise InvalidArgument(f"the arguments of {method.__name__} are malformed") from None
-
-    def _cost(self, permission: Permission) -> float:
-        return OBJECT_S * sum(map(self._member.store.count, permission.scans))
 
 
 _signature = cache(inspect.signature)
@@ -174,15 +175,18 @@ class _GrantedItems:
     """The source of a limited caller's stream. It filters the batches of the original source, each
     of which consists of whole log entries."""
 
-    def __init__(self, guard: Guard, permission: Permission, stream: Stream[Any]) -> None:
+    def __init__(
+        self, guard: Guard, permission: Permission, stream: Stream[Any], cost: float
+    ) -> None:
         self._guard = guard
+        self._opening_cost = cost
         self._permission = permission
         self._stream: Stream[Any] | None = stream
         self._source: Source[Any] = stream._source
         guard.streams += 1
 
     async def open(self) -> None:
-        await self._guard.spend(self._guard._cost(self._permission))
+        await self._guard.spend(self._opening_cost)
         await self._source.open()
 
     async def take(self) -> Sequence[Any] | None:
@@ -205,7 +209,8 @@ class _GrantedItems:
 
 
 class GuardedFrames(Frames):
-    """The frames of a limited caller, which pays for what it sends and receives."""
+    """The frames of a limited caller, which pays for what it sends and receives. In a frame with
+    too many values, the error replaces everything after the call's number."""
 
     def __init__(self, stream: ByteStream, guard: Guard) -> None:
         super().__init__(stream, bytes_max=REQUEST_BYTES_MAX)
@@ -217,19 +222,31 @@ class GuardedFrames(Frames):
         data, self._values = await self._read_exactly(size), 0
         try:
             return self._unpack(data, list_hook=self._count, object_hook=self._count)
+        except ResourceExhausted as refusal:
+            return [*_operation_and_number(data), refusal]
         finally:
-            await self._guard.spend(min(self._values, VALUES_MAX) * VALUE_S)
+            await self._guard.spend(min(self._values, VALUES.maximum) * VALUE_S)
 
     def _count(self, container: T) -> T:
         self._values += len(container) + 1
-        if self._values > VALUES_MAX:
-            raise BadFrame(f"a frame with more than {VALUES_MAX} values")
+        self._guard.access.check_limit(VALUES, self._values)
         return container
 
     async def write_packed(self, data: bytes) -> None:
         await super().write_packed(data)
         if len(data) > 1024:  # so that pulses are never delayed
             await self._guard.spend(len(data) * SENT_BYTE_S)
+
+
+def _operation_and_number(data: bytes) -> tuple[object, object]:
+    """Read only the beginning of a frame, which is enough to refuse its call."""
+    unpacker = msgpack.Unpacker()
+    unpacker.feed(data[:32])
+    try:
+        unpacker.read_array_header()
+        return unpacker.unpack(), unpacker.unpack()
+    except (ValueError, msgpack.UnpackException):
+        raise BadFrame("a frame has too many values") from None
 
 
 class _GuardedWire(Wire):

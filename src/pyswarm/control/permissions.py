@@ -33,6 +33,14 @@ def _unchanged(access: Access, result: Any) -> Any:
     return result
 
 
+def _count(*kinds: str) -> Callable[[Store, Arguments], int]:
+    return lambda store, arguments: sum(map(store.count, kinds))
+
+
+def _count_kind(store: Store, arguments: Arguments) -> int:
+    return store.count_selected("resource", "kind", arguments["kind"])
+
+
 @attrs.frozen
 class Permission:
     """The conditions under which one method may be called."""
@@ -44,8 +52,8 @@ class Permission:
     needs_monitor: bool = False
     is_by_id: bool = False
     """Whether ``check`` looks up an id, and so needs an up-to-date store."""
-    scans: tuple[str, ...] = ()
-    """The kinds of stored objects whose number determines the cost of the call."""
+    scans: Callable[[Store, Arguments], int] = _count()
+    """Returns the number of stored objects that the call may look at, which is its cost."""
 
 
 def _text(arguments: Arguments, name: str) -> str:
@@ -71,9 +79,7 @@ def _read_kind(access: Access, store: Store, arguments: Arguments) -> None:
         raise access.denied("watch what objects own")
     _short_query(access, store, arguments)
     if len(arguments.get("labels", ())) > 1:
-        arguments[
-            "labels"
-        ] = ()  # each is tested against every object; the client filters too
+        arguments["labels"] = ()  # each is tested against every object; the client filters too
 
 
 def _read_name(access: Access, store: Store, arguments: Arguments) -> None:
@@ -195,18 +201,18 @@ def redacted(value: Any) -> Any:
     return value
 
 
-_OBJECTS, _SWARM = ("resource",), ("node", "service", "task")
+_SWARM = ("node", "service", "task")
 _MONITOR = Permission(needs_monitor=True)
-_MONITOR_ALL = Permission(_short_query, needs_monitor=True, scans=_SWARM)
+_MONITOR_ALL = Permission(_short_query, needs_monitor=True, scans=_count(*_SWARM))
 
 METHODS: Mapping[str, Permission] = {
     "cluster.wait_ready": Permission(),
     "cluster.events": Permission(_short_query, _seen_events),
     # Objects.
     "objects._find": Permission(_read_name),
-    "objects._list": Permission(_read_kind, _seen_objects, scans=_OBJECTS),
-    "objects._list_all": Permission(show=_seen_objects, scans=_OBJECTS),
-    "objects._updates": Permission(_read_kind, _seen_updates, scans=_OBJECTS),
+    "objects._list": Permission(_read_kind, _seen_objects, scans=_count_kind),
+    "objects._list_all": Permission(show=_seen_objects, scans=_count("resource")),
+    "objects._updates": Permission(_read_kind, _seen_updates, scans=_count_kind),
     "objects._last_change": Permission(_read_kind),
     "objects._wait_changed": Permission(_by_id("read"), is_by_id=True),
     "objects._is_permanent": Permission(_by_id("read"), is_by_id=True),
@@ -215,7 +221,7 @@ METHODS: Mapping[str, Permission] = {
     "objects._remove": Permission(_by_id("write")),
     "transactions._commit": Permission(_transaction),
     # Locks.
-    "locks.list": Permission(_lock_list, _seen_locks, scans=("lock",)),
+    "locks.list": Permission(_lock_list, _seen_locks, scans=_count("lock")),
     "locks._acquire": Permission(_lock_name),
     "locks._renew": Permission(_own_lease),
     "locks._release": Permission(_own_lease),
@@ -223,10 +229,13 @@ METHODS: Mapping[str, Permission] = {
     "locks._wait_granted": Permission(_own_lease, is_by_id=True),
     "locks._wait_share": Permission(_own_lease, is_by_id=True),
     # Monitoring.
-    "cluster._health": Permission(show=_health, needs_monitor=True, scans=(*_SWARM, *_OBJECTS)),
+    "cluster._health": Permission(
+        show=_health, needs_monitor=True, scans=_count(*_SWARM, "resource")
+    ),
     **dict.fromkeys(("node.refresh", "service.refresh", "task.refresh", "task.logs"), _MONITOR),
-    **dict.fromkeys(("cluster.status", "cluster.explain", "nodes.get", "nodes.list"), _MONITOR_ALL),
-    **dict.fromkeys(("node.tasks", "services.get", "services.list", "service.logs"), _MONITOR_ALL),
+    **dict.fromkeys(("nodes.get", "services.get"), _MONITOR),
+    **dict.fromkeys(("cluster.status", "cluster.explain", "nodes.list"), _MONITOR_ALL),
+    **dict.fromkeys(("node.tasks", "services.list", "service.logs"), _MONITOR_ALL),
     **dict.fromkeys(("service.tasks", "service.running", "service.explain"), _MONITOR_ALL),
     **dict.fromkeys(("tasks.get", "tasks.list", "tasks.running", "task.explain"), _MONITOR_ALL),
 }

@@ -262,6 +262,8 @@ class _ClientSession:
             job: Any = self._next_items if op == Op.TAKE else self._call
             if op != Op.TAKE and not self._has_room():
                 job, rest = self._refuse, []
+            elif rest and isinstance(rest[0], SwarmError):  # the frame was refused
+                job = self._outcome_frame
             elif op != Op.TAKE and self._guard and (refusal := self._guard.lack_of_room()):
                 job, rest = self._outcome_frame, [refusal]
             elif op == Op.OPEN:

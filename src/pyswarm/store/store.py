@@ -202,6 +202,10 @@ class Store(Reader):
         rows = table.rows
         return [rows[id] for id in table.index(index).ids(key)]
 
+    def count_selected(self, kind: str, index: str, key: Any) -> int:
+        """Return ``len(select(…))``, in a time that does not depend on that number."""
+        return len(self._tables[kind].index(index).ids(key))
+
     # -- earlier states
 
     def replaced(self, kind: str, id: str, version: int) -> Any:

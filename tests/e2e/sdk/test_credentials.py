@@ -350,6 +350,7 @@ async def test_each_limit_of_a_credential_refuses_only_that_credential(monkeypat
         async with first.lock("reports/1"), second.lock("reports/2"):
             await exhausted(enter(first.lock("reports/1")), "locks")
         await exhausted(reports.create("eu-0", Report(text="x" * 70_000)), "bytes")
+        await exhausted(send(first, Op.CALL, "transactions", "_commit", [0] * 150_000), "values")
         created = [await reports.create(f"eu-{number}", Report()) for number in range(3)]
         await exhausted(reports.create("eu-3", Report()), "objects")
         await created[0].remove()
