@@ -50,13 +50,12 @@ def is_planned(task: Task) -> bool:
     only within their budgets.
 
     That is so if the swarm stops its predecessor on purpose, as in an update or a drain. It is also
-    so for a slot's first task if only a later change, such as one of a node's labels, admits it:
-    the task has found no room before, or belongs to a global service that is older than the task.
+    so if only a later change, such as one of a node's labels, admits it: the task has found no room
+    before, or is the first of a global service that is older than the task.
     """
     if task.replaces or task.takes_over or task.origin is TaskOrigin.UPDATED:
         return True
-    has_waited = task.queued_at or (task.err and not task.reserved_on)
-    return task.origin is TaskOrigin.CREATED and bool(has_waited)
+    return bool(task.err or (task.origin is TaskOrigin.CREATED and task.queued_at))
 
 
 def queued_at(task: Task) -> float:

@@ -343,6 +343,25 @@ def test_tasks_that_a_change_of_labels_admits_preempt_only_within_budgets(keys):
     assert (len(swarm.serving()), len(swarm.live(urgent))) == (2, 2)
 
 
+def test_waiting_restarts_that_a_change_of_labels_admits_preempt_only_within_budgets():
+    swarm = full_swarm()
+    for node_id in ("n4", "n5"):
+        swarm.node(node_id, availability=Availability.ACTIVE, labels={"gpu": "yes"})
+    keys = {"reserve_cpu": CPUS, "priority": 10, "constraints": ["node.labels.gpu==yes"]}
+    urgent = swarm.create(service_spec("urgent", image="v1", replicas=2, **keys))
+    swarm.run(2)
+    for node_id in ("n4", "n5"):
+        swarm.node(node_id, availability=Availability.PAUSE)
+    for task in swarm.live(urgent):
+        swarm.report(task, TaskState.FAILED)
+    swarm.run(10)
+    for node_id in ("n1", "n2"):
+        swarm.node(node_id, labels={"gpu": "yes"})
+        swarm.run(10)
+    (waiting,) = swarm.live(urgent, TaskState.PENDING)
+    assert len(swarm.serving()) == 2 and "budget max_unavailable of web" in waiting.err
+
+
 def test_a_new_global_service_may_preempt_beyond_a_budget():
     swarm = full_swarm()
     swarm.create(service_spec("urgent", image="v1", mode="global", reserve_cpu=CPUS, priority=10))
