@@ -70,6 +70,7 @@ def measure(count: int = 1000, seconds: float = 10.0) -> Iterator[Row]:
             node.read()
 
         def usage() -> list[tuple[float, int]]:
+            time.sleep(seconds / 2)  # the work of the last step goes on for a moment
             before = [cpu_seconds(node.pid) for node in nodes]
             time.sleep(seconds)
             return [
@@ -90,9 +91,10 @@ def measure(count: int = 1000, seconds: float = 10.0) -> Iterator[Row]:
         for what, part in (("a manager", slice(3)), ("the worker with its tasks", slice(3, 4))):
             pairs = [*zip(running[part], connected[part], strict=True)]
             cpu, memory = (sum(b[n] - a[n] for a, b in pairs) / len(pairs) for n in range(2))
-            total = max(after[1] for _, after in pairs) / 2**20
-            yield row(f"added idle CPU of {what}", cpu, "%", work)
-            yield row(f"added memory of {what}", memory / 2**20, "MiB", f"{total:.0f} MiB in all")
+            most_cpu, most_memory = (max(after[n] for _, after in pairs) for n in range(2))
+            totals = f"{work}; at most {most_cpu:.1f} % and {most_memory / 2**20:.0f} MiB in all"
+            yield row(f"added idle CPU of {what}", cpu, "%", totals)
+            yield row(f"added memory of {what}", memory / 2**20, "MiB", totals)
 
 
 if __name__ == "__main__":

@@ -41,9 +41,10 @@ CALL_BYTES = Limit("bytes of calls in progress", 4 * REQUEST_BYTES_MAX, "wait fo
 VALUES = Limit("values in one call", 150_000, "make the change in several smaller steps")
 """Decoding them holds up the manager for about 0.1 s."""
 
-CALL_S, VALUE_S, OBJECT_S = 1e-3, 10e-6, 10e-6
+CALL_S, VALUE_S, OBJECT_S = 1e-3, 10e-6, 50e-6
 """The costs of a frame, of each value in it, and of each stored object that a call looks at."""
 READ_BYTE_S, SENT_BYTE_S = 1 / 5e6, 1 / 50e6
+LONG_S = 0.01  # work that costs more lets the node run before the next piece begins
 BURST_S = 2.0  # how much a caller that has been idle may spend at once
 
 SHORT_LIST_MAX = 4
@@ -66,6 +67,7 @@ class Guard:
         self._long_answers = trio.CapacityLimiter(LONG_ANSWERS_MAX)
         self._member = member
         self._spent_until = -inf
+        self._turn = trio.Lock()
 
     @property
     def is_valid(self) -> bool:
@@ -93,21 +95,30 @@ class Guard:
 
     async def wait_to_send(self, result: object) -> None:
         """Wait until the current task may encode a result. It must call :meth:`note_sent`."""
-        if isinstance(result, list) and len(result) > SHORT_LIST_MAX:
+        if isinstance(result, list) and len(result) > SHORT_LIST_MAX and not self._is_sending():
             await self._long_answers.acquire()
 
     def note_sent(self) -> None:
         """Note that the current task's answer has left this process, or never will."""
-        if trio.lowlevel.current_task() in self._long_answers.statistics().borrowers:
+        if self._is_sending():
             self._long_answers.release()
+
+    def _is_sending(self) -> bool:
+        return trio.lowlevel.current_task() in self._long_answers.statistics().borrowers
 
     async def spend(self, seconds: float) -> None:
         """Wait until the earlier work is paid for, and charge the cost of the next."""
-        now = trio.current_time()
-        start = max(self._spent_until, now - BURST_S)
-        self._spent_until = start + seconds
-        if start > now:
-            await trio.sleep_until(start)
+        is_in_debt = self._spent_until > trio.current_time()
+        if is_in_debt or seconds > LONG_S or self._turn.locked():
+            # One at a time: on a slow host, work would otherwise pile up and then start at once.
+            async with self._turn:
+                await trio.sleep_until(self._spent_until)
+                self._charge(seconds)
+        else:
+            self._charge(seconds)
+
+    def _charge(self, seconds: float) -> None:
+        self._spent_until = max(self._spent_until, trio.current_time() - BURST_S) + seconds
 
     def client_id(self, claimed: str) -> str:
         """Return the id from which a client's request ids are derived. Those are the keys to the
@@ -137,6 +148,8 @@ class Guard:
         if permission.is_by_id:
             await self._member.barrier()
         call, cost = self._checked(permission, method, args, kwargs)
+        if cost > LONG_S:
+            await self._long_answers.acquire()
         await self.spend(cost)
         result = await call()
         if method._operation.kind != "writes":  # the leader has checked a write in its own turn

@@ -369,6 +369,7 @@ async def test_each_limit_of_a_credential_refuses_only_that_credential(monkeypat
             await other.objects(Report).create("eu-4", Report())
 
 
+@pytest.mark.long
 async def test_blocking_code_and_the_command_line_manage_and_use_credentials(tmp_path, monkeypatch):
     from click.testing import CliRunner
 

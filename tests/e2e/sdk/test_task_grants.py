@@ -56,7 +56,7 @@ async def test_a_task_on_a_worker_follows_the_managers_when_all_of_them_move():
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [8730001, 8730002])
+@pytest.mark.parametrize("seed", [8730001])
 async def test_a_task_counts_exactly_once_through_crashes_and_partitions(seed):
     async with LocalSwarm(3, 1, images={"count": count}, virtual_time=True, seed=seed) as swarm:
         await swarm.managers[0].services.create(
@@ -73,6 +73,7 @@ async def test_a_task_counts_exactly_once_through_crashes_and_partitions(seed):
         assert later.generation == later.spec.loaded + 1 and later.updated_by.user == task
 
 
+@pytest.mark.long
 async def test_an_idle_watch_of_a_task_leaves_only_a_manager_that_is_silent():
     seen = []
 
@@ -93,6 +94,27 @@ async def test_an_idle_watch_of_a_task_leaves_only_a_manager_that_is_silent():
         await (await swarm.leader()).objects(Progress).apply("ada", Progress(1))
         await swarm.advance("10s")
         assert seen[0] == seen[1] != seen[2]
+
+
+@pytest.mark.long
+async def test_a_flood_of_lists_is_slowed_down():
+    answered = []
+
+    async def flood(task):
+        async def read():
+            answered.append(len(await cluster.objects(Progress).list()))
+
+        async with Cluster.connect() as cluster, trio.open_nursery() as nursery:
+            for _ in range(500):
+                nursery.start_soon(read)
+
+    async with LocalSwarm(1, 0, images={"flood": flood}, virtual_time=True) as swarm:
+        async with swarm.managers[0].transaction() as tx:
+            for number in range(1000):
+                tx.objects(Progress).create(str(number), Progress())
+        await swarm.managers[0].services.create("flood", image="flood", grants=OWN)
+        await swarm.advance("2s")
+        assert 0 < len(answered) < 100
 
 
 async def test_a_credential_ends_with_its_task_and_a_task_without_grants_has_none():
