@@ -1,13 +1,13 @@
-"""A replica that was removed as dead returns, even if its certificate is still a worker's."""
+"""A replica that was removed as dead returns, even if its certificate cannot readmit it."""
 
 from __future__ import annotations
 
 from pyswarm.env import Rng
-from pyswarm.model import Role
+from pyswarm.model import Role, replace
 from pyswarm.model.replicas import ReplicaPolicy
-from pyswarm.model.requests import UpdateNode
+from pyswarm.model.requests import UpdateNode, UpdateSwarm
 from pyswarm.sim import Certificates, World
-from pyswarm.sim.certificates import first_root
+from pyswarm.sim.certificates import first_root, next_root
 from pyswarm.sim.replica_set import ReplicaSet, is_ready
 from pyswarm.sim.workloads.services import node_update
 
@@ -35,3 +35,31 @@ def test_a_replica_that_was_removed_soon_after_its_promotion_joins_again() -> No
 
     replicas.restart(host)
     assert world.run_until(lambda: is_ready(host), 30)
+
+
+def test_a_replica_that_was_removed_during_a_cancelled_rotation_joins_again() -> None:
+    world = World(1)
+    replicas = ReplicaSet(world, Rng(1), ReplicaPolicy(1, 1, True, remove_after_s=5.0), 0.0)
+    replicas.root = first_root("root")
+    Certificates(world, replicas.root)
+    leader = replicas.add()
+    assert world.run_until(lambda: is_ready(leader), 10)
+    host = replicas.add()
+    assert world.run_until(lambda: is_ready(host), 10)
+    world.run(1.0)
+    store, node_id, credentials = leader.machine.store, host.node_id, host.disk.credentials
+
+    def rotate_to(rotation) -> None:
+        root = replace(store.swarm.root_ca, rotation=rotation)
+        body = UpdateSwarm(store.swarm.version, store.swarm.spec, root_ca=root)
+        world.request(leader, body, lambda *outcome: None)
+
+    rotate_to(next_root("next"))
+    assert world.run_until(lambda: credentials.certificate.issuer.issuer_subject == b"next", 10)
+    world.network.partition([leader.name], [host.name])
+    rotate_to(None)
+    assert world.run_until(lambda: not (store.node(node_id) or store.swarm.root_ca.rotation), 60)
+    assert store.swarm.root_ca.cert == b"root"
+
+    world.network.heal()
+    assert world.run_until(lambda: host.node_id != node_id and is_ready(host), 60)

@@ -348,6 +348,8 @@ class NodeMachine:
                     self._stop()
                 elif identity.is_manager and self._is_never_readmitted(message):
                     self._refuse_without_log(OUTDATED)
+                elif identity.is_manager and self.manager and self._has_left_rotation(message):
+                    self.manager.replica.refuse_disk(REMOVED)
                 # A refusal from a former manager is still accepted, but a refusal from any other
                 # worker is ignored.
                 if identity.is_manager or any(
@@ -377,6 +379,14 @@ class NodeMachine:
         has_entries = self.manager is not None and self.manager.replica.last_index > 0
         is_candidate = not has_entries and replica_policy(self.config.description) is not None
         return is_candidate and self._removal.on_refused(refusal, "", self._now)
+
+    def _has_left_rotation(self, refusal: SessionRefused) -> bool:
+        """Return whether leaders keep refusing this replica, which was removed during a rotation of
+        the root. If that was cancelled, its certificate is trusted, but readmits nobody."""
+        if not replica_policy(self.config.description) or not self.store.has_swarm:
+            return False
+        is_rotating = self.store.swarm.root_ca.rotation is not None
+        return is_rotating and self._removal.on_refused(refusal, "", self._now)
 
     def _refuse_without_log(self, reason: str) -> None:
         if self.manager is not None:
