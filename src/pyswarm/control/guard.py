@@ -8,7 +8,7 @@ are a few times the real cost, so one credential gets only a part of the manager
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import cache, partial
 from hashlib import sha256
 from math import inf
@@ -25,9 +25,11 @@ from pyswarm.errors import InvalidArgument, ResourceExhausted
 from pyswarm.model.limits import Limit
 from pyswarm.model.requests import RequestScope
 from pyswarm.node.access import FENCES, Access, is_valid
+from pyswarm.runtime.request_ids import current_call
 from pyswarm.sdk.backends.protocols import StoreBackend
 from pyswarm.sdk.logs import TaskLine
 from pyswarm.sdk.streams import Source, Stream
+from pyswarm.store.watch import WATCHES_MAX
 
 T = TypeVar("T", list[Any], dict[Any, Any])
 Run = Callable[[Any, Any, Any], Any]  # calls a method with its arguments and keywords
@@ -35,6 +37,8 @@ Run = Callable[[Any, Any, Any], Any]  # calls a method with its arguments and ke
 CONNECTIONS = Limit("connections to one manager", 128, "share one connection in each process")
 STREAMS = Limit("watches and streams", 512, "watch a whole kind, in place of single objects")
 """Every commit wakes every stream and every call that waits."""
+ALL_STREAMS = Limit("streams of all credentials and tasks", WATCHES_MAX * 4 // 5, STREAMS.hint)
+"""The other watches of a manager's store are kept for callers with full rights."""
 CALLS = Limit("calls in progress", 2048, "wait for an answer")
 CALL_BYTES = Limit("bytes of calls in progress", 4 * REQUEST_BYTES_MAX, "wait for an answer")
 
@@ -43,6 +47,7 @@ VALUES = Limit("values in one call", 150_000, "make the change in several smalle
 
 CALL_S, VALUE_S, OBJECT_S = 1e-3, 10e-6, 50e-6
 """The costs of a frame, of each value in it, and of each stored object that a call looks at."""
+RECORD_S = 0.2e-6  # a repeated write searches the records of all recent requests
 READ_BYTE_S, SENT_BYTE_S = 1 / 5e6, 1 / 50e6
 LONG_S = 0.01  # work that costs more lets the node run before the next piece begins
 BURST_S = 2.0  # how much a caller that has been idle may spend at once
@@ -54,9 +59,10 @@ the client has read it."""
 
 
 class Guard:
-    """The state of one credential or task at one manager."""
+    """The state of one credential or task at one manager. ``guards`` is a live view of all guards
+    there."""
 
-    def __init__(self, access: Access, member: StoreBackend) -> None:
+    def __init__(self, access: Access, member: StoreBackend, guards: Iterable[Guard]) -> None:
         self.access = access
         self.wire_class: type[Wire] = _GuardedWire
         self.connections: dict[Callable[[], None], None] = {}
@@ -66,6 +72,7 @@ class Guard:
         self.streams: int = 0
         self._long_answers = trio.CapacityLimiter(LONG_ANSWERS_MAX)
         self._member = member
+        self._guards = guards
         self._spent_until = -inf
         self._turn = trio.Lock()
 
@@ -145,11 +152,15 @@ class Guard:
         """Check and run a call, and return the granted part of its result."""
         if method._operation.kind == "streams":
             raise InvalidArgument(f"{method.__name__} is a stream, and cannot be called")
+        if method._operation.kind != "writes":
+            _check_not_repeated()
         if permission.is_by_id:
             await self._member.barrier()
         call, cost = self._checked(permission, method, args, kwargs)
         if cost > LONG_S:
             await self._long_answers.acquire()
+        if _is_repeated():
+            cost += RECORD_S * self._member.store.count("request")
         await self.spend(cost)
         result = await call()
         if method._operation.kind != "writes":  # the leader has checked a write in its own turn
@@ -165,6 +176,7 @@ class Guard:
             raise InvalidArgument(f"{method.__name__} does not return a stream")
         open_stream, cost = self._checked(permission, method, args, kwargs)
         self.access.check_limit(STREAMS, self.streams + 1)
+        self.access.check_limit(ALL_STREAMS, sum(guard.streams for guard in self._guards) + 1)
         return Stream(self._member.loop, _GrantedItems(self, permission, open_stream(), cost))
 
     def _checked(
@@ -184,6 +196,17 @@ class Guard:
 _signature = cache(inspect.signature)
 
 
+def _is_repeated() -> bool:
+    """Return whether the client claims to have sent the current call on an earlier connection."""
+    return (call := current_call()) is not None and call.age is not None
+
+
+def _check_not_repeated() -> None:
+    """Clients repeat only writes. A repeated read would rebuild an earlier state of the store."""
+    if _is_repeated():
+        raise InvalidArgument("only a write can be sent as a repeated call")
+
+
 class _GrantedItems:
     """The source of a limited caller's stream. It filters the batches of the original source, each
     of which consists of whole log entries."""
@@ -199,11 +222,13 @@ class _GrantedItems:
         guard.streams += 1
 
     async def open(self) -> None:
+        _check_not_repeated()
         await self._guard.spend(self._opening_cost)
         await self._source.open()
 
     async def take(self) -> Sequence[Any] | None:
         guard = self._guard
+        _check_not_repeated()
         if (batch := await self._source.take()) is None:
             return None
         await guard.spend(OBJECT_S * len(batch))

@@ -14,7 +14,10 @@ import attrs
 
 from pyswarm.errors import InvalidArgument, shown
 from pyswarm.model import Config, Lock, Resource, Service, ServiceSpec, Task, TaskSpec, replace
+from pyswarm.model.limits import OBJECT_BYTES, PARTITIONS
+from pyswarm.model.object_codec import check_payload
 from pyswarm.node.access import STEPS, Access
+from pyswarm.node.locks import queue_of
 from pyswarm.sdk.events import Event
 from pyswarm.sdk.health import Health
 from pyswarm.store import Store
@@ -23,6 +26,11 @@ Arguments = dict[str, Any]
 
 QUERY_CHARACTERS_MAX = 8192
 """The most that a call may have of filters and positions, whose cost grows with their length."""
+
+TEXT_CHARACTERS_MAX = 512
+"""No name or id is longer. Every manager keeps the errors of recent writes, which quote those."""
+
+SPEC_DEPTH_MAX = 128  # a spec with more levels could exhaust the stack of the programs that read it
 
 
 def _always(access: Access, store: Store, arguments: Arguments) -> None:
@@ -59,6 +67,8 @@ class Permission:
 def _text(arguments: Arguments, name: str) -> str:
     if not isinstance(value := arguments[name], str):
         raise InvalidArgument(f"{name} must be a string, not {shown(value)}")
+    if len(value) > TEXT_CHARACTERS_MAX:
+        raise InvalidArgument(f"the {name} {shown(value)} is too long")
     return value
 
 
@@ -86,8 +96,20 @@ def _read_name(access: Access, store: Store, arguments: Arguments) -> None:
     access.check_read(_text(arguments, "kind"), _text(arguments, "name"))
 
 
-def _write_name(access: Access, store: Store, arguments: Arguments) -> None:
+def _creation(access: Access, store: Store, arguments: Arguments) -> None:
     access.check_write(_text(arguments, "kind"), _text(arguments, "name"))
+    _readable_spec(arguments)
+
+
+def _update(access: Access, store: Store, arguments: Arguments) -> None:
+    _by_id("write")(access, store, arguments)
+    _readable_spec(arguments)
+
+
+def _readable_spec(arguments: Arguments) -> None:
+    """Managers store a spec without reading it, but other programs rely on its being JSON."""
+    OBJECT_BYTES.check(len(arguments["payload"]))
+    check_payload(arguments["payload"], SPEC_DEPTH_MAX)
 
 
 def _by_id(right: str) -> Callable[[Access, Store, Arguments], None]:
@@ -101,9 +123,18 @@ def _by_id(right: str) -> Callable[[Access, Store, Arguments], None]:
 def _transaction(access: Access, store: Store, arguments: Arguments) -> None:
     """Refuse other changes before they are prepared, which may involve asking a registry."""
     access.check_limit(STEPS, len(arguments["changes"]))
-    for action, kind, *_ in arguments["changes"]:
+    for action, kind, *fields in arguments["changes"]:
         if kind != "object":
             raise access.denied(f"{action!s:.10} a {kind!s:.10}")
+        if action == "create":
+            kind, name, payload, *_ = fields
+            _creation(access, store, {"kind": kind, "name": name, "payload": payload})
+        elif action == "update":
+            id, _, payload, *_ = fields
+            _update(access, store, {"id": id, "payload": payload})
+        else:
+            id, *_ = fields
+            _text({"id": id}, "id")
 
 
 def _seen_objects(access: Access, resources: Sequence[Resource]) -> list[Resource]:
@@ -129,6 +160,35 @@ def _seen_updates(access: Access, updates: Sequence[tuple[str, Any]]) -> list[tu
 
 def _lock_name(access: Access, store: Store, arguments: Arguments) -> None:
     access.check_lock(_text(arguments, "name"))
+
+
+def _new_lease(access: Access, store: Store, arguments: Arguments) -> None:
+    _lock_name(access, store, arguments)
+    if arguments.get("rank"):
+        raise access.denied("choose the rank of a lease")
+
+
+def _queue_work(store: Store, name: str, partitions: int = 0) -> int:
+    """A change of a lock reads its queue, and shares out all its partitions again."""
+    queue = queue_of(store, name)
+    count = max([min(partitions, PARTITIONS.maximum), *(lock.partitions for lock in queue), 0])
+    return len(queue) + 2 * count + sum(len(lock.declined) for lock in queue) // 4
+
+
+def _acquire_work(store: Store, arguments: Arguments) -> int:
+    return _queue_work(store, arguments["name"], int(arguments.get("partitions", 0)))
+
+
+def _renew_work(store: Store, arguments: Arguments) -> int:
+    lock: Lock | None = store.get("lock", arguments["id"])
+    return 0 if lock is None else (len(lock.owned) + len(lock.declined)) // 16
+
+
+def _release_work(store: Store, arguments: Arguments) -> int:
+    if (lock := store.get("lock", arguments["id"])) is not None:
+        return _queue_work(store, lock.name)
+    # The lease may be on its way. It can be released only once, but its partitions many times.
+    return PARTITIONS.maximum if "declined" in arguments else 0
 
 
 def _own_lease(access: Access, store: Store, arguments: Arguments) -> None:
@@ -216,16 +276,16 @@ METHODS: Mapping[str, Permission] = {
     "objects._last_change": Permission(_read_kind),
     "objects._wait_changed": Permission(_by_id("read"), is_by_id=True),
     "objects._is_permanent": Permission(_by_id("read"), is_by_id=True),
-    "objects._create": Permission(_write_name),
-    "objects._update": Permission(_by_id("write")),
+    "objects._create": Permission(_creation),
+    "objects._update": Permission(_update),
     "objects._remove": Permission(_by_id("write")),
     "transactions._commit": Permission(_transaction),
     # Locks.
     "locks.list": Permission(_lock_list, _seen_locks, scans=_count("lock")),
-    "locks._acquire": Permission(_lock_name),
-    "locks._renew": Permission(_own_lease),
-    "locks._release": Permission(_own_lease),
-    "locks._release_partitions": Permission(_own_lease),
+    "locks._acquire": Permission(_new_lease, scans=_acquire_work),
+    "locks._renew": Permission(_own_lease, scans=_renew_work),
+    "locks._release": Permission(_own_lease, scans=_release_work),
+    "locks._release_partitions": Permission(_own_lease, scans=_release_work),
     "locks._wait_granted": Permission(_own_lease, is_by_id=True),
     "locks._wait_share": Permission(_own_lease, is_by_id=True),
     # Monitoring.

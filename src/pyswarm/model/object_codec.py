@@ -17,6 +17,7 @@ import zlib
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from enum import Enum
+from itertools import chain
 from math import isfinite
 from types import NoneType
 from typing import Any, Generic, NamedTuple, TypeVar
@@ -120,7 +121,7 @@ class ObjectCodec(Generic[T]):
         """Return the spec of the object called ``name``. Raises ``UndecodableObject``."""
         self.check_version(version, name)
         try:
-            return self._read(call_at_step("", _parse, payload), version)[0]
+            return self._read(call_at_root(_parse, payload), version)[0]
         except ConversionError as problem:
             is_earlier = version < self.kind.version
             raise UndecodableObject(
@@ -344,6 +345,23 @@ def plain_json(stored: bytes) -> Any:
     if type(data) is dict and _is_tag_table(data.get(TYPES_KEY)):
         del data[TYPES_KEY]
     return data
+
+
+def check_payload(payload: bytes, depth_max: int) -> None:
+    """Raise ``InvalidArgument`` unless every reader can parse ``payload``, whatever its class."""
+    try:
+        level = [data := call_at_root(json.loads, payload)]
+        for _ in range(depth_max):
+            containers = [one for one in level if type(one) in (dict, list)]
+            if not containers:
+                break
+            level = [*chain(*(one.values() if type(one) is dict else one for one in containers))]
+        else:
+            raise ConversionError(f"it has {depth_max} or more levels of nesting")
+        if type(data) is dict and TYPES_KEY in data:
+            call_at_root(_parse, payload)
+    except ConversionError as problem:
+        raise InvalidArgument(f"the spec of an object must be valid JSON: {problem}") from None
 
 
 def _is_json_data(value: Any) -> bool:

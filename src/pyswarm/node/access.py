@@ -38,6 +38,10 @@ CLAIMS = Limit("held and awaited locks", 1024, "use fewer locks at the same time
 ALL_CLAIMS = Limit("locks in the swarm", LOCKS.maximum // 2, "use fewer locks at the same time")
 """The other half is kept for callers with full rights."""
 PARTITIONS = Limit("partitions", 65_536, "use fewer partitions")
+DECLINED = Limit("declined partitions", 4 * PARTITIONS.maximum, PARTITIONS.hint)
+"""The leader offers each free partition to every holder that declines it."""
+LEASE_SECONDS = Limit("seconds in a lock's ttl", 300, "a lease is renewed, so it can be short")
+"""The locks of a credential that has ended stay taken for their ``ttl``."""
 STEPS = Limit("steps in one transaction", 1024, "use several transactions")
 """All other requests wait while the steps of a transaction are decided."""
 FENCES = Limit("nested leases", 64)
@@ -160,7 +164,7 @@ class Access:
         reason = "was removed" if self.caller.via == VIA_CREDENTIAL else "no longer runs"
         return PermissionDenied(f"{self} {reason}", details={"credential": self.caller.user})
 
-    def check_limit(self, limit: Limit, amount: int) -> None:
+    def check_limit(self, limit: Limit, amount: float) -> None:
         """Raise ``ResourceExhausted`` if ``amount`` is above one of the limits of credentials."""
         if amount > limit.maximum:
             raise ResourceExhausted(
@@ -215,6 +219,9 @@ def run_limited(
     value = (yield from result) if isinstance(result, GeneratorType) else result
     if isinstance(body, requests.AcquireLock):
         _check_lock_limits(tx, access)
+    elif isinstance(body, requests.ReleasePartitions):
+        claims: list[Lock] = tx.select("lock", "credential", access.id)
+        access.check_limit(DECLINED, sum(len(lock.declined) for lock in claims))
     elif any(isinstance(step, requests.CreateObject | requests.UpdateObject) for step in steps):
         _check_object_limits(tx, access)
     return value
@@ -241,6 +248,7 @@ def _check_step(view: Reader, access: Access, step: Any) -> None:
                     _check_removal(view, access, resource, step.force)
         case requests.AcquireLock():
             access.check_lock(step.name)
+            access.check_limit(LEASE_SECONDS, step.ttl)
             # Releasing a lock removes everything whose owner has the lock's id.
             is_owner = any(view.select(kind, "owner", step.id) for kind in OWNABLE_KINDS)
             if step.rank or is_owner or not _LEASE_ID.fullmatch(step.id):

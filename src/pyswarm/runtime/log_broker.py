@@ -19,7 +19,14 @@ import trio
 
 from pyswarm.agent import LogLine, TaskGone
 from pyswarm.env import system_entropy
-from pyswarm.errors import InvalidArgument, SwarmError, Unavailable, from_wire
+from pyswarm.errors import (
+    Internal,
+    InvalidArgument,
+    SwarmError,
+    Unavailable,
+    exception_text,
+    from_wire,
+)
 from pyswarm.ioutil.errorgroups import run_alongside
 from pyswarm.runtime.node import RunningNode
 from pyswarm.runtime.tls import wire
@@ -198,6 +205,8 @@ class LogBroker(Broker):
                     pass  # nothing was written, or all of it is gone: the log is empty
                 except SwarmError as problem:
                     batches.error = problem
+                except Exception as bug:  # it fails this reader, not the node
+                    batches.error = Internal(exception_text(bug))
 
         async with run_alongside(pump):
             yield batches

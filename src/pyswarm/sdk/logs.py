@@ -8,13 +8,23 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from datetime import UTC, datetime
+from math import isfinite
 from typing import TYPE_CHECKING, Any, TypedDict
 
 import attrs
 import trio
 
 from pyswarm._util.exports import exported_by
-from pyswarm.errors import InvalidArgument, NotFound, SwarmError, Unavailable, Unimplemented
+from pyswarm.errors import (
+    Internal,
+    InvalidArgument,
+    NotFound,
+    SwarmError,
+    Unavailable,
+    Unimplemented,
+    exception_text,
+)
+from pyswarm.ioutil.errorgroups import leaves
 from pyswarm.model import NodeState, Task, TaskState, parse_duration
 from pyswarm.model.objects import NO_READING
 from pyswarm.model.serializable import Json, Serializable
@@ -28,6 +38,8 @@ if TYPE_CHECKING:
 
 Since = float | str | datetime
 """Seconds since the epoch, a date and time (``2026-11-22T21:00Z``), or how long ago (``10m``)."""
+
+TAIL_MAX = 2**31 - 1  # more lines than any log has, and a number that every engine accepts
 
 
 def log_query(
@@ -43,7 +55,12 @@ def log_query(
     """Return the query for a task's lines. Raises ``InvalidArgument``."""
     if not (stdout or stderr):
         raise InvalidArgument("you must choose at least one stream")
-    return core.LogQuery(task_id, since_time(since, now), follow, tail_lines(tail), stdout, stderr)
+    if not isfinite(start := since_time(since, now)):
+        raise InvalidArgument(f'invalid value for "since": {since!r}', hint="use a finite time")
+    # A node ends the connection to a manager that sends it values of other types.
+    count = tail_lines(tail)
+    count = count and min(count, TAIL_MAX)
+    return core.LogQuery(task_id, start, bool(follow), count, bool(stdout), bool(stderr))
 
 
 def tail_lines(tail: int | str | None) -> int | None:
@@ -177,12 +194,15 @@ class _LogStreamSource:
         self._backend.nursery.start_soon(self._run)
 
     async def _run(self) -> None:
-        with self._scope:
-            async with self._send, trio.open_nursery() as nursery:
-                try:
-                    await self._follow_tasks(nursery)
-                except SwarmError as error:
-                    self._error = error
+        with self._scope, self._send:
+            try:
+                async with trio.open_nursery() as nursery:
+                    try:
+                        await self._follow_tasks(nursery)
+                    except SwarmError as error:
+                        self._error = error
+            except* Exception as bugs:  # a bug or a malformed handle ends this stream, not the node
+                self._error = Internal("; ".join(map(exception_text, leaves(bugs))))
 
     async def _follow_tasks(self, nursery: trio.Nursery) -> None:
         """Open a source for each task that has started and, while following, for each task that

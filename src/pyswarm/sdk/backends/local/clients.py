@@ -170,8 +170,9 @@ class ClientServer:
         """Serve a connection that a node has opened for one of its tasks."""
         frames = Frames(stream, bytes_max=0)
         try:
-            with suppress(PeerRefused, trio.BrokenResourceError):
-                task_id = (await stream.receive_some()).decode("ascii", "replace")
+            with suppress(PeerRefused, trio.BrokenResourceError, trio.TooSlowError):
+                with trio.fail_after(HANDSHAKE_S):
+                    task_id = (await stream.receive_some()).decode("ascii", "replace")
                 is_current = await self._catch_up()
                 task = self._member.store.task(task_id)
                 access = find_access(self._member.store, task_id)
@@ -213,7 +214,9 @@ class ClientServer:
     async def _serve_limited(
         self, stream: ByteStream, access: Access, close: Callable[[], None]
     ) -> None:
-        guard = self._guards.setdefault(access.id, Guard(access, self._member))
+        guard = self._guards.setdefault(
+            access.id, Guard(access, self._member, self._guards.values())
+        )
         await self._serve(GuardedFrames(stream, guard), guard, close)
 
     async def _serve(self, frames: Frames, guard: Guard | None, close: Callable[[], None]) -> None:

@@ -1,0 +1,109 @@
+"""A limited client that skips the SDK's checks harms neither the node nor other callers."""
+
+import pytest
+import trio
+
+from e2e.sdk.test_credentials import REPORTS, Flag, Report, enter, limited_to, manager, send
+from pyswarm import Cluster, Grants, Internal, InvalidArgument, ResourceExhausted
+from pyswarm.control import guard
+from pyswarm.control.frames import Op
+from pyswarm.model.limits import Limit
+from pyswarm.node import access
+from pyswarm.runtime.relay import FromTask
+from pyswarm.testing import LocalSwarm
+
+
+async def test_a_malformed_request_for_logs_does_not_stop_the_node(monkeypatch):
+    async with manager() as cluster, limited_to(cluster, Grants(monitor=True)) as monitor:
+        await (await cluster.services.create("web", image="sleeper")).wait_converged()
+        service = await monitor.services.get("web")
+        assert "hello" in (await anext(service.logs(follow=b"yes", tail="9" * 30))).text
+        with pytest.raises(InvalidArgument, match="since"):
+            await anext(service.logs(since="inf"))
+        monkeypatch.setattr(cluster._backend.executor, "logs", lambda *_, **__: None)
+        with pytest.raises(Internal):
+            await anext((await service.tasks())[0].logs())
+        service.value = "not a service"
+        with pytest.raises(Internal):
+            await anext(service.logs())
+        assert (await cluster.status()).services == 1
+
+
+async def test_nothing_is_stored_that_is_oversized_or_breaks_other_readers():
+    deep = b"[" * 5000 + b"]" * 5000
+    async with manager() as cluster, limited_to(cluster, REPORTS) as limited:
+        id = (await limited.objects(Report).create("eu-1", Report())).id
+        records = cluster._store_backend.store.count("request")
+        changes = [
+            ("create", "Report", "eu-" + "x" * 1000, b"{}", {}),
+            ("remove", "x" * 1000, False, 0),
+            *[("create", "Report", "eu-2", bad, {}) for bad in (b"\xff", b"9" * 5000, deep)],
+            ("update", id, 0, b"[" * 200 + b"]" * 200, {}),
+        ]
+        for action, *fields in changes:
+            with pytest.raises(InvalidArgument):
+                await send(limited, Op.CALL, "objects", f"_{action}", *fields)
+            with pytest.raises(InvalidArgument):
+                await send(
+                    limited, Op.CALL, "transactions", "_commit", [(action, "object", *fields)]
+                )
+        assert cluster._store_backend.store.count("request") == records
+
+        await cluster.objects(Report)._requests._create("Report", "deep", deep, {})
+        async with cluster.objects(Report).cache() as cache:
+            assert [*cache.undecodable] == ["deep"]
+
+
+async def test_leases_and_streams_leave_room_for_callers_with_full_rights(monkeypatch):
+    monkeypatch.setattr(guard, "ALL_STREAMS", Limit("streams of all", 1))
+    monkeypatch.setattr(access, "DECLINED", Limit("declined partitions", 2))
+    async with (
+        manager() as cluster,
+        limited_to(cluster, REPORTS) as limited,
+        limited_to(cluster, REPORTS, "other") as other,
+    ):
+        with pytest.raises(ResourceExhausted, match="300 seconds"):
+            await enter(limited.lock("reports/x", ttl="24h"))
+        await limited.locks._acquire("0" * 24, "reports/x", 60.0, 1, False, 2, 0, 4)
+        with pytest.raises(ResourceExhausted, match="declined"):
+            await limited.locks._release_partitions("0" * 24, (), (0, 1, 2), "")
+        async with limited.objects(Flag).watch(), cluster.objects(Flag).watch():
+            with pytest.raises(ResourceExhausted, match="streams of all"):
+                await enter(other.objects(Flag).watch())
+
+
+async def test_a_task_pays_for_partitions_and_cannot_repeat_a_read():
+    connected = trio.Event()
+    clusters = []
+
+    async def connect(task):
+        async with Cluster.connect() as cluster:
+            clusters.append(cluster)
+            connected.set()
+            await trio.sleep_forever()
+
+    async with LocalSwarm(1, 0, images={"connect": connect}, virtual_time=True) as swarm:
+        await swarm.managers[0].services.create("s", image="connect", grants=REPORTS)
+        await connected.wait()
+        (limited,), began = clusters, trio.current_time()
+        await limited.locks._acquire("0" * 24, "reports/x", 60.0, 1, False, 2, 0, 4096)
+        for partition in range(40):
+            await limited.locks._release_partitions("0" * 24, (), (partition,), "")
+        assert trio.current_time() - began > 1
+
+        connection = limited._backend.connection
+        connection._repeated_writes = lambda: [[(connection._next_number, 1.0)]]
+        connection._outgoing.send_nowait(b"\0\0\0\0")  # the server hangs up, and it connects again
+        with pytest.raises(InvalidArgument, match="only a write"):
+            await limited.objects(Flag).list()
+
+
+async def test_a_manager_drops_a_stream_on_which_a_node_names_no_task():
+    async with LocalSwarm(1, 1, virtual_time=True) as swarm:
+        first, worker = swarm.managers[0], swarm.workers[0]
+        streams = first._backend.node.bridge._credentials._relay._streams
+        worker._backend.node.send(first.addr, FromTask(1, 1), first.node_id)
+        await swarm.advance("1s")
+        assert len(streams) == 1
+        await swarm.advance("30s")
+        assert not streams
