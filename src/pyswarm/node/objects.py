@@ -276,6 +276,7 @@ def _register(tx: Transaction, kind: str, context: Context) -> Extension:
         raise AlreadyExists(
             f"the kinds {kind} and {extension.spec.name} differ only in case",
             hint="choose another name for the kind",
+            details={"other_kind": extension.spec.name},
         )
     return extension
 

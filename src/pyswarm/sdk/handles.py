@@ -41,8 +41,9 @@ async def retry_on_conflict(
     for _ in range(tries - 1):
         try:
             return await attempt()
-        except errors:
-            continue
+        except errors as error:
+            if "other_kind" in error.details:  # two kinds that differ only in case stay in conflict
+                raise
     return await attempt()
 
 

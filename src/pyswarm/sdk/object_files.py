@@ -110,7 +110,7 @@ async def apply_objects(backend: Backend, documents: Sequence[ObjectDocument]) -
         seen.add(key)
 
     async def attempt() -> list[str]:
-        find = ObjectRequests(backend)._find
+        find = ObjectRequests(backend)._find_to_write
         writes = [_write(backend, one, await find(one.kind, one.name)) for one in documents]
         if any(writes):
             await TransactionRequests(backend)._commit([write for write in writes if write])

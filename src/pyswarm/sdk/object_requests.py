@@ -7,6 +7,7 @@ there, and calls the methods here with plain data.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -20,6 +21,7 @@ from pyswarm.errors import (
     InvalidArgument,
     LeaseLost,
     Locked,
+    PermissionDenied,
     SwarmError,
     Unavailable,
     shown,
@@ -89,6 +91,13 @@ class ObjectRequests(ApiObject, target="objects"):
         return await self._store_backend.read(
             lambda store: core.find_object(store, kind, name), stale=stale
         )
+
+    async def _find_to_write(self, kind: str, name: str) -> Resource | None:
+        """Like ``_find``, but return None for an object that the caller may not read. Its write is
+        then refused with an error that names the grant which it needs."""
+        with suppress(PermissionDenied):
+            return await self._find(kind, name)
+        return None
 
     @reads(in_any_loop=True)
     async def _list(self, kind: str, labels: Sequence[str], stale: bool) -> list[Resource]:

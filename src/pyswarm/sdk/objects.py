@@ -432,7 +432,7 @@ class Objects(ApiObject, Generic[S]):
         ``labels``, an existing object keeps its labels."""
 
         async def attempt() -> ObjectHandle[S]:
-            resource = await self._requests._find(self.kind, checked_name(name))
+            resource = await self._requests._find_to_write(self.kind, checked_name(name))
             if resource is None:
                 return await self.create(name, spec, labels=labels)
             handle = self._wrap(resource)

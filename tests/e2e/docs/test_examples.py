@@ -51,8 +51,8 @@ def test_the_database_operator_backs_up_and_cleans_up() -> None:
 def test_each_notebook_server_reports_only_its_own_progress() -> None:
     assert _run("notebook_servers.py") == (
         0,
-        "ada: sees ['ada'], lacks read=Progress:grace\n"
-        "grace: sees ['grace'], lacks read=Progress:ada\n",
+        "ada: sees ['ada'], lacks write=Progress:grace\n"
+        "grace: sees ['grace'], lacks write=Progress:ada\n",
     )
     assert len((EXAMPLES / "notebook_servers.py").read_text().splitlines()) <= 60
 

@@ -3,8 +3,8 @@
 import pytest
 import trio
 
-from e2e.sdk.test_credentials import REPORTS, Flag, Report, enter, limited_to, manager, send
-from pyswarm import Cluster, Grants, Internal, InvalidArgument, ResourceExhausted
+from e2e.sdk.test_credentials import REPORTS, Flag, Report, enter, limited_to, manager, refusal, send
+from pyswarm import AlreadyExists, Cluster, Grants, Internal, InvalidArgument, ResourceExhausted
 from pyswarm.control import guard
 from pyswarm.control.frames import Op
 from pyswarm.model.limits import Limit
@@ -52,6 +52,15 @@ async def test_nothing_is_stored_that_is_oversized_or_breaks_other_readers():
         await cluster.objects(Report)._requests._create("Report", "deep", deep, {})
         async with cluster.objects(Report).cache() as cache:
             assert [*cache.undecodable] == ["deep"]
+
+
+async def test_a_refused_apply_names_the_grant_to_write_and_is_not_repeated():
+    async with manager() as cluster, limited_to(cluster, Grants(write=["REPORT"])) as limited:
+        assert "'write=Flag:dark'" in await refusal(limited.objects(Flag).apply("dark", Flag()))
+        await limited.objects(Report, kind="REPORT").create("one", Report())
+        with pytest.raises(AlreadyExists, match="differ only in case"):
+            await cluster.objects(Report).apply("two", Report())
+        assert cluster._store_backend.store.count("request") < 20
 
 
 async def test_leases_and_streams_leave_room_for_callers_with_full_rights(monkeypatch):
