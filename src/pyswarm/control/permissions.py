@@ -172,7 +172,7 @@ def _queue_work(store: Store, name: str, partitions: int = 0) -> int:
     """A change of a lock reads its queue, and shares out all its partitions again."""
     queue = queue_of(store, name)
     count = max([min(partitions, PARTITIONS.maximum), *(lock.partitions for lock in queue), 0])
-    return len(queue) + 2 * count + sum(len(lock.declined) for lock in queue) // 4
+    return len(queue) // 4 + count // 2 + sum(len(lock.declined) for lock in queue) // 16
 
 
 def _acquire_work(store: Store, arguments: Arguments) -> int:
@@ -181,14 +181,14 @@ def _acquire_work(store: Store, arguments: Arguments) -> int:
 
 def _renew_work(store: Store, arguments: Arguments) -> int:
     lock: Lock | None = store.get("lock", arguments["id"])
-    return 0 if lock is None else (len(lock.owned) + len(lock.declined)) // 16
+    return 0 if lock is None else (len(lock.owned) + len(lock.declined)) // 64
 
 
 def _release_work(store: Store, arguments: Arguments) -> int:
     if (lock := store.get("lock", arguments["id"])) is not None:
         return _queue_work(store, lock.name)
     # The lease may be on its way. It can be released only once, but its partitions many times.
-    return PARTITIONS.maximum if "declined" in arguments else 0
+    return PARTITIONS.maximum // 4 if "declined" in arguments else 0
 
 
 def _own_lease(access: Access, store: Store, arguments: Arguments) -> None:

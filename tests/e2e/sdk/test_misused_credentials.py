@@ -3,7 +3,16 @@
 import pytest
 import trio
 
-from e2e.sdk.test_credentials import REPORTS, Flag, Report, enter, limited_to, manager, refusal, send
+from e2e.sdk.test_credentials import (
+    REPORTS,
+    Flag,
+    Report,
+    enter,
+    limited_to,
+    manager,
+    refusal,
+    send,
+)
 from pyswarm import AlreadyExists, Cluster, Grants, Internal, InvalidArgument, ResourceExhausted
 from pyswarm.control import guard
 from pyswarm.control.frames import Op
