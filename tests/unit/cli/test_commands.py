@@ -36,7 +36,8 @@ def test_the_commands_that_exist_are_listed() -> None:
     listed = out.partition("Commands:")[2].partition("\n\n")[0].split("\n")
     assert code == 0
     assert [line.split()[0] for line in listed if line.strip()] == [
-        *("backup", "backups", "check", "completion", "config", "daemon", "demo", "events", "exec"),
+        *("backup", "backups", "check", "completion", "config", "credential", "daemon", "demo"),
+        *("events", "exec"),
         *("explain", "export", "inspect", "lock", "logs", "ls", "network", "node", "object"),
         *("objects", "plan", "ps", "rebalance", "restore", "run", "secret", "service", "simulate"),
         *("stack", "status", "swarm", "volume", "whatif"),
