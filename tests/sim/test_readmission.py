@@ -37,7 +37,9 @@ def test_a_replica_that_was_removed_soon_after_its_promotion_joins_again() -> No
     assert world.run_until(lambda: is_ready(host), 30)
 
 
-def test_a_replica_that_was_removed_during_a_cancelled_rotation_joins_again() -> None:
+def test_a_replica_that_was_removed_during_a_cancelled_rotation_joins_again(monkeypatch) -> None:
+    # Raft's own notice would hide the case in which only the leader's refusals tell the replica.
+    monkeypatch.setattr("pyswarm.raft.leadership.notify_removed", lambda *_: None)
     world = World(1)
     replicas = ReplicaSet(world, Rng(1), ReplicaPolicy(1, 1, True, remove_after_s=5.0), 0.0)
     replicas.root = first_root("root")
