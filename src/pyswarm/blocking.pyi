@@ -1372,8 +1372,8 @@ class NodeHandle(Handle[Node]):
         The tasks of a service with ``max_unavailable`` leave only as fast as that budget allows.
         With ``graceful``, every other service is paced by its update parallelism, and an order from
         an earlier drain no longer applies. The tasks of global services then stop last, when all
-        replicated tasks have ended. ``force`` ignores all budgets, and also applies to a drain that
-        is already in progress.
+        replicated tasks have ended. ``force`` ignores all budgets, stops a task whose start-first
+        successor has failed, and also applies to a drain that is already in progress.
 
         ``wait`` waits until the node is empty. It raises ``FailedPrecondition`` if a task stays
         because no node can take its successor, and ``DeadlineExceeded`` after ``timeout`` seconds;

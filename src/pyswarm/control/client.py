@@ -261,6 +261,11 @@ class Connection:
         self._is_closed = True
         self.fail_calls()
 
+    @property
+    def denial(self) -> SwarmError | None:
+        """Why the client's credential has ended, once it has."""
+        return self._denial
+
     def end(self, denial: SwarmError) -> None:
         """End the connection permanently, because its credential has ended."""
         self._denial = denial

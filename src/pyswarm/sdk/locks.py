@@ -345,6 +345,8 @@ class Lease(ApiObject):
         if self._is_revoked:
             reason = "an operator has released it, or its replica has joined again"
             hint = "acquire the lock again"
+        elif (denial := self._backend.denial) is not None:
+            reason, hint = denial.message, "connect again with a valid credential"
         elif self._cluster._closed.is_set() or self._backend.has_stopped:
             reason, hint = "its cluster has stopped", "leave the lock before the cluster is closed"
         else:

@@ -424,7 +424,7 @@ async def test_a_removal_ends_the_connections_to_every_replica_and_passes_locks_
                 assert not lease.is_held and successor.token > lease.token
 
         async with trio.open_nursery() as nursery:
-            with pytest.raises(LeaseLost):
+            with pytest.raises(LeaseLost, match="credential reports was removed"):
                 async with clients[1].lock("reports/daily", ttl=3) as lease:
                     nursery.start_soon(take_over, lease)
                     await cluster.credentials.remove("reports")

@@ -122,6 +122,11 @@ class Backend(Protocol):
         """Whether the backend has ended, so that no further call can succeed."""
 
     @property
+    def denial(self) -> SwarmError | None:
+        """The reason, if the backend has ended because its credential has."""
+        return None
+
+    @property
     def log_name(self) -> str:
         """The node's name, by which all its log records identify it."""
         return self.own_node.hostname or self.node_id

@@ -87,6 +87,10 @@ class RemoteBackend(ForwardingBackend):
         return self.connection.is_closed
 
     @property
+    def denial(self) -> SwarmError | None:
+        return self.connection.denial
+
+    @property
     def peer_format(self) -> int:
         """The daemon's data format version (see :mod:`pyswarm.model.formats`)."""
         return self.connection.peer_format
