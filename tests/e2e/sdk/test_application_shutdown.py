@@ -136,10 +136,11 @@ with blocking.Cluster.init(**options) as cluster:
 """,
     "asyncio": """
 async def main():
+    stop = asyncio.Event()
     LINE
     async with Cluster.init(**options) as cluster:
         await cluster.services.create("web", image="worker")
-        await cluster.wait_stopped()
+        await stop.wait()
 asyncio.run(main())
 """,
     "trio": """

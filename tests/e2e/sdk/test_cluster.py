@@ -474,7 +474,8 @@ async def test_cancellation_stops_all_tasks_within_the_grace_period(tmp_path: Pa
         "def end(*_):\n    path.write_text('ended well'); sys.exit(0)\n"
         "signal.signal(signal.SIGTERM, end)\n"
         "path.write_text('up')\n"
-        "time.sleep(600)\n"
+        # A signal that arrives just before a sleep begins is handled only after that sleep.
+        "while True: time.sleep(0.1)\n"
     )
     with trio.CancelScope() as scope:
         async with Cluster.init(executor=ProcessExecutor(tmp_path / "tasks")) as cluster:
