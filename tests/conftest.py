@@ -51,10 +51,15 @@ RELEASE_TESTS = re.compile(
         | e2e/sdk/test_(python_hosts|host_networks) | unit/compose/test_dotenv_against_compose
         | e2e/cli/test_health_agreement | e2e/executors/process/test_portability
         | e2e/docs/test_recipes.py::test_(?!script) | e2e/docs/test_examples.py::test_dask
-        | e2e/testing/test_frozen_time
+        | e2e/testing/test_frozen_time | e2e/.*(gevent|gunicorn|beside_other_plugins|uvloop)
         # More seeds, larger sizes and longer scenarios of what other tests check
         | properties/ | unit/ipam/test_leaks | e2e/benchmarks/ | e2e/cli/test_admin_guide
-        | sim/(?!.*(planted|finds_bugs|unfair|combined|failing_store|regression))
+        | sim/(?!.*(planted|finds_bugs|unfair|combined|failing_store)) | unit/storage/test_log_crash
+        | e2e/executors/process/test_(crash_points.*(False|below)|live_restore.*under_load)
+        | e2e/testing/.*(seed[1-9]|failover_operator) | e2e/daemon/test_daemon.*five_daemons
+        | e2e/sdk/test_calling_styles.*(trio-connect|blocking-process)
+        # Real-time versions of the start-up scenarios that the simulator enumerates
+        | e2e/sdk/test_(one_swarm|rescue) | e2e/docs/test_replicas
     )""",
     re.VERBOSE,
 )
