@@ -78,8 +78,10 @@ class DirectCall(Call):
         self, begin: Callable[..., Any], then: Callable[[Any], Any] | None, batch: list[DirectCall]
     ) -> None:
         super().__init__(begin, ())
-        self.then, self._batch = then, batch
-        self.answered, self.deadline = False, inf
+        self.then: Callable[[Any], Any] | None = then
+        self.answered: bool = False
+        self.deadline: float = inf
+        self._batch = batch
 
     def start(self) -> None:
         """Pass the call on. Call this in the target's loop."""
@@ -91,7 +93,9 @@ class DirectCall(Call):
     def answer(self, value: Any, error: BaseException | None = None) -> None:
         """Add the call to the batch that :func:`deliver` ends. Only the first answer counts."""
         if not self.answered:
-            self.answered, self.value, self.error = True, value, error
+            self.answered = True
+            self.value: Any = value
+            self.error: BaseException | None = error
             self._batch.append(self)
 
     def cancel(self) -> None:
