@@ -10,6 +10,8 @@ import pytest
 
 from pyswarm import Cluster, NodeOptions, Swarm
 
+pytestmark = pytest.mark.long
+
 PROGRAM = """
 import sys
 from pyswarm import Cluster
@@ -129,6 +131,5 @@ trio.run(main)
 """
 
 
-@pytest.mark.long
 def test_an_in_memory_swarm_needs_nothing_that_only_unix_has():
     subprocess.run([sys.executable, "-c", WITHOUT_UNIX], check=True)

@@ -12,6 +12,8 @@ from pyswarm.model import Availability, TaskState
 from pyswarm.model.formats import needs_newer_release
 from pyswarm.testing import LocalSwarm
 
+pytestmark = pytest.mark.long
+
 CHECK = {"test": ["CMD", "ready"], "interval": "1s", "start_period": "30s"}
 
 

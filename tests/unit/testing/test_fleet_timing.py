@@ -11,6 +11,8 @@ from pyswarm.scheduler import plan
 from pyswarm.testing import placement as p
 from pyswarm.testing.placement import packing, timing
 
+pytestmark = pytest.mark.long
+
 
 def after_a_slow_removal():
     """Two nodes become free one after the other. `fixed` fits on one only, and waits behind
@@ -363,7 +365,6 @@ def test_global_services_compete_alike_in_a_plan_a_fleet_and_a_swarm(priority, w
     assert running_in_a_swarm(p.fleet(nodes, services), winner, seed=0) == 1
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", range(4))
 def test_a_swarm_starts_from_a_fleet_that_lists_a_worker_before_its_managers(seed):
     fleet = p.fleet([p.node("app"), *p.nodes(3, "manager", role="manager")], [p.service("web")])
