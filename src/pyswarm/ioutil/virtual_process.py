@@ -262,6 +262,8 @@ def _cancel_system_task(task: Any) -> None:
 
 def _awaiting_modules(task: trio.lowlevel.Task) -> list[str]:
     """Return the modules in a waiting task's call stack, outermost first, without trio's own."""
+    if getattr(task.coro, "cr_frame", True) is None:
+        return []  # older versions of trio raise for a task that has just ended
     return _modules_of(frame for frame, _ in task.iter_await_frames() if frame is not None)
 
 
