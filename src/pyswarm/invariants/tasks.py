@@ -50,6 +50,9 @@ class UpdatesRespectSettings:
         self._services: dict[str, Service] = {}
         self._slots: dict[Slot, dict[str, Task]] = {}
         self._of_service: dict[str, dict[Slot, None]] = {}
+        # By service, the tasks created since its update began. The times of remembered tasks cannot
+        # tell, because a step of the clock moves the stored times without a change of the tasks.
+        self._created: dict[str, dict[str, None]] = {}
 
     def observe(self, now: float, host: Any, effect: Effect) -> Iterator[Violation]:
         if not isinstance(effect, Published) or effect.commit is None:
@@ -58,7 +61,7 @@ class UpdatesRespectSettings:
         if commit.version <= self._version:
             return
         self._version = commit.version
-        for change in commit.changes:
+        for change in sorted(commit.changes, key=lambda change: change.kind != "service"):
             self._apply(change)
         touched = dict.fromkeys(
             (change.new or change.old).service_id
@@ -72,6 +75,8 @@ class UpdatesRespectSettings:
 
     def _apply(self, change: Change) -> None:
         if change.kind == "service":
+            if _update_start(change.old) != _update_start(change.new):
+                self._created.pop(change.id, None)
             if change.new is None:
                 self._services.pop(change.id, None)
             else:
@@ -80,6 +85,8 @@ class UpdatesRespectSettings:
             old, new = change.old, change.new
             if old is not None:
                 self._slots.get(_slot(old), {}).pop(old.id, None)
+            else:
+                self._created.setdefault(new.service_id, {})[new.id] = None
             if new is not None:
                 slot = _slot(new)
                 self._slots.setdefault(slot, {})[new.id] = new
@@ -90,10 +97,13 @@ class UpdatesRespectSettings:
         config = _update_settings(service)
         if service is None or config is None or not config.parallelism:
             return
+        created = self._created.get(service_id, {})
         busy = [
             slot
             for slot in self._of_service.get(service_id, {})
-            if any(_is_coming_up(task, service) for task in self._slots[slot].values())
+            if any(
+                t.id in created and _is_coming_up(t, service) for t in self._slots[slot].values()
+            )
         ]
         if len(busy) > config.parallelism:
             yield Violation(
@@ -133,14 +143,15 @@ def _update_settings(service: Service | None) -> UpdateConfig | None:
     return (rollback_config(service.spec) if rolls_back else service.spec.update) or UpdateConfig()
 
 
+def _update_start(service: Service | None) -> float | None:
+    return service.update_status.started_at if service and service.update_status else None
+
+
 def _is_coming_up(task: Task, service: Service) -> bool:
-    """Return whether the update in progress created the task and waits for it to run."""
-    status = service.update_status
-    assert status is not None
+    """Return whether a task brings its slot to the service's spec, and has not run yet."""
     return (
         task.origin is TaskOrigin.UPDATED
         and task.spec_version == service.spec_version
-        and task.created_at >= status.started_at
         and task.desired_state <= TaskState.RUNNING
         and task.state < TaskState.RUNNING
         and not task.running_at

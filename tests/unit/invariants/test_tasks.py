@@ -87,6 +87,17 @@ def test_slots_that_are_up_do_not_count() -> None:
     assert observed(UpdatesRespectSettings(), *commits) == []
 
 
+def test_a_task_of_an_earlier_update_does_not_count_after_the_clock_stepped_back() -> None:
+    service = a_service()
+    rollback = UpdateStatus(UpdateState.ROLLBACK_STARTED, "rollback", 3.0, slots_total=3)
+    rolled_back = Change("service", service, replace(service, update_status=rollback), WHY)
+    later = replace(coming_up("t2", service, 2), created_at=3.0)
+    commits = [[made(service), made(coming_up("t1", service, 1))], [made(later), rolled_back]]
+    assert observed(UpdatesRespectSettings(), *commits) == []
+    too_many = [made(coming_up("t3", service, 3))]
+    assert len(observed(UpdatesRespectSettings(), *commits, too_many)) == 1
+
+
 def test_start_first_stopping_a_task_too_early_is_detected() -> None:
     code = Reason("update-old-task")
     for new_state, found in ((TaskState.STARTING, 1), (TaskState.RUNNING, 0)):
