@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from pyswarm.env import Rng
 from pyswarm.model import Role, replace
 from pyswarm.model.replicas import ReplicaPolicy
@@ -37,7 +39,10 @@ def test_a_replica_that_was_removed_soon_after_its_promotion_joins_again() -> No
     assert world.run_until(lambda: is_ready(host), 30)
 
 
-def test_a_replica_that_was_removed_during_a_cancelled_rotation_joins_again(monkeypatch) -> None:
+@pytest.mark.parametrize("knows_of_cancellation", [False, True])
+def test_a_removed_replica_with_a_certificate_of_a_cancelled_rotation_joins_again(
+    monkeypatch, knows_of_cancellation
+) -> None:
     # Raft's own notice would hide the case in which only the leader's refusals tell the replica.
     monkeypatch.setattr("pyswarm.raft.leadership.notify_removed", lambda *_: None)
     world = World(1)
@@ -58,8 +63,11 @@ def test_a_replica_that_was_removed_during_a_cancelled_rotation_joins_again(monk
 
     rotate_to(next_root("next"))
     assert world.run_until(lambda: credentials.certificate.issuer.issuer_subject == b"next", 10)
-    world.network.partition([leader.name], [host.name])
+    if not knows_of_cancellation:
+        world.network.partition([leader.name], [host.name])
     rotate_to(None)
+    world.run(0.5)
+    world.network.partition([leader.name], [host.name])
     assert world.run_until(lambda: not (store.node(node_id) or store.swarm.root_ca.rotation), 60)
     assert store.swarm.root_ca.cert == b"root"
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pyswarm.model import Request
+from pyswarm.model import Request, RootCAState, TLSInfo
 from pyswarm.model.requests import JoinNode
 from pyswarm.model.session import SessionRefused
 from pyswarm.node.messages import JoinRequest
@@ -26,6 +26,11 @@ def join_request(message: JoinRequest) -> Request:
         availability=message.availability,
     )
     return Request(message.request_id, body, None)
+
+
+def has_other_issuer(tls: TLSInfo | None, root: RootCAState) -> bool:
+    """Return whether a node reports a certificate that the current signer has not issued."""
+    return tls is not None and bool(tls.issuer_public_key) and not root.has_signed(tls)
 
 
 class RemovalDetector:

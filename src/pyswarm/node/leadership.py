@@ -60,6 +60,7 @@ from pyswarm.node.clock import ClusterClock, Timings, earlier
 from pyswarm.node.config import NodeConfig
 from pyswarm.node.context import Context
 from pyswarm.node.history import HISTORY_FORMAT, Mark, add_mark
+from pyswarm.node.join import has_other_issuer
 from pyswarm.node.locks import LockTimers, check_fences, expire_lock
 from pyswarm.node.membership import (
     ChangeProposer,
@@ -411,8 +412,8 @@ class Leadership:
         if policy is None or not identity.is_manager or is_revoked:
             return None
         # Its removal may have completed a root rotation, while its connection stayed open.
-        root, tls = swarm.root_ca, body.description.tls
-        if tls and tls.issuer_public_key and root.rotation is None and not root.has_signed(tls):
+        root = swarm.root_ca
+        if root.rotation is None and has_other_issuer(body.description.tls, root):
             return None
         token = root.manager_token
         return JoinNode(token, identity.node_id, body.addr, body.description, policy.availability)

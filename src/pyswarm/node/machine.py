@@ -79,7 +79,13 @@ from pyswarm.node.inputs import (
     Supersede,
     Wake,
 )
-from pyswarm.node.join import JOINED_AND_REMOVED, REMOVED_CODE, RemovalDetector, join_request
+from pyswarm.node.join import (
+    JOINED_AND_REMOVED,
+    REMOVED_CODE,
+    RemovalDetector,
+    has_other_issuer,
+    join_request,
+)
 from pyswarm.node.manager import RECOVERING, REMOVED, Manager
 from pyswarm.node.messages import (
     AttachmentRequest,
@@ -381,12 +387,13 @@ class NodeMachine:
         return is_candidate and self._removal.on_refused(refusal, "", self._now)
 
     def _has_left_rotation(self, refusal: SessionRefused) -> bool:
-        """Return whether leaders keep refusing this replica, which was removed during a rotation of
-        the root. If that was cancelled, its certificate is trusted, but readmits nobody."""
+        """Return whether leaders keep refusing this replica, whose certificate may come from a
+        cancelled rotation of the root. Such a certificate is trusted, but readmits nobody."""
         if not replica_policy(self.config.description) or not self.store.has_swarm:
             return False
-        is_rotating = self.store.swarm.root_ca.rotation is not None
-        return is_rotating and self._removal.on_refused(refusal, "", self._now)
+        root, tls = self.store.swarm.root_ca, self.agent.description.tls
+        is_affected = root.rotation is not None or has_other_issuer(tls, root)
+        return is_affected and self._removal.on_refused(refusal, "", self._now)
 
     def _refuse_without_log(self, reason: str) -> None:
         if self.manager is not None:
