@@ -89,6 +89,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    if os.getpid() == 1:
+        continue_below_a_reaper()
     config.addinivalue_line(
         "markers",
         "seeds(name, range): parametrize with these seeds, or as many others by --hypothesis-seed; "
@@ -111,6 +113,19 @@ def pytest_configure(config: pytest.Config) -> None:
         config.option.markexpr = "not long"
         compile_unit_tests_meanwhile(config)
     forget_docker_settings()
+
+
+def continue_below_a_reaper() -> None:
+    """Return in a child process, and stay behind to reap orphans until it ends. PID 1 inherits the
+    descendants of every node that a test kills, and as zombies they would seem to be alive."""
+    if (child := os.fork()) == 0:
+        return
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # the terminal sends it to the child too
+    signal.signal(signal.SIGTERM, lambda *_: os.kill(child, signal.SIGTERM))
+    while (ended := os.wait())[0] != child:
+        pass
+    code = os.waitstatus_to_exitcode(ended[1])
+    os._exit(code if code >= 0 else 128 - code)
 
 
 def compile_unit_tests_meanwhile(config: pytest.Config) -> None:
