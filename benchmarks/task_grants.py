@@ -54,7 +54,7 @@ def worker(address: str, token: str, count: int) -> None:
             answer("ready")
             await trio.to_thread.run_sync(sys.stdin.readline)
             may_connect.set()
-            while len(connected) < count or starting.value < 20:  # noqa: ASYNC110
+            while len(connected) < count or starting.value < 20:  # noqa: ASYNC110 (it has no event)
                 await trio.sleep(0.1)
             answer(sorted(Counter(cluster.node_id for cluster in connected.values()).values()))
             await trio.to_thread.run_sync(sys.stdin.read)

@@ -126,7 +126,7 @@ class Failover(ABC):
     def _unreachable(self) -> PeerUnreachable:
         """Return the error for a round in which no replica answered."""
 
-    def _check_secret(self) -> None:  # noqa: B027
+    def _check_secret(self) -> None:  # noqa: B027 (overriding it is optional)
         """Raise ``WrongSecret`` if that is why the last round has failed."""
 
     async def run(self, connection: Connection) -> None:
