@@ -23,7 +23,7 @@ from pyswarm.model.limits import LOCK_NAME_CHARACTERS, LOCKS, MIB, Limit
 from pyswarm.model.requests import RequestScope
 from pyswarm.node import credentials
 from pyswarm.node.locks import check_fences
-from pyswarm.node.objects import hold_queue, object_name
+from pyswarm.node.objects import RESERVED_PREFIX, hold_queue, object_name
 from pyswarm.store import Reader, Transaction
 from pyswarm.store.indexes import OWNABLE_KINDS, SIZE_CLASSES
 
@@ -126,7 +126,11 @@ class Access:
         """Check the right to ``"read"`` or ``"write"`` an object that was given by its id. The
         error does not reveal the name of an object that the caller may not read."""
         if not self.sees(resource):
-            raise self.denied(f"{right} the object {resource.id}", f"{right}=KIND:NAME")
+            kind = resource.spec.kind
+            grant = "" if kind.startswith(RESERVED_PREFIX) else f"{right}={kind}"
+            error = self.denied(f"{right} the object {resource.id}", grant)
+            error.details |= {"id": resource.id} if grant else {}
+            raise error
         if right == "write":
             self.check_write(resource.spec.kind, object_name(resource))
 
@@ -272,8 +276,8 @@ def _check_removal(view: Reader, access: Access, resource: Resource, force: bool
     if force and extension is not None and extension.has_finalizer:
         raise access.denied(f"skip the finalizer of {subject}")
     if _is_own_lock(view, access, resource.owner):
-        return  # the end of its own lease would remove the same objects
-    owners = [resource]
+        return  # `check_adoption` has kept everything else from it
+    owners, seen = [resource], {resource.id}  # inheritance can make a cycle of owners
     while owners:
         owner = owners.pop()
         for kind in OWNABLE_KINDS:
@@ -284,7 +288,41 @@ def _check_removal(view: Reader, access: Access, resource: Resource, force: bool
                     action = f"remove {subject}, which owns a {owned.spec.kind}"
                     name = f":{object_name(owned)}" if access.sees(owned) else ""
                     raise access.denied(action, f"write={owned.spec.kind}{name}")
-                owners.append(owned)
+                if owned.id not in seen:
+                    seen.add(owned.id)
+                    owners.append(owned)
+
+
+def check_adoption(tx: Transaction, mark: int, owner: str) -> None:
+    """Check what a request has created for ``owner`` since ``mark``, whoever sent the request.
+
+    A holder can always end its hold, if only by letting it expire, and that cannot be refused. So
+    an object that a limited caller holds may come to own only what that caller may write.
+    """
+    held: Resource | None = None
+    seen: set[str] = set()
+    while owner not in seen and (resource := tx.get("resource", owner)) is not None:
+        seen.add(owner)
+        held, owner = resource, resource.owner
+    lease: Lock | None = tx.get("lock", owner)
+    if held is None or lease is None or not lease.credential:
+        return
+    access = find_access(tx, lease.credential)
+    for kind, old, new, _ in tx.changes_since(mark):
+        if old is not None or kind not in OWNABLE_KINDS:
+            continue
+        subject, need = f"{kind} {new.spec.name}", "no grant allows that"
+        if kind == "resource" and access is not None:
+            if access.may_write(new.spec.kind, name := object_name(new)):
+                continue
+            grant = f"write={new.spec.kind}:{name}"
+            subject, need = f"{new.spec.kind} {name}", f"that needs the grant {grant!a}"
+        raise PermissionDenied(
+            f"{held.spec.kind} {object_name(held)} is held by "
+            f"{access or 'a credential that has ended'}, so it cannot own {subject}: {need}",
+            hint="the end of the hold would remove it; create it through the cluster that started "
+            "the controller, which sets no owner, and remove it in a finalizer",
+        )
 
 
 def _check_lock_limits(view: Reader, access: Access) -> None:

@@ -31,6 +31,7 @@ from pyswarm.node import (
     settings,
     volumes,
 )
+from pyswarm.node.access import check_adoption
 from pyswarm.node.batch import (
     check_expected,
     check_not_repeated,
@@ -176,6 +177,7 @@ def _adopt(tx: Transaction, mark: int, context: Context) -> bool:
     was created since ``mark``. Return whether a controller sent it."""
     if context.scope is None or not context.scope.owner:
         return False
+    check_adoption(tx, mark, context.scope.owner)
     objects.adopt(tx, mark, context.scope.owner)
     return True
 

@@ -13,7 +13,13 @@ from typing import Any, Generic, Unpack
 import attrs
 
 from pyswarm._util.exports import exported_by
-from pyswarm.errors import FailedPrecondition, InvalidArgument, OutOfSequence, Unavailable
+from pyswarm.errors import (
+    FailedPrecondition,
+    InvalidArgument,
+    OutOfSequence,
+    PermissionDenied,
+    Unavailable,
+)
 from pyswarm.model import ConfigSpec, NetworkSpec, SecretSpec, Service, ServiceSpec, requests
 from pyswarm.model.build import ServiceOptions
 from pyswarm.model.change import ServiceChanges, changed
@@ -56,6 +62,7 @@ class ClusterTransaction(ApiObject):
         self._backend = member
         self._writes: list[Write] = []
         self._handle_backends: dict[Backend, None] = {}  # their fences apply to the commit
+        self._object_names: dict[str, str] = {}  # `Kind:name` by id
         self._is_open = True
         self._is_sent = False
         self.services: ServiceWrites = ServiceWrites(self)
@@ -222,6 +229,7 @@ class ObjectWrites(ApiObject, Generic[S]):
     def _check_handle(self, handle: ObjectHandle[S]) -> ObjectHandle[S]:
         if not isinstance(handle, ObjectHandle) or handle.kind != self._objects.kind:
             raise _not_a_handle(self._objects.kind, handle)
+        self._tx._object_names[handle.id] = f"{handle.kind}:{handle.name}"
         return handle
 
 
@@ -321,7 +329,20 @@ async def transaction(backend: Backend) -> AsyncIterator[ClusterTransaction]:
         if any(write[:2] == ("remove", "object") for write in changes):
             await register_finalizers(backend)
         tx._is_sent = True
-        await TransactionRequests(tx._fenced_backend())._commit(changes)
+        try:
+            await TransactionRequests(tx._fenced_backend())._commit(changes)
+        except PermissionDenied as error:
+            if (name := tx._object_names.get(error.details.get("id", ""))) is None:
+                raise
+            raise _with_grant(error, f"write={name}") from None
+
+
+def _with_grant(error: PermissionDenied, grant: str) -> PermissionDenied:
+    """Replace the grant at the end of a refusal. A manager does not reveal the name of an object
+    that the caller may not read, but the object's handle has it."""
+    message = error.message.removesuffix(ascii(error.details["grant"])) + ascii(grant)
+    details = error.details | {"grant": ascii(grant)[1:-1]}
+    return PermissionDenied(message, hint=error.hint, details=details)
 
 
 async def _with_payload(write: Write) -> Write:
