@@ -35,9 +35,9 @@ ADDITIONS = {
     """,
     6: """
         cluster._begin_key_rotation configs.get:default credentials._create credentials.list
-        credentials.remove locks._acquire:partitions locks._release_partitions locks._wait_share
-        networks.get:default node._set_maintenance node._wait_empty nodes.get:default
-        objects._remove:generation objects._updates:stale objects._wait_changed
+        credentials.remove locks._acquire:partitions locks._check_grant locks._release_partitions
+        locks._wait_share networks.get:default node._set_maintenance node._wait_empty
+        nodes.get:default objects._remove:generation objects._updates:stale objects._wait_changed
         rescue._backup_parts:client_format secrets.get:default service.update:grants
         services.apply:grants services.create:grants services.get:default stacks.get:default
         tasks.get:default

@@ -16,6 +16,7 @@ signatures (:mod:`pyswarm.secretstore.credential_keys`).
 from __future__ import annotations
 
 import secrets
+import ssl
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -23,7 +24,7 @@ import attrs
 import msgpack
 
 from pyswarm.control.frames import BadFrame, Frames
-from pyswarm.errors import InvalidArgument
+from pyswarm.errors import InvalidArgument, InvalidCertificate
 from pyswarm.ioutil.shared_secret import (
     CREDENTIAL_PREFIX,
     NONCE_BYTES,
@@ -41,6 +42,9 @@ PROOF_FRAME_BYTES_MAX = 1024
 NAME_CHARACTERS_MAX = 128  # longer than the name of any credential, and it fits into such a frame
 DESCRIPTION_BYTES_MAX = 1024 * 1024  # it lists the addresses of all managers
 
+UNCONFIRMED = "it cannot confirm its credentials with a majority of the managers"
+"""The refusal of a manager that may have missed a removal. The client tries again."""
+
 _CLIENT, _SERVER = b"client", b"server"
 
 
@@ -54,10 +58,12 @@ class Description:
     """The addresses of the managers that the replica knows."""
     refusal: Any = None
     """The encoded error, if the replica does not serve this client with limited rights."""
+    root: bytes = b""
+    """The swarm's root certificate. Only the holder of a credential gets it."""
 
     def fields(self) -> list[Any]:
         """Return the description as plain data."""
-        return [self.swarm_id, self.has_leader, self.managers, self.refusal]
+        return [self.swarm_id, self.has_leader, self.managers, self.refusal, self.root]
 
     @classmethod
     def from_fields(cls, fields: list[Any]) -> Description:
@@ -110,6 +116,19 @@ async def authenticate_replica(
         body, proof, *_ = await _read(frames, 2)
         is_proven = proven_key(secret, proof, _SERVER, binding, body) is not None
     return Description.from_fields(msgpack.unpackb(body)) if is_proven else None
+
+
+def is_manager_of(description: Description, certificate: bytes) -> bool:
+    """Return whether a TLS certificate belongs to a manager of the described swarm. A manager has
+    no other way to prove itself once the keys of a credential have been removed."""
+    from pyswarm.ca.certificate import identity_of, load_bundle, signed_by  # see `parse_secret`
+
+    try:
+        (peer,) = load_bundle(ssl.DER_cert_to_PEM_cert(certificate).encode())
+        is_signed = any(signed_by(peer, root) for root in load_bundle(description.root))
+        return is_signed and identity_of(peer).is_manager
+    except InvalidCertificate:
+        return False
 
 
 # -- the replica's side

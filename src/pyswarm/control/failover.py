@@ -21,9 +21,11 @@ import trio
 from pyswarm._util.backoff import backoffs
 from pyswarm.control.authentication import (
     DESCRIPTION_BYTES_MAX,
+    UNCONFIRMED,
     Description,
     NamedKeys,
     authenticate_replica,
+    is_manager_of,
     parse_secret,
 )
 from pyswarm.control.client import Connection
@@ -108,7 +110,8 @@ class Failover(ABC):
 
     _idle_pulse_s: ClassVar[float] = PULSE_S
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_limited: bool) -> None:
+        self.is_limited = is_limited
         self._last: Description | None = None
         self._successor: Replica | None = None
         self._reasons: dict[str, str] = {}  # why each address failed in the last round
@@ -224,12 +227,21 @@ class Failover(ABC):
         self._reasons, self._refusal = {}, None
         replicas: list[Replica] = []
         best = None
+        retry_until = trio.current_time() + CONNECT_S
 
         async def attempt(address: Address, finished: trio.Event) -> None:
-            if (replica := await self._connect(address)) is not None:
+            # An election may end long before the attempt at the dead leader's address does.
+            while (replica := await self._connect(address)) is None:
+                if self._reasons[str(address)] != UNCONFIRMED or trio.current_time() > retry_until:
+                    break
+                await trio.sleep(RETRY_FIRST_S)
+            if replica is not None:
                 replicas.append(replica)
-                if replica.description.has_leader:
+                # Only a manager that has just reached a majority accepts a limited caller.
+                if replica.description.has_leader or (self.is_limited and instead_of is None):
                     nursery.cancel_scope.cancel()
+            elif isinstance(self._refusal, PermissionDenied):
+                nursery.cancel_scope.cancel()
             finished.set()
 
         addresses = [address for address in await self._addresses() if address != instead_of]
@@ -269,8 +281,9 @@ class Failover(ABC):
             if self._last is not None and description.swarm_id != self._last.swarm_id:
                 reason = "it belongs to another swarm than before, so connect again"
             elif description.refusal is not None:
-                self._refusal = decode_error(description.refusal)
-                reason = self._refusal.message
+                reason = (refusal := decode_error(description.refusal)).message
+                if reason != UNCONFIRMED:
+                    self._refusal = refusal
             else:
                 replica.frames.bytes_max = ANSWER_BYTES_MAX
                 return replica
@@ -287,9 +300,9 @@ class UrlFailover(Failover):
 
     def __init__(self, url: str, secret: str | Sequence[str]) -> None:
         """Check the arguments. Raises ``InvalidArgument``."""
-        super().__init__()
         self._entries = parse_url(url)
         self._secret = parse_secret(secret)
+        super().__init__(is_limited=isinstance(self._secret, NamedKeys))
         self._context = unverified_context()
         self._context.set_alpn_protocols([CONTROL_PROTOCOL])
         self._resolver = Resolver()
@@ -322,11 +335,21 @@ class UrlFailover(Failover):
             frames = Frames(TlsStream(channel), bytes_max=DESCRIPTION_BYTES_MAX)
             description = await authenticate_replica(frames, self._secret, channel.peer_certificate)
             if description is None:
+                self._note_removal(channel.peer_certificate)
                 raise Unavailable(WRONG_SECRET)
             return Replica(address, description, frames)
         except BaseException:
             channel.close()
             raise
+
+    def _note_removal(self, certificate: bytes) -> None:
+        """Conclude that the credential was removed, if the peer that does not know it is a manager
+        of the swarm that accepted it before. Nobody else must be able to end this client."""
+        secret, last = self._secret, self._last
+        if isinstance(secret, NamedKeys) and last and is_manager_of(last, certificate):
+            self._refusal = PermissionDenied(
+                f"credential {secret.name} was removed", details={"credential": secret.name}
+            )
 
     def _check_secret(self) -> None:
         if peers := sorted(

@@ -20,6 +20,7 @@ import trio
 
 from pyswarm.control.codec import Wire
 from pyswarm.control.frames import REQUEST_BYTES_MAX, BadFrame, ByteStream, Frames
+from pyswarm.control.freshness import Freshness
 from pyswarm.control.permissions import Permission, permission_for, redacted
 from pyswarm.errors import InvalidArgument, ResourceExhausted
 from pyswarm.model.limits import Limit
@@ -27,7 +28,6 @@ from pyswarm.model.requests import RequestScope
 from pyswarm.node.access import FENCES, Access, is_valid
 from pyswarm.runtime.request_ids import current_call
 from pyswarm.sdk.backends.protocols import StoreBackend
-from pyswarm.sdk.logs import TaskLine
 from pyswarm.sdk.streams import Source, Stream
 from pyswarm.store.watch import WATCHES_MAX
 
@@ -62,7 +62,9 @@ class Guard:
     """The state of one credential or task at one manager. ``guards`` is a live view of all guards
     there."""
 
-    def __init__(self, access: Access, member: StoreBackend, guards: Iterable[Guard]) -> None:
+    def __init__(
+        self, access: Access, member: StoreBackend, freshness: Freshness, guards: Iterable[Guard]
+    ) -> None:
         self.access = access
         self.wire_class: type[Wire] = _GuardedWire
         self.connections: dict[Callable[[], None], None] = {}
@@ -72,6 +74,7 @@ class Guard:
         self.streams: int = 0
         self._long_answers = trio.CapacityLimiter(LONG_ANSWERS_MAX)
         self._member = member
+        self._freshness = freshness
         self._guards = guards
         self._spent_until = -inf
         self._turn = trio.Lock()
@@ -90,6 +93,11 @@ class Guard:
         """Raise ``PermissionDenied`` once the credential has ended."""
         if not self.is_valid:
             raise self.access.ended()
+
+    async def confirm_valid(self) -> None:
+        """Like :meth:`check_valid`, but first wait until this manager would know of the end."""
+        await self._freshness.wait()
+        self.check_valid()
 
     def lack_of_room(self) -> ResourceExhausted | None:
         """Return the error if the call that has just been counted is one too many."""
@@ -164,7 +172,7 @@ class Guard:
         await self.spend(cost)
         result = await call()
         if method._operation.kind != "writes":  # the leader has checked a write in its own turn
-            self.check_valid()
+            await self.confirm_valid()
         await self.wait_to_send(result := permission.show(self.access, result))
         return result
 
@@ -232,10 +240,7 @@ class _GrantedItems:
         if (batch := await self._source.take()) is None:
             return None
         await guard.spend(OBJECT_S * len(batch))
-        if batch and isinstance(batch[0], TaskLine):
-            # Logs reach even a manager that is cut off, and so cannot learn of a removal.
-            await guard._member.barrier()
-        guard.check_valid()
+        await guard.confirm_valid()
         granted: Sequence[Any] = self._permission.show(guard.access, batch)
         return granted
 

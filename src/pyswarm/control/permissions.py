@@ -16,7 +16,7 @@ from pyswarm.errors import InvalidArgument, shown
 from pyswarm.model import Config, Lock, Resource, Service, ServiceSpec, Task, TaskSpec, replace
 from pyswarm.model.limits import OBJECT_BYTES, PARTITIONS
 from pyswarm.model.object_codec import check_payload
-from pyswarm.node.access import STEPS, Access
+from pyswarm.node.access import LEASE_SECONDS, STEPS, Access
 from pyswarm.node.locks import queue_of
 from pyswarm.sdk.events import Event
 from pyswarm.sdk.health import Health
@@ -168,6 +168,11 @@ def _new_lease(access: Access, store: Store, arguments: Arguments) -> None:
         raise access.denied("choose the rank of a lease")
 
 
+def _planned_lease(access: Access, store: Store, arguments: Arguments) -> None:
+    _lock_name(access, store, arguments)
+    access.check_limit(LEASE_SECONDS, arguments["ttl"])
+
+
 def _queue_work(store: Store, name: str, partitions: int = 0) -> int:
     """A change of a lock reads its queue, and shares out all its partitions again."""
     queue = queue_of(store, name)
@@ -282,6 +287,7 @@ METHODS: Mapping[str, Permission] = {
     "transactions._commit": Permission(_transaction),
     # Locks.
     "locks.list": Permission(_lock_list, _seen_locks, scans=_count("lock")),
+    "locks._check_grant": Permission(_planned_lease),
     "locks._acquire": Permission(_new_lease, scans=_acquire_work),
     "locks._renew": Permission(_own_lease, scans=_renew_work),
     "locks._release": Permission(_own_lease, scans=_release_work),

@@ -62,7 +62,7 @@ class TaskFailover(Failover):
     _idle_pulse_s: ClassVar[float] = IDLE_PULSE_S
 
     def __init__(self, credential: TaskCredential) -> None:
-        super().__init__()
+        super().__init__(is_limited=True)
         self._link: NodeLink = in_process.get(credential.secret) or _SocketLink(credential)
 
     async def _addresses(self) -> list[Address]:

@@ -573,6 +573,7 @@ async def controller(
 ) -> AsyncIterator[Controller]:
     """Stand by as the controller of a kind during this block, and run it when elected."""
     candidate, registered = Controller(cluster, control, ttl), trio.Event()
+    await candidate._check_grant()
     async with run_alongside(partial(candidate._register_and_serve, registered)):
         # The finalizer must be registered before any removal in the block. Without a leader, the
         # registration continues in the background, and a removal first registers the finalizer

@@ -107,6 +107,10 @@ class Locks(ApiObject, target="locks"):
         core.check_lock(name)
         await self._store_backend.request(ReleaseLock(name=name))
 
+    @reads
+    async def _check_grant(self, name: str, ttl: float) -> None:
+        """Do nothing. A manager refuses this call if a limited caller may not take the lock."""
+
     @writes
     async def _acquire(
         self,

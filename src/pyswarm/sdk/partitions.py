@@ -210,5 +210,6 @@ async def partitions(
 ) -> AsyncIterator[Partitions]:
     """Take a share of the partitions during this block; see :meth:`Cluster.partitions`."""
     member = Partitions(cluster, name, count, function, ttl)
+    await member._check_grant()
     async with run_alongside(member._serve):
         yield member

@@ -10,7 +10,7 @@ from __future__ import annotations
 import inspect
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from subprocess import CalledProcessError
 from typing import TYPE_CHECKING, Any
 
@@ -23,6 +23,7 @@ from pyswarm.errors import (
     InvalidArgument,
     PermissionDenied,
     SwarmError,
+    Unavailable,
     exception_text,
     shown,
 )
@@ -30,7 +31,7 @@ from pyswarm.ioutil.errorgroups import run_alongside
 from pyswarm.ioutil.observe import log_event
 from pyswarm.sdk.callbacks import Callback
 from pyswarm.sdk.leased_command import LeasedCommand, checked_command
-from pyswarm.sdk.locks import Lease, hold_lock
+from pyswarm.sdk.locks import Lease, hold_lock, unfenced_locks
 from pyswarm.sdk.operations import ApiObject
 
 if TYPE_CHECKING:
@@ -69,6 +70,12 @@ class Singleton(ApiObject):
         """Whether this process currently holds the lock and runs the function."""
         lease = self._lease
         return lease is not None and lease.is_held
+
+    async def _check_grant(self) -> None:
+        """Refuse a limited caller that could never take the lock, before its block begins."""
+        if self._backend.is_limited:
+            with suppress(Unavailable):  # it stands by, and is checked when a manager is back
+                await unfenced_locks(self._cluster)._check_grant(self.name, self._ttl)
 
     async def _serve(self) -> None:
         """Compete for the lock and run the function, until cancelled. Closing the cluster cancels
@@ -183,5 +190,6 @@ async def singleton(
         await trio.sleep_forever()  # the work is done, and no other node repeats it
 
     candidate = Singleton(cluster, name, run, ttl)
+    await candidate._check_grant()
     async with run_alongside(candidate._serve):
         yield candidate

@@ -10,7 +10,7 @@ import trio
 
 import pyswarm
 import pyswarm.daemon.rpc_methods
-from e2e.sdk.test_forming import SECRET, replicas
+from e2e.sdk.test_forming import SECRET, replicas, until_voters
 from e2e.sdk.test_network_clients import connect, dial
 from pyswarm import (
     AlreadyExists,
@@ -29,11 +29,14 @@ from pyswarm import (
 )
 from pyswarm.control import guard
 from pyswarm.control.authentication import NamedKeys, authenticate_replica, parse_secret
+from pyswarm.control.failover import UrlFailover
 from pyswarm.control.frames import Frames, Op
+from pyswarm.ioutil.addresses import split
 from pyswarm.ioutil.tls_server import TlsStream
 from pyswarm.model import requests
 from pyswarm.model.limits import Limit
 from pyswarm.node import access
+from pyswarm.node.manager import Manager
 from pyswarm.sdk.object_requests import ObjectRequests
 from pyswarm.sdk.operations import all_targets, remote_methods
 from swarms import WAIT_S, executor, free_ports, until
@@ -126,7 +129,7 @@ ANY_GRANT = """
     objects._create objects._find objects._is_permanent objects._last_change objects._list
     objects._list_all objects._remove objects._update objects._updates objects._wait_changed
     locks._acquire locks._release locks._release_partitions locks._renew locks._wait_granted
-    locks._wait_share locks.list
+    locks._wait_share locks._check_grant locks.list
 """
 MONITOR = """
     cluster._health cluster.explain cluster.status node.refresh node.tasks nodes.get nodes.list
@@ -171,6 +174,7 @@ async def test_every_method_is_refused_unless_it_is_listed_for_that_kind_of_gran
             ("transactions", "_commit", (("remove", "object", id, 99),)): {"write"},
             ("transactions", "_commit", (("create", "secret", None, b""),)): set(),
             ("locks", "list", "any"): {"locks"},
+            ("locks", "_check_grant", "any", 1.0): {"locks"},
             ("locks", "_acquire", lease, "any", 1.0, 1, False): {"locks"},
             ("locks", "_acquire", "1" * 24, "controller/Report", 1.0, 1, False): set(),
         }
@@ -286,6 +290,61 @@ async def test_the_leader_checks_each_write_by_what_is_stored():
         await cluster.credentials.remove("reports")
         await cluster.credentials.create("reports", REPORTS)
         await refused(create)
+
+
+async def test_the_end_of_a_hold_removes_only_what_its_holder_may_write():
+    async with manager() as cluster, limited_to(cluster, REPORTS) as limited:
+
+        def controller_of(owner):
+            return Cluster(cluster._backend.scoped(requests.RequestScope(owner=owner.id)))
+
+        async with limited.objects(Report).hold("eu-held", Report()) as held:
+            child = await controller_of(held).objects(Report).create("eu-child", Report())
+            for owning in map(controller_of, (held, child)):
+                assert await refusal(owning.objects(Flag).create("dark", Flag())) == (
+                    "Report eu-held is held by credential reports, so it cannot own Flag dark: "
+                    "that needs the grant 'write=Flag:dark'"
+                )
+                assert "no grant" in await refusal(owning.services.create("web", image="sleeper"))
+        assert await cluster.objects(Report).list() == await cluster.services.list() == []
+
+        async with cluster.objects(Report).hold("eu-theirs", Report()) as theirs:
+            await controller_of(theirs).objects(Flag).create("dark", Flag())
+            await refusal((await limited.objects(Report).get("eu-theirs")).remove())
+
+        with pytest.raises(LeaseLost):
+            async with limited.objects(Report).hold("eu-held", Report()) as held:
+                await cluster.credentials.remove("reports")  # the object stays for its ttl
+                await refusal(controller_of(held).services.create("web", image="sleeper"))
+                await trio.sleep_forever()
+
+
+async def test_a_block_without_its_grant_is_refused_before_it_begins():
+    async def work(*arguments):
+        await trio.sleep_forever()
+
+    async with manager() as cluster, limited_to(cluster, REPORTS) as limited:
+        for block, error, text in (
+            (limited.singleton("beat", work), PermissionDenied, "'lock=beat'"),
+            (limited.partitions("orders", 4, work), PermissionDenied, "'lock=orders'"),
+            (limited.controller(Report, work), PermissionDenied, "run a controller"),
+            (limited.singleton("reports/x", work, ttl="1h"), ResourceExhausted, "300 seconds"),
+        ):
+            with pytest.raises(error, match=text):
+                async with block:
+                    pytest.fail("the block has begun")
+
+
+async def test_a_refused_step_of_a_transaction_names_its_grant():
+    async with manager() as cluster, limited_to(cluster, REPORTS) as limited:
+        theirs = await cluster.objects(Report).create("us-1", Report())
+        for step in ("update", "remove"):
+            with pytest.raises(PermissionDenied, match="'write=Report:us-1'") as caught:
+                async with limited.transaction() as tx:
+                    getattr(tx.objects(Report), step)(theirs)
+            assert caught.value.details["grant"] == "write=Report:us-1"
+        by_id = await refusal(send(limited, Op.CALL, "objects", "_remove", theirs.id, False))
+        assert by_id.endswith("the grant 'write=Report'")
 
 
 async def test_a_client_cannot_get_the_repeated_answer_of_another():
@@ -436,6 +495,42 @@ async def test_a_removal_ends_the_connections_to_every_replica_and_passes_locks_
             await refusal(client.objects(Flag).list())
         with pytest.raises(WrongSecret):
             await enter(connect(*swarm.addrs, secret=secret))
+
+
+@pytest.mark.long
+async def test_a_removal_reaches_the_clients_of_a_replica_that_is_cut_off(tmp_path, monkeypatch):
+    async with replicas(tmp_path, 3) as swarm:
+        await swarm.start(0, 1, 2)
+        await until_voters(swarm.running[0], 3)
+        leader, _, cut_off = sorted(swarm.running.values(), key=lambda one: not one.is_leader)
+        secret = await leader.credentials.create("reports", REPORTS)
+        async with (
+            connect(cut_off.addr, secret=secret) as limited,
+            connect(cut_off.addr) as full,
+            limited.objects(Flag).watch() as watch,
+        ):
+            receive, manager = Manager.receive, cut_off._backend.node.machine.manager
+            monkeypatch.setattr(
+                Manager, "receive", lambda self, *rest: self is manager or receive(self, *rest)
+            )
+            await leader.credentials.remove("reports")
+            with trio.fail_after(WAIT_S):
+                assert "credential reports was removed" in await refusal(anext(watch))
+            await refusal(limited.objects(Flag).list(stale=True))
+            assert await full.objects(Flag).list(stale=True) == []
+
+
+async def test_only_a_manager_of_its_swarm_can_tell_a_client_that_it_was_removed():
+    async with manager() as cluster, manager() as stranger:
+        secret = await cluster.credentials.create("reports", REPORTS)
+        failover = UrlFailover(f"pyswarm://{cluster.addr}", secret)
+        replica = await failover._connect(split(cluster.addr))
+        await replica.frames.aclose()
+        failover._last = replica.description
+        await cluster.credentials.remove("reports")
+        for peer, is_believed in ((stranger, False), (cluster, True)):
+            assert await failover._connect(split(peer.addr)) is None
+            assert isinstance(failover._refusal, PermissionDenied) == is_believed
 
 
 @pytest.mark.long

@@ -153,10 +153,10 @@ async def test_one_grant_is_enough_for_partitions_singletons_and_a_stale_cache()
             Cluster.connect() as cluster,
             cluster.partitions("orders", 4, work) as held[task.slot],
             cluster.singleton("orders/beat", work),
+            cluster.objects(Progress).cache(stale=True) as cache,
         ):
             await quorum_lost.wait()
-            async with Cluster.connect() as new, new.objects(Progress).cache(stale=True) as cache:
-                caches.append(dict(cache))
+            caches.append(dict(cache))
             await trio.sleep_forever()
 
     quorum_lost = trio.Event()
@@ -171,9 +171,9 @@ async def test_one_grant_is_enough_for_partitions_singletons_and_a_stale_cache()
         assert [len(partitions.held) for partitions in held.values()] == [2, 2]
         assert len(await cluster.locks.list("orders/beat")) == 2
         await swarm.crash("node-2")
-        await swarm.advance("15s")
+        await swarm.advance("3s")
         quorum_lost.set()
-        await swarm.advance("20s")
+        await swarm.advance("1s")
         assert caches == [{"ada": Progress()}] * 2
 
 

@@ -70,4 +70,6 @@ async def _connected(failover: Failover, write: bool) -> AsyncIterator[NetworkBa
         async with run_alongside(partial(failover.run, connection)):
             await connection.established.wait()
             with closing(connection):  # first, so that watches do not report a lost socket
-                yield NetworkBackend(connection, write=write)
+                backend = NetworkBackend(connection, write=write)
+                backend.is_limited = failover.is_limited
+                yield backend

@@ -96,6 +96,8 @@ class Backend(Protocol):
     process, which rejoins as a new node if its disk is refused."""
     scope: RequestScope | None = None
     """The fences and the owner that are sent with every request."""
+    is_limited: bool = False
+    """Whether the caller has only the grants of a credential or task."""
 
     @property
     def node_id(self) -> str:

@@ -2,7 +2,9 @@
 
 The node's endpoint authenticates a client as part of its handshake, so a peer without a secret is
 subject to the endpoint's limits on the number and duration of handshakes. The connections end as
-soon as the node begins to stop, and the clients then repeat their calls on another manager.
+soon as the node begins to stop, and the clients then repeat their calls on another manager. Those
+of limited callers also end when this manager may have missed a removal
+(:mod:`pyswarm.control.freshness`).
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ import trio
 
 from pyswarm.control.authentication import (
     PROOF_FRAME_BYTES_MAX,
+    UNCONFIRMED,
     Claim,
     Description,
     accept_credential,
@@ -26,6 +29,7 @@ from pyswarm.control.authentication import (
     refuse,
 )
 from pyswarm.control.frames import PULSE_S, REQUEST_BYTES_MAX, BadFrame, ByteStream, Frames
+from pyswarm.control.freshness import CONFIRM_EVERY_S, Freshness
 from pyswarm.control.guard import CONNECTIONS, Guard, GuardedFrames
 from pyswarm.control.server import ControlServer
 from pyswarm.errors import PermissionDenied, SwarmError, Unavailable, encode_error
@@ -57,9 +61,6 @@ UNACKNOWLEDGED_MS = 60_000
 """The kernel closes a connection whose heartbeats stay unacknowledged for this long, because the
 client's host is gone. A client that is only paused keeps its connection."""
 
-REVIEW_S = PULSE_S / 2  # how often the credentials of open connections are checked
-CATCH_UP_S = 2.0  # how long a manager waits for its leader before it looks up a credential
-
 NETWORK_CLIENT = Caller(via="network")
 
 
@@ -75,6 +76,8 @@ class ClientServer:
         self._clients: dict[trio.CancelScope, None] = {}  # those with full rights
         self._limited: dict[str, dict[trio.CancelScope, None]] = {VIA_CREDENTIAL: {}, VIA_TASK: {}}
         self._guards: dict[str, Guard] = {}
+        self._freshness = Freshness(member)
+        self._first_guard = trio.lowlevel.ParkingLot()  # wakes the review from its long pause
         self._nursery: trio.Nursery | None = None
 
     async def run(self) -> None:
@@ -97,7 +100,10 @@ class ClientServer:
     async def _review(self) -> None:
         """End the connections that this node may no longer serve."""
         while True:
-            await trio.sleep(REVIEW_S if self._guards else PULSE_S)
+            due_at = trio.current_time() + (CONFIRM_EVERY_S if self._guards else PULSE_S)
+            if any(self._limited.values()) and not await self._freshness.renew():
+                for scope in chain(*self._limited.values()):
+                    scope.cancel()
             if not (can_serve := self._can_serve()):
                 for scope in chain(self._clients, *self._limited.values()):
                     scope.cancel()
@@ -107,6 +113,8 @@ class ClientServer:
                 elif can_serve and not guard.is_valid:
                     for end in list(guard.connections):
                         end()
+            with trio.move_on_at(due_at):
+                await self._first_guard.park()
 
     # -- clients of the port
 
@@ -151,10 +159,11 @@ class ClientServer:
             assert sealed is not None and access is not None
             keys = CredentialKeys(await self._member.open_sealed(sealed))
             if claim.is_signed_by(keys):
-                description = self._admit(access)
+                root = store.swarm.root_ca.cert
+                description = attrs.evolve(self._admit(access, is_current), root=root)
                 await accept_credential(frames, claim, keys, description)
                 if description.refusal is not None:
-                    raise PeerRefused(f"{access} has too many connections")
+                    raise PeerRefused(f"{access} is refused: {description.refusal['message']}")
                 return access
         if is_current:  # otherwise the credential may be newer than this manager's state
             await refuse(frames)
@@ -177,7 +186,7 @@ class ClientServer:
                 task = self._member.store.task(task_id)
                 access = find_access(self._member.store, task_id)
                 if access is not None and task is not None and task.node_id == stream.node_id:
-                    description = self._admit(access)
+                    description = self._admit(access, is_current)
                     await frames.write(description.fields())
                     if description.refusal is None:
                         await self._serve_limited(stream, access, stream.close)
@@ -190,21 +199,19 @@ class ClientServer:
     # -- callers with limited rights
 
     async def _catch_up(self) -> bool:
-        """Return whether the store has every credential that has been created. Without a leader it
-        may not, but its credentials can still read what is stale. Raises ``PeerRefused``."""
+        """Return whether the store has every creation and removal of a credential so far. Raises
+        ``PeerRefused``."""
         self._check_available()
-        is_current = False
-        with trio.move_on_after(CATCH_UP_S), suppress(SwarmError):
-            if self._has_leader():
-                await self._member.barrier()
-                is_current = True
+        is_current = await self._freshness.confirm()
         self._check_available()
         return is_current
 
-    def _admit(self, access: Access) -> Description:
+    def _admit(self, access: Access, is_current: bool) -> Description:
         """Return the description that accepts or refuses a caller's connection."""
         guard, via = self._guards.get(access.id), access.caller.via
         try:
+            if not is_current:
+                raise Unavailable(UNCONFIRMED)
             access.check_limit(CONNECTIONS, len(guard.connections if guard else ()) + 1)
             access.check_limit(LIMITED_CLIENTS[via], len(self._limited[via]) + 1)
         except SwarmError as error:
@@ -214,8 +221,10 @@ class ClientServer:
     async def _serve_limited(
         self, stream: ByteStream, access: Access, close: Callable[[], None]
     ) -> None:
+        if not self._guards:
+            self._first_guard.unpark()
         guard = self._guards.setdefault(
-            access.id, Guard(access, self._member, self._guards.values())
+            access.id, Guard(access, self._member, self._freshness, self._guards.values())
         )
         await self._serve(GuardedFrames(stream, guard), guard, close)
 
