@@ -118,6 +118,8 @@ class PeerState:
     is_unformed: bool = False
     """Whether its application has not started, and its disk has no write of its swarm that the
     backup lacks (:func:`is_unformed`)."""
+    recovers_from: int = 0
+    """The index of its last log entry while it is about to become the only voter, and else 0."""
     format: int = FORMAT
     """The newest storage format that its release reads."""
 

@@ -12,8 +12,11 @@ not count towards a quorum.
 
 from __future__ import annotations
 
+import attrs
+
 from pyswarm.errors import FailedPrecondition
-from pyswarm.node.formation import PeerState, Survey, members_of, states_of
+from pyswarm.node.config import RecoveredLog
+from pyswarm.node.formation import PeerState, Survey, members_of, restarting_state, states_of
 from pyswarm.raft.disaster import succeeds
 
 
@@ -24,6 +27,23 @@ class QuorumExists(FailedPrecondition):
 def was_left_out(swarm_id: str, epoch: int, peer: PeerState) -> bool:
     """Return whether ``peer`` is in the epoch that a recovery of this swarm and epoch created."""
     return peer.swarm_id == swarm_id and succeeds(peer.epoch, epoch)
+
+
+def recovering_state(own: PeerState, log: RecoveredLog) -> PeerState:
+    """Return what a replica reports while it is about to recover the swarm from ``log``."""
+    index = log.entries[-1].index if log.entries else log.snapshot.index if log.snapshot else 1
+    return attrs.evolve(restarting_state(own, log), recovers_from=index)
+
+
+def is_rival(own: PeerState, peer: PeerState) -> bool:
+    """Return whether another member is about to recover the same epoch."""
+    return bool(peer.recovers_from) and peer.epoch == own.epoch and peer.run != own.run
+
+
+def has_precedence(one: PeerState, other: PeerState) -> bool:
+    """Return whether ``one`` of two rivals has the more recent log. The run ids break ties."""
+    first, second = ((peer.log_term, peer.recovers_from, peer.run) for peer in (one, other))
+    return first > second
 
 
 def distinct_members(swarm_id: str, survey: Survey) -> dict[str, PeerState]:

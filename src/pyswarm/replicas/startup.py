@@ -43,7 +43,7 @@ from pyswarm.node.formation import (
 from pyswarm.node.history import Position, contains
 from pyswarm.node.manager import LEFT_OUT, RECOVERING, REMOVED, STRAY
 from pyswarm.node.record import is_init_unfinished
-from pyswarm.node.rescue import was_left_out
+from pyswarm.node.rescue import has_precedence, is_rival, recovering_state, was_left_out
 from pyswarm.raft import latest_configuration
 from pyswarm.raft.disaster import succeeds, successor_epoch
 from pyswarm.raft.starts import OUTDATED
@@ -228,13 +228,33 @@ class Startup:
 
     def _complete_recovery(self, record: NodeRecord, log: RecoveredLog) -> Procedure[RecoveredLog]:
         """Make this node the only voter, since a recovery has chosen it. If it crashed in between,
-        the swarm may have gone on without it. Its disk then stays refused."""
-        listing: Listing = yield Resolve()
-        addrs = [*listing.addrs, *(manager.addr for manager in record.managers)]
-        survey, epoch = (yield Ask(addrs, self.new_state(""))), log.hard_state.epoch
-        members = members_of(record.identity.swarm_id, survey).values()
-        if not any(peer.has_leader or succeeds(peer.epoch, epoch) for peer in members):
-            log = yield ForceNewCluster(successor_epoch(epoch, self.env.entropy))
+        the swarm may have gone on without it. Its disk then stays refused.
+
+        A repeated recovery may have chosen a rival as well. Each announces itself before it asks,
+        so at least one sees the other. The one with the older log then withdraws, and a replica
+        goes on only when it is the last that is announced.
+        """
+        announced = self.own = recovering_state(self.own, log)
+        yield Listen(is_restart=True)
+        rivals: dict[str, PeerState] = {}
+        patience_ends = self.env.now() + SOLE_VOTER_WAIT_S
+        while True:
+            listing: Listing = yield Resolve()
+            addrs = [*listing.addrs, *(manager.addr for manager in record.managers)]
+            members = members_of(announced.swarm_id, (yield Ask(addrs, self.new_state(""))))
+            if any(p.has_leader or succeeds(p.epoch, announced.epoch) for p in members.values()):
+                break
+            # A rival that has gone on does not answer while its node starts.
+            known = rivals | members if self.env.now() < patience_ends else members
+            rivals = {addr: peer for addr, peer in known.items() if is_rival(announced, peer)}
+            if self.own.recovers_from and not rivals:
+                log = yield ForceNewCluster(successor_epoch(announced.epoch, self.env.entropy))
+                break
+            gives_way = any(has_precedence(rival, announced) for rival in rivals.values())
+            self.own = attrs.evolve(announced, recovers_from=0) if gives_way else announced
+            self.note_waiting(Unavailable("waiting for another replica that recovers the swarm"))
+            yield Pause(PAUSE_MAX_S)
+        self.own = attrs.evolve(announced, recovers_from=0, epoch=log.hard_state.epoch)
         return log
 
     def _half_of_the_time_left(self) -> float:

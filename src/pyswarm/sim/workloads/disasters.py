@@ -28,6 +28,7 @@ from pyswarm.node.manager import LEFT_OUT, RECOVERING
 from pyswarm.node.messages import RaftPacket
 from pyswarm.node.timekeeping import TOLERANCE_S
 from pyswarm.node.voters import REPLACE_AFTER_S
+from pyswarm.raft.disaster import succeeds
 from pyswarm.raft.message import VoteReply, VoteRequest
 from pyswarm.replicas.supervisor import WATCH_EVERY_S
 from pyswarm.sim.certificates import first_root, newest_store
@@ -351,9 +352,15 @@ class DisasterWorkload(ReplicaWorkload):
             leader = self._world.leader()
             return leader is not None and leader.disk.hard_state.epoch != epoch
 
+        def is_fair() -> bool:
+            """Return False if a call could fork the swarm, because it would miss a survivor that
+            has become the only voter."""
+            epochs = (peer.disk.hard_state.epoch for peer in self._world.hosts.values())
+            return not any(succeeds(other, epoch) for other in epochs)
+
         while not has_new_leader():
             process = self._replicas.process_of(host)
-            if process is not None and _is_manager(host) and host.disk.hard_state.epoch == epoch:
+            if process is not None and _is_manager(host) and is_fair():
                 process.recover(lambda value, error: None)
             yield from pause(self._world, RECOVER_AGAIN_S, has_new_leader)
 
