@@ -151,7 +151,11 @@ def must_flush(manager: Manager, *, has_led: bool) -> bool:
     leader = manager.store.node(manager.leader.node_id) if manager.leader is not None else None
     has_running_leader = leader is not None and not has_stopped(leader)
     is_own = manager.replica.leader == manager.replica.id
-    return may_write(manager) and (has_led or is_own or not has_running_leader)
+    # A follower may commit before its leader. Only the entry that records the follower's stop
+    # proves that the leader has committed the earlier ones too.
+    own = manager.store.node(manager.config.identity.node_id)
+    may_be_ahead = own is not None and not has_stopped(own)
+    return may_write(manager) and (has_led or is_own or may_be_ahead or not has_running_leader)
 
 
 class Writer:

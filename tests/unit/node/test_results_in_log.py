@@ -6,6 +6,7 @@ from collections import deque
 
 import pytest
 
+from pyswarm.backups.writer import must_flush
 from pyswarm.errors import AlreadyExists
 from pyswarm.model import Availability, Request, service_spec
 from pyswarm.model.requests import CreateService, RemoveService
@@ -156,3 +157,16 @@ def test_a_follower_that_has_committed_early_may_open_a_session(cluster):
     cluster.step("m1", FromPeer(follower.identity, "m2", request))
     cluster.pump()
     assert SessionRefused not in sent
+
+
+@pytest.mark.parametrize("is_ahead", [False, True])
+def test_a_stopping_follower_completes_the_backup_if_its_leader_may_lack_a_write(cluster, is_ahead):
+    if is_ahead:
+        lose_acknowledgements(cluster)
+    cluster.ask("m2", WEB)
+    manager = cluster["m2"].node.manager
+    cluster.stop("m2")
+    cluster.wait_until(lambda: cluster["m2"].halted)
+    assert manager.leader.addr == "m1"
+    assert (cluster["m1"].store.count("service") == 0) is is_ahead
+    assert must_flush(manager, has_led=False) is is_ahead
