@@ -271,9 +271,12 @@ class Scheduler(Contention):
         return freed
 
     def _wake_limited(self, pending: PendingShape, freed: Sequence[NodeInfo]) -> None:
-        """Queue the groups for which ``max_replicas_per`` may now allow other nodes."""
+        """Queue the groups for which ``max_replicas_per`` may now allow other nodes. A gang may
+        also have lacked room under a label whose limit was not reached."""
         for group in pending.groups.values():
-            if group.policy.max_replicas_per:
+            if group.policy.max_replicas_per and group.policy.is_gang:
+                self.make_due(group)
+            elif group.policy.max_replicas_per:
                 was_full = group.full
                 self.note_full_labels(group)
                 if group.full != was_full or any(not self.rejected_by(i, group) for i in freed):

@@ -2,7 +2,18 @@
 
 from __future__ import annotations
 
-from pyswarm.model import Service, ServiceSpec, Task, TaskSpec, TaskState, replace
+import pytest
+
+from pyswarm.model import (
+    Availability,
+    Replicated,
+    Service,
+    ServiceSpec,
+    Task,
+    TaskSpec,
+    TaskState,
+    replace,
+)
 from pyswarm.scheduler import Scheduler, parse_plan
 
 
@@ -21,3 +32,26 @@ def test_removing_a_node_frees_the_place_of_its_stopping_task() -> None:
     assert [decision.placed for decision in scheduler.schedule(1.0)] == [False]
     scheduler.remove_node(gone.id)
     assert [decision.placed for decision in scheduler.schedule(2.0)] == [True]
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_a_gang_is_woken_when_a_zone_that_was_not_full_has_room_for_all(is_removed) -> None:
+    nodes = [{"name": name, "labels": {"zone": "a"}} for name in ("drained", "kept")]
+    drained, kept = parse_plan({"nodes": nodes}).nodes
+    drained = replace(drained, spec=replace(drained.spec, availability=Availability.DRAIN))
+    scheduler = Scheduler()
+    for node in (drained, kept):
+        scheduler.upsert_node(node)
+    labels = {"pyswarm.scheduling.max-replicas-per.zone": "2", "pyswarm.scheduling.gang": "true"}
+    spec = ServiceSpec("web", TaskSpec(), mode=Replicated(2), labels=labels)
+    scheduler.upsert_service(Service("web", spec))
+    old = Task("old", "web", TaskSpec(), slot=3, node_id=drained.id, state=TaskState.RUNNING)
+    scheduler.upsert_task(replace(old, desired_state=TaskState.REMOVE))
+    for slot in (1, 2):
+        scheduler.upsert_task(Task(f"t{slot}", "web", old.spec, slot=slot, state=TaskState.PENDING))
+    assert [decision.placed for decision in scheduler.schedule(1.0)] == [False, False]
+    if is_removed:
+        scheduler.remove_node(drained.id)
+    else:
+        scheduler.upsert_node(replace(drained, spec=replace(drained.spec, labels={"zone": "b"})))
+    assert [decision.placed for decision in scheduler.schedule(2.0)] == [True, True]
