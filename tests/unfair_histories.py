@@ -1,4 +1,4 @@
-"""Enumerates small histories in which old disks return, or a start is interrupted.
+"""Enumerates small histories in which old disks or former voters return, or a start is interrupted.
 
 The histories are *unfair*: pyswarm does not promise to survive them with one history. These weaker
 invariants always hold:
@@ -9,6 +9,8 @@ invariants always hold:
 - **Forks are reported.** Two histories that can reach each other are reported, or one yields.
 - **The backup descends.** It is never continued by a state that lacks what it had.
 - **Starts complete.** If no application has entered its block, the replicas start by themselves.
+- **Witnesses are heard.** The only voter's copy acknowledges no write while its peers answer.
+- **Recoveries hold.** Former voters that reach a recovered swarm join it, and it accepts writes.
 
 Two exceptions are unavoidable, and the scenarios leave them out. A replica that never learned of a
 write's commit cannot tell it from an entry that Raft may overwrite. And a swarm that an operator
@@ -27,12 +29,13 @@ from functools import partial
 from itertools import combinations, count, product
 from typing import NamedTuple
 
-from pyswarm.backups.founding import SILENCE_S
+from pyswarm.backups.founding import HEARTBEAT_S, SILENCE_S
 from pyswarm.env import Rng
 from pyswarm.model import ConfigSpec, Sealed
 from pyswarm.model.replicas import ReplicaPolicy
 from pyswarm.model.requests import CreateConfig
 from pyswarm.node import Observed
+from pyswarm.node.leadership import is_superseded
 from pyswarm.node.snapshots import replay_log
 from pyswarm.replicas.startup import SOLE_VOTER_WAIT_S
 from pyswarm.sim import World
@@ -67,7 +70,15 @@ class InterruptedStart(NamedTuple):
     fault: str
 
 
-Scenario = OldDisks | InterruptedStart
+class Recovery(NamedTuple):
+    """One of three voters is made the only one, while the others run or before they return."""
+
+    way: str
+    former_voters: str
+    store: str
+
+
+Scenario = OldDisks | InterruptedStart | Recovery
 
 
 def scenarios() -> Iterator[Scenario]:
@@ -88,6 +99,8 @@ def scenarios() -> Iterator[Scenario]:
     ):
         if (start := InterruptedStart(*values)).expect != "0" or start.store != "none":
             yield start
+    for values in product(("recover", "force_new_cluster"), ("down", "cut off"), ("none", "up")):
+        yield Recovery(*values)
 
 
 def covering(all_scenarios: Sequence[Scenario]) -> list[Scenario]:
@@ -161,11 +174,12 @@ class Run:
                     self.world.request(host, body, partial(note, name))
             self.world.run(every_s)
 
-    def on_disks(self) -> set[str]:
+    def disks(self) -> list[set[str]]:
         disks = [disk for host in self.hosts for disk in (host.disk, *host.set_aside)]
-        return {
-            name for disk in disks if disk.last_index for name in names(replay_log(disk.log(1)))
-        }
+        return [names(replay_log(disk.log(1))) for disk in disks if disk.last_index]
+
+    def on_disks(self) -> set[str]:
+        return set().union(*self.disks())
 
     def backed_up(self) -> set[str]:
         return names(self.backup.newest_state()) if self.backup is not None else set()
@@ -175,7 +189,9 @@ class Run:
         states = [names(host.machine.store) for host in running]
         has_fork = any(one - other and other - one for one, other in combinations(states, 2))
         has_fork |= sum(host.machine.is_leader for host in running) > 1
-        if has_fork and not any(map(self.replicas.problem, running)):
+        managers = [host.machine.manager for host in running]
+        has_yielded = any(is_superseded(one.store, one.replica) for one in managers)
+        if has_fork and not has_yielded and not any(map(self.replicas.problem, running)):
             self.violations.append("forks are reported: two histories run in silence")
 
 
@@ -199,6 +215,7 @@ def run_old_disks(scenario: OldDisks, seed: int) -> Run:
     run.write(run.hosts[:1], "base", 1, 1.0)
     copied = run.hosts[: scenario.copies]
     copies = [host.disk.copy() for host in copied]
+    was_sole_voter = len(copied[0].machine.manager.replica.configuration.voters) == 1
     run.add(after - before)
     others = run.hosts[scenario.copies :]
     for host in copied:
@@ -217,6 +234,7 @@ def run_old_disks(scenario: OldDisks, seed: int) -> Run:
     if scenario.store == "cut off":
         run.backup.store.cut_off |= {host.name for host in copied}
     run.acknowledged &= run.on_disks()
+    witnessed = set(run.acknowledged)
     for host in copied:
         if scenario.peers == "unlisted":
             replicas.mislead(host, ALONE_S)
@@ -234,6 +252,10 @@ def run_old_disks(scenario: OldDisks, seed: int) -> Run:
         run.violations.append(f"writes are kept: lost {tags(lost)}")
     if lost := backed_up - run.backed_up():
         run.violations.append(f"the backup descends: lost {tags(lost)}")
+    later = run.acknowledged - witnessed
+    has_fork = any(disk & later and witnessed - disk for disk in run.disks())
+    if has_fork and was_sole_voter and scenario.peers == "up":
+        run.violations.append("witnesses are heard: the copy has acknowledged a write")
     run.check_forks()
     return run
 
@@ -290,11 +312,46 @@ def run_interrupted_start(scenario: InterruptedStart, seed: int) -> Run:
     return run
 
 
+def run_recovery(scenario: Recovery, seed: int) -> Run:
+    run = Run(seed, ReplicaPolicy(3, 3, False), scenario.store != "none")
+    world, replicas = run.world, run.replicas
+    survivor, *former = run.add(3)
+    run.write([survivor], "base", 1, 1.0)
+    world.network.partition([survivor.name], [host.name for host in former])
+    for host in former if scenario.former_voters == "down" else ():
+        world.crash(host)
+    world.run(3.0)
+    if scenario.way == "recover":
+        replicas.process_of(survivor).recover(lambda *outcome: None)
+    else:
+        world.force_new_cluster(survivor)
+    assert run.wait(lambda: run.have_begun([survivor]), 10), "the set-up has failed"
+    for host in former:
+        replicas.restart(host)
+    run.write(run.hosts, "apart", 4, HEARTBEAT_S / 2)
+
+    world.network.heal()
+    world.run(SETTLE_S)
+    run.write(run.hosts, "late", 1, 1.0)
+    if lost := run.acknowledged - run.on_disks():
+        run.violations.append(f"writes are kept: lost {tags(lost)}")
+    run.check_forks()
+    if scenario.way == "recover":
+        late = {name for name in run.acknowledged if name.startswith("late")}
+        if len(late) < len(run.hosts):
+            run.violations.append("recoveries hold: not every replica accepts writes")
+        elif run.backup and not run.wait(lambda: late <= run.backed_up(), SILENCE_S):
+            run.violations.append("recoveries hold: the backup is not continued")
+    return run
+
+
 def violations(scenario: Scenario, seed: int) -> list[str]:
     """Run one scenario, and return the invariants that it violates."""
     with infrequent_gc():
         if isinstance(scenario, OldDisks):
             return run_old_disks(scenario, seed).violations
+        if isinstance(scenario, Recovery):
+            return run_recovery(scenario, seed).violations
         return run_interrupted_start(scenario, seed).violations
 
 

@@ -5,7 +5,15 @@ from __future__ import annotations
 import pytest
 
 from pyswarm.model.replicas import ReplicaPolicy
-from unfair_histories import InterruptedStart, OldDisks, Run, covering, scenarios, violations
+from unfair_histories import (
+    InterruptedStart,
+    OldDisks,
+    Recovery,
+    Run,
+    covering,
+    scenarios,
+    violations,
+)
 
 
 @pytest.mark.parametrize(
@@ -16,6 +24,7 @@ from unfair_histories import InterruptedStart, OldDisks, Run, covering, scenario
         OldDisks((1, 2, 3), True, "1", "removed", 1, "down", "cut off"),
         InterruptedStart((3, 3), "0", "up", "one has the log", "lost disk"),
         InterruptedStart((3, 3), "default", "none", "one votes", "lost disk"),
+        Recovery("recover", "down", "up"),
     ],
     ids=str,
 )
@@ -34,6 +43,29 @@ def test_a_replica_that_is_removed_between_its_crashes_sets_nothing_aside() -> N
         run.replicas.restart(host)
         assert run.wait(lambda: run.have_begun([host]), 10)
     assert host.set_aside == []
+
+
+@pytest.mark.long
+def test_a_disk_from_before_a_recovery_does_not_continue_a_backup_that_began_after_it() -> None:
+    run = Run(1, ReplicaPolicy(3, 3, False), has_backup=True)
+    world, replicas = run.world, run.replicas
+    replicas.backup = None
+    hosts = run.add(3)
+    copies = [host.disk.copy() for host in hosts]
+    for host in hosts[1:]:
+        world.crash(host)
+    replicas.process_of(hosts[0]).recover(lambda *outcome: None)
+    world.run(6.0)
+    replicas.backup = run.backup
+    run.write(hosts[:1], "recovered", 1, 2.0)
+    world.stop(hosts[0])
+    world.run(2.0)
+    assert run.backed_up() == {"recovered-0"}
+    for host, copy in zip(hosts, copies, strict=True):
+        host.disk.restore(copy)
+        replicas.restart(host)
+    world.run(8.0)
+    assert run.backed_up() == {"recovered-0"}
 
 
 @pytest.mark.long

@@ -171,6 +171,11 @@ def owner_name(swarm_id: str, epoch: int) -> str:
     return f"{swarm_id}/{epoch:x}"
 
 
+def owner_epoch(owner: str) -> int:
+    """Return the epoch in an :func:`owner_name`."""
+    return int(owner.rpartition("/")[2], 16)
+
+
 def record_name(sequence: int) -> str:
     return f"{LOG}/{_SEQUENCE_MAX - sequence:012x}"
 

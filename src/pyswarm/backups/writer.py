@@ -67,6 +67,7 @@ from pyswarm.node.manager import Manager
 from pyswarm.node.membership import manager_addresses
 from pyswarm.node.snapshots import LOG_BYTES_MAX
 from pyswarm.raft import Entry, EntryKind, Snapshot, latest_configuration
+from pyswarm.raft.disaster import succeeds
 
 BUFFER_BYTES_MAX = 64 * 1024 * 1024
 """The maximum total size of the entries that wait to be uploaded. Beyond this, the oldest are
@@ -369,7 +370,18 @@ class Writer:
                     f"the location holds the backup of another swarm, {head.swarm_id}",
                     hint="give each swarm its own backup location",
                 )
+            own = self._manager.replica.epoch
+            other = layout.owner_epoch(head.owner) if is_same_swarm and head.owner else own
+            if succeeds(other, own):
+                raise Superseded("the backup is that of a recovery which has left these disks out")
             if not self._silence.is_abandoned(head, asked_at, self._now()):
+                if succeeds(own, other) and self._silence.has_moved:
+                    # Those replicas yield when they meet this swarm, so it must not yield too.
+                    raise AwaitsSilence(
+                        "the backup is paused, because replicas that the recovery has left out "
+                        "have written to it since",
+                        hint="stop them, or let them reach this replica",
+                    )
                 if is_same_swarm and self._silence.has_moved:
                     raise Superseded("another copy of this swarm is writing the backup")
                 raise AwaitsSilence(
