@@ -372,17 +372,17 @@ class Cluster(ApiObject, Closeable, target="cluster"):
 
     # -- the swarm
 
-    @reads
+    @reads(in_any_loop=True)
     async def swarm(self) -> sdk.Swarm:
         """Return the swarm object: its settings and pools, without keys and tokens."""
         return await sdk.swarm_object(self._store_backend)
 
-    @reads
+    @reads(in_any_loop=True)
     async def join_token(self, role: sdk.Role | str = "worker") -> str:
         """Return the token that admits ``"worker"`` or ``"manager"`` nodes. It is a secret."""
         return await sdk.join_token(self._store_backend, role)
 
-    @writes
+    @writes(in_any_loop=True)
     async def rotate_join_token(self, role: sdk.Role | str = "worker") -> str:
         """Replace the token and return the new one; the old one admits no more nodes."""
         return await sdk.rotate_join_token(self._store_backend, role)
@@ -784,7 +784,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         run."""
         return await sdk.explain(self._store_backend, what)
 
-    @writes
+    @writes(in_any_loop=True)
     async def reschedule(self) -> None:
         """Try to place every pending task again.
 
@@ -799,7 +799,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         every manager without the plug-in first."""
         await sdk.remove_plugin(self._store_backend, name)
 
-    @reads
+    @reads(in_any_loop=True)
     async def check(self) -> list[sdk.Violation]:
         """Return the invariants that the swarm's state violates; each is a bug in pyswarm."""
         return await sdk.check(self._store_backend)

@@ -4,7 +4,7 @@ A node runs in a trio loop. Its callers may be tasks of that loop, tasks of anot
 loop, or plain threads. A :class:`Loop` is a handle on an event loop that all of them can use: the
 coroutine runs in that loop while the caller waits, and cancelling the caller cancels it. The same
 mechanism runs an application's callbacks in the application's own loop (:func:`call_user`). A
-caller that only needs one answer from a driver stays in its own loop, and uses
+caller that only needs answers from a driver stays in its own loop or thread, and uses
 :meth:`TrioLoop.await_answer`.
 
 Waking another thread costs more than most calls do. Each loop therefore has a queue, and only the
@@ -20,8 +20,8 @@ import sys
 import threading
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import closing, suppress
 from contextvars import ContextVar
 from functools import partial
 from queue import Empty, SimpleQueue
@@ -153,11 +153,11 @@ class Loop(ABC):
         ends first.
         """
         check_not_forked(self._pid)
-        caller_loop = current_loop()
-        if caller_loop is self:
+        caller = _current_caller()
+        if caller is self:
             return await function(*args)
         call = Call(function, args)
-        await caller_loop._wait(call, self, partial(self._enqueue, call))
+        await caller._wait(call, self, partial(self._enqueue, call))
         return cast("T", call.result())
 
     def call(
@@ -172,17 +172,42 @@ class Loop(ABC):
         Ctrl-C cancels the coroutine, and so does an exception of ``poll``, which is called
         periodically during the wait. Raises ``Cancelled`` if the loop ends first.
         """
+        self._check_may_block()
+        call = Call(function, args)
+        self._block(call, partial(self._enqueue, call), poll)
+        return cast("T", call.result())
+
+    def call_in_place(self, function: Callable[..., Coroutine[Any, Any, T]], *args: Any) -> T:
+        """Like :meth:`call`, for a coroutine that works in any loop. It runs in the calling thread,
+        which blocks wherever the coroutine waits for a loop."""
+        self._check_may_block()
+        was_active, _blocking.is_active = _blocking.is_active, True
+        try:
+            with closing(function(*args)) as coroutine:
+                coroutine.send(None)
+        except StopIteration as end:
+            return cast("T", end.value)
+        finally:
+            _blocking.is_active = was_active
+        raise AssertionError(f"{function!r} needs an event loop")
+
+    def _check_may_block(self) -> None:
         check_not_forked(self._pid)
         if self._is_own_thread():
             raise RuntimeError(
                 "a blocking call from the node's own event loop would never return; "
                 "make the call from a plain function or from another thread"
             )
-        call, done = Call(function, args), threading.Lock()
+
+    def _block(
+        self, call: Call, send: Callable[[], object], poll: Callable[[], object] | None = None
+    ) -> None:
+        """Call ``send``, and block the calling thread until this loop has finished ``call``."""
+        done = threading.Lock()
         done.acquire()
         call.notify = done.release
         try:
-            self._enqueue(call)
+            send()
             self._flush()
             if poll is None:
                 done.acquire()
@@ -192,7 +217,6 @@ class Loop(ABC):
         except BaseException:
             self.soon(call.cancel)
             raise
-        return cast("T", call.result())
 
     def ask(self, function: Callable[[], T]) -> T:
         """Call ``function()`` in this loop, and return its result. Any thread may call this,
@@ -222,6 +246,26 @@ class Loop(ABC):
 
     def _is_own_thread(self) -> bool:
         return threading.get_ident() == self._thread_id
+
+
+class _BlockingCaller(threading.local):
+    """Stands in for the event loop of a thread that is in :meth:`Loop.call_in_place`."""
+
+    is_active = False
+
+    async def _wait(self, call: Call, target: Loop, send: Callable[[], object]) -> None:
+        self.is_active = False  # signal handlers and other greenlets may run during the wait
+        try:
+            target._block(call, send)
+        finally:
+            self.is_active = True
+
+
+_blocking = _BlockingCaller()
+
+
+def _current_caller() -> Loop | _BlockingCaller:
+    return _blocking if _blocking.is_active else current_loop()
 
 
 class Interrupter(ABC):
@@ -310,7 +354,7 @@ class TrioLoop(Loop):
         check_not_forked(self._pid)
         call = DirectCall(begin, then, self._answered)
         send = partial(self._queue.append, (call.start, call.refuse))
-        await current_loop()._wait(call, self, send)
+        await _current_caller()._wait(call, self, send)
         return call.result()
 
     async def evaluate(self, function: Callable[[], T]) -> T:

@@ -84,7 +84,7 @@ def loop_of_virtual_thread() -> TrioLoop | None:
     loop = thread._loop
     assert isinstance(loop, TrioLoop)
     if not loop.has_virtual_threads:
-        vars(loop)["call"] = partial(_call_in_turn, loop)
+        vars(loop)["call"] = vars(loop)["call_in_place"] = partial(_call_in_turn, loop)
     return loop
 
 
@@ -407,6 +407,9 @@ class VirtualLoopThread(LoopThread):
         )
         self.fail(error)
         raise error
+
+    def call_in_place(self, function: Callable[..., Awaitable[T]], *args: Any) -> T:
+        return self.call(function, *args)  # a thread can wait only as a task of this loop
 
     def ask(self, function: Callable[[], T]) -> T:
         if _this.virtual is not None and self.is_open:

@@ -87,7 +87,7 @@ class Handle(ApiObject, Generic[T]):
             forwarded = (name for name in dir(self.value) if not name.startswith("_"))
             return sorted({*super().__dir__(), *forwarded})
 
-    @reads
+    @reads(in_any_loop=True)
     async def refresh(self, *, stale: bool = False) -> T:
         """Read the object again. Raises ``NotFound`` if it was removed."""
         self.value = await self._store_backend.read(self._current, stale=stale)
@@ -163,7 +163,7 @@ class Collection(ApiObject, Generic[H]):
     @overload
     async def get(self, reference: str, *, stale: bool = False, default: D) -> H | D: ...
     @takes_default
-    @reads
+    @reads(in_any_loop=True)
     async def get(
         self, reference: str, *, stale: bool = False, default: object = REQUIRED
     ) -> object:
@@ -179,7 +179,7 @@ class Collection(ApiObject, Generic[H]):
         objects = await self._store_backend.list(self.handle.kind, dict(filters), stale=stale)
         return Handles(self._wrap(value) for value in objects)
 
-    @reads
+    @reads(in_any_loop=True)
     async def list(
         self, *, stale: bool = False, **filters: Unpack[ListFilters]
     ) -> builtins.list[H]:

@@ -49,7 +49,7 @@ class NetworkHandle(Handle[Network], target="network"):
         """The network's subnets as CIDR."""
         return tuple(config.subnet for config in self.value.ipam)
 
-    @writes
+    @writes(in_any_loop=True)
     async def remove(self) -> None:
         """Remove the network. Raises ``FailedPrecondition`` while a service or task uses it."""
         await self._store_backend.request(core.RemoveNetwork(self.id))
@@ -61,7 +61,7 @@ class Networks(Collection[NetworkHandle], target="networks"):
 
     handle: ClassVar[type[NetworkHandle]] = NetworkHandle
 
-    @reads
+    @reads(in_any_loop=True)
     async def list(
         self, *, stale: bool = False, **filters: Unpack[NetworkFilters]
     ) -> builtins.list[NetworkHandle]:

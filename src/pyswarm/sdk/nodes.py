@@ -218,33 +218,33 @@ class NodeHandle(Handle[Node], target="node"):
             await self.drain(graceful=True)
         return False
 
-    @writes
+    @writes(in_any_loop=True)
     async def pause(self) -> None:
         """Give the node no new tasks; it keeps its current tasks."""
         await self.update(availability=Availability.PAUSE)
 
-    @writes
+    @writes(in_any_loop=True)
     async def activate(self) -> None:
         """Let the node take tasks again. Tasks do not move back by themselves."""
         await self.update(availability=Availability.ACTIVE)
 
-    @writes
+    @writes(in_any_loop=True)
     async def promote(self) -> None:
         """Make the node a manager. It votes once it has caught up with the log."""
         await self.update(desired_role=Role.MANAGER)
 
-    @writes
+    @writes(in_any_loop=True)
     async def demote(self) -> None:
         """Make the node a worker. Raises ``FailedPrecondition`` for the last manager."""
         await self.update(desired_role=Role.WORKER)
 
-    @writes
+    @writes(in_any_loop=True)
     async def label(self, **labels: str | None) -> None:
         """Set labels, or remove those whose value is None. Pass a key that is not an identifier as
         ``label(**{"a.b": "1"})``."""
         await self._update_spec(lambda spec: with_labels(spec, labels))
 
-    @writes
+    @writes(in_any_loop=True)
     async def taint(self, name: str) -> None:
         """Keep new tasks off this node unless their service lists ``name`` in ``tolerations``.
 
@@ -252,12 +252,12 @@ class NodeHandle(Handle[Node], target="node"):
         """
         await self.label(**{TAINT_PREFIX + taint_name(name): "true"})
 
-    @writes
+    @writes(in_any_loop=True)
     async def untaint(self, name: str) -> None:
         """Remove a taint. Nothing happens if the node does not have it."""
         await self.label(**{TAINT_PREFIX + taint_name(name): None})
 
-    @writes
+    @writes(in_any_loop=True)
     async def update(self, **fields: Unpack[NodeChanges]) -> None:
         """Change fields of ``NodeSpec``: ``labels``, ``availability``, ``desired_role``, ``name``.
         New labels replace the old ones, but taints and other settings stay. Raises
@@ -275,13 +275,13 @@ class NodeHandle(Handle[Node], target="node"):
         """Replace the current spec with the result of ``change``, in one write."""
         await self._change(lambda node: core.UpdateNode(node.id, node.version, change(node.spec)))
 
-    @writes
+    @writes(in_any_loop=True)
     async def remove(self, *, force: bool = False) -> None:
         """Remove a worker that is down from the swarm. With ``force``, it need not be down.
         Managers refuse it from then on. Raises ``FailedPrecondition``."""
         await self._store_backend.request(core.RemoveNode(self.id, force))
 
-    @reads
+    @reads(in_any_loop=True)
     async def tasks(
         self, *, stale: bool = False, **filters: Unpack[TaskFilters]
     ) -> list[TaskHandle]:
@@ -297,7 +297,7 @@ class Nodes(Collection[NodeHandle], target="nodes"):
 
     handle: ClassVar[type[NodeHandle]] = NodeHandle
 
-    @reads
+    @reads(in_any_loop=True)
     async def list(
         self, *, stale: bool = False, **filters: Unpack[NodeFilters]
     ) -> builtins.list[NodeHandle]:

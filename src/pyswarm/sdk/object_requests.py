@@ -113,7 +113,7 @@ class ObjectRequests(ApiObject, target="objects"):
             if any(core.has_label(resource.spec.labels, label) for label in labels)
         ]
 
-    @reads
+    @reads(in_any_loop=True)
     async def _list_all(self, stale: bool = False) -> list[Resource]:
         """Return the objects of every kind, except the kinds that pyswarm itself stores."""
         objects = await self._store_backend.read(
@@ -164,7 +164,7 @@ class ObjectRequests(ApiObject, target="objects"):
 
         return (await member.wait_until(read))[0]
 
-    @writes
+    @writes(in_any_loop=True)
     async def _set_finalizer(self, kind: str, enabled: bool, version: int = 1) -> None:
         version = version if has_format(self._store_backend, core.RELEASES_FORMAT) else 1
         await self._store_backend.request(SetFinalizer(kind, enabled, version))

@@ -1,9 +1,9 @@
 """Declares the methods of the public API, so that each one works for every kind of caller.
 
 ``Cluster``, its collections and their handles derive from :class:`ApiObject`, and each of their
-async methods has one of the decorators below. The method's body is plain trio code that runs in the
-backend's loop, unless it is declared ``in_any_loop``. The decorator takes it there from asyncio or
-another thread, or has a forwarding backend send the call to the node's process.
+async methods has one of the decorators below. A method that only reads and sends requests is
+declared ``in_any_loop``, and stays with its caller. The body of any other is plain trio code, which
+the decorator takes to the backend's loop. A forwarding backend sends either to the node's process.
 :mod:`pyswarm.blocking` and the control server find the methods by their declarations.
 
 ========== ======================================================================================
@@ -240,7 +240,9 @@ def _dispatching(operation: Operation) -> Callable[..., Any]:
             await backend.loop.run(backend.wait_cleaned_up)
         if forwards(backend) and not is_local:
             return await backend.loop.run(backend.call, operation, self, args, kwargs)
-        run = backend.loop.run_in_place if operation.in_any_loop else backend.loop.run
+        # A mirror of a Docker engine has no driver, and is used only in its own loop.
+        stays = operation.in_any_loop and (backend.forwards or "node" not in backend.unsupported)
+        run = backend.loop.run_in_place if stays else backend.loop.run
         if is_write:
             with TrackedWrites():
                 return await run(functools.partial(function, self, *args, **kwargs))

@@ -45,7 +45,7 @@ class SecretHandle(Handle[Secret], target="secret"):
     updated_at: float
     owner: str
 
-    @writes
+    @writes(in_any_loop=True)
     async def update(self, *, labels: Mapping[str, str]) -> None:
         """Replace the labels, which are all that can change. A stack's secret stays in its
         stack."""
@@ -55,7 +55,7 @@ class SecretHandle(Handle[Secret], target="secret"):
             )
         )
 
-    @writes
+    @writes(in_any_loop=True)
     async def remove(self) -> None:
         """Remove the secret. Raises ``InvalidArgument`` while a service refers to it."""
         await self._store_backend.request(RemoveSecret(self.id))
@@ -74,7 +74,7 @@ class ConfigHandle(Handle[Config], target="config"):
     updated_at: float
     owner: str
 
-    @reads
+    @reads(in_any_loop=True)
     async def data(self, *, stale: bool = False) -> bytes:
         """Return the payload: configs are not secret. With ``stale``, no leader is needed."""
         config = await self.refresh(stale=stale)
@@ -84,7 +84,7 @@ class ConfigHandle(Handle[Config], target="config"):
             )
         return await self._store_backend.open_sealed(config.payload)
 
-    @writes
+    @writes(in_any_loop=True)
     async def update(self, *, labels: Mapping[str, str]) -> None:
         """Replace the labels, which are all that can change. A stack's config stays in its
         stack."""
@@ -94,7 +94,7 @@ class ConfigHandle(Handle[Config], target="config"):
             )
         )
 
-    @writes
+    @writes(in_any_loop=True)
     async def remove(self) -> None:
         """Remove the config. Raises ``InvalidArgument`` while a service refers to it."""
         await self._store_backend.request(RemoveConfig(self.id))
@@ -120,7 +120,7 @@ class _Payloads(Collection[H]):
         """
         require_node(self._backend, "driver_functions").drivers.register(name, function)
 
-    @writes(prepare=_read_data)
+    @writes(prepare=_read_data, in_any_loop=True)
     async def create(
         self,
         name: str,
@@ -164,7 +164,10 @@ class _Payloads(Collection[H]):
 
     async def _seal_payload(self, data: Source, templating: str = "") -> Sealed:
         kind: Any = self.handle.kind
-        plaintext = await read_payload(kind, data)
+        if isinstance(data, str | bytes):
+            plaintext = await read_payload(kind, data)
+        else:  # reading a file needs trio
+            plaintext = await self._backend.loop.run(read_payload, kind, data)
         core.check_payload_size(kind, len(plaintext))
         core.check_payload(plaintext, templating)
         return await self._store_backend.seal(plaintext)

@@ -5,6 +5,8 @@ Both happen here, in the runtime of the manager that takes the request, before t
 
 from __future__ import annotations
 
+from functools import partial
+
 from pyswarm.model import ServiceSpec
 from pyswarm.model.auth import auth_text, sealed_auth
 from pyswarm.model.limits import check_spec
@@ -34,13 +36,15 @@ async def pin_image(
         auth = (await backend.open_sealed(sealed)).decode("utf-8", "replace")
     warning = ""
     pinned = core.keep_pinned(spec, current) if current is not None and not force_resolve else None
+    is_new = current is None or force_resolve or _image(spec) != _image(current)
     if pinned is not None:
         spec = pinned
-    elif resolve and (current is None or force_resolve or _image(spec) != _image(current)):
-        spec, warning = await core.pin(backend.images, spec, auth=auth)
+    elif resolve and is_new and backend.images is not None:
+        spec, warning = await backend.loop.run(partial(core.pin, backend.images, spec, auth=auth))
     if auth and sealed is None:
         spec = await _with_sealed_auth(backend, spec, current, auth)
-    return spec, (*([warning] if warning else []), *backend.ignored_settings(spec))
+    ignored = await backend.loop.evaluate(partial(backend.ignored_settings, spec))
+    return spec, (*([warning] if warning else []), *ignored)
 
 
 def _image(spec: ServiceSpec) -> str:

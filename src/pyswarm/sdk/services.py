@@ -91,7 +91,7 @@ class ServiceHandle(Handle[Service], target="service"):
         }
 
     @chained
-    @writes
+    @writes(in_any_loop=True)
     async def scale(self, replicas: int, *, because: str = "") -> None:
         """Run this many tasks. Raises ``InvalidArgument`` for a negative number, or if the
         service is global (one task on each node).
@@ -112,7 +112,7 @@ class ServiceHandle(Handle[Service], target="service"):
         await self._change(change)
 
     @chained
-    @writes(prepare=resolve_host_paths)
+    @writes(prepare=resolve_host_paths, in_any_loop=True)
     async def update(
         self, spec: ServiceSpec | None = None, **changes: Unpack[ServiceChanges]
     ) -> None:
@@ -168,7 +168,7 @@ class ServiceHandle(Handle[Service], target="service"):
         await retry_on_conflict(attempt)
 
     @chained
-    @writes
+    @writes(in_any_loop=True)
     async def rollback(self) -> None:
         """Return to the previous spec. Raises ``FailedPrecondition`` if there is none."""
         await self._change(
@@ -176,7 +176,7 @@ class ServiceHandle(Handle[Service], target="service"):
         )
 
     @chained
-    @writes
+    @writes(in_any_loop=True)
     async def resume(self) -> None:
         """Let a paused update or rollback continue, whether it paused by its settings
         (``pause_after``) or because of failures. Raises ``FailedPrecondition`` if none is paused.
@@ -186,7 +186,7 @@ class ServiceHandle(Handle[Service], target="service"):
         )
 
     @chained
-    @writes
+    @writes(in_any_loop=True)
     async def force_update(self) -> None:
         """Start a rolling update that replaces every task, although the spec is the same."""
 
@@ -196,12 +196,12 @@ class ServiceHandle(Handle[Service], target="service"):
 
         await self._change(change)
 
-    @writes
+    @writes(in_any_loop=True)
     async def remove(self) -> None:
         """Remove the service; its tasks are shut down."""
         await self._store_backend.request(core.RemoveService(self.id))
 
-    @reads
+    @reads(in_any_loop=True)
     async def tasks(
         self, *, stale: bool = False, **filters: Unpack[TaskFilters]
     ) -> list[TaskHandle]:
@@ -210,7 +210,7 @@ class ServiceHandle(Handle[Service], target="service"):
             raise InvalidArgument("the tasks of a service cannot be filtered by service")
         return await Tasks(self._store_backend)._list({**filters, "service": self.id}, stale)
 
-    @reads
+    @reads(in_any_loop=True)
     async def running(self) -> list[TaskHandle]:
         """Return the service's tasks that are running and are not being shut down."""
         return [task for task in await self.tasks() if task.is_running]
@@ -315,14 +315,14 @@ class Services(Collection[ServiceHandle], target="services"):
 
     handle: ClassVar[type[ServiceHandle]] = ServiceHandle
 
-    @reads
+    @reads(in_any_loop=True)
     async def list(
         self, *, stale: bool = False, **filters: Unpack[ServiceFilters]
     ) -> builtins.list[ServiceHandle]:
         """Return the services that match every filter (see :class:`ServiceFilters`)."""
         return await self._list(filters, stale)
 
-    @writes(prepare=_prepare_create)
+    @writes(prepare=_prepare_create, in_any_loop=True)
     async def create(
         self,
         spec: ServiceSpec | str | None = None,
@@ -365,7 +365,7 @@ class Services(Collection[ServiceHandle], target="services"):
             )
         self._store_backend.images = resolver
 
-    @writes(prepare=resolve_host_paths)
+    @writes(prepare=resolve_host_paths, in_any_loop=True)
     async def apply(
         self,
         spec: ServiceSpec | str | None = None,

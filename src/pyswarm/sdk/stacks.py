@@ -142,13 +142,13 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
     def _current(self, store: Any) -> core.DeployedStack:
         return core.deployed_stack(store, self.id)
 
-    @reads
+    @reads(in_any_loop=True)
     async def services(self) -> list[ServiceHandle]:
         """Return the stack's services, in order of creation."""
         stack = await self.refresh()
         return [ServiceHandle(self._store_backend, service) for service in stack.services]
 
-    @reads
+    @reads(in_any_loop=True)
     async def tasks(self) -> list[TaskHandle]:
         """Return the tasks of the stack's services, ended ones included."""
 
@@ -189,7 +189,7 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
             self.name, await outcomes_with_last_lines(self._store_backend, outcomes)
         )
 
-    @writes
+    @writes(in_any_loop=True)
     async def rollback(self) -> None:
         """Restore the stack to its state before the last deployment, in one request. Services that
         the deployment created are removed, services that it removed are recreated, and all other
@@ -512,7 +512,7 @@ class Stacks(Collection[StackHandle], target="stacks"):
     @overload
     async def get(self, reference: str, *, stale: bool = False, default: D) -> StackHandle | D: ...
     @takes_default
-    @reads
+    @reads(in_any_loop=True)
     async def get(
         self, reference: str, *, stale: bool = False, default: object = REQUIRED
     ) -> object:
@@ -524,7 +524,7 @@ class Stacks(Collection[StackHandle], target="stacks"):
             )
         )
 
-    @reads
+    @reads(in_any_loop=True)
     async def list(
         self, *, stale: bool = False, **filters: Unpack[ListFilters]
     ) -> list[StackHandle]:

@@ -1,8 +1,8 @@
 """Derives the blocking API from the asynchronous one.
 
 :func:`blocking_class` makes a class with the methods, signatures and docstrings of an API class.
-Its objects are proxies: a method blocks while the original runs in the node's loop, and API objects
-among its arguments and results are converted in both directions.
+Its objects are proxies: a method blocks until the original has ended, and API objects among its
+arguments and results are converted in both directions.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from pyswarm.ioutil.loops import STOPPED, TrioLoop, resolve
 from pyswarm.ioutil.startable import Closeable, HostedBlock
 from pyswarm.sdk import streams
 from pyswarm.sdk.cached_specs import CachedSpecs
-from pyswarm.sdk.operations import ApiObject
+from pyswarm.sdk.operations import ApiObject, operation_of
 
 T = TypeVar("T")
 
@@ -56,9 +56,11 @@ class SyncProxy:
         converted = {key: to_async(value) for key, value in kwargs.items()}
         method = functools.partial(getattr(target, name), *map(to_async, args), **converted)
         if not isinstance(target, ApiObject):
-            result = _run(self._loop, _in_loop, method)
+            result = _run(self._loop.call, _in_loop, method)
         elif inspect.iscoroutinefunction(inspect.unwrap(method.func)):
-            result = _run(self._loop, resolve, method)
+            operation = operation_of(method.func)
+            stays = operation is not None and operation.in_any_loop
+            result = _run(self._loop.call_in_place if stays else self._loop.call, resolve, method)
         else:
             result = method()
         if isinstance(result, AsyncIterator):
@@ -88,9 +90,9 @@ async def _in_loop(method: Callable[[], Any]) -> Any:
     return await result if inspect.isawaitable(result) and not is_block else result
 
 
-def _run(loop: TrioLoop, function: Callable[..., Any], *args: Any) -> Any:
+def _run(call: Callable[..., Any], function: Callable[..., Any], *args: Any) -> Any:
     try:
-        return loop.call(function, *args)
+        return call(function, *args)
     except Cancelled as error:
         if error.message != STOPPED:
             raise

@@ -108,7 +108,7 @@ class TaskHandle(Handle[Task], target="task"):
 
         return read_logs(self._store_backend, select_task, options, task_id=self.id)
 
-    @writes
+    @writes(in_any_loop=True)
     async def remove(self) -> None:
         """Remove the task at once, whatever its state."""
         await self._store_backend.request(core.RemoveTask(self.id))
@@ -120,7 +120,7 @@ class Tasks(Collection[TaskHandle], target="tasks"):
 
     handle: ClassVar[type[TaskHandle]] = TaskHandle
 
-    @reads
+    @reads(in_any_loop=True)
     async def running(
         self, *, stale: bool = False, **filters: Unpack[TaskFilters]
     ) -> builtins.list[TaskHandle]:
@@ -128,7 +128,7 @@ class Tasks(Collection[TaskHandle], target="tasks"):
         tasks = await self._list(filters, stale)
         return [task for task in tasks if task.is_running]
 
-    @reads
+    @reads(in_any_loop=True)
     async def list(
         self, *, stale: bool = False, **filters: Unpack[TaskFilters]
     ) -> builtins.list[TaskHandle]:

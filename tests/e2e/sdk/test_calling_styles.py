@@ -24,6 +24,7 @@ import pyswarm
 from pyswarm import CallableExecutor, Converged, MemoryNetwork, blocking
 from pyswarm.daemon import HostConfig, control, open_host
 from pyswarm.errors import AlreadyExists, DeadlineExceeded, NotFound, OutOfSequence, Unavailable
+from pyswarm.ioutil.calls import Workers
 from swarms import WAIT_S
 
 
@@ -390,6 +391,17 @@ def test_a_controller_owns_what_it_creates(caller: Caller) -> None:
         assert await done(cluster.services.list()) == []
 
     caller.run(behaviour)
+
+
+def test_a_blocking_call_needs_no_task_in_the_nodes_loop(monkeypatch):
+    with blocking.Cluster.init(executor=executor()) as cluster, monkeypatch.context() as patch:
+        patch.setattr(Workers, "start", lambda self, call: call.refuse())
+        cluster.configs.create("settings", "on").update(labels={"tier": "web"})
+        assert cluster.configs.get("settings").spec.labels["tier"] == "web"
+        with pytest.raises(NotFound):
+            cluster.services.get("web")
+    with pytest.raises(pyswarm.FailedPrecondition, match="it was closed"):
+        cluster.configs.list()
 
 
 async def test_closing_a_client_during_a_watch_logs_no_lost_connection(tmp_path, caplog):

@@ -1,4 +1,4 @@
-"""An asyncio caller's reads and writes of objects reach the node without a task in its loop."""
+"""Reads and writes from other loops and threads reach the node without a task in its loop."""
 
 import asyncio
 from dataclasses import dataclass
@@ -41,6 +41,22 @@ def test_no_task_is_started_and_concurrent_writes_share_an_entry(monkeypatch):
             await handle.remove()
             with pytest.raises(NotFound):
                 await counts.get("one")
+
+    in_swarm(test)
+
+
+def test_services_nodes_and_configs_need_no_task_either(monkeypatch):
+    async def test(swarm, follower, handle):
+        with monkeypatch.context() as patch:
+            patch.setattr(Workers, "start", lambda self, call: call.refuse())
+            config = await follower.configs.create("settings", "on")
+            web = await follower.services.create("web", image="web", configs=["settings"])
+            await web.scale(2)
+            node = await follower.nodes.get(follower.node_id)
+            await node.label(zone="a")
+            assert await config.data() == b"on"
+            assert {task.slot for task in await web.tasks()} == {1, 2}
+            assert node.spec.labels["zone"] == "a"
 
     in_swarm(test)
 

@@ -359,9 +359,12 @@ class Member(NodeBackend):
         # before that ends, so a barrier is needed only if the session is ahead, or has yet to open.
         store, trust = self.node.store, self.node.machine.agent.trust
         if not (store.has_swarm and trust.root and trust.as_of <= store.as_of):
-            while not (await self.node.barrier()).has_swarm:
-                await self.node.wait_changed()  # the swarm is still being initialized
+            await self.loop.run(self._wait_for_swarm)
         return self.node.seal(data)
+
+    async def _wait_for_swarm(self) -> None:
+        while not (await self.node.barrier()).has_swarm:
+            await self.node.wait_changed()  # the swarm is still being initialized
 
     async def open_sealed(self, sealed: Sealed) -> bytes:
         with suppress(UnknownSealingKey):
