@@ -83,7 +83,7 @@ from pyswarm.node import (
 from pyswarm.node.calls import HandOver
 from pyswarm.node.inputs import take_next_input
 from pyswarm.node.manager import MANAGER_COUNT_KEY
-from pyswarm.node.messages import RaftPacket
+from pyswarm.node.messages import ForwardRequest, RaftPacket
 from pyswarm.node.turn import APPLIED_KEY
 from pyswarm.raft import RaftConfig, Snapshot
 from pyswarm.runtime.backup_progress import RunningBackup
@@ -508,11 +508,14 @@ class RunningNode:
         if handler is not None:
             handler(identity, addr, message)
         elif self.driver.waiting < INBOX_MAX:  # otherwise it is dropped, as any message may be
-            # Raft messages delay a commit, so they are handled inline, without a switch to the
-            # driver's task. Forwarded requests are queued, so that those of one read share a step.
-            # All messages on an in-memory network are queued too, because there the sender is
-            # another node in the middle of its own step.
-            is_urgent = self._is_over_sockets and type(message) is RaftPacket
+            # Raft messages and a forwarded request delay a commit, so they are handled inline,
+            # without a switch to the driver's task. Requests that arrive together are queued, so
+            # that they share a turn. All messages on an in-memory network are queued too, because
+            # there the sender is another node in the middle of its own step.
+            if type(message) is ForwardRequest:
+                is_urgent = isinstance(self.endpoint, TlsEndpoint) and not self.endpoint.has_more
+            else:
+                is_urgent = self._is_over_sockets and type(message) is RaftPacket
             (self.driver.act if is_urgent else self.driver.post)(FromPeer(identity, addr, message))
 
     def _perform(self, effect: Effect) -> None:

@@ -78,6 +78,7 @@ class PeerConnection:
         self.last_received_at: float = self.opened_at
         self.last_sent_at: float = self.opened_at
         self.last_message_at: float = self.opened_at
+        self.has_more: bool = False  # whether the message being delivered is followed by others
         self._has_work = trio.Event()
         self._bursts = BurstHint()
         self._is_writing = False
@@ -138,18 +139,17 @@ class PeerConnection:
         """Queue a message. Return False if there is no room."""
         return self.put_bytes(wire.kind_of(type(message)).lane(message), wire.encode(message))
 
-    def put_bytes(self, lane: wire.Lane, data: bytes) -> bool:
+    def put_bytes(self, lane: wire.Lane, data: bytes, now: float | None = None) -> bool:
         """Queue an encoded message. Return False if there is no room.
 
         A Raft message is sent immediately if the writer is idle, because a commit waits for it. The
         same applies to an ordinary message that is not part of a burst, such as a forwarded
         request. Other messages wait for the writer, which sends several with one system call.
         """
-        is_urgent = lane <= _URGENT or (
-            lane is _COMMON and self._bursts.is_alone(trio.current_time())
-        )
+        now = trio.current_time() if now is None else now
+        is_urgent = lane <= _URGENT or (lane is _COMMON and self._bursts.is_alone(now))
         if self._is_idle and is_urgent and len(data) <= FRAGMENT_BYTES_MAX:
-            self.last_sent_at = trio.current_time()
+            self.last_sent_at = now
             if not self.channel.send(whole_fragment(lane, data)):
                 self.wake()
             return True
@@ -210,7 +210,9 @@ class PeerConnection:
 
         def feed(data: bytes) -> None:
             self.last_received_at = trio.current_time()
-            for message in self._reader.feed(data):
+            messages = self._reader.feed(data)
+            for number, message in enumerate(messages, 1):
+                self.has_more = number < len(messages)
                 on_message(self, message)
 
         await self.channel.pass_on(feed)

@@ -142,6 +142,8 @@ class TlsEndpoint:
         self.on_client: Callable[[PeerConnection], Awaitable[None]] | None = None
         """Authenticates a client of ``pyswarm://`` and takes over its connection, or raises
         ``PeerRefused``. Until it returns, the connection counts as a handshake."""
+        self.has_more: bool = False
+        """Whether further messages have arrived with the request that is being received."""
         self._listener = listener
         self._addr = addr
         self._receive = receive
@@ -282,8 +284,8 @@ class TlsEndpoint:
         if link.connection is not None:
             if kind.is_for_managers and link.connection not in self._managers:
                 return False
-            link.connection.last_message_at = trio.current_time()
-            return link.connection.put_bytes(lane, data) or lane < wire.Lane.COMMON
+            now = link.connection.last_message_at = trio.current_time()
+            return link.connection.put_bytes(lane, data, now) or lane < wire.Lane.COMMON
         if not link.dialing:
             if link.failures and trio.current_time() < link.retry_at:
                 return False
@@ -633,6 +635,7 @@ class TlsEndpoint:
             at = wall_time() if message.with_time else 0.0
             connection.put(RootResponse(self.present_root(), at))
         elif not isinstance(message, (FormOpen, FormQuestion)):
+            self.has_more = connection.has_more
             self._receive(peer, connection.addr, message)
         elif self.on_formation is None or not connection.own_chain:
             connection.put(FormChallenge(is_member=True))

@@ -56,15 +56,24 @@ class FrameReader:
 
     def feed(self, data: bytes) -> list[bytes]:
         """Return the messages that ``data`` completes. Raises ``InvalidArgument``."""
-        size = len(data) - _WHOLE.size
-        if 0 < size <= FRAGMENT_BYTES_MAX and size <= self.limit and not self._buffer:
-            # Most reads return exactly one small message, which needs no assembly.
-            lane = data[1]
-            header = (FRAME_VERSION, lane, _FIRST | _LAST, size + _TOTAL.size, size)
-            if _WHOLE.unpack_from(data) == header and lane < _LANES and self._parts[lane] is None:
-                return [data[_WHOLE.size :]]
-        self._buffer += data
-        messages = []
+        messages, start, size = [], 0, len(data)
+        # Most reads consist of whole small messages, which need no assembly.
+        while not self._buffer and start + _WHOLE.size < size:
+            version, lane, flags, length, total = _WHOLE.unpack_from(data, start)
+            end = start + _WHOLE.size + total
+            if (
+                (version, flags, length) != (FRAME_VERSION, _FIRST | _LAST, total + _TOTAL.size)
+                or end > size
+                or total > min(FRAGMENT_BYTES_MAX, self.limit)
+                or lane >= _LANES
+                or self._parts[lane] is not None
+            ):
+                break
+            messages.append(data[start + _WHOLE.size : end])
+            start = end
+        if start == size:
+            return messages
+        self._buffer += data[start:]
         while (fragment := self._next_fragment()) is not None:
             message = self._add_fragment(*fragment)
             if message is not None:
@@ -141,6 +150,9 @@ class SendQueue:
 
     def _cut_fragment(self, lane: int, messages: deque[bytes]) -> bytes:
         message, start = messages[0], self._sent[lane]
+        if len(message) <= FRAGMENT_BYTES_MAX:
+            self.waiting_bytes -= len(messages.popleft())
+            return whole_fragment(lane, message)
         content = message[start : start + FRAGMENT_BYTES_MAX]
         end = start + len(content)
         flags = 0
