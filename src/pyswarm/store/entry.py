@@ -58,8 +58,15 @@ class DecodedEntry(NamedTuple):
 # -- writing
 
 
-def encode_entry(overlays: Overlays, stamp: float, get: Get, format: int = FORMAT) -> bytes:
-    """Encode net changes. ``get`` reads the state after them."""
+def encode_entry(
+    overlays: Overlays,
+    stamp: float,
+    get: Get,
+    format: int = FORMAT,
+    known: Mapping[int, Fields] | None = None,
+) -> bytes:
+    """Encode net changes. ``get`` reads the state after them. ``known`` has the fields of some
+    changes already, by their ``id()``."""
     specs: list[Fields] = []
     reasons = _Reasons()
     groups = []
@@ -75,7 +82,7 @@ def encode_entry(overlays: Overlays, stamp: float, get: Get, format: int = FORMA
             ]
             specs = writer.specs
         else:
-            items = _items(overlay.values(), reasons)
+            items = _items(overlay.values(), reasons, known or {})
         if items:
             groups.append([kind, items])
     body = [stamp, reasons.listed, specs, groups]
@@ -105,13 +112,15 @@ class _Reasons:
         return number
 
 
-def _items(changes: Iterable[Change], reasons: _Reasons) -> list[list[Any]]:
+def _items(
+    changes: Iterable[Change], reasons: _Reasons, known: Mapping[int, Fields]
+) -> list[list[Any]]:
     items: list[list[Any]] = []
     for change in changes:
         _, old, new, reason = change
         if new is not None:
             number = reasons.number(reason)
-            fields = written_fields(old, new)
+            fields = known.get(id(change)) or written_fields(old, new)
             items.append([number, fields] if old is None else [number, new.id, fields])
         elif old is not None:
             items.append([reasons.number(reason), old.id])

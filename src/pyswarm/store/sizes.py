@@ -26,9 +26,12 @@ CHANGE_BYTES = 64
 class EntrySize:
     """Estimates how many bytes each write of a transaction adds to its log entry."""
 
-    __slots__ = ("_services", "_writer")
+    __slots__ = ("_services", "_writer", "fields")
 
     def __init__(self) -> None:
+        self.fields: dict[int, Fields] = {}
+        """The fields of the measured changes, by their ``id()``, for the entry to reuse. The
+        transaction keeps these changes alive until it drops this object."""
         # The writer must not refer to the transaction: that cycle would outlive the turn.
         self._services: dict[str, Service | None] = {}
         self._writer: TaskWriter | None = None
@@ -39,7 +42,8 @@ class EntrySize:
         if new is None:
             return CHANGE_BYTES
         if kind != "task":
-            return CHANGE_BYTES + len(pack(written_fields(old, new)))
+            fields = self.fields[id(change)] = written_fields(old, new)
+            return CHANGE_BYTES + len(pack(fields))
         if _is_ordinary(old, new, view):
             return CHANGE_BYTES + len(new.err) + len(new.message)
         self._services[new.service_id] = view.service(new.service_id)
@@ -104,4 +108,7 @@ def retained_size(changes: Iterable[Change]) -> int:
 def _difference(base: Any, value: Any) -> int:
     """Return the encoded size of the fields of ``value`` that ``base`` does not share."""
     data = encode(value) if base is None else differ_of(value.__class__)(base, value)
-    return len(msgpack.packb(data, unicode_errors="replace"))
+    try:
+        return len(pack(data))
+    except UnicodeEncodeError:
+        return len(msgpack.packb(data, unicode_errors="replace"))

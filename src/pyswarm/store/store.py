@@ -116,7 +116,8 @@ class Store(Reader):
 
     def encode(self, tx: Transaction) -> bytes:
         """Encode a transaction as a log entry, for :meth:`apply`."""
-        return encode_entry(tx.overlays, tx.now, tx.get, tx.format)
+        known = None if tx._sizer is None else tx._sizer.fields
+        return encode_entry(tx.overlays, tx.now, tx.get, tx.format, known)
 
     def apply(self, version: int, data: bytes) -> Commit:
         """Install a committed entry from the log, which must have been decided on this very state.

@@ -221,7 +221,7 @@ class Transaction(Reader):
             raise OutOfSequence("update out of sequence")
         if obj is current or unchanged(obj, current):
             return current  # type: ignore[no-any-return]
-        if kind in _named and obj.spec is not current.spec:  # type: ignore[attr-defined]
+        if kind in _named and obj.spec.name != current.spec.name:  # type: ignore[attr-defined]
             self._check_name(kind, obj)
         version, now = self.version, self.now
         if obj.version != version or obj.updated_at != now:  # type: ignore[attr-defined]
