@@ -1,6 +1,6 @@
 """Fetches a URL from a registry, with redirects and through the environment's proxy, within limits.
 
-:mod:`pyswarm.ioutil.httpclient` is the client, and is loaded with the first request.
+:mod:`pyswarm.ioutil.http_request` is the client, and is loaded with the first request.
 """
 
 from __future__ import annotations
@@ -8,16 +8,12 @@ from __future__ import annotations
 import os
 import ssl
 from collections.abc import Mapping
-from contextlib import AsyncExitStack
-from urllib.parse import SplitResult, urljoin, urlsplit
+from urllib.parse import urljoin, urlsplit
 
 import attrs
-import trio
 
-from pyswarm.docker.registry.proxies import authorization, port_of, proxy_for
 from pyswarm.errors import FailedPrecondition, Unavailable
-from pyswarm.ioutil.errorgroups import cause_of
-from pyswarm.ioutil.resolver import LookupFailed, connect_any, resolve
+from pyswarm.ioutil.proxies import proxy_for
 
 BODY_BYTES_MAX = 4 * 1024 * 1024  # what registries limit manifests to
 REDIRECTS_MAX = 5
@@ -85,81 +81,16 @@ async def _fetch_once(
         raise FailedPrecondition(f"unsupported address: {url.partition('?')[0]}")
     if parts.scheme == "http" and not may_be_plain:
         raise FailedPrecondition(f"{parts.netloc} would be contacted without TLS")
-    from pyswarm.ioutil.httpclient import exchange
+    from pyswarm.ioutil.http_request import send_request
 
     proxy = proxy_for(parts, os.environ)
-    target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
-    request_headers = {"Host": parts.netloc, **headers}
     try:
-        async with AsyncExitStack() as stack:
-            stream = await _connect(proxy or parts, None if proxy else tls, stack)
-            if proxy is not None and parts.scheme == "https":
-                await _open_tunnel(stream, proxy, parts)
-                stream = await _start_tls(stream, parts, tls)
-            elif proxy is not None:
-                target, request_headers = (
-                    f"http://{parts.netloc}{target}",
-                    request_headers | authorization(proxy),
-                )
-            reply = await exchange(stream, method, target, request_headers, body, peer=parts.netloc)
+        async with send_request(parts, method, headers, body, tls=tls, proxy=proxy) as reply:
             return RegistryResponse(reply.status, reply.headers, await reply.read(BODY_BYTES_MAX))
     except Unavailable as error:
         raise _unavailable(method, url, error.message) from error
 
 
-async def _connect(
-    parts: SplitResult, tls: ssl.SSLContext | None, stack: AsyncExitStack
-) -> trio.abc.Stream:
-    """Open a connection, which ``stack`` closes."""
-    assert parts.hostname is not None
-    try:
-        plain = await connect_any(await resolve(parts.hostname), port_of(parts))
-    except (OSError, ValueError) as error:
-        raise Unavailable(_connect_error_message(error, parts)) from error
-    await stack.enter_async_context(plain)
-    return plain if parts.scheme == "http" else await _start_tls(plain, parts, tls)
-
-
-async def _start_tls(
-    plain: trio.abc.Stream, parts: SplitResult, tls: ssl.SSLContext | None
-) -> trio.abc.Stream:
-    context = tls or ssl.create_default_context()
-    stream = trio.SSLStream(plain, context, server_hostname=parts.hostname, https_compatible=True)
-    try:
-        await stream.do_handshake()
-    except trio.BrokenResourceError as error:
-        raise Unavailable(_reason(error)) from error
-    return stream
-
-
-async def _open_tunnel(stream: trio.abc.Stream, proxy: SplitResult, parts: SplitResult) -> None:
-    """Ask a proxy to connect ``stream`` to the host of ``parts``."""
-    from pyswarm.ioutil.httpclient import exchange
-
-    authority = parts.netloc if parts.port else f"{parts.netloc}:{port_of(parts)}"
-    headers = {"Host": authority, "Connection": "keep-alive", **authorization(proxy)}
-    reply = await exchange(
-        stream, "CONNECT", authority, headers, peer=f"the proxy {proxy.hostname}"
-    )
-    if reply.status != 200:
-        raise Unavailable(f"the proxy {proxy.hostname} answered with status {reply.status}")
-
-
 def _unavailable(method: str, url: str, reason: str) -> Unavailable:
     """Return the error in Go's words, without the query, which may identify the user."""
     return Unavailable(f'{method.capitalize()} "{url.partition("?")[0]}": {reason}')
-
-
-def _connect_error_message(error: BaseException, parts: SplitResult) -> str:
-    cause = cause_of(error)
-    if isinstance(cause, LookupFailed):
-        return f"dial tcp: lookup {parts.hostname}: {cause}"
-    if isinstance(cause, OSError) and cause.errno:
-        reason = os.strerror(cause.errno).lower()
-        return f"dial tcp {parts.hostname}:{port_of(parts)}: connect: {reason}"
-    return _reason(error)
-
-
-def _reason(error: BaseException) -> str:
-    cause = cause_of(error)
-    return str(cause) or type(cause).__name__

@@ -17,8 +17,8 @@ import trio
 from pyswarm import RegistryClient
 from pyswarm.docker.client import EngineAddress
 from pyswarm.docker.registry import certificates
-from pyswarm.docker.registry.proxies import proxy_for
 from pyswarm.errors import FailedPrecondition, Unavailable
+from pyswarm.ioutil.proxies import proxy_for
 from pyswarm.model import ImageReference, Platform
 
 HOST = "registry.test"
