@@ -26,10 +26,7 @@ _CLIENT_OPTIONS = re.compile(
     r"|default_content_type|(http[12]|pool|proxy)_\w+"
 )
 _STATUS = re.compile(r"status code: (\d{3}) ([\w ]*)")
-_REJECTED_LISTING = re.compile(
-    "object with invalid path|invalid list response"  # from obstore
-    "|^HTTP Error 40[03]"  # from urllib, if the bucket's policy forbids presigned URLs
-)
+_REJECTED_LISTING = re.compile("object with invalid path|invalid list response")
 _PASSING_STATUSES = (408, 409, 425, 429, 499)
 
 
@@ -91,21 +88,17 @@ class CloudStore:
         return True
 
     def list(self, folder: str, after: str, limit_s: float) -> Iterator[Sequence[str]]:
-        listed: list[str] = []
-        rejections = []
-        for pages in _listings(self._client(limit_s), folder, after, limit_s):
-            seen = set(listed)
-            try:
-                for page in pages:
-                    listed += page
-                    yield [name for name in page if name not in seen]
-            except Exception as error:
-                if not _REJECTED_LISTING.search(str(error)):
-                    raise
-                rejections.append(error)
-            else:
-                return
-        raise rejections[0]  # it names the key
+        client, listed = self._client(limit_s), set[str]()
+        try:
+            yield from _new_names(client, folder, after, listed)
+            return
+        except Exception as error:
+            if not _REJECTED_LISTING.search(str(error)):
+                raise
+        from pyswarm.runtime.listing_proxy import renaming_foreign_keys
+
+        with renaming_foreign_keys(client, folder, limit_s) as tolerant:
+            yield from _new_names(tolerant, folder, after, listed)
 
     def delete(self, names: Sequence[str], limit_s: float) -> None:
         client = self._client(limit_s)
@@ -144,27 +137,12 @@ class CloudStore:
         return "; ".join(filter(None, (text, self._advice))), is_refusal
 
 
-def _listings(
-    client: Any, folder: str, after: str, limit_s: float
-) -> Iterator[Iterator[list[str]]]:
-    """Yield the usual listing, and then other ways to get all the backup's names in it. obstore
-    rejects a page with a foreign key that has ``//``, ``/../`` or a control character."""
-
-    def pages(offset: str) -> Iterator[list[str]]:
-        for page in client.list(folder, offset=offset or None, chunk_size=PAGE_NAMES):
-            yield [item["path"] for item in page]
-
-    def without_subfolders() -> Iterator[list[str]]:
-        yield [item["path"] for item in client.list_with_delimiter(folder)["objects"]]
-
-    yield pages(after)
-    from pyswarm.runtime import s3_listing
-
-    if s3_listing.can_list(client):
-        yield s3_listing.list_pages(client, folder, after, limit_s)
-    if type(client).__name__ != "S3Store":  # GCS and Azure always list in order
-        yield pages(max(after, f"{folder}/0"))  # "/" and "." sort before this, and our names after
-    yield without_subfolders()
+def _new_names(client: Any, folder: str, after: str, listed: set[str]) -> Iterator[list[str]]:
+    """Yield the pages of a listing without the names in ``listed``, and add the others to it."""
+    for page in client.list(folder, offset=after or None, chunk_size=PAGE_NAMES):
+        names = [item["path"] for item in page if item["path"] not in listed]
+        listed.update(names)
+        yield names
 
 
 def _options(policy: BackupPolicy) -> tuple[dict[str, Any], str]:

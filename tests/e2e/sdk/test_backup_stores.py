@@ -10,18 +10,19 @@ import hmac
 import json
 import os
 import re
+import select
 import shutil
 import socket
 import subprocess
 import sys
 import threading
 import time
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from email.utils import formatdate
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from urllib.parse import parse_qsl, quote_plus, unquote, urlsplit
+from urllib.parse import parse_qsl, quote, unquote, urlsplit
 
 import pytest
 import trio
@@ -30,7 +31,12 @@ import pyswarm
 from e2e.sdk.test_continuous_backup import SECRET, backed_up, names, node, problems
 from pyswarm import BackupPolicy, Cluster
 from pyswarm.backups import layout, requests
+from pyswarm.ca import Identity, RootCA, create_csr, create_key
+from pyswarm.ioutil.paths import as_private_file
+from pyswarm.ioutil.tls_server import certificate_context
+from pyswarm.model import Role
 from pyswarm.runtime.cloud_store import CloudStore
+from pyswarm.runtime.listing_proxy import renaming_foreign_keys
 from pyswarm.sdk.backends.local.restoring import summarize
 from swarms import WAIT_S, executor, free_ports, until
 
@@ -92,7 +98,7 @@ class Request(BaseHTTPRequestHandler):
         else:
             self.answer(*self.forward())
 
-    do_GET = do_PUT = do_POST = do_DELETE = serve
+    do_GET = do_PUT = do_POST = do_DELETE = do_CONNECT = serve
 
 
 @contextmanager
@@ -196,7 +202,7 @@ def test_a_file_url_that_has_lost_a_slash_is_refused(tmp_path, monkeypatch):
 
 
 class Bucket(dict):
-    """The objects of a bucket, as a proxy's ``fault`` that speaks the XML API of S3 and GCS."""
+    """The objects of a bucket, as a proxy's ``fault`` that speaks the stores' XML APIs."""
 
     page_keys = 3
 
@@ -219,48 +225,152 @@ class Bucket(dict):
         return request.answer(200, data if request.command == "GET" else b"", headers)
 
     def listing(self, query):
-        prefix, encoding = query["prefix"], query.get("encoding-type")
-        after = bytes.fromhex(query.get("continuation-token", "")).decode()
-        after = after or query.get("start-after", "")
-        keys = sorted(key for key in list(self) if key.startswith(prefix) and key > after)
-        text = f"<EncodingType>{encoding}</EncodingType>" if encoding else ""
+        is_azure = "comp" in query
+        after = bytes.fromhex(query.get("continuation-token", query.get("marker", ""))).decode()
+        after = after or query.get("start-after", query.get("startFrom", ""))
+        keys = sorted(key for key in list(self) if key.startswith(query["prefix"]) and key > after)
+        entry, text = AZURE_ENTRY if is_azure else S3_ENTRY, ""
         for key in keys[: self.page_keys]:
-            if "delimiter" in query and "/" in key.removeprefix(prefix):
-                folder = prefix + key.removeprefix(prefix).partition("/")[0]
-                text += f"<CommonPrefixes><Prefix>{folder}/</Prefix></CommonPrefixes>"
-                continue
-            escaped = re.sub("[\0-\37]", lambda match: f"&#{ord(match[0])};", key)
-            text += f"<Contents><Key>{quote_plus(key) if encoding else escaped}</Key><Size>1</Size>"
-            text += "<LastModified>2027-01-04T00:00:00Z</LastModified></Contents>"
+            text += entry.format(re.sub("[\0-\37&<]", lambda match: f"&#{ord(match[0])};", key))
+        text = f"<Blobs>{text}</Blobs>" if is_azure else f"<Name>bucket</Name>{text}"
         if len(keys) > self.page_keys:
-            token = keys[self.page_keys - 1].encode().hex()
-            text += f"<NextContinuationToken>{token}</NextContinuationToken>"
-        return f"<ListBucketResult>{text}</ListBucketResult>"
+            tag = "NextMarker" if is_azure else "NextContinuationToken"
+            text += f"<{tag}>{keys[self.page_keys - 1].encode().hex()}</{tag}>"
+        return f"<Result>{text}</Result>"
 
 
-ODD_NAMES = ["/x", "../x", "old//x", "z/./x", "a\tb", "z\1", "z\0"]
-
-
-@pytest.mark.parametrize(
-    ("scheme", "odd"), [("s3", name) for name in ODD_NAMES] + [("gs", "/x"), ("gs", "old//x")]
+S3_ENTRY = (
+    "<Contents><Key>{}</Key><Size>1</Size><LastModified>2027-01-04T00:00:00Z</LastModified>"
+    "</Contents>"
 )
-def test_a_key_that_obstore_rejects_hides_no_other_name(refusing, monkeypatch, scheme, odd):
+AZURE_ENTRY = (
+    "<Blob><Name>{}</Name><Properties><Last-Modified>Mon, 04 Jan 2027 00:00:00 GMT</Last-Modified>"
+    "<Content-Length>1</Content-Length><Content-Type>a/b</Content-Type></Properties></Blob>"
+)
+OWN_NAMES = sorted(map(layout.record_name, range(1, 8)))
+ODD_NAMES = ["/x", "../x", "old//x", "z/./x", "a\tb", "z\1", "z\0", "z\x7f", "z\uffff"]
+ODD_NAMES += [f"{OWN_NAMES[3][4:]}\1", f"{OWN_NAMES[4][4:]}//x", f"/{layout.record_name(99)}"]
+
+
+def odd_bucket(prefix: str) -> Bucket:
+    every_name = (*OWN_NAMES, *(f"log/{name}" for name in ODD_NAMES))
+    return Bucket.fromkeys(f"{prefix}/{name}".lstrip("/") for name in every_name)
+
+
+def own_names(location: str, after: str = "", **options) -> list[str]:
+    pages = CloudStore(BackupPolicy(location, options=options)).list("log", after, 5.0)
+    return [name for page in pages for name in page if name > after and layout.sequence_of(name)]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("scheme", "prefix"), [("s3", ""), ("gs", "a/my app"), ("az", "r&d")])
+def test_keys_that_obstore_rejects_hide_no_other_name(refusing, monkeypatch, scheme, prefix):
     monkeypatch.setattr("pyswarm.runtime.cloud_store.PAGE_NAMES", 2)
-    own = sorted(map(layout.record_name, range(1, 8)))
-    refusing.fault = Bucket.fromkeys(f"my app/{name}" for name in (*own, f"log/{odd}"))
-    s3 = {**S3_KEYS, "endpoint": refusing.url}
-    options = s3 if scheme == "s3" else {"base_url": refusing.url, "skip_signature": True}
-    store = CloudStore(BackupPolicy(f"{scheme}://bucket/my app", options=options))
-    for after, expected in ("", own), (own[4], own[5:]):
-        listed = [name for page in store.list("log", after, 5.0) for name in page]
-        assert [name for name in listed if name > after and layout.sequence_of(name)] == expected
+    refusing.fault = odd_bucket(prefix)
+    options = {"base_url" if scheme == "gs" else "endpoint": refusing.url, "skip_signature": True}
+    options |= {"account_name": ACCOUNT} if scheme == "az" else {}
+    for after, expected in ("", OWN_NAMES), (OWN_NAMES[0], OWN_NAMES[1:]):
+        assert own_names(f"{scheme}://bucket/{prefix}", after, **options) == expected
 
 
-def test_a_listing_that_cannot_be_read_names_the_key_and_never_looks_empty(refusing):
-    bucket = Bucket({"app/log/a\tb": b""})
-    refusing.fault = lambda request: "X-Amz-Signature" not in request.path and bucket(request)
+def serve_tls(server: Proxy, ca: RootCA) -> None:
+    key, identity = create_key(), Identity("store", Role.WORKER, "tests")
+    certificate = ca.sign(create_csr(key), identity, time.time(), hosts="127.0.0.1")
+    with as_private_file(certificate + key) as path:
+        context = certificate_context(path, path)
+    accept = server.get_request
+    server.get_request = lambda: (context.wrap_socket(accept()[0], server_side=True), None)
+    server.url = server.url.replace("http:", "https:")
+
+
+def tunnel(request):
+    """Act as a proxy for https URLs on the loopback interface."""
+    request.send_response_only(200)
+    request.end_headers()
+    with socket.create_connection(("127.0.0.1", int(request.path.rpartition(":")[2]))) as target:
+        other = {request.connection: target, target: request.connection}
+        while data := (source := select.select(other, [], [], WAIT_S)[0][0]).recv(65536):
+            other[source].sendall(data)
+    return True
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "route",
+    [
+        "proxy",
+        *(pytest.param(name, marks=pytest.mark.release) for name in ("excluded", "environment")),
+    ],
+)
+def test_listing_past_foreign_keys_uses_the_clients_options(refusing, monkeypatch, route):
+    ca, other_ca = RootCA.create(time.time()), RootCA.create(time.time())
+    refusing.fault = odd_bucket("app")
+    refusing.fault.page_keys = 1000
+    serve_tls(refusing, ca)
+    client = {"root_certificate": ca.cert_pem, "default_headers": {"x-team": "shop"}}
+    with serving() as proxy:
+        proxy.fault = tunnel
+        if route == "proxy":
+            serve_tls(proxy, other_ca)
+            client["proxy_ca_certificate"] = other_ca.cert_pem.decode()
+        url = proxy.url.replace("//", "//me:secret@")
+        if route == "environment":
+            monkeypatch.setenv("https_proxy", url)
+            monkeypatch.setenv("no_proxy", "example.invalid")
+            monkeypatch.delenv("HTTPS_PROXY", raising=False)
+            monkeypatch.delenv("NO_PROXY", raising=False)
+            client |= {"root_certificate": other_ca.cert_pem, "allow_invalid_certificates": True}
+        else:
+            client["proxy_url"] = url
+        if route == "excluded":
+            client["proxy_excludes"] = "127.0.0.0/8"
+        options = {**S3_KEYS, "endpoint": refusing.url, "client_options": client}
+        assert own_names("s3://bucket/app", **options) == OWN_NAMES
+    passwords = [request.headers["Proxy-Authorization"] for request in proxy.seen]
+    assert passwords == ["Basic bWU6c2VjcmV0"] * (0 if route == "excluded" else 2)
+    direct, repeated = refusing.seen
+    assert repeated.path == direct.path and repeated.headers["x-team"] == "shop"
+    assert "made-up" in repeated.headers["Authorization"]
+    assert "Proxy-Authorization" not in repeated.headers
+
+
+@pytest.mark.long
+def test_listing_past_foreign_keys_checks_the_stores_certificate_and_its_own_password(refusing):
+    serve_tls(refusing, RootCA.create(time.time()))
+    options = {**S3_KEYS, "endpoint": refusing.url, "retry_config": {"max_retries": 0}}
+    client = CloudStore(BackupPolicy("s3://bucket/app", options=options))._client(5.0)
+    with renaming_foreign_keys(client, "log", 5.0) as tolerant:
+        with pytest.raises(Exception, match="CERTIFICATE_VERIFY_FAILED"):
+            tolerant.list("log").collect()
+        port = urlsplit(tolerant.client_options["proxy_url"]).port
+        with closing(HTTPConnection("127.0.0.1", port)) as connection:
+            connection.request("GET", refusing.url)
+            assert connection.getresponse().status == 407
+    assert not refusing.seen
+
+
+@pytest.mark.long
+def test_listing_past_foreign_keys_works_with_the_hosts_role(refusing, monkeypatch):
+    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "false")
+    bucket = odd_bucket("app")
+    role = {"AccessKeyId": "of-role", "SecretAccessKey": "made-up", "Token": "made-up"}
+    role["Expiration"] = "2100-01-01T00:00:00Z"
+
+    def answer(request):
+        if request.path.startswith("/bucket"):
+            return "of-role" in request.headers["Authorization"] and bucket(request)
+        return request.answer(200, json.dumps(role).encode() if "role" in request.path else b"role")
+
+    refusing.fault = answer
+    assert own_names("s3://bucket/app", endpoint=refusing.url) == OWN_NAMES
+
+
+@pytest.mark.long
+def test_a_listing_that_cannot_be_read_never_looks_empty(refusing, monkeypatch):
+    monkeypatch.setattr(requests, "FIRST_ATTEMPTS", 1)
+    refusing.fault = lambda request: request.answer(200, b"<ListBucketResult><Contents>")
     error = failure("s3://bucket/app", **S3_KEYS, endpoint=refusing.url)
-    assert isinstance(error, pyswarm.Unavailable) and "app/log/a" in error.message
+    assert isinstance(error, pyswarm.Unavailable) and "invalid list response" in error.message
 
 
 @pytest.mark.long
@@ -389,22 +499,24 @@ def azurite_port(tmp_path_factory):
                     break
                 assert server.poll() is None and time.monotonic() < deadline
                 time.sleep(0.2)
-            create_container(port, "swarms")
+            create_in_azurite(port, "swarms")
             yield port
         finally:
             server.kill()
 
 
-def create_container(port: int, name: str) -> None:
-    headers = {"x-ms-date": formatdate(usegmt=True), "x-ms-version": "2023-11-03"}
+def create_in_azurite(port: int, path: str) -> None:
+    """Create a container, or an empty blob if the path has a slash."""
+    is_blob, target = "/" in path, f"/{ACCOUNT}/{quote(path)}"
+    headers = {"x-ms-blob-type": "BlockBlob"} if is_blob else {}
+    headers |= {"x-ms-date": formatdate(usegmt=True), "x-ms-version": "2023-11-03"}
     lines = ["PUT", *[""] * 11, *(f"{key}:{value}" for key, value in headers.items())]
-    text = "\n".join([*lines, f"/{ACCOUNT}/{ACCOUNT}/{name}", "restype:container"])
+    text = "\n".join([*lines, f"/{ACCOUNT}{target}", *([] if is_blob else ["restype:container"])])
     signature = base64.b64encode(hmac.digest(base64.b64decode(KEY), text.encode(), "sha256"))
     headers["Authorization"] = f"SharedKey {ACCOUNT}:{signature.decode()}"
-    connection = HTTPConnection("127.0.0.1", port)
-    connection.request("PUT", f"/{ACCOUNT}/{name}?restype=container", headers=headers)
-    assert connection.getresponse().status == 201
-    connection.close()
+    with closing(HTTPConnection("127.0.0.1", port)) as connection:
+        connection.request("PUT", target + ("" if is_blob else "?restype=container"), None, headers)
+        assert connection.getresponse().status == 201
 
 
 @pytest.fixture
@@ -424,8 +536,11 @@ def azure(azurite_port, monkeypatch, tmp_path):
 
 @pytest.mark.long
 @pytest.mark.release
-async def test_azure_stores_expires_verifies_and_restores(tmp_path, azure):
+@pytest.mark.parametrize("foreign", [[], ["log//x", "log/z\t", "log/z//x", "snapshots/z\x7f"]])
+async def test_azure_stores_expires_verifies_and_restores(tmp_path, azure, foreign):
     backup = azure.policy(keep=1)
+    for name in foreign:
+        create_in_azurite(azure.port, f"swarms/{tmp_path.name}/{name}")
     async with node(tmp_path, "first", backup) as cluster:
         written = []
         with trio.fail_after(WAIT_S):
