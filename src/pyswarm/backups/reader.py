@@ -89,15 +89,16 @@ class Reader:
 
     # -- listings
 
-    def sequences(self, down_to: float = 0) -> Procedure[set[int]]:
+    def sequences(self, down_to: float = 0, *, may_guess: bool = False) -> Procedure[set[int]]:
         """List the records from the head to at least ``down_to``."""
-        names = yield List(layout.LOG, is_enough=partial(_counts_down, to=down_to))
+        is_enough = partial(_counts_down, to=down_to)
+        names = yield List(layout.LOG, is_enough=is_enough, may_guess=may_guess)
         self._is_sorted = _counts_down(names, to=inf)
         return set((yield from numbered(names)).values())
 
-    def newest_sequence(self) -> Procedure[int]:
+    def newest_sequence(self, *, may_guess: bool = False) -> Procedure[int]:
         """Return the sequence number of the newest listed record, or 0."""
-        return max((yield from self.sequences(inf)), default=0)
+        return max((yield from self.sequences(inf, may_guess=may_guess)), default=0)
 
     def names(self, folder: str, after: str = "") -> Procedure[list[str]]:
         """List at least the names in a folder that sort after ``after``."""
@@ -127,14 +128,18 @@ class Reader:
 
     # -- records
 
-    def head(self, known: int = 0, *, is_recent: bool = False) -> Procedure[Record | None]:
+    def head(
+        self, known: int = 0, *, is_recent: bool = False, may_guess: bool = False
+    ) -> Procedure[Record | None]:
         """Return the newest record, or None if there is none. While a swarm writes, the result is
         at least as new as the head at the time of the call.
 
         ``known`` is the number of a record that has existed. If it ``is_recent``, the one after it
-        cannot have expired, so no listing is needed.
+        cannot have expired, so no listing is needed. For ``may_guess``, see :class:`.List`.
         """
-        listed = 0 if known and is_recent else (yield from self.newest_sequence())
+        listed = (
+            0 if known and is_recent else (yield from self.newest_sequence(may_guess=may_guess))
+        )
         sequence, walked = max(known, listed), 0
         while True:  # a listing may lag behind
             data, following = yield Get([layout.record_name(sequence + i) for i in (0, 1)])

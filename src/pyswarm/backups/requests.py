@@ -72,6 +72,9 @@ class List:
     """Leave out the names up to this one. Only a store that lists in order can do that."""
     is_enough: Callable[[Sequence[str]], bool] = lambda names: False
     """Is given the names so far after each page, and can end the listing."""
+    may_guess: bool = False
+    """Whether the newest records may be found by trying their names, where a listing would take
+    long. Those that follow a gap can then be missed."""
 
 
 @attrs.frozen

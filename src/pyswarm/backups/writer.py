@@ -299,7 +299,8 @@ class Writer:
     def _append_when_due(self) -> Procedure[float]:
         began = self._now()
         if not self._is_head_known:
-            yield from self._read_head()
+            # The first upload does not wait for a long listing, because `_check_objects` makes it.
+            yield from self._read_head(may_guess=self._listed_at == -inf)
         self.collect()
         collected = self._collected
         if self.is_current:
@@ -317,10 +318,11 @@ class Writer:
             return 0.0
         return min(began + self._policy.interval, self._written_at + HEARTBEAT_S) - self._now()
 
-    def _read_head(self) -> Procedure[None]:
+    def _read_head(self, *, may_guess: bool = False) -> Procedure[None]:
         asked_at, known = self._now(), self.head
         is_recent = self._trusts_head
-        found = yield from self._reader.head(known.sequence if known else 0, is_recent=is_recent)
+        sequence = known.sequence if known else 0
+        found = yield from self._reader.head(sequence, is_recent=is_recent, may_guess=may_guess)
         head, self._head_key = found or Record(), self._reader.key if found else b""
         self.head, self._is_head_known = None, False
         is_emptied = known is not None and head.sequence < known.sequence
@@ -555,7 +557,10 @@ class Writer:
 
     @property
     def _own_head(self) -> Record | None:
-        """The head, if it is this owner's and has a state."""
+        """The head, if it is this owner's and has a state. It is None while the uploads wait for
+        this writer's first snapshot, whose parts must not take turns with long listings."""
+        if not (self._has_own_snapshot or self.duties.errors or self._continues()):
+            return None
         head = self.head
         return head if head and head.owner == self._owner and head.snapshot else None
 
@@ -621,7 +626,7 @@ class Writer:
                 hint="check for a cache or a proxy in between, or use another store",
             )
         yield from check_conditional(attrs.evolve(request, limit_s=inf))
-        if not (yield from self._reader.newest_sequence()):
+        if not (yield from self._reader.newest_sequence(may_guess=True)):
             raise BackupUnavailable("the backup's store does not list the objects that it has")
         return PROBE_EVERY_S
 

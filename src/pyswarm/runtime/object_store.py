@@ -17,7 +17,7 @@ from typing import Any, Protocol, TypeVar
 import attrs
 import trio
 
-from pyswarm.backups.layout import LOG
+from pyswarm.backups.layout import LOG, SNAPSHOTS, record_name, sequence_of
 from pyswarm.backups.policy import BackupPolicy
 from pyswarm.backups.requests import (
     PAGE_NAMES,
@@ -48,6 +48,10 @@ THREADS_MAX = 16
 as many threads of their own."""
 
 PIECE_BYTES = 64 * 1024  # reading a file reports its progress after this much
+
+GUESSED_RANGE = 100
+"""How many names are tried on each side of the record that seems to be the newest. It exceeds
+:data:`~pyswarm.backups.reader.ORDERED_NAMES`, so that the records found can stand for a listing."""
 
 _REFUSALS = (
     *(errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOTDIR, errno.ENOTSUP),
@@ -125,6 +129,25 @@ class DirectoryStore:
         heapq.heapify(names)  # sorting a week of records would block the other threads
         while names:
             yield [f"{folder}/{heapq.heappop(names)}" for _ in range(min(len(names), PAGE_NAMES))]
+
+    def guess_newest(self, on_progress: Callable[[], None]) -> Sequence[str]:
+        """Return the newest records in order, without reading their directory, which has no order
+        and can hold a week of them. The search begins at the record before the newest snapshot,
+        because that one and the later ones do not expire."""
+
+        def exists(sequence: int) -> bool:
+            on_progress()
+            return sequence > 0 and (self._path / record_name(sequence)).exists()
+
+        newest = 0
+        for page in self.list(SNAPSHOTS, "", inf):
+            on_progress()
+            newest = max([newest, *((sequence_of(name) or 0) - 1 for name in page)])
+        for bit in reversed(range(32)):
+            if exists(newest + 2**bit):
+                newest += 2**bit
+        nearby = range(newest + GUESSED_RANGE, newest - GUESSED_RANGE, -1)
+        return [record_name(sequence) for sequence in nearby if exists(sequence)]
 
     def delete(self, names: Sequence[str], limit_s: float) -> None:
         for name in names:
@@ -249,6 +272,10 @@ class BackupLocation:
         return result
 
     def _list(self, request: List, watch: _Watchdog) -> list[str]:
+        if request.may_guess and isinstance(self.store, DirectoryStore):
+            guessed = self.store.guess_newest(watch.report_progress)
+            if request.is_enough(guessed):
+                return list(guessed)
         names: list[str] = []
         for page in self.store.list(request.folder, request.after, watch.limit_s):
             watch.report_progress()

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import errno
 import threading
+import uuid
+from pathlib import Path
 
+import attrs
 import pytest
+import trio
 
 import pyswarm
 from e2e.sdk.test_continuous_backup import (
@@ -16,11 +20,12 @@ from e2e.sdk.test_continuous_backup import (
     policy,
     with_configs,
 )
-from pyswarm import AlreadyExists, BackupPolicy, InvalidArgument
+from pyswarm import AlreadyExists, BackupPolicy, Cluster, InvalidArgument
 from pyswarm.backups import layout, reader, writer
 from pyswarm.backups.requests import PAGE_NAMES, Get, Pause, TimeLimits
-from pyswarm.runtime.object_store import DirectoryStore
-from swarms import WAIT_S
+from pyswarm.runtime.backup_restore import new_reader
+from pyswarm.runtime.object_store import BackupLocation, DirectoryStore
+from swarms import WAIT_S, executor
 
 
 async def test_a_store_that_is_full_of_an_unfinished_snapshot_recovers(tmp_path, monkeypatch):
@@ -43,14 +48,31 @@ async def test_a_store_that_is_full_of_an_unfinished_snapshot_recovers(tmp_path,
         assert await names(cluster) == ["after", "before"]
 
 
-async def test_uploads_wait_only_for_a_leaders_first_listing(tmp_path, monkeypatch):
-    await with_configs(tmp_path)
-    calls, done, list_folder = [], threading.Event(), DirectoryStore.list
+def add_heartbeats(root, count: int) -> list[Path]:
+    location = BackupLocation(policy(root))
+    source = new_reader(location, None)
+    head, paths = trio.run(location.run, source.head()), []
+    for sequence in range(head.sequence + 1, head.sequence + 1 + count):
+        paths.append(root / "backup" / layout.record_name(sequence))
+        paths[-1].write_bytes(
+            source.codec.encode(attrs.evolve(head, sequence=sequence), source.key)
+        )
+    return paths
 
-    def list_slowly(*arguments):
-        calls.append(arguments)
-        assert len(calls) == 1 or done.wait(2 * WAIT_S)
-        return list_folder(*arguments)
+
+@pytest.mark.parametrize("needs_snapshot", [False, pytest.param(True, marks=pytest.mark.long)])
+async def test_no_upload_waits_for_a_listing_of_the_records(tmp_path, monkeypatch, needs_snapshot):
+    await with_configs(tmp_path)
+    await trio.to_thread.run_sync(add_heartbeats, tmp_path, 150)
+    if needs_snapshot:
+        async with Cluster.open(tmp_path / "first", executor=executor()) as cluster:
+            await cluster.rotate_keys()
+    done, list_folder = threading.Event(), DirectoryStore.list
+
+    def list_slowly(store, folder, *arguments):
+        while folder == layout.LOG and not done.wait(0.1):
+            yield []
+        yield from list_folder(store, folder, *arguments)
 
     monkeypatch.setattr(DirectoryStore, "list", list_slowly)
     async with node(tmp_path, "first") as cluster:
@@ -60,6 +82,23 @@ async def test_uploads_wait_only_for_a_leaders_first_listing(tmp_path, monkeypat
                 await backed_up(cluster)
         finally:
             done.set()
+
+
+@pytest.mark.long
+async def test_records_after_a_long_gap_are_not_overlooked(tmp_path):
+    await with_configs(tmp_path)
+    paths = await trio.to_thread.run_sync(add_heartbeats, tmp_path, 240)
+    for path in paths[80:-1]:
+        path.unlink()
+    newest = layout.sequence_of(f"log/{paths[-1].name}")
+    async with node(tmp_path, "first") as cluster:
+        with trio.fail_after(WAIT_S):
+            while not (tmp_path / "backup" / layout.record_name(newest + 1)).exists():
+                await cluster.configs.create(f"config-{uuid.uuid4()}", b"x")
+                await backed_up(cluster)
+        written = await names(cluster)
+    async with node(tmp_path, "second") as cluster:
+        assert await names(cluster) == written
 
 
 def test_parsing_a_long_listing_lets_other_work_run():
