@@ -37,7 +37,14 @@ import attrs
 from pyswarm.env import Rng
 from pyswarm.errors import DiskLost as DiskLost
 from pyswarm.raft.entry import MemberID, Start
-from pyswarm.raft.message import AppendEntries, Heartbeat, Message, Started, StartReply
+from pyswarm.raft.message import (
+    AppendEntries,
+    Heartbeat,
+    InstallSnapshot,
+    Message,
+    Started,
+    StartReply,
+)
 from pyswarm.raft.ready import Ready
 from pyswarm.raft.role import Role
 from pyswarm.raft.state import NEVER, State
@@ -175,8 +182,11 @@ def on_start_reply(s: State, m: StartReply) -> None:
 def commits_without_sole_voter(s: State, m: Message) -> bool:
     """Return whether this member is the only voter, yet ``m`` has a commit index beyond its log.
     Nothing can be committed without the only voter, so its disk must have lost entries."""
-    is_later = isinstance(m, AppendEntries | Heartbeat) and m.commit > s.log.last_index
-    return is_later and s.configuration.voters == (s.id,)
+    if isinstance(m, InstallSnapshot):
+        commit = m.index
+    else:
+        commit = m.commit if isinstance(m, AppendEntries | Heartbeat) else 0
+    return commit > s.log.last_index and s.configuration.voters == (s.id,)
 
 
 def refuse_disk(s: State, reason: str = OUTDATED) -> None:

@@ -7,7 +7,17 @@ from typing import Any
 import pytest
 
 from pyswarm.env import Rng
-from pyswarm.raft import DemoteMember, HardState, RaftConfig, Replica, Role, decode, encode
+from pyswarm.raft import (
+    DemoteMember,
+    HardState,
+    PromoteMember,
+    RaftConfig,
+    RemoveMember,
+    Replica,
+    Role,
+    decode,
+    encode,
+)
 from pyswarm.raft.entry import Entry, EntryKind, Starts
 from pyswarm.raft.message import (
     AppendEntries,
@@ -303,6 +313,37 @@ def test_copy_of_a_sole_voter_does_not_overwrite_the_log_of_a_learner() -> None:
     assert cluster[2].entry(cluster[2].last_index).data == b"acknowledged"
     cluster.tick_all(10, ids=(1, 2))
     assert cluster[1].has_outdated_disk
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_copy_of_a_sole_voter_keeps_its_writes_though_no_peer_knows_a_later_start(
+    is_removed: bool,
+) -> None:
+    """Raft alone has no history ids, so only the rules about the only voter expose this copy."""
+    cluster = LocalRaft(1, learners=2, counts_starts=True)
+    cluster.stabilize()
+    cluster.elect(1)
+    copy = cluster.nodes[1].disk.copy()
+    for id in (2, 3):
+        cluster[1].propose_membership(PromoteMember(id))
+        cluster.tick_all(5)
+    cluster.crash(1)
+    for id in (2, 3):
+        cluster.elect(id)
+        cluster.propose(id, b"real", b"real")
+    if is_removed:
+        cluster[3].propose_membership(RemoveMember(1))
+        cluster.tick_all(5)
+    cluster.compact(3)
+    cluster.nodes[1].disk = copy
+    cluster.isolate(1)
+    cluster.restart(1)
+    cluster.tick_all(60)
+    cluster.propose(1, b"acknowledged")
+    cluster.heal()
+    cluster.tick_all(60)
+    assert b"acknowledged" in [entry.data for entry in cluster.nodes[1].disk.entries]
+    assert cluster[1].has_outdated_disk and not cluster[1].removed
 
 
 def test_sole_voter_that_learns_of_its_removal_is_refused_and_keeps_its_log() -> None:
