@@ -147,7 +147,7 @@ class Manager:
         """The wall-clock time of the last message from the leader, or from any member if this
         member leads."""
         self._started_at = self._leader_heard_at = now
-        self._is_current = False  # whether a read has succeeded since it last had no leader
+        self._is_current = False  # whether a read has succeeded since it was paused or leaderless
         self._is_checking = False  # whether such a read is in progress
         self.store: Store = restore(log.snapshot.chunks) if log.snapshot else Store()
         self.applied_term: int = log.snapshot.term if log.snapshot else 0
@@ -296,6 +296,8 @@ class Manager:
         its peers were silent during that time."""
         self._started_at += seconds
         self._leader_heard_at += seconds
+        if seconds > 3 * self._raft_config.election_timeout_ticks * self.config.tick_s:
+            self._is_current = False
         self._last_heard_at = {id: at + seconds for id, at in self._last_heard_at.items()}
         if self.leadership is not None and self.leadership.dispatcher is not None:
             self.leadership.dispatcher.slept(seconds)
@@ -650,7 +652,7 @@ class Manager:
     @property
     def is_catching_up(self) -> bool:
         """Whether this member has found a leader, but may still lack what was committed while it
-        had none. Heartbeats do not tell, so it makes one linearizable read."""
+        had none or was paused. Heartbeats do not tell, so it makes one linearizable read."""
         return self._has_other_leader() and not self._is_current
 
     def _has_other_leader(self) -> bool:

@@ -41,6 +41,28 @@ async def test_an_isolated_manager_warns_that_the_others_may_have_a_leader() -> 
 
 
 @pytest.mark.virtual_time
+async def test_a_manager_that_was_paused_is_ready_only_once_it_has_caught_up() -> None:
+    async with LocalSwarm(managers=3, workers=0) as swarm:
+        leader = await swarm.leader()
+        follower = next(manager for manager in swarm.managers if manager is not leader)
+        await trio.sleep(1)
+        swarm.network.isolate(follower.addr)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(swarm.pause, follower, 5)
+            await trio.sleep(1)
+            await leader.configs.create("missed", b"data")
+        with trio.fail_after(5):
+            while not (await follower.status()).is_catching_up:  # noqa: ASYNC110
+                await trio.sleep(0.01)
+        assert not (await follower.health()).is_ready
+        swarm.network.heal()
+        with trio.fail_after(30):
+            while not (await follower.health()).is_ready:  # noqa: ASYNC110
+                await trio.sleep(0.01)
+        assert len(await follower.configs.list(stale=True)) == 1
+
+
+@pytest.mark.virtual_time
 async def test_a_manager_is_ready_only_once_it_has_caught_up() -> None:
     async with LocalSwarm(managers=3, workers=0) as swarm:
         leader = await swarm.leader()
