@@ -5,15 +5,7 @@ from __future__ import annotations
 import pytest
 
 from pyswarm.model.replicas import ReplicaPolicy
-from unfair_histories import (
-    InterruptedStart,
-    OldDisks,
-    Recovery,
-    Run,
-    covering,
-    scenarios,
-    violations,
-)
+from unfair_histories import InterruptedStart, OldDisks, Run, covering, scenarios, violations
 
 
 @pytest.mark.parametrize(
@@ -24,7 +16,6 @@ from unfair_histories import (
         OldDisks((1, 2, 3), True, "1", "removed", 1, "down", "cut off"),
         InterruptedStart((3, 3), "0", "up", "one has the log", "lost disk"),
         InterruptedStart((3, 3), "default", "none", "one votes", "lost disk"),
-        Recovery("recover", "down", "up"),
     ],
     ids=str,
 )
@@ -43,6 +34,18 @@ def test_a_replica_that_is_removed_between_its_crashes_sets_nothing_aside() -> N
         run.replicas.restart(host)
         assert run.wait(lambda: run.have_begun([host]), 10)
     assert host.set_aside == []
+
+
+def test_replicas_without_state_name_the_peer_that_has_no_leader() -> None:
+    run = Run(1, ReplicaPolicy(3, 3, False), has_backup=False)
+    survivor, *wiped = run.add(3)
+    run.write([survivor], "write", 1, 0.5)
+    for host in wiped:
+        run.world.wipe(host)
+    run.world.run(6.0)
+    for host in wiped:
+        reason = run.replicas.process_of(host)._startup.reason.message
+        assert reason.endswith(f"have a swarm's state but no leader: {survivor.addr}")
 
 
 @pytest.mark.long

@@ -14,6 +14,7 @@ from pyswarm.model.objects import OUTAGE_LABEL, PROBLEM_LABEL, NodeDescription
 
 FAULT_LABEL_PREFIX = f"{PROBLEM_LABEL}."
 OUTAGE_CODE = "executor"
+REJOINING = "rejoining"  # accompanies "stopped" on a replica that replaces its node by itself
 
 LABEL_CHARACTERS_MAX = 500  # enough for several faults; every change is written to the log
 

@@ -1,7 +1,7 @@
 """Decides whether a replica without state founds a swarm, joins one, or waits.
 
 A replica surveys its peers repeatedly, and passes each :class:`Survey` to a :class:`Formation`. It
-joins as soon as a manager answers. It founds a swarm only if all of these conditions are met:
+joins as soon as a manager with a leader answers. It founds a swarm only under these conditions:
 
 1. **Every peer answers that it has no state.** A majority is not enough, because the missing peer
    may be the last member of a swarm whose other members lost their disks.
@@ -241,14 +241,22 @@ class Formation:
         for addr, peer in states.items():
             if peer.is_leader and peer.swarm_id == self.own.swarm_id:
                 return Join((addr,), peer.manager_token or peer.token)
+        if (error := _superseded_error(states)) is not None:
+            return Wait(error)
+        silent = [addr for addr in self.own.peers if addr not in states]
+        outlook = "if they cannot without its vote, the quorum must be recovered"
+        if silent:
+            outlook = f"these do not answer: {', '.join(silent)}"
+        elif any(peer.has_leader for peer in states.values()):
+            outlook = "it has not reached the one that they follow"
         return Wait(
             PeerUnreachable(
                 "this replica's disk is refused, so it waits for the others to elect a leader; "
-                "if they cannot without its vote, the quorum must be recovered",
+                + outlook,
                 hint="start the other replicas, and check that peers lists them; if they are lost, "
                 "recover the quorum; if every disk is refused, open one with "
                 "Cluster.open(state_dir, force_new_cluster=True)",
-                details={"peers": [addr for addr in self.own.peers if addr not in states]},
+                details={"peers": silent},
             )
         )
 
@@ -263,11 +271,15 @@ class Formation:
         if (error := unanswered_peers_error(survey)) is not None:
             return error
         states = states_of(survey)
-        if superseded := [addr for addr, peer in states.items() if peer.is_superseded]:
-            return _waiting_error(
-                "these peers to be recovered or restarted without state, because their backup has "
-                "continued without them",
-                superseded,
+        if (error := _superseded_error(states)) is not None:
+            return error
+        if leaderless := [addr for addr, peer in states.items() if peer.token]:
+            return PeerUnreachable(
+                "waiting for these peers, which have a swarm's state but no leader: "
+                + ", ".join(leaderless),
+                hint="start their other voters, or recover from their state if those are lost; to "
+                "restore the backup instead, restart them without their state",
+                details={"peers": leaderless},
             )
         if members := [addr for addr, peer in states.items() if peer.swarm_id]:
             return _waiting_error("a manager of the swarm that these peers belong to", members)
@@ -301,9 +313,20 @@ def find_run(survey: Survey, run: str) -> str | None:
 
 
 def _can_be_joined(peer: PeerState) -> bool:
-    """A replica does not answer while it tries to join, so it leaves a swarm alone that may be
-    waiting for all answers in order to start over."""
-    return bool(peer.token) and (peer.has_leader or not peer.is_unformed)
+    """A replica does not answer while it tries to join, so it leaves a swarm without a leader
+    alone. That swarm would take it for stopped, and may need all answers in order to start over.
+    A release that reports no ``root`` does not report its leader either."""
+    return bool(peer.token) and (peer.has_leader or not (peer.root or peer.is_unformed))
+
+
+def _superseded_error(states: Mapping[str, PeerState]) -> PeerUnreachable | None:
+    if superseded := [addr for addr, peer in states.items() if peer.is_superseded]:
+        return _waiting_error(
+            "these peers to be recovered or restarted without state, because their backup has "
+            "continued without them",
+            superseded,
+        )
+    return None
 
 
 def _without_strays(states: Mapping[str, PeerState]) -> dict[str, PeerState]:

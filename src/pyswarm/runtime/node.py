@@ -155,6 +155,8 @@ class RunningNode:
         self.lag_s: float = 0.0
         self.peer_problem: str = ""
         """The description of a second swarm behind this replica's name, or ""."""
+        self.rejoin_progress: Callable[[], str] | None = None
+        """On a replica, returns what its successor waits for once this node's disk is refused."""
         self.backup: RunningBackup | None = None
         """The continuous backup, if the node was started with ``backup``."""
         self.passes_executor_on: bool = False

@@ -12,9 +12,9 @@ from collections.abc import Iterable, Iterator
 
 from pyswarm.agent.abilities import ReportsOutages
 from pyswarm.backups.writer import was_replaced
-from pyswarm.model.faults import OUTAGE_CODE, fault_labels, reported_faults
+from pyswarm.model.faults import OUTAGE_CODE, REJOINING, fault_labels, reported_faults
 from pyswarm.node.checks import NO_MAJORITY_PROBLEM
-from pyswarm.node.leadership import SUPERSEDED, SUPERSEDED_HINT
+from pyswarm.node.leadership import SUPERSEDED
 from pyswarm.runtime.node import RunningNode
 
 CHECK_EVERY_S = 2.0
@@ -22,6 +22,11 @@ CHECK_EVERY_S = 2.0
 REPORT_AFTER_S = 20.0
 """How long a problem must last to be reported. If the cause is a dead peer, the leader has marked
 that peer as down by then, so the other nodes do not all report that they cannot reach it."""
+
+SUPERSEDED_ADVICE = (
+    "its state is kept and can be read; to join the newer swarm, restart the managers without "
+    "their state; to keep this one instead, see the reference on backups"
+)
 
 Fault = tuple[str, str]  # a code and a message
 
@@ -66,7 +71,13 @@ def own_faults(node: RunningNode) -> dict[str, str]:
     """Return a node's fault messages by code: the faults that it already reports to the leader, and
     those that are certain without a waiting period."""
     if node.halted is not None:
-        return {"stopped": str(node.halted.error or f"it has stopped: {node.halted.reason}")}
+        faults = {"stopped": str(node.halted.error or f"it has stopped: {node.halted.reason}")}
+        if node.rejoin_progress is not None and (refusal := node.machine.disk_refusal):
+            faults[REJOINING] = (
+                f"it has given up its state ({refusal}), and continues by itself without a "
+                f"restart; {node.rejoin_progress()}"
+            )
+        return faults
     return reported_faults(node.machine.agent.description) | _by_code(_certain_problems(node))
 
 
@@ -83,7 +94,7 @@ def _certain_problems(node: RunningNode) -> Iterator[Fault]:
     if manager is not None and manager.disk_error:
         yield "disk", f"its log cannot be written: {manager.disk_error}"
     if manager is not None and was_replaced(manager):
-        yield "superseded", f"{SUPERSEDED}; {SUPERSEDED_HINT}"
+        yield "superseded", f"{SUPERSEDED}; {SUPERSEDED_ADVICE}"
     elif node.backup is not None and (progress := node.backup.progress()) and progress.problem:
         yield "backup", progress.problem
     if node.peer_problem:

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, Protocol
 import attrs
 
 from pyswarm.model import Node, NodeState, Role, Service, Task
-from pyswarm.model.faults import OUTAGE_CODE, reported_faults
+from pyswarm.model.faults import OUTAGE_CODE, REJOINING, reported_faults
 from pyswarm.model.replicas import has_stopped
 from pyswarm.node.voters import wanted_voters
 from pyswarm.orchestrator.diagnosis import (
@@ -36,7 +36,7 @@ ADVICE: Mapping[str, str] = {
     "quorum-lost": (
         "the others are down, or else cut off and may have a leader, so check them and the links "
         "to them, and start those that have stopped; never use `pyswarm swarm recover` while they "
-        "may still run"
+        "may still form a quorum"
     ),
     "no-session": "check that the managers run, and that this node can reach them",
     "stopped": "fix the cause, and start the node again",
@@ -133,6 +133,9 @@ def assess(status: Status, contents: Contents | None) -> Health:
     """Return the health of a swarm as the node with this status sees it."""
     # An earlier release reports its own fault without a code.
     faults = status.faults or ({"node": status.problem} if status.problem else {})
+    if REJOINING in faults:
+        message = f"node {status.hostname}: {faults[REJOINING]}"
+        return Health(False, (Problem("stopped", "error", message),))
     problems = list(_fault_problems(status.hostname, faults))
     if "stopped" in faults:
         return Health(False, tuple(problems))

@@ -259,7 +259,10 @@ async def test_a_replica_whose_disk_is_refused_follows_and_is_not_missing(tmp_pa
         group.scopes[2].cancel()
         await group.until(lambda: 2 not in group.running)
         group.running[1]._backend.node.driver.act(RefuseDisk(OUTDATED))
-        await group.until(lambda: "the quorum must be recovered" in caplog.text)
+        await group.until(lambda: "these do not answer" in caplog.text)
+        (problem,) = (await group.running[1].health()).problems
+        assert problem.code == "stopped" and "without a restart" in problem.message
+        assert group.addrs[0] in problem.message and "recover" not in problem.message
         group.launch(2)
         async with await group.connection_to(2) as client:
             recovery = await client.recover()

@@ -29,6 +29,7 @@ from pyswarm.errors import (
     DeadlineExceeded,
     FailedPrecondition,
     InvalidArgument,
+    PeerUnreachable,
     SwarmError,
     Unavailable,
     shown,
@@ -213,6 +214,7 @@ class ReplicaStartup:
             await self._supervise(current, on_ready, is_in_use=self._supervisor.has_begun)
             while True:
                 self._startup.refusal = current.node.machine.disk_refusal
+                self._startup.reason = PeerUnreachable("waiting for the peers to answer")
                 await current.release_node()
                 # Autolock may have been turned on, or its key rotated, since the start.
                 self._open_options = ReopenOptions(current.directory.unlock_key)
@@ -244,6 +246,7 @@ class ReplicaStartup:
 
         supervisor.attach(send)
         member.rescuer = Rescuer(supervisor, self._drive)
+        node.rejoin_progress = lambda: self._startup.reason.message
         node.passes_executor_on = self.settings.executor is not None
         async with trio.open_nursery() as nursery:
             nursery.start_soon(ClientServer(member, self._peers.keys).run)
