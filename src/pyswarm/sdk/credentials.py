@@ -65,7 +65,7 @@ class Credentials(ApiObject, target="credentials"):
         check_not_worker(backend, "credentials")
         await backend.request(CreateCredential(name, grants, await backend.seal(keys)))
 
-    @reads
+    @reads(in_any_loop=True)
     async def list(self, *, stale: bool = False) -> builtins.list[Credential]:
         """Return the credentials in order of creation. Those of tasks are not listed."""
         require(self._backend, "credentials")
@@ -73,7 +73,7 @@ class Credentials(ApiObject, target="credentials"):
         resources = await self._store_backend.read(core.all_credentials, stale=stale)
         return [_described(resource) for resource in resources]
 
-    @writes
+    @writes(in_any_loop=True)
     async def remove(self, name: str) -> None:
         """Remove a credential. Its writes are refused at once, its connections end within two
         seconds, and its locks pass on when their ``ttl`` ends. Raises ``NotFound``."""

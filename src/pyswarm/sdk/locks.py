@@ -78,7 +78,7 @@ class Locks(ApiObject, target="locks"):
     def __init__(self, member: Backend) -> None:
         self._backend = member
 
-    @reads
+    @reads(in_any_loop=True)
     async def list(self, name: str | None = None, *, stale: bool = False) -> builtins.list[Lock]:
         """Return the holders and waiters of all locks, or of the lock ``name``.
 
@@ -94,7 +94,7 @@ class Locks(ApiObject, target="locks"):
 
         return await self._store_backend.read(read_locks, stale=stale)
 
-    @writes
+    @writes(in_any_loop=True)
     async def release(self, name: str) -> None:
         """Take a lock from all its holders, and grant it to the next in its queue.
 

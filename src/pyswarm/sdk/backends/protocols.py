@@ -6,8 +6,9 @@ Every API object has a :class:`Backend`, which plays one of two roles:
   this process. A :class:`NodeBackend` is a ``StoreBackend`` that also has a running node.
 - A :class:`ForwardingBackend` sends each call whole to another process, where the body runs.
 
-A call crosses into the backend's loop once, in :mod:`pyswarm.sdk.operations`. The async methods of
-a backend must therefore be called in that loop. Its properties may be read from any thread.
+The async methods of a backend must be called in its loop, to which :mod:`pyswarm.sdk.operations`
+takes a call. A node's reads, requests, ``seal`` and ``open_sealed`` work in any loop. Properties
+may be read from any thread.
 """
 
 from __future__ import annotations
@@ -65,8 +66,8 @@ class Operation:
     on_workers: bool = False
     """Whether a daemon answers while its node is a worker."""
     in_any_loop: bool = False
-    """Whether the body stays in its caller's loop, which saves a task in the node's. It may then
-    await only other declared methods, and the ``read`` and ``request`` of a node's backend."""
+    """Whether the body stays in its caller's loop or thread, and needs no task in the node's. It
+    may then await only other declared methods, and the backend's methods that work in any loop."""
 
     @property
     def name(self) -> str:
