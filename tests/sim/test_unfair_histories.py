@@ -48,6 +48,15 @@ def test_replicas_without_state_name_the_peer_that_has_no_leader() -> None:
         assert reason.endswith(f"have a swarm's state but no leader: {survivor.addr}")
 
 
+def test_a_waiting_replica_names_the_cut_link_between_two_others() -> None:
+    run = Run(1, ReplicaPolicy(3, 3, False), has_backup=False)
+    first, middle, last = [run.replicas.add() for _ in range(3)]
+    run.world.network.cut(first.name, last.name)
+    run.world.run(5.0)
+    reason = run.replicas.process_of(middle)._startup.reason.message
+    assert f"{first.addr} has reported: waiting for these peers to answer: {last.addr}" in reason
+
+
 @pytest.mark.long
 def test_a_disk_from_before_a_recovery_does_not_continue_a_backup_that_began_after_it() -> None:
     run = Run(1, ReplicaPolicy(3, 3, False), has_backup=True)

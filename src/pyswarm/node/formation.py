@@ -115,6 +115,8 @@ class PeerState:
     """The position of its committed state (:mod:`pyswarm.node.history`)."""
     problem: str = ""
     """Why it cannot start its node, if the cause is its own disk or the backup."""
+    unanswered: str = ""
+    """While it has no node, which of its peers report no state to it, and why."""
     is_unformed: bool = False
     """Whether its application has not started, and its disk has no write of its swarm that the
     backup lacks (:func:`is_unformed`)."""

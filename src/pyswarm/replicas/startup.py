@@ -39,6 +39,7 @@ from pyswarm.node.formation import (
     restarting_state,
     states_of,
     stored_state,
+    unanswered_peers_error,
 )
 from pyswarm.node.history import Position, contains
 from pyswarm.node.manager import LEFT_OUT, RECOVERING, REMOVED, STRAY
@@ -334,7 +335,7 @@ class Startup:
         while True:
             listing: Listing = yield Resolve(inf)  # a swarm must not be founded on old answers
             formation.list_peers(listing.addrs, self.env.now())
-            self.own = attrs.evolve(formation.own, problem=self.own.problem)
+            self.own = attrs.evolve(self.own, peers=formation.own.peers)
             self.survey = {**(yield Ask(self.own.peers, self.own)), **listing.unresolved}
             found_at = find_run(self.survey, own.run)
             decision: FoundSwarm | Restored | Join | Wait = formation.step(
@@ -346,8 +347,11 @@ class Startup:
             if not isinstance(decision, Wait):
                 self._announce(decision)
                 return NewNode(decision, listing, found_at or only_address(listing.own))
+            unanswered = unanswered_peers_error(self.survey)
             self.own = attrs.evolve(
-                self.own, problem=decision.reason.message if is_own_cause else ""
+                self.own,
+                problem=decision.reason.message if is_own_cause else "",
+                unanswered="" if unanswered is None else unanswered.message,
             )
             self.note_waiting(decision.reason, self.survey)
             yield Pause(pause := _next_pause(pause))
@@ -427,7 +431,11 @@ class Startup:
         known = {addr: text for addr, text in self._peer_problems.items() if addr in survey}
         known |= {addr: peer.problem for addr, peer in states_of(survey).items()}
         self._peer_problems = {addr: text for addr, text in known.items() if text}
-        return min(self._peer_problems.items(), default=None)
+        if self._peer_problems or unanswered_peers_error(survey) is not None:
+            return min(self._peer_problems.items(), default=None)
+        # This replica reaches everyone, but a link between two others may be cut.
+        others = [(addr, one) for addr, one in states_of(survey).items() if one.run != self.own.run]
+        return min([(addr, one.unanswered) for addr, one in others if one.unanswered], default=None)
 
 
 def only_address(addrs: Sequence[str]) -> str | None:
