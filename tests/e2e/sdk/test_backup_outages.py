@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import os
 import threading
 import uuid
 from pathlib import Path
@@ -67,6 +68,9 @@ async def test_no_upload_waits_for_a_listing_of_the_records(tmp_path, monkeypatc
     if needs_snapshot:
         async with Cluster.open(tmp_path / "first", executor=executor()) as cluster:
             await cluster.rotate_keys()
+            for number in range(8):
+                await cluster.configs.create(f"large-{number}", os.urandom(100_000))
+        monkeypatch.setattr(layout, "PART_BYTES", 50_000)
     done, list_folder = threading.Event(), DirectoryStore.list
 
     def list_slowly(store, folder, *arguments):
