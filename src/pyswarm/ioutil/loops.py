@@ -559,6 +559,27 @@ def _stop_once(task: asyncio.Task[None]) -> Callable[[], bool]:
     return stop
 
 
+def _ignore_repeated_shutdown(task: asyncio.Task[Any]) -> None:
+    """Replace ``task.cancel``, so that the end of ``asyncio.run`` cancels the task only once.
+
+    ``asyncio.run`` cancels every task while the loop is not running. A parent in a ``TaskGroup`` or
+    in ``wait_for`` then passes its own cancellation on, which would interrupt the clean-up of a
+    block. Timeouts are not affected, because they cancel from a callback and not from a task.
+    """
+    cancel, loop, expects_repeat = task.cancel, task.get_loop(), False
+
+    def cancel_once(msg: object = None) -> bool:
+        nonlocal expects_repeat
+        if not loop.is_running():
+            expects_repeat = True
+        elif expects_repeat and asyncio.current_task(loop) not in (None, task):
+            expects_repeat = False
+            return True
+        return cancel(msg)
+
+    task.cancel = cancel_once  # type: ignore[method-assign]
+
+
 class AsyncioLoop(Loop):
     """An asyncio loop, or one that is compatible with it, such as uvloop's."""
 
@@ -641,7 +662,10 @@ class _AsyncioInterrupter(Interrupter):
     def __init__(self) -> None:
         self._task = asyncio.current_task()
         self._earlier_requests = self._task.cancelling() if self._task is not None else 0
-        self._has_cancelled = False
+        self._has_cancelled = self._has_replaced_cancel = False
+        if self._task is not None and not inspect.isfunction(self._task.cancel):
+            _ignore_repeated_shutdown(self._task)
+            self._has_replaced_cancel = True
 
     @property
     def is_unwinding(self) -> bool:
@@ -654,6 +678,8 @@ class _AsyncioInterrupter(Interrupter):
 
     def close(self, error: BaseException | None) -> BaseException | None:
         task, self._task = self._task, None
+        if task is not None and self._has_replaced_cancel:
+            del task.cancel
         if task is None or not self._has_cancelled:
             return error
         # asyncio merges several cancellation requests into one exception, so only their count shows

@@ -572,7 +572,7 @@ class LocalSwarm(ApiObject, Closeable):
 
     @asynccontextmanager
     async def _run_as_guest(self, loop: VirtualEventLoop) -> AsyncIterator[LocalSwarm]:
-        async with loop._running_trio() as guest, Startable("LocalSwarm", self._run(), guest):
+        async with loop._running_trio(), Startable("LocalSwarm", self._run()):
             yield self
 
     @asynccontextmanager

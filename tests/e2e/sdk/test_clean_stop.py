@@ -197,3 +197,31 @@ def test_the_end_of_the_event_loop_does_not_interrupt_a_clean_up_that_has_begun(
     with pytest.raises(SystemExit), asyncio.Runner(loop_factory=VirtualEventLoop) as runner:
         runner.run(main())
     assert steps == [True]
+
+
+def test_a_task_group_does_not_cancel_a_lock_block_again_when_the_event_loop_ends():
+    steps, groups = [], 12  # asyncio.run cancels the tasks in an arbitrary order
+
+    async def hold(cluster, name):
+        async with cluster.lock(name) as lease:
+            try:
+                await asyncio.Event().wait()
+            finally:
+                with pytest.raises(TimeoutError):
+                    async with asyncio.timeout(1):
+                        await asyncio.Event().wait()
+                steps.append(lease.is_held)
+
+    async def supervise(cluster, name):
+        async with asyncio.TaskGroup() as group:
+            group.create_task(hold(cluster, name))
+
+    async def main():
+        async with LocalSwarm(1, 0) as swarm:
+            asyncio.get_running_loop().call_later(1, sys.exit)
+            work = [supervise(swarm.managers[0], f"lock-{number}") for number in range(groups)]
+            await asyncio.wait(map(asyncio.create_task, work))
+
+    with pytest.raises(SystemExit), asyncio.Runner(loop_factory=VirtualEventLoop) as runner:
+        runner.run(main())
+    assert steps == [True] * groups
