@@ -158,6 +158,7 @@ class FileSource:
     gid: str = "0"
     mode: int = 0o444
     templating: str = ""
+    first_name: str = ""
 
 
 @attrs.frozen

@@ -75,21 +75,26 @@ def _split_version(name: str) -> tuple[str, int]:
 class _Contents(dict[str, bytes]):
     """Contents by name. Looking up a name that was rotated finds its latest version.
 
-    A rotation keeps a file's target, which by default is the name of the first version. So a file
-    whose target is ``token_v2`` is no version of ``token``.
+    Where no record names the first version, the target decides: a rotation keeps it, and by default
+    it is the name of the first version. So a file whose target is ``token_v2`` is no version of
+    ``token``.
     """
 
     def __init__(self, files: Sequence[TaskFile]) -> None:
         super().__init__({file.name: file.data for file in files})
-        self._targets = {file.name: file.path.rpartition("/")[2] for file in files}
+        self._files = files
 
     def __missing__(self, name: str) -> bytes:
         base, versions = _split_version(name)[0], []
-        for other, target in self._targets.items():
-            other_base, number = _split_version(other)
-            has_own_target = name == base != _split_version(target)[0]
-            if number and other_base == base and (target == name or has_own_target):
-                versions.append((number, other))
+        for file in self._files:
+            other_base, number = _split_version(file.name)
+            target = file.path.rpartition("/")[2]
+            if file.first_name:
+                is_first = name.lower() == file.first_name.lower()
+            else:
+                is_first = name == base != _split_version(target)[0]
+            if number and other_base == base and (target == name or is_first):
+                versions.append((number, file.name))
         if not versions:
             raise KeyError(name)
         return self[max(versions)[1]]

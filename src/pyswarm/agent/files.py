@@ -80,5 +80,5 @@ class Dependencies:
         path = target_path(SECRETS_ROOT if kind == "secret" else CONFIGS_ROOT, file)
         if path == "/":
             raise TaskRejected(f"{kind} {name}: invalid target file name provided")
-        owner = (ref.uid, ref.gid, ref.mode)
-        return FileSource(kind, id, name, path, dependency.payload, *owner, dependency.templating)
+        settings = (ref.uid, ref.gid, ref.mode, dependency.templating, dependency.first_name)
+        return FileSource(kind, id, name, path, dependency.payload, *settings)

@@ -25,6 +25,13 @@ DependencyKey = tuple[str, str]
 """(kind, id) of a secret or config, or ("registry", task id) for a task's registry credentials."""
 
 
+def _recorded_first_name(obj: Secret | Config) -> str:
+    """Return the name of the first version, if it is known and ``obj`` could be a later one."""
+    if not obj.has_recorded_origin or "_v" not in obj.spec.name:
+        return ""
+    return obj.predecessors.first_name if obj.predecessors else obj.version_of or obj.spec.name
+
+
 def dependencies_of(task: Task) -> Iterator[DependencyKey]:
     """Yield the secrets, configs and credentials that the task's container refers to, in order."""
     yield from (reference_parts(reference)[:2] for reference in references(task.spec))
@@ -249,7 +256,8 @@ class Session:
             if spec.driver is not None:
                 payload = Driven(spec.driver, spec.labels, self._first_user(kind, id))
             if payload is not None:
-                yield Dependency(kind, id, spec.name, payload, spec.templating)
+                first = _recorded_first_name(obj)
+                yield Dependency(kind, id, spec.name, payload, spec.templating, first_name=first)
 
     def _first_user(self, kind: str, id: str) -> str:
         return next((task for task, held in self._tasks.items() if (kind, id) in held), "")

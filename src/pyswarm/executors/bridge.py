@@ -547,15 +547,15 @@ class ExecutorBridge:
     def _task_file(self, source: FileSource) -> TaskFile:
         data = self._open_payload(source)
         kind: Literal["secret", "config"] = "secret" if source.kind == "secret" else "config"
-        return TaskFile(kind, source.name, source.path, data, source.uid, source.gid, source.mode)
+        owner = (source.uid, source.gid, source.mode)
+        return TaskFile(kind, source.name, source.path, data, *owner, first_name=source.first_name)
 
     def _expand_template(
         self, source: FileSource, file: TaskFile, context: TaskContext
     ) -> TaskFile:
         if not source.templating or self._expand_file is None:
             return file
-        data = self._expand_file(source, file.data, context)
-        return TaskFile(file.kind, file.name, file.path, data, file.uid, file.gid, file.mode)
+        return attrs.evolve(file, data=self._expand_file(source, file.data, context))
 
 
 @asynccontextmanager

@@ -57,6 +57,9 @@ class TaskFile:
     mode: int = 0o444
     id: str = ""
     """The id of the secret or config; "" if only its name within the task matters."""
+    first_name: str = ""
+    """For a name such as ``key_v2``, the name of its first version, which may be its own; "" if
+    that was not recorded."""
 
 
 @exported_by("pyswarm.executors")

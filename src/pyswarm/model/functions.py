@@ -16,6 +16,9 @@ SERVE = "serve"
 CONTEXT_FILE = ".pyswarm-task"
 """The name of the secret file from which the runner rebuilds that context."""
 
+FIRST_NAMES_FILE = ".pyswarm-first-names"
+"""An optional addition to it. It is separate because a task may run an earlier release's runner."""
+
 
 def service_command(function: object) -> tuple[str, ...]:
     """Return the command of a service whose tasks run ``function``."""

@@ -10,7 +10,7 @@ exception is the size of a spec, which may grow, since nearly every update chang
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 import attrs
@@ -150,6 +150,13 @@ def invalid_string(error: UnicodeEncodeError) -> InvalidArgument:
         "which cannot be encoded as UTF-8",
         hint="it was probably read from bytes that are not UTF-8; decode them with their encoding",
     )
+
+
+def recorded_names(names: Iterable[str]) -> tuple[str, ...]:
+    """Return the names that a rotated secret or config remembers: the first and last 50, since a
+    program most likely has the name with which it was written or the one that it last read."""
+    unique = tuple(dict.fromkeys(names))
+    return (*unique[:50], *unique[50:][-50:])
 
 
 def truncated(text: str, length: int) -> str:

@@ -572,8 +572,9 @@ class Predecessors:
     """The name of the first version."""
     digests: tuple[bytes, ...] = attrs.field(default=(), repr=False)
     """Keyed digests of their payloads, by which an outdated stack file is recognized."""
-    skipped: tuple[int, ...] = attrs.field(default=(), metadata=since(6))
-    """The version numbers that rotations passed over, because unrelated objects had those names."""
+    names: tuple[str, ...] = attrs.field(default=(), metadata=since(6))
+    """Their names, oldest first; of more than 100, the first and last 50. It is empty in a record
+    of 0.5.0, for which every lower version number counts."""
 
 
 @value

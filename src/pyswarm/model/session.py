@@ -119,6 +119,7 @@ class Dependency:
     """A secret or config (``kind``) that a task on this node refers to.
 
     ``error`` says why a driver did not provide it; the task is rejected with this text.
+    ``first_name`` is as in :class:`~pyswarm.model.engine.TaskFile`.
     """
 
     kind: str
@@ -127,6 +128,7 @@ class Dependency:
     payload: Sealed | Plain | Driven = attrs.field(repr=False)
     templating: str = ""
     error: str = ""
+    first_name: str = attrs.field(default="", metadata=since(6))
 
 
 @value

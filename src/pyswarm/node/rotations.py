@@ -13,9 +13,11 @@ from typing import Any
 
 import attrs
 
-from pyswarm.model import Config, Predecessors, Secret, ServiceSpec
+from pyswarm.model import Config, Predecessors, Secret, Service, ServiceSpec
+from pyswarm.model.limits import recorded_names
 from pyswarm.model.references import (
     Reference,
+    ReferenceParts,
     reference_parts,
     references,
     with_id_and_name,
@@ -29,8 +31,6 @@ ROTATIONS_FORMAT = 5  # the format that introduced ``predecessors``
 DIGESTS_MAX = 16
 """How many replaced payloads a version remembers: the first, which a stack file is most likely to
 have, and the latest."""
-
-SKIPPED_MAX = 1000  # an unrelated name such as `key_v20250101` must not make a record huge
 
 Payload = Secret | Config
 
@@ -70,18 +70,23 @@ def later_versions(view: Reader, kind: str, old: Payload) -> list[Payload]:
     ]
 
 
+def mounts_of(view: Reader, kind: str, service: Service) -> list[ReferenceParts]:
+    """Return the secrets or configs that a service has, or had in its previous spec or a task."""
+    specs = [spec.task for spec in (service.spec, service.previous_spec) if spec is not None]
+    specs += [task.spec for task in view.tasks_of_service(service.id)]
+    mounts = (reference_parts(reference) for spec in specs for reference in references(spec))
+    return [parts for parts in dict.fromkeys(mounts) if parts.kind == kind]
+
+
 def has_replaced(view: Reader, kind: str, new: Payload, names: Collection[str]) -> bool:
     """Return whether a service has ``new`` in the place of an object with one of these lower-case
     names: in a file of that name, or in a file that an earlier spec has filled from that object.
     This is the only trace of a rotation that left no record."""
     for service in view.services_using(kind, new.id):
-        earlier = [task.spec for task in view.tasks_of_service(service.id)]
-        earlier += [service.previous_spec.task] if service.previous_spec else []
         files = {
             parts.file
-            for spec in earlier
-            for parts in map(reference_parts, references(spec))
-            if parts.kind == kind and parts.name.lower() in names
+            for parts in mounts_of(view, kind, service)
+            if parts.id != new.id and parts.name.lower() in names
         }
         for parts in map(reference_parts, references(service.spec.task)):
             if parts.id == new.id and (parts.file in files or parts.file.lower() in names):
@@ -89,18 +94,20 @@ def has_replaced(view: Reader, kind: str, new: Payload, names: Collection[str]) 
     return False
 
 
-def predecessors_of(replaced: Sequence[Payload], name: str) -> Predecessors:
-    """Return the record for the new version ``name``, which replaces these versions, given oldest
-    first."""
+def predecessors_of(replaced: Sequence[Payload]) -> Predecessors:
+    """Return the record for a new version that replaces these versions, given oldest first."""
     oldest = replaced[0]
     earlier = oldest.predecessors or Predecessors(oldest.version_of or oldest.spec.name)
     added = [version.payload.digest for version in replaced if version.payload is not None]
     digests = [*dict.fromkeys([*earlier.digests, *added])]
-    numbers = [_number(version) for version in replaced]
-    gap = range(max(numbers) + 1, version_of(name)[1])[:SKIPPED_MAX]
-    skipped = (*(replaced[-1].predecessors or earlier).skipped, *gap)[:SKIPPED_MAX]
     kept = (*digests[:1], *digests[1:][1 - DIGESTS_MAX :])
-    return Predecessors(earlier.first_name, kept, skipped)
+    names = [earlier.first_name, *earlier.names]
+    if oldest.predecessors and not earlier.names:
+        base, first = version_of(earlier.first_name)
+        between = range(first + 1, _number(oldest))  # this is long if a number is a date
+        names += [f"{base}_v{number}" for number in (*between[:100], *between[-100:])]
+    names += [version.spec.name for version in replaced]
+    return Predecessors(earlier.first_name, kept, recorded_names(names))
 
 
 def rotated_versions(view: Reader, kind: str, name: str) -> list[Any]:
@@ -112,12 +119,14 @@ def rotated_versions(view: Reader, kind: str, name: str) -> list[Any]:
     if exact is not None or any(first_name(one) == first for one in later):
         later = [one for one in later if first_name(one) == first]
     else:  # it may be the name of a version in between
-        later = [
-            one
-            for one in later
-            if version_of(first_name(one))[1] < number and number not in one.predecessors.skipped
-        ]
+        later = [one for one in later if _had_name(one.predecessors, name)]
     return sorted(later, key=_number, reverse=True)
+
+
+def _had_name(predecessors: Predecessors, name: str) -> bool:
+    if predecessors.names:
+        return name.lower() in map(str.lower, predecessors.names)
+    return version_of(predecessors.first_name.lower())[1] < version_of(name.lower())[1]
 
 
 def _number(version: Payload) -> int:

@@ -43,10 +43,10 @@ from pyswarm.model.requests import (
 )
 from pyswarm.node.stack_record import UndoPlan, undo_plan
 from pyswarm.node.stacks import (
-    are_versions,
     id_or_name,
     ids_in_use,
     is_equivalent_spec,
+    is_superseded_by,
     stack_name,
     with_autoscaled_replicas,
 )
@@ -84,7 +84,9 @@ def _is_superseded(view: Reader, step: RemoveSecret | RemoveConfig, removed_ids:
     kind = KINDS[step.__class__]
     old = view.get(kind, step.id)
     return old is not None and any(
-        obj.id not in removed_ids and stack_name(obj) == stack_name(old) and are_versions(obj, old)
+        obj.id not in removed_ids
+        and stack_name(obj) == stack_name(old)
+        and is_superseded_by(view, kind, old, obj)
         for obj in view.all(kind)
     )
 

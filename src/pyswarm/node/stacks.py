@@ -52,7 +52,8 @@ from pyswarm.model.serializable import Serializable
 from pyswarm.node.rotations import (
     Payload as Payload,
     first_name,
-    lacks_record,
+    has_replaced,
+    mounts_of,
     similarly_named,
     with_current_versions,
 )
@@ -123,39 +124,64 @@ class ChosenVersion:
     """Whether a rotation has replaced the payload in the stack's files by this version."""
 
 
-def versions(view: Reader, kind: Kind, name: str, reserved_names: Iterable[str]) -> list[Payload]:
+def versions(
+    view: Reader, kind: Kind, name: str, reserved_names: Iterable[str], stack: Stack | None = None
+) -> list[Payload]:
     """Return the object with this name and its later versions, latest first. The versions of the
-    file's other entries (``reserved_names``) are left out. In a stack whose versions were not
-    recorded, as on a Docker swarm, only their names tell them apart."""
+    file's other entries (``reserved_names``) are left out.
+
+    An object whose origin was not recorded is a version only if a service has had it in the very
+    file that ``stack`` fills from ``name``.
+    """
     others = {reserved.lower() for reserved in reserved_names} - {name.lower()}
     exact = view.by_name(kind, name)
     first_names = {name.lower(), first_name(exact) if exact is not None else ""} - others
 
-    def is_unrecorded(obj: Payload) -> bool:
-        is_recorded = obj.has_recorded_origin or obj.version_of or first_name(obj) in others
-        return not is_recorded and bool(stack_name(obj))
+    def is_unrecorded_version(obj: Payload) -> bool:
+        if obj.has_recorded_origin or obj.version_of or first_name(obj) in others:
+            return False
+        if not stack_name(obj) or (exact is not None and obj.created_at <= exact.created_at):
+            return False
+        return stack is not None and obj.id in _mounted_in_place_of(view, kind, name, stack)
 
     return [
         obj
         for obj in similarly_named(view, kind, name)
         if obj.spec.name.lower() not in others
-        and (obj is exact or first_name(obj) in first_names or is_unrecorded(obj))
+        and (obj is exact or first_name(obj) in first_names or is_unrecorded_version(obj))
     ]
 
 
-def are_versions(one: Payload, other: Payload) -> bool:
-    """Return whether two secrets or configs of one stack are versions of each other."""
-    if lacks_record(one) and lacks_record(other):
-        return version_of(one.spec.name)[0] == version_of(other.spec.name)[0]
-    return first_name(one) == first_name(other)
+def _mounted_in_place_of(view: Reader, kind: Kind, name: str, stack: Stack) -> Iterator[str]:
+    """Yield the ids that deployed services have had in the files that ``stack`` fills from
+    ``name``."""
+    for service_name, wanted in stack.services.items():
+        mounts = map(reference_parts, references(wanted.task))
+        files = {parts.file for parts in mounts if (parts.kind, parts.name) == (kind, name)}
+        if files and (service := view.by_name("service", service_name)) is not None:
+            yield from (parts.id for parts in mounts_of(view, kind, service) if parts.file in files)
 
 
-def next_name(view: Reader, kind: Kind, name: str, reserved_names: Iterable[str]) -> str:
+def is_superseded_by(view: Reader, kind: str, old: Payload, new: Payload) -> bool:
+    """Return whether ``new`` is another version of ``old``: by their records, or, if one has none,
+    because a service has it in the place of ``old``."""
+    if first_name(old) == first_name(new):
+        return True
+    return (
+        not (old.has_recorded_origin and new.has_recorded_origin)
+        and version_of(old.spec.name)[0] == version_of(new.spec.name)[0]
+        and has_replaced(view, kind, new, {old.spec.name.lower()})
+    )
+
+
+def next_name(
+    view: Reader, kind: Kind, name: str, reserved_names: Iterable[str], stack: Stack | None = None
+) -> str:
     """Return the name of a new version; ``name`` itself if there is no version yet. Its number is
     above those of all similar names, since a lower one may stand for an unrelated object that was
     rotated."""
     reserved_names = [*reserved_names]
-    if not versions(view, kind, name, reserved_names):
+    if not versions(view, kind, name, reserved_names, stack):
         return name
     base, number = (
         version_of(name)[0],
@@ -291,7 +317,7 @@ def _cleanup_steps(
     for kind in PAYLOAD_KINDS:
         specs = _specs(stack, kind)
         kept = {chosen[kind, name].name for name in specs}
-        outdated = {obj.id for name in specs for obj in versions(view, kind, name, specs)}
+        outdated = {obj.id for name in specs for obj in versions(view, kind, name, specs, stack)}
         remove: Any = RemoveSecret if kind == "secret" else RemoveConfig
         for obj in _objects_of_stack(view, kind, stack.name):
             if obj.spec.name not in kept and (prune or obj.id in outdated):

@@ -16,7 +16,7 @@ from typing import Any
 import attrs
 
 from pyswarm.agent.executor import TaskContext, TaskFile
-from pyswarm.model.functions import CONTEXT_FILE, RUNNER, SERVE
+from pyswarm.model.functions import CONTEXT_FILE, FIRST_NAMES_FILE, RUNNER, SERVE
 from pyswarm.model.objects import Task
 from pyswarm.model.references import SECRETS_ROOT
 from pyswarm.model.resources import Platform
@@ -42,17 +42,26 @@ def with_context_file(task: TaskContext) -> TaskContext:
     container = attrs.evolve(task.container, registry_auth="")
     described = attrs.evolve(task.task, spec=attrs.evolve(task.task.spec, container=container))
     files = [(f.kind, f.name, f.path, f.uid, f.gid, f.mode) for f in task.files.values()]
-    data = pack([encode(described), task.hostname, encode(task.platform), files])
-    file = TaskFile("secret", CONTEXT_FILE, f"{SECRETS_ROOT}/{CONTEXT_FILE}", data)
-    return attrs.evolve(task, files={**task.files, file.path: file})
+    context = [encode(described), task.hostname, encode(task.platform), files]
+    added: dict[str, object] = {CONTEXT_FILE: context}
+    if first_names := [(f.path, f.first_name) for f in task.files.values() if f.first_name]:
+        added[FIRST_NAMES_FILE] = first_names
+    all_files = dict(task.files)
+    for name, content in added.items():
+        path = f"{SECRETS_ROOT}/{name}"
+        all_files[path] = TaskFile("secret", name, path, pack(content))
+    return attrs.evolve(task, files=all_files)
 
 
 def _read_context() -> TaskContext:
     described, hostname, platform, listed = unpack(_read("secret", CONTEXT_FILE))
-    task, files = decode(Task, described), {}
+    task, files, first_names = decode(Task, described), {}, {}
+    with suppress(OSError):  # most tasks have no such file
+        first_names = dict(unpack(_read("secret", f"{SECRETS_ROOT}/{FIRST_NAMES_FILE}")))
     for kind, name, path, *permissions in listed:
         with suppress(PermissionError):  # the file is meant for another user
-            files[path] = TaskFile(kind, name, path, _read(kind, path), *permissions)
+            file = TaskFile(kind, name, path, _read(kind, path), *permissions)
+            files[path] = attrs.evolve(file, first_name=first_names.get(path, ""))
     assert task.spec.container is not None
     context = TaskContext(task, task.node_id, hostname, task.spec.container, os.environ, files)
     return attrs.evolve(

@@ -333,7 +333,7 @@ async def _choose_versions(
         for name, spec in specs.items():
             try:
                 version = await _choose_version(
-                    backend, kind, spec, payloads.get(name), taken, is_preview
+                    backend, stack, kind, spec, payloads.get(name), taken, is_preview
                 )
             except InvalidArgument as error:
                 error.details |= {"kind": kind, "name": name}
@@ -346,6 +346,7 @@ async def _choose_versions(
 
 async def _choose_version(
     backend: StoreBackend,
+    stack: Stack,
     kind: Kind,
     spec: Any,
     payload: bytes | None,
@@ -355,7 +356,7 @@ async def _choose_version(
     """Return the latest version with the same payload, the version to which that payload was
     rotated, or a new version."""
     core.stack_rules.check_content(kind, spec, payload)
-    existing = await backend.read(lambda view: versions(view, kind, spec.name, taken))
+    existing = await backend.read(lambda view: versions(view, kind, spec.name, taken, stack))
     rotated, same = await _rotated_from(backend, existing, payload), None
     for version in existing:
         if await _is_same(backend, version, spec, payload):
@@ -371,7 +372,7 @@ async def _choose_version(
         and _is_incomparable(backend, existing)
     ):
         return ChosenVersion(existing[0].spec.name)
-    name = await backend.read(lambda view: next_name(view, kind, spec.name, taken))
+    name = await backend.read(lambda view: next_name(view, kind, spec.name, taken, stack))
     sealed = None if payload is None else await backend.seal(payload)
     return ChosenVersion(name, is_new=True, sealed=sealed)
 
@@ -407,7 +408,7 @@ async def compare_secrets(backend: StoreBackend, stack: Stack) -> None:
     if not isinstance(backend, ComparesSecrets):
         return
     for name, payload in stack.secret_data.items():
-        for secret in await backend.read(partial(_secret_versions, name, [*stack.secrets])):
+        for secret in await backend.read(partial(_secret_versions, name, stack)):
             if await backend.has_payload(secret, payload) or await backend.compare(secret, payload):
                 break
 
@@ -416,7 +417,7 @@ async def unknown_secrets(backend: StoreBackend, stack: Stack) -> tuple[str, ...
     """Return a warning for each secret that cannot be compared without a write."""
     warnings = []
     for name in stack.secret_data:
-        existing = await backend.read(partial(_secret_versions, name, [*stack.secrets]))
+        existing = await backend.read(partial(_secret_versions, name, stack))
         if _is_incomparable(backend, existing):
             problem = f"whether secret {name} changes is not known before it is deployed"
             location = stack.places.get(("secret", name))
@@ -434,5 +435,5 @@ def _is_incomparable(backend: StoreBackend, existing: Sequence[Any]) -> bool:
     return not any(backend.is_known(secret) for secret in existing)
 
 
-def _secret_versions(name: str, taken: Sequence[str], view: Reader) -> list[Any]:
-    return versions(view, "secret", name, taken)
+def _secret_versions(name: str, stack: Stack, view: Reader) -> list[Any]:
+    return versions(view, "secret", name, stack.secrets, stack)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import subprocess
@@ -448,8 +449,31 @@ async def test_rotations_are_recorded_in_a_hidden_label(dockerd: EngineProcess) 
             await payloads.rotate("rotated", "2")
             latest = await payloads.rotate("rotated", "3")
             assert (latest.name, latest.spec.labels) == ("rotated_v4", {})
-            await latest.remove()
             await unrelated.remove()
+            with pytest.raises(NotFound):
+                await payloads.rotate("rotated_v2", "4")
+            await (await payloads.rotate("rotated_v3", "4")).remove()
+
+
+async def test_versions_in_a_stack_are_recorded_in_a_hidden_label(
+    dockerd: EngineProcess, tmp_path: Path
+) -> None:
+    async def deploy(**contents: str) -> list[str]:
+        configs = {name: {"content": content} for name, content in contents.items()}
+        mount = {"source": [*contents][-1], "target": "/site"}
+        web = {"image": IMAGE, "deploy": {"replicas": 0}, "configs": [mount]}
+        file.write_text(json.dumps({"services": {"web": web}, "configs": configs}))
+        await swarm.stacks.deploy("alike", [file], resolve_image="never")
+        assert not await swarm.stacks.diff("alike", [file], resolve_image="never")
+        return sorted(one.name.removeprefix("alike_") for one in await swarm.configs.list())
+
+    file = tmp_path / "stack.yml"
+    async with Cluster.connect(dockerd.address, write=True) as swarm:
+        await deploy(site="1", site_v2="2")
+        assert await deploy(site="2") == ["site_v2", "site_v3"]
+        assert await deploy(site="3") == ["site_v2", "site_v3", "site_v4"]
+        assert await deploy(site="4") == ["site_v2", "site_v4", "site_v5"]
+        await (await swarm.stacks.get("alike")).remove(timeout=PATIENCE_S)
 
 
 async def test_join_tokens_and_unlock_keys_are_managed_on_dockerd(dockerd: EngineProcess) -> None:

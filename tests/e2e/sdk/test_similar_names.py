@@ -74,12 +74,9 @@ async def test_configs_of_a_stack_with_similar_names_change_together(tmp_path):
 
 @pytest.fixture
 def without_records(monkeypatch):
-    """Store secrets as releases before 0.5.0 did, which recorded nothing about a rotation."""
-
-    def forgetful(payload, **fields):
-        return replace(payload, **fields | {"has_recorded_origin": False, "predecessors": None})
-
-    monkeypatch.setattr(payloads, "replace", forgetful)
+    """Store secrets and configs as early releases did, with nothing about earlier versions."""
+    nothing = {"has_recorded_origin": False, "predecessors": None, "version_of": ""}
+    monkeypatch.setattr(payloads, "replace", lambda obj, **fields: replace(obj, **fields | nothing))
 
 
 async def test_an_old_secret_with_a_similar_name_does_not_stand_for_a_missing_one(without_records):
@@ -114,3 +111,86 @@ async def test_a_diff_does_not_call_a_first_version_new_because_of_its_name(tmp_
     async with LocalSwarm(1, 0, virtual_time=True) as swarm:
         changes = await swarm.managers[0].stacks.diff("api", path, resolve_image="never")
     assert "config x_v2: created" in str(changes).splitlines()
+
+
+async def deploy(swarm, path, secrets, mounts, **options):
+    """Deploy the stack "shop" with one service for each mount, and return its secrets' names."""
+    (cluster,) = swarm.managers
+    for name, content in secrets.items():
+        (path / name).write_text(content)
+    services = {
+        name: {
+            "image": "web",
+            "deploy": {"replicas": 0},
+            "secrets": [{"source": source, "target": "tls.pem"}],
+        }
+        for name, source in mounts.items()
+    }
+    document = {"services": services, "secrets": {name: {"file": name} for name in secrets}}
+    (path / "stack.yml").write_text(json.dumps(document))
+    await cluster.stacks.deploy("shop", path / "stack.yml", resolve_image="never", **options)
+    await swarm.advance("0.1s")
+    return await secret_names(cluster)
+
+
+async def secret_names(cluster):
+    return sorted(secret.name.removeprefix("shop_") for secret in await cluster.secrets.list())
+
+
+@pytest.mark.parametrize("mounts", [{"a": "key"}, {"a": "key", "b": "key_v2"}])
+async def test_a_stack_keeps_an_old_secret_with_a_similar_name(without_records, tmp_path, mounts):
+    async with LocalSwarm(1, 0, virtual_time=True) as swarm:
+        await deploy(swarm, tmp_path, {"key": "1", "key_v2": "2"}, mounts)
+        both = {"a": "key", "b": "key"}
+        assert await deploy(swarm, tmp_path, {"key": "1"}, both) == ["key", "key_v2"]
+        assert await deploy(swarm, tmp_path, {"key": "2"}, both) == ["key", "key_v2", "key_v3"]
+        assert await deploy(swarm, tmp_path, {"key": "3"}, both) == ["key_v2", "key_v3", "key_v4"]
+
+
+async def test_a_rollback_restores_an_old_secret_with_a_similar_name(without_records, tmp_path):
+    async with LocalSwarm(1, 0, virtual_time=True) as swarm:
+        (cluster,) = swarm.managers
+        await deploy(swarm, tmp_path, {"key": "1", "key_v2": "2"}, {"a": "key", "b": "key_v2"})
+        assert await deploy(swarm, tmp_path, {"key": "1"}, {"a": "key"}, prune=True) == ["key"]
+        await (await cluster.stacks.get("shop")).rollback()
+        assert await secret_names(cluster) == ["key", "key_v2"]
+
+
+async def test_a_service_shows_the_old_versions_of_a_stacks_secret(without_records, tmp_path):
+    async with LocalSwarm(1, 0, virtual_time=True) as swarm:
+        (cluster,) = swarm.managers
+        for content in "12344":
+            names = await deploy(swarm, tmp_path, {"key": content}, {"a": "key"})
+        assert names == ["key_v3", "key_v4"]
+        await (await cluster.stacks.get("shop")).rollback()
+        assert "key_v2" not in await secret_names(cluster)
+
+
+async def test_a_name_that_a_stack_passed_over_does_not_stand_for_a_rotated_secret(tmp_path):
+    async with LocalSwarm(1, 0, virtual_time=True) as swarm:
+        secrets = swarm.managers[0].secrets
+        unrelated = await secrets.create("shop_key_v2025", "unrelated")
+        for content in "12":
+            await deploy(swarm, tmp_path, {"key": content}, {"a": "key"})
+        for content in "34":
+            await secrets.rotate("shop_key_v2026", content)
+        await unrelated.remove()
+        with pytest.raises(NotFound):
+            await secrets.rotate("shop_key_v2025", "5")
+
+
+async def test_a_task_finds_only_recorded_versions_by_an_earlier_name():
+    seen = []
+
+    async def web(task):
+        seen.append((task.secrets.get("key"), task.secrets.get("token")))
+        await trio.sleep_forever()
+
+    async with LocalSwarm(1, 0, virtual_time=True, images={"web": web}) as swarm:
+        (cluster,) = swarm.managers
+        await cluster.secrets.create("key", "1")
+        await cluster.secrets.rotate("key", "2")
+        await cluster.secrets.create("token_v2", "unrelated")
+        mounts = ["source=key,target=a", "source=token_v2,target=b"]
+        await (await cluster.services.create("web", image="web", secrets=mounts)).wait_converged()
+    assert seen == [(b"2", None)]

@@ -7,12 +7,13 @@ service's new spec is merged into the engine's own description of it (:mod:`.pat
 from __future__ import annotations
 
 import base64
+import re
 from collections.abc import Callable, Mapping
 from typing import Any
 
 import attrs
 
-from pyswarm.docker.api.client.mirror import HIDDEN_LABELS, ORIGIN_LABEL, Mirror
+from pyswarm.docker.api.client.mirror import HIDDEN_LABELS, ORIGIN_LABEL, VERSION_LABEL, Mirror
 from pyswarm.docker.api.client.patch import merge_change
 from pyswarm.docker.api.client.secret_digests import DIGEST_LABEL, secret_digest
 from pyswarm.docker.api.convert import show_config, show_secret, show_service_spec
@@ -33,6 +34,7 @@ from pyswarm.model.auth import sealed_auth
 from pyswarm.model.grants import GRANTS_LABEL
 from pyswarm.model.label_settings import own_settings
 from pyswarm.model.labels import NAMESPACE, Labels, no_labels
+from pyswarm.model.limits import recorded_names
 from pyswarm.model.shares import SHARE_PREFIX, shares_as_labels
 
 AUTH_HEADER = "X-Registry-Auth"
@@ -167,12 +169,19 @@ def _create_payload(request: requests.CreateSecret | requests.CreateConfig, mirr
 def _with_origin(
     request: requests.CreateSecret | requests.CreateConfig, kind: str, mirror: Mirror
 ) -> Any:
-    """Return the spec of a new secret or config, with a label that names its first version if it
-    replaces another."""
-    if not request.replaces or (old := mirror.store.get(kind, request.replaces[0])) is None:
-        return request.spec
-    first_name = old.predecessors.first_name if old.predecessors else old.spec.name
-    return attrs.evolve(request.spec, labels={**request.spec.labels, ORIGIN_LABEL: first_name})
+    """Return the spec of a new secret or config, with the labels that name its earlier versions."""
+    spec, labels = request.spec, {**request.spec.labels}
+    if replaced := [old for id in request.replaces if (old := mirror.store.get(kind, id))]:
+        oldest = replaced[0]
+        earlier = oldest.predecessors.names if oldest.predecessors else ()
+        first_name = earlier[0] if earlier else oldest.version_of or oldest.spec.name
+        names = recorded_names([first_name, *earlier, *(old.spec.name for old in replaced)])
+        labels[ORIGIN_LABEL] = ",".join(names)
+        if oldest.has_recorded_origin:
+            labels[VERSION_LABEL] = first_name
+    elif re.search(r"_v\d+$", spec.name, re.IGNORECASE):
+        labels[VERSION_LABEL] = request.version_of or spec.name
+    return attrs.evolve(spec, labels=labels)
 
 
 def _labels_with_digest(mirror: Mirror, name: str, labels: Json, payload: bytes) -> Json:

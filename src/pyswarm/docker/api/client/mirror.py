@@ -35,17 +35,29 @@ from pyswarm.store import Change, Commit, Store
 CHANGE_REASON = Reason("seen")  # the reason of every change: an engine gives none
 
 ORIGIN_LABEL = "org.pyswarm.rotated-from"
-"""Names the first version of a rotated secret or config, since Docker has no field for that."""
+"""Lists the names of the versions that a rotation has replaced, oldest first and separated by
+commas, since Docker has no field for that."""
 
-HIDDEN_LABELS = (DIGEST_LABEL, ORIGIN_LABEL)
+VERSION_LABEL = "org.pyswarm.version-of"
+"""Names the first version of a secret or config whose name looks like that of a later version. An
+object that is nobody's version has its own name here."""
+
+HIDDEN_LABELS = (DIGEST_LABEL, ORIGIN_LABEL, VERSION_LABEL)
 
 
 def _without_hidden_labels(payload: Secret | Config) -> Secret | Config:
     labels = payload.spec.labels
     shown = {name: value for name, value in labels.items() if name not in HIDDEN_LABELS}
     spec: Any = attrs.evolve(payload.spec, labels=shown)
-    predecessors = Predecessors(labels[ORIGIN_LABEL]) if ORIGIN_LABEL in labels else None
-    return attrs.evolve(payload, spec=spec, predecessors=predecessors)
+    names = tuple(labels[ORIGIN_LABEL].split(",")) if ORIGIN_LABEL in labels else ()
+    first_name = labels.get(VERSION_LABEL, spec.name)
+    return attrs.evolve(
+        payload,
+        spec=spec,
+        predecessors=Predecessors(names[0], names=names) if names else None,
+        version_of="" if names or first_name == spec.name else first_name,
+        has_recorded_origin=VERSION_LABEL in labels,
+    )
 
 
 _READERS: dict[str, Callable[[Json], Any]] = {
