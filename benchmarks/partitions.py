@@ -4,6 +4,9 @@ Three replicas run as processes on loopback, with state directories. The members
 processes that use ``Cluster.connect``. The idle cost of partitions is the CPU time of all
 processes, less that of the same processes before they enter the block. A change has settled when
 the last partition that moves has started at its new owner.
+
+The replicas also compress their watch history about every 15 s and compare their states every 30 s,
+so a window shorter than the default gives an uneven result.
 """
 
 from __future__ import annotations
@@ -72,7 +75,7 @@ def settled_at(journal: Path, count: int, members: range) -> float:
             return max(float(at) for *_, at in rows)
 
 
-def measure(count: int = 1024, members: int = 20, seconds: float = 20.0) -> Iterator[Row]:
+def measure(count: int = 1024, members: int = 20, seconds: float = 30.0) -> Iterator[Row]:
     seconds = ceil(seconds / RENEWAL_S) * RENEWAL_S  # all leases renew at the same moments
     peers, secret = [f"127.0.0.1:{port}" for port in free_ports(3)], new_secret()
     url, work = f"pyswarm://{','.join(peers)}", f"{count} partitions on {members} processes"
