@@ -91,6 +91,11 @@ class Loop(ABC):
         """Return the trio loop in which this loop's nodes run, or None if each gets a thread."""
         return None
 
+    def resume_for(self, function: Callable[[], Awaitable[object]]) -> None:
+        """If this loop was stopped in the middle of our calls but can still run, run it until
+        ``function()`` has ended. Only an asyncio loop can be left like that."""
+        return
+
     def soon(self, function: Callable[[], object], refused: Callable[[], object] = nothing) -> None:
         """Call ``function`` in the loop without waiting, or ``refused`` if the loop has ended.
 
@@ -646,6 +651,16 @@ class AsyncioLoop(Loop):
                     await future
             call.error = None
             raise
+
+    def resume_for(self, function: Callable[[], Awaitable[object]]) -> None:
+        loop = self._loop
+        if not self._tasks or loop.is_running() or loop.is_closed() or os.getpid() != self._pid:
+            return
+        task = asyncio.ensure_future(function(), loop=loop)
+        task.add_done_callback(lambda _: loop.stop())
+        while not task.done():  # the application may have left further requests to stop
+            loop.run_forever()
+        task.result()
 
     def _flush_target(self, target: Loop) -> None:
         self._pending_flush = None

@@ -68,6 +68,7 @@ class HostedBlock(Generic[T_co]):
         if_closed: Callable[[T_co], SwarmError] | None = None,
     ) -> None:
         self._block = block
+        self._owner = owner
         self._thread: LoopThread | None = None
         if loop is None and owner is not None:
             loop = owner.guest()
@@ -144,6 +145,9 @@ class HostedBlock(Generic[T_co]):
 
     def _exit_with_interpreter(self) -> None:
         with suppress(LeaseLost):  # a lock's cluster was closed; nobody can react any more
+            if self._owner is not None:
+                # Jupyter stops its loop without cancelling the callbacks that run in it.
+                self._owner.resume_for(self.aexit)
             self.exit()
 
     def _begin_exit(self) -> bool:

@@ -113,7 +113,8 @@ async def notebook():
     await prepare(cluster)
     while running != ALL - {"lock"}:
         await asyncio.sleep(0.01)
-    await cluster.aclose()
+    if way == "aclose":
+        await cluster.aclose()
 
 def script():
     def work(name, wait, cluster):
@@ -151,13 +152,17 @@ if host == "blocking":
     script()
 elif host == "trio":
     trio.run(main)
+elif way == "kernel":  # Jupyter stops its loop, and exits without cancelling any task
+    loop = asyncio.new_event_loop()
+    loop.run_until_complete(notebook())
+    loop.call_soon(loop.stop)
 else:
     asyncio.run(notebook() if way == "aclose" else main())
 """
 
 OTHER_WAYS = [
     *("asyncio sigterm", "asyncio exit", "asyncio ctrl-c", "asyncio aclose"),
-    *("trio sigterm", "trio ctrl-c", "blocking sigterm"),
+    *("trio sigterm", "trio ctrl-c", "blocking sigterm", "asyncio kernel"),
 ]
 
 
@@ -172,7 +177,7 @@ def test_every_function_finishes_its_clean_up_with_a_fenced_write(way):
     command = [sys.executable, "-c", PROGRAM, *way.split()]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
     expected = {"singleton", "partition", "reconcile", "finalize", "task"} | (
-        set() if "aclose" in way else {"lock"}
+        set() if way.endswith(("aclose", "kernel")) else {"lock"}
     )
     assert sorted(done.stdout.split()) == sorted(expected), done.stderr
 
@@ -200,10 +205,10 @@ def test_the_end_of_the_event_loop_does_not_interrupt_a_clean_up_that_has_begun(
 
 
 def test_a_task_group_does_not_cancel_a_lock_block_again_when_the_event_loop_ends():
-    steps, groups = [], 12  # asyncio.run cancels the tasks in an arbitrary order
+    steps = []
 
-    async def hold(cluster, name):
-        async with cluster.lock(name) as lease:
+    async def hold(cluster):
+        async with cluster.lock("lock") as lease:
             try:
                 await asyncio.Event().wait()
             finally:
@@ -212,16 +217,19 @@ def test_a_task_group_does_not_cancel_a_lock_block_again_when_the_event_loop_end
                         await asyncio.Event().wait()
                 steps.append(lease.is_held)
 
-    async def supervise(cluster, name):
+    async def supervise(cluster):
         async with asyncio.TaskGroup() as group:
-            group.create_task(hold(cluster, name))
+            group.create_task(hold(cluster))
+            try:
+                await asyncio.Event().wait()
+            finally:
+                await asyncio.sleep(0)  # asyncio.run may wake the child first
 
     async def main():
         async with LocalSwarm(1, 0) as swarm:
             asyncio.get_running_loop().call_later(1, sys.exit)
-            work = [supervise(swarm.managers[0], f"lock-{number}") for number in range(groups)]
-            await asyncio.wait(map(asyncio.create_task, work))
+            await asyncio.wait([asyncio.create_task(supervise(swarm.managers[0]))])
 
     with pytest.raises(SystemExit), asyncio.Runner(loop_factory=VirtualEventLoop) as runner:
         runner.run(main())
-    assert steps == [True] * groups
+    assert steps == [True]
