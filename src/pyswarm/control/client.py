@@ -198,6 +198,12 @@ class Connection:
             except Unavailable:
                 self.fail_calls()
 
+    async def wait_for_call(self) -> None:
+        """Wait until a call needs a socket."""
+        if all(pending.answered.is_set() for pending in self._pending.values()):
+            self._needs_socket = trio.Event()
+            await self._needs_socket.wait()
+
     async def _exchange(self, frames: Frames) -> None:
         """Send calls and read answers until the socket closes."""
         self._outgoing, queued = trio.open_memory_channel[bytes](float("inf"))

@@ -144,6 +144,9 @@ class Failover(ABC):
             while True:
                 replica, self._successor = self._successor or await self._find(), None
                 if replica is not None and await self._use(replica, connection):
+                    if self.is_limited and self._successor is None:
+                        # A manager ends all these connections at once, and most of them are idle.
+                        await connection.wait_for_call()
                     deadline = trio.current_time() + FAILOVER_S
                     pauses = backoffs(RETRY_FIRST_S, RETRY_MAX_S)
                 elif not connection.established.is_set():

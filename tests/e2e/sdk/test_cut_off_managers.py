@@ -93,7 +93,7 @@ async def test_a_manager_that_may_miss_a_removal_ends_its_connections(fault, mon
 async def test_an_election_ends_no_connection_and_a_lost_quorum_only_interrupts_it():
     async with swarm_with_task(6730002) as (swarm, connection):
         leader, follower, third = await roles(swarm)
-        limited = await connection(follower)
+        limited, idle = await connection(follower), await connection(follower)
         flags = limited.objects(Flag)
         async with limited.lock("reports/x") as lease, flags.watch() as watch:
             events = limited.events(kinds=["resource"])
@@ -114,7 +114,8 @@ async def test_an_election_ends_no_connection_and_a_lost_quorum_only_interrupts_
             with trio.fail_after(0.5):
                 assert (await anext(watch)).name == "healed"
             await swarm.advance("5s")
-            assert lease.is_held
+            assert lease.is_held and idle._backend.connection._outgoing is None
+            assert len(await idle.objects(Flag).list()) == 2
         swarm.network.cut(follower, third)
         with pytest.raises(PeerUnreachable, match="cannot confirm"):
             await connection()

@@ -202,7 +202,7 @@ class ClientServer:
         """Return whether the store has every creation and removal of a credential so far. Raises
         ``PeerRefused``."""
         self._check_available()
-        is_current = await self._freshness.confirm()
+        is_current = await self._freshness.catch_up()
         self._check_available()
         return is_current
 
