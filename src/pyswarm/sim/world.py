@@ -508,9 +508,11 @@ class World:
         swarm, is damaged, or is a manager that a forced recovery has left behind."""
         if host.is_stray or host.is_damaged:
             return True
-        if not self._former_epochs:
-            return False
-        manager = host.machine.manager if host.machine is not None else None
+        return bool(self._former_epochs) and self.was_left_behind(host.machine)
+
+    def was_left_behind(self, machine: NodeMachine | None) -> bool:
+        """Return whether a node is a manager in an epoch that a recovery has ended."""
+        manager = machine.manager if machine is not None else None
         return manager is not None and manager.replica.epoch in self._former_epochs
 
     def host_at(self, addr: str) -> SimulatedHost | None:

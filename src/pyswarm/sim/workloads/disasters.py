@@ -192,6 +192,8 @@ class DisasterWorkload(ReplicaWorkload):
             machine.disk_refusal in (RECOVERING, LEFT_OUT) and self._has_recovered
         ):
             return
+        elif machine.disk_refusal and self._world.was_left_behind(machine):
+            return  # it may trust only a root whose rotation the recovery has undone
         elif not host.is_stray and not self._was_removed(host):
             super()._on_halt(host, machine, halt)
 
