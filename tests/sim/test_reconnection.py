@@ -123,3 +123,11 @@ def test_a_service_created_right_after_an_election_reaches_every_living_node() -
     assert any(name.startswith("worker") for name in fallen(leader, world.up()))
     places = sorted(task.node_id for task in store_of(leader).tasks())
     assert places == sorted(host.node_id for host in world.up())
+
+
+def test_a_paused_follower_counts_as_catching_up_before_its_first_step() -> None:
+    world = swarm_of(1, managers=3, workers=0)
+    follower = next(host for host in world.managers() if host is not world.leader())
+    manager, now = follower.machine.manager, world.local(follower)
+    assert not manager.is_catching_up(now + 0.5)
+    assert manager.is_catching_up(now + 5.0)

@@ -296,8 +296,7 @@ class Manager:
         its peers were silent during that time."""
         self._started_at += seconds
         self._leader_heard_at += seconds
-        if seconds > 3 * self._raft_config.election_timeout_ticks * self.config.tick_s:
-            self._is_current = False
+        self._is_current &= not self._is_pause(seconds)
         self._last_heard_at = {id: at + seconds for id, at in self._last_heard_at.items()}
         if self.leadership is not None and self.leadership.dispatcher is not None:
             self.leadership.dispatcher.slept(seconds)
@@ -649,11 +648,15 @@ class Manager:
         """Whether this store is certainly up to date: this member leads, and is the only voter."""
         return self.leadership is not None and len(self.replica.configuration.voters) == 1
 
-    @property
-    def is_catching_up(self) -> bool:
-        """Whether this member has found a leader, but may still lack what was committed while it
-        had none or was paused. Heartbeats do not tell, so it makes one linearizable read."""
-        return self._has_other_leader() and not self._is_current
+    def is_catching_up(self, now: float) -> bool:
+        """Return whether this member has found a leader, but may still lack what was committed
+        while it had none or was paused. Heartbeats do not tell, so it makes one linearizable read.
+        A health check can come before the first step after a pause."""
+        is_behind = not self._is_current or self._is_pause(now - self._next_tick)
+        return is_behind and self._has_other_leader()
+
+    def _is_pause(self, late_s: float) -> bool:
+        return late_s > 3 * self._raft_config.election_timeout_ticks * self.config.tick_s
 
     def _has_other_leader(self) -> bool:
         return self.replica.leader not in (None, self.replica.id)

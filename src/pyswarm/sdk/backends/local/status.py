@@ -69,7 +69,7 @@ def status_of(node: RunningNode) -> Status:
         faults=own_faults(node),
         backup_lag_s=progress.lag_s if progress is not None else None,
         backup_failures=node.backup.failures if node.backup is not None else None,
-        is_catching_up=manager is not None and manager.is_catching_up,
+        is_catching_up=manager is not None and manager.is_catching_up(node.clock.monotonic()),
         format=format,
         format_delay=format_delay,
         ineffective_options=tuple(_ineffective_options(node, leader_id)),
