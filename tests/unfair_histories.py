@@ -25,6 +25,7 @@ import argparse
 import random
 import sys
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 from itertools import combinations, count, product
 from typing import NamedTuple
@@ -355,24 +356,30 @@ def violations(scenario: Scenario, seed: int) -> list[str]:
         return run_interrupted_start(scenario, seed).violations
 
 
+def report(scenario, seed: int) -> str:
+    """Return a line about the violations of one history, or "" if it has none."""
+    try:
+        found = violations(scenario, seed)
+    except AssertionError as error:
+        found = [f"no assertion fails: {error!r}"]
+    return f"{'; '.join(found)}: {scenario}, seed {seed}" if found else ""
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seeds", type=int, default=1, help="the seeds for each scenario")
     parser.add_argument("--first", type=int, default=0, help="the first seed")
     parser.add_argument("--sample", type=int, help="run only this many scenarios, drawn at random")
     options = parser.parse_args()
-    chosen, seeds, failed = list(scenarios()), count(options.first), 0
+    chosen = list(scenarios())
     if options.sample is not None:
         chosen = random.Random(options.first).sample(chosen, options.sample)
-    for scenario, _ in product(chosen, range(options.seeds)):
-        try:
-            found = violations(scenario, seed := next(seeds))
-        except AssertionError as error:
-            found = [f"no assertion fails: {error!r}"]
-        if found:
+    runs, failed = [scenario for scenario in chosen for _ in range(options.seeds)], 0
+    with ProcessPoolExecutor() as pool:
+        for line in filter(None, pool.map(report, runs, count(options.first), chunksize=8)):
             failed += 1
-            print(f"{'; '.join(found)}: {scenario}, seed {seed}", flush=True)
-    print(f"{failed} of {len(chosen) * options.seeds} histories violate an invariant")
+            print(line, flush=True)
+    print(f"{failed} of {len(runs)} histories violate an invariant")
     return int(failed > 0)
 
 
