@@ -118,7 +118,8 @@ def _check_budget(
 
 def _check_parallelism(view: Reader, service: Service, change: Change) -> Iterator[Violation]:
     """Check that an update leaves at most ``parallelism`` slots without a running task. Slots that
-    would be empty even without the update do not count."""
+    would be empty even without the update do not count, nor do those whose new task has lost its
+    node and is not restarted."""
     status, update = service.update_status, service.spec.update
     if change.because.code != "update-old-task" or not update or not update.parallelism:
         return
@@ -136,7 +137,8 @@ def _check_parallelism(view: Reader, service: Service, change: Change) -> Iterat
         )
         if is_held or not is_invalid_node(node):
             slot = view.tasks_of_slot(service.id, task.slot)
-            if not any(t.state >= TaskState.RUNNING and _is_successor(t, task) for t in slot):
+            has_run = any(t.state >= TaskState.RUNNING and _is_successor(t, task) for t in slot)
+            if not has_run and any(t.desired_state <= TaskState.RUNNING for t in slot):
                 emptied[task.slot] = None
     if change.new.slot in emptied and len(emptied) > update.parallelism:
         text = f"the update of {service.spec.name} has emptied the slots {sorted(emptied)}"
