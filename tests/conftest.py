@@ -197,6 +197,9 @@ def leaves_no_thread() -> Iterator[None]:
     """Fail a test that leaves one of pyswarm's threads running."""
     before = threading.enumerate()
     yield
+    for thread in threading.enumerate():
+        if thread.name == "pyswarm reaper" and thread not in before:
+            thread.join(5)  # it reports its program's end before it has collected the reaper
     new = [one.name for one in threading.enumerate() if one not in before]
     assert [name for name in new if name.startswith("pyswarm")] == []
 
