@@ -214,11 +214,11 @@ class Loop(ABC):
         try:
             send()
             self._flush()
-            if poll is None:
-                done.acquire()
-            else:
-                while not done.acquire(timeout=ALIVE_CHECK_S):
-                    poll()
+            # A signal that the kernel gives to another thread does not wake the main thread, which
+            # alone runs its handler.
+            must_wake = poll is not None or threading.get_ident() == threading.main_thread().ident
+            while not done.acquire(timeout=ALIVE_CHECK_S if must_wake else -1):
+                (poll or nothing)()
         except BaseException:
             self.soon(call.cancel)
             raise

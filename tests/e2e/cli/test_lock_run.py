@@ -96,7 +96,10 @@ def test_the_command_can_use_the_terminal_and_gets_ctrl_c_once(address, default_
         while b"interrupted" not in output:
             output += os.read(ours, 1000)
         holder.terminate()  # a second SIGINT would be passed on before this signal
-        assert holder.wait() == 3
+        try:
+            assert holder.wait(60) == 3
+        finally:
+            holder.kill()
         os.write(theirs, b"end")
         while not output.endswith(b"end"):
             output += os.read(ours, 1000)

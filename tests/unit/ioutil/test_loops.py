@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import signal
 import threading
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
@@ -182,3 +183,22 @@ async def test_calls_that_share_a_task_share_neither_context_nor_cancellation() 
         with trio.fail_after(60):
             while loop.ask(statistics).tasks_living > before:  # noqa: ASYNC110
                 await trio.sleep(0.01)
+
+
+@pytest.mark.skipif(not hasattr(signal, "pthread_kill"), reason="signals a thread")
+def test_a_blocked_main_thread_handles_a_signal_that_another_thread_has_received() -> None:
+    loop, handled = LoopThread("pyswarm"), trio.Event()
+
+    async def wait_for_handler() -> None:
+        await trio.sleep(0.01)  # the caller blocks meanwhile
+        signal.pthread_kill(threading.get_ident(), signal.SIGUSR1)
+        with trio.fail_after(10):
+            await handled.wait()
+
+    loop.start()
+    former = signal.signal(signal.SIGUSR1, lambda *_: loop.soon(handled.set))
+    try:
+        loop.call(wait_for_handler)
+    finally:
+        signal.signal(signal.SIGUSR1, former)
+        loop.stop()
