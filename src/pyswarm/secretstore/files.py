@@ -38,8 +38,9 @@ class TaskFile(engine.TaskFile):
         uid: str = "0",
         gid: str = "0",
         mode: int = 0o444,
+        first_name: str = "",
     ) -> None:
-        super().__init__(kind, name, path, data, uid, gid, mode, id)
+        super().__init__(kind, name, path, data, uid, gid, mode, id, first_name)
 
 
 def secret_path(target: str) -> str:
