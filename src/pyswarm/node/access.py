@@ -298,10 +298,13 @@ def check_adoption(tx: Transaction, mark: int, owner: str) -> None:
 
     A holder can always end its hold, if only by letting it expire, and that cannot be refused. So
     an object that a limited caller holds may come to own only what that caller may write.
+    Once an object waits for its finalizer, the hold no longer decides when its objects go.
     """
     held: Resource | None = None
     seen: set[str] = set()
     while owner not in seen and (resource := tx.get("resource", owner)) is not None:
+        if resource.pending_delete:
+            return
         seen.add(owner)
         held, owner = resource, resource.owner
     lease: Lock | None = tx.get("lock", owner)
@@ -311,6 +314,8 @@ def check_adoption(tx: Transaction, mark: int, owner: str) -> None:
     for kind, old, new, _ in tx.changes_since(mark):
         if old is not None or kind not in OWNABLE_KINDS:
             continue
+        if getattr(new, "predecessors", None) is not None:
+            continue  # a rotated secret or config keeps its owner
         subject, need = f"{kind} {new.spec.name}", "no grant allows that"
         if kind == "resource" and access is not None:
             if access.may_write(new.spec.kind, name := object_name(new)):

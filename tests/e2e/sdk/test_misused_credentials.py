@@ -1,5 +1,7 @@
 """A limited client that skips the SDK's checks harms neither the node nor other callers."""
 
+from contextlib import asynccontextmanager
+
 import pytest
 import trio
 
@@ -17,6 +19,7 @@ from pyswarm import AlreadyExists, Cluster, Grants, Internal, InvalidArgument, R
 from pyswarm.control import guard
 from pyswarm.control.frames import Op
 from pyswarm.model.limits import Limit
+from pyswarm.model.requests import RequestScope
 from pyswarm.node import access
 from pyswarm.runtime.relay import FromTask
 from pyswarm.testing import LocalSwarm
@@ -125,3 +128,75 @@ async def test_a_manager_drops_a_stream_on_which_a_node_names_no_task():
         assert len(streams) == 1
         await swarm.advance("30s")
         assert not streams
+
+
+@asynccontextmanager
+async def manager_and_task():
+    """Yield a swarm in virtual time, its manager, and a task's connection with `REPORTS`."""
+    send, receive = trio.open_memory_channel(1)
+
+    async def connect(task):
+        async with Cluster.connect() as cluster:
+            await send.send(cluster)
+            await trio.sleep_forever()
+
+    async with LocalSwarm(1, 0, images={"connect": connect}, virtual_time=True) as swarm:
+        await swarm.managers[0].services.create("s", image="connect", grants=REPORTS)
+        yield swarm, swarm.managers[0], await receive.receive()
+
+
+async def ignore(obj, cluster):
+    pass
+
+
+@pytest.mark.long
+async def test_a_hold_blocks_neither_a_finalizer_nor_a_rotation():
+    done = []
+
+    async def reconcile(report, cluster):
+        if report.name == "eu-kept":
+            await cluster.secrets.rotate("shared", b"new")
+            done.append("rotated")
+
+    async def finalize(report, cluster):
+        await cluster.configs.create(f"backup-{report.name}", b"data")
+        done.append(report.name)
+
+    async with manager_and_task() as (swarm, cluster, limited):
+        await cluster.secrets.create("shared", b"old")
+        reports = limited.objects(Report)
+        async with cluster.controller(Report, reconcile, finalize=finalize):
+            async with reports.hold("eu-kept", Report()):  # it keeps the lease of both alive
+                await enter(reports.hold("eu-ended", Report()))
+                await swarm.advance("2s")
+                assert set(done) == {"rotated", "eu-ended"}
+            await swarm.advance("2s")
+        assert await reports.list() == await cluster.configs.list() == []
+        assert len(await cluster.secrets.list()) == 1
+
+
+@pytest.mark.long
+async def test_the_check_of_a_removal_ends_in_a_cycle_of_owners():
+    async with manager_and_task() as (swarm, cluster, limited):
+
+        async def create(spec, name, owner):
+            owning = Cluster(cluster._backend.scoped(RequestScope(owner=owner.id)))
+            return await owning.objects(type(spec)).create(name, spec)
+
+        async with cluster.controller(Flag, ignore, finalize=ignore):
+            await swarm.advance("1s")
+        former = await cluster.objects(Report).create("eu-a", Report())
+        child = await create(Report(), "eu-b", former)
+        flag = await create(Flag(), "dark", former)
+        await former.remove()  # the child stays until the flag has been finalized
+        parent = await create(Report(), "eu-a", child)
+        await swarm.advance("1s")
+        reports = limited.objects(Report)
+        owners = {one.id: one.owner for one in await reports.list()}
+        assert owners == {child.id: parent.id, parent.id: child.id}
+
+        assert "'write=Flag:dark'" in await refusal((await reports.get("eu-b")).remove())
+        await flag.remove(force=True)
+        await (await reports.get("eu-b")).remove()
+        await swarm.advance("1s")
+        assert await reports.list() == []
