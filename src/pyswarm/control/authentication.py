@@ -126,7 +126,8 @@ def is_manager_of(description: Description, certificate: bytes) -> bool:
     try:
         (peer,) = load_bundle(ssl.DER_cert_to_PEM_cert(certificate).encode())
         is_signed = any(signed_by(peer, root) for root in load_bundle(description.root))
-        return is_signed and identity_of(peer).is_manager
+        identity = identity_of(peer)  # several swarms can share a root
+        return is_signed and identity.is_manager and identity.swarm_id == description.swarm_id
     except InvalidCertificate:
         return False
 

@@ -528,9 +528,16 @@ async def test_only_a_manager_of_its_swarm_can_tell_a_client_that_it_was_removed
         await replica.frames.aclose()
         failover._last = replica.description
         await cluster.credentials.remove("reports")
-        for peer, is_believed in ((stranger, False), (cluster, True)):
+
+        async def is_believed(peer):
             assert await failover._connect(split(peer.addr)) is None
-            assert isinstance(failover._refusal, PermissionDenied) == is_believed
+            return isinstance(failover._refusal, PermissionDenied)
+
+        assert not await is_believed(stranger)
+        root = cluster._store_backend.store.swarm.root_ca
+        await (await stranger.rotate_ca(cert=root.cert, key=root.key)).wait()
+        assert not await is_believed(stranger)
+        assert await is_believed(cluster)
 
 
 @pytest.mark.long
