@@ -208,12 +208,14 @@ class ConvergenceWatcher:
         if not all(map(stuck.add, slots)):
             return None
         reasons = list(stuck.paused)
-        if stuck.queued and not (
-            is_updating(service) and Rollout(service, view).is_waiting_for_tasks
-        ):
+        rollout = Rollout(service, view) if stuck.queued and is_updating(service) else None
+        if stuck.queued and not (rollout and rollout.is_waiting_for_tasks):
             tasks = view.tasks_of_service(service.id)
             waits = budget_waits(service, tasks, view.node)
-            if any(map(may_free_budget, tasks)) or not all(t.id in waits for t in stuck.queued):
+            is_held = all(task.id in waits for task in stuck.queued) or (
+                rollout is not None and rollout.is_held_by_budget(view)
+            )
+            if any(map(may_free_budget, tasks)) or not is_held:
                 return None
             reasons += dict.fromkeys(waits.values())
         explanations: tuple[Explanation, ...] = ()

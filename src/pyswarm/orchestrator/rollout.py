@@ -427,6 +427,12 @@ class Rollout:
         is_full = 0 < self.settings.parallelism <= len(self.busy)
         return is_full or (self.is_paused_for_approval and bool(self.busy))
 
+    def is_held_by_budget(self, reader: Reader) -> bool:
+        """Return whether the budget lets no further slot start. The members of a gang that wait for
+        their successors count against it too."""
+        first = next(iter(self._dirty), None)
+        return first is not None and self._first_within_budget(first, reader) is None
+
     def is_idle(self, now: float) -> bool:
         """Return whether only a monitoring period is left: either the final period, or the period
         before the update pauses for approval."""

@@ -339,6 +339,15 @@ async def test_a_gang_is_updated_within_a_budget_below_its_parallelism(budget):
         assert world.fewest == 3 - budget
 
 
+async def test_a_wait_ends_if_a_gang_fits_nowhere_and_its_budget_is_below_its_parallelism():
+    async with running("a1", "b1") as world:
+        options = {"gang": True, "max_unavailable": 1, "update_parallelism": 2}
+        gang = await world.create(replicas=2, reserve_cpu=4, **options)
+        await gang.update(reserve_cpu=5)
+        outcome = await gang.wait_converged(timeout=60)
+        assert isinstance(outcome, Blocked) and "the gang needs room" in outcome.reason
+
+
 async def test_the_update_of_a_gang_and_a_graceful_drain_take_turns():
     async with running("a1", "b1") as world:
         gang = await world.create(replicas=6, gang=True)
