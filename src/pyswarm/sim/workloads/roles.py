@@ -38,8 +38,9 @@ def demote_and_promote(
 
 
 def _change_role(world: World, node_id: str, role: Role) -> Steps:
-    """Request a role until the leader would issue certificates for it, or the node is gone."""
-    while True:
+    """Request a role until the leader would issue certificates for it, or the node is gone. A
+    replica that has missed its demotion may replace its node, since it cannot drop its log."""
+    while any(host.node_id == node_id for host in world.hosts.values()):
         leader = world.leader()
         if leader is not None and leader.machine is not None:
             node = leader.machine.store.node(node_id)
