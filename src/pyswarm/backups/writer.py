@@ -185,6 +185,7 @@ class Writer:
         location is empty."""
         self._is_head_known = False
         self._must_list = True  # whether the record after the head may have expired
+        self._is_before_gap = False  # whether a listing has shown records that the head hides
         self._listed_at = -inf  # when the listing began that last found the head
         self._written_at = -inf  # when the upload of this writer's last record began
         self._stored_at = -inf  # when it ended, unless a later one has failed
@@ -339,12 +340,21 @@ class Writer:
         is_same = known is not None and head.sequence - known.sequence in (0, 1)
         self._age_offset = max(offset, self._age_offset) if is_same else offset
         self.head, self._is_head_known = head, True
+        if known is not None and head.sequence > known.sequence:
+            self._note_gap(known, head)
         if not is_recent:
-            self._must_list, self._listed_at = False, asked_at
+            self._must_list, self._listed_at, self._is_before_gap = False, asked_at, False
         if head.owner == self._owner and self._was_restored_from(head):
             self._has_own_snapshot = True
         if known is not None and is_emptied:
             self._on_missing(layout.record_name(known.sequence))
+
+    def _note_gap(self, known: Record, head: Record) -> None:
+        """Make a snapshot due if ``head`` does not descend from ``known``. A writer that has
+        guessed the head can have written into a gap, where no restore finds its records."""
+        if head.owner == self._owner and (self._is_before_gap or head.index < known.index):
+            self._broken, self._is_history_lost, self._upload = head.snapshot, False, None
+            self._on_missing(layout.record_name(known.sequence + 1))
 
     def _was_restored_from(self, head: Record) -> bool:
         """Return whether this manager's state was downloaded from ``head``. Only a restore begins a
@@ -647,8 +657,10 @@ class Writer:
         if newest < head.sequence and (yield Get([layout.record_name(head.sequence)])) == [None]:
             self._is_head_known, self._must_list = False, True
             return len(listed)
-        if newest > (self.head or head).sequence + 1:
+        if newest > (following := (self.head or head).sequence + 1):
             self._must_list = True
+            if following not in listed:
+                self._is_head_known, self._is_before_gap = False, True
         if snapshot != self._broken and (
             name := (yield from self._reader.first_missing(head, listed, down_to))
         ):

@@ -132,8 +132,9 @@ class DirectoryStore:
 
     def guess_newest(self, on_progress: Callable[[], None]) -> Sequence[str]:
         """Return the newest records in order, without reading their directory, which has no order
-        and can hold a week of them. The search begins at the record before the newest snapshot,
-        because that one and the later ones do not expire."""
+        and can hold a week of them. The search begins at the newest snapshot's record, because
+        that one and the later ones do not expire. Without that record there is no result, since a
+        writer would remove the snapshot as a leftover."""
 
         def exists(sequence: int) -> bool:
             on_progress()
@@ -142,7 +143,9 @@ class DirectoryStore:
         newest = 0
         for page in self.list(SNAPSHOTS, "", inf):
             on_progress()
-            newest = max([newest, *((sequence_of(name) or 0) - 1 for name in page)])
+            newest = max([newest, *(sequence_of(name) or 0 for name in page)])
+        if not exists(newest):
+            return []
         for bit in reversed(range(32)):
             if exists(newest + 2**bit):
                 newest += 2**bit

@@ -26,7 +26,7 @@ from pyswarm.backups import layout, reader, writer
 from pyswarm.backups.requests import PAGE_NAMES, Get, Pause, TimeLimits
 from pyswarm.runtime.backup_restore import new_reader
 from pyswarm.runtime.object_store import BackupLocation, DirectoryStore
-from swarms import WAIT_S, executor
+from swarms import WAIT_S, executor, until
 
 
 async def test_a_store_that_is_full_of_an_unfinished_snapshot_recovers(tmp_path, monkeypatch):
@@ -103,6 +103,45 @@ async def test_records_after_a_long_gap_are_not_overlooked(tmp_path):
         written = await names(cluster)
     async with node(tmp_path, "second") as cluster:
         assert await names(cluster) == written
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("end", ["stop", "crash"])
+async def test_writes_that_went_into_a_gap_are_uploaded_again(tmp_path, monkeypatch, end):
+    await with_configs(tmp_path)
+    paths = await trio.to_thread.run_sync(add_heartbeats, tmp_path, 240)
+    for path in paths[80:-1]:
+        path.unlink()
+    has_written, list_folder = threading.Event(), DirectoryStore.list
+
+    def list_late(store, folder, *arguments):
+        while folder == layout.LOG and not has_written.wait(0.1):
+            yield []
+        yield from list_folder(store, folder, *arguments)
+
+    monkeypatch.setattr(DirectoryStore, "list", list_late)
+    async with node(tmp_path, "first") as cluster:
+        try:
+            await cluster.configs.create("in-the-gap", b"x")
+            await backed_up(cluster)
+        finally:
+            has_written.set()
+        if end == "crash":
+            newest = layout.sequence_of(f"log/{paths[-1].name}")
+            await until((tmp_path / "backup" / layout.record_name(newest + 1)).exists)
+            await backed_up(cluster)
+            await cluster.crash()
+    await trio.to_thread.run_sync(pyswarm.restore, policy(tmp_path), tmp_path / "second")
+    async with Cluster.open(tmp_path / "second", executor=executor()) as cluster:
+        assert await names(cluster) == ["in-the-gap"]
+
+
+def test_no_head_is_guessed_before_the_newest_snapshot(tmp_path):
+    snapshot = f"{layout.snapshot_name(110, bytes(8))}-0"
+    for name in snapshot, *map(layout.record_name, (*range(1, 100), 300)):
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).touch()
+    assert not DirectoryStore(tmp_path).guess_newest(lambda: None)
 
 
 def test_parsing_a_long_listing_lets_other_work_run():
