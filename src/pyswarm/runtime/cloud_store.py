@@ -60,6 +60,14 @@ class CloudStore:
             raise InvalidArgument(
                 f"the location {policy.location} or its options are invalid: {_plain_text(error)}"
             ) from None
+        except BaseException as error:
+            # obstore panics for an option of its HTTP client among those of the store.
+            if type(error).__name__ != "PanicException":
+                raise
+            raise InvalidArgument(
+                f"the options for {policy.location} are invalid: {_plain_text(error)}",
+                hint='put HTTP options such as proxy_url into options["client_options"]',
+            ) from None
 
     def _client(self, limit_s: float) -> Any:
         """Return a client that closes a silent connection soon after ``limit_s``. A blocking call

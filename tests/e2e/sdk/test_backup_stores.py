@@ -153,6 +153,11 @@ def test_every_spelling_of_an_http_endpoint_works(refusing, monkeypatch, name):
     assert len(refusing.seen) == 1
 
 
+def test_a_misplaced_client_option_is_refused(refusing):
+    error = failure("s3://bucket/app", **S3_KEYS, endpoint=refusing.url, proxy_url=refusing.url)
+    assert isinstance(error, pyswarm.InvalidArgument) and "client_options" in error.hint
+
+
 def test_an_error_never_shows_a_signature(monkeypatch):
     monkeypatch.setattr(requests, "FIRST_ATTEMPTS", 1)
     monkeypatch.setenv("AZURE_STORAGE_ENDPOINT", f"http://127.0.0.1:{free_ports(1)[0]}")
