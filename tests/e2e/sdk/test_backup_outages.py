@@ -49,14 +49,14 @@ async def test_a_store_that_is_full_of_an_unfinished_snapshot_recovers(tmp_path,
         assert await names(cluster) == ["after", "before"]
 
 
-def add_heartbeats(root, count: int) -> list[Path]:
+def add_heartbeats(root, count: int, **changes) -> list[Path]:
     location = BackupLocation(policy(root))
     source = new_reader(location, None)
     head, paths = trio.run(location.run, source.head()), []
     for sequence in range(head.sequence + 1, head.sequence + 1 + count):
         paths.append(root / "backup" / layout.record_name(sequence))
         paths[-1].write_bytes(
-            source.codec.encode(attrs.evolve(head, sequence=sequence), source.key)
+            source.codec.encode(attrs.evolve(head, sequence=sequence, **changes), source.key)
         )
     return paths
 
@@ -110,30 +110,35 @@ async def test_records_after_a_long_gap_are_not_overlooked(tmp_path):
 async def test_writes_that_went_into_a_gap_are_uploaded_again(tmp_path, monkeypatch, end):
     await with_configs(tmp_path)
     paths = await trio.to_thread.run_sync(add_heartbeats, tmp_path, 240)
-    for path in paths[80:-1]:
+    # The newest state needs a record in the gap.
+    await trio.to_thread.run_sync(lambda: add_heartbeats(tmp_path, 1, segments=((200, 200),)))
+    for path in paths[80:]:
         path.unlink()
-    has_written, list_folder = threading.Event(), DirectoryStore.list
+    may_list, has_begun, list_folder = threading.Event(), threading.Event(), DirectoryStore.list
 
     def list_late(store, folder, *arguments):
-        while folder == layout.LOG and not has_written.wait(0.1):
+        is_first = folder == layout.LOG and not has_begun.is_set()
+        if is_first:
+            has_begun.set()
+        while is_first and not may_list.wait(0.1):
             yield []
         yield from list_folder(store, folder, *arguments)
 
     monkeypatch.setattr(DirectoryStore, "list", list_late)
     async with node(tmp_path, "first") as cluster:
-        try:
-            await cluster.configs.create("in-the-gap", b"x")
-            await backed_up(cluster)
-        finally:
-            has_written.set()
+        await cluster.configs.create("in-the-gap", b"x")
+        await backed_up(cluster)
+        await until(has_begun.is_set)
         if end == "crash":
-            newest = layout.sequence_of(f"log/{paths[-1].name}")
+            may_list.set()
+            await cluster.configs.create("later", b"x")
+            newest = layout.sequence_of(f"log/{paths[-1].name}") + 1
             await until((tmp_path / "backup" / layout.record_name(newest + 1)).exists)
             await backed_up(cluster)
             await cluster.crash()
     await trio.to_thread.run_sync(pyswarm.restore, policy(tmp_path), tmp_path / "second")
     async with Cluster.open(tmp_path / "second", executor=executor()) as cluster:
-        assert await names(cluster) == ["in-the-gap"]
+        assert await names(cluster) == ["in-the-gap"] + ["later"] * (end == "crash")
 
 
 def test_no_head_is_guessed_before_the_newest_snapshot(tmp_path):
