@@ -65,7 +65,7 @@ def _create(
         replaced = [tx.need(kind, replaced_id) for replaced_id in request.replaces]
         created = replace(
             created,
-            predecessors=predecessors_of(replaced),
+            predecessors=predecessors_of(tx, kind, replaced),
             owner=replaced[0].owner,
             has_recorded_origin=replaced[0].has_recorded_origin,
         )

@@ -94,7 +94,7 @@ def has_replaced(view: Reader, kind: str, new: Payload, names: Collection[str]) 
     return False
 
 
-def predecessors_of(replaced: Sequence[Payload]) -> Predecessors:
+def predecessors_of(view: Reader, kind: str, replaced: Sequence[Payload]) -> Predecessors:
     """Return the record for a new version that replaces these versions, given oldest first."""
     oldest = replaced[0]
     earlier = oldest.predecessors or Predecessors(oldest.version_of or oldest.spec.name)
@@ -105,7 +105,14 @@ def predecessors_of(replaced: Sequence[Payload]) -> Predecessors:
     if oldest.predecessors and not earlier.names:
         base, first = version_of(earlier.first_name)
         between = range(first + 1, _number(oldest))  # this is long if a number is a date
-        names += [f"{base}_v{number}" for number in (*between[:100], *between[-100:])]
+        possible = [f"{base}_v{number}" for number in (*between[:100], *between[-100:])]
+        unrelated = {
+            name
+            for other in similarly_named(view, kind, earlier.first_name)
+            if first_name(other) != first_name(oldest)
+            for name in (first_name(other), other.spec.name.lower())
+        }
+        names += [name for name in possible if name.lower() not in unrelated]
     names += [version.spec.name for version in replaced]
     return Predecessors(earlier.first_name, kept, recorded_names(names))
 

@@ -41,6 +41,7 @@ from pyswarm.model.requests import (
     Together,
     UpdateService,
 )
+from pyswarm.node.rotations import Payload
 from pyswarm.node.stack_record import UndoPlan, undo_plan
 from pyswarm.node.stacks import (
     id_or_name,
@@ -107,13 +108,18 @@ def _inverse_step(view: Reader, step: Step) -> Iterator[Step]:
             yield CreateNetwork(network.spec)
     elif isinstance(step, RemoveSecret):
         if (secret := view.secret(step.id)) is not None:
-            yield CreateSecret(secret.spec, secret.payload, version_of=secret.version_of)
+            yield CreateSecret(secret.spec, secret.payload, version_of=_origin(secret))
     elif isinstance(step, RemoveConfig):
         if (config := view.config(step.id)) is not None:
-            yield CreateConfig(config.spec, config.payload, version_of=config.version_of)
+            yield CreateConfig(config.spec, config.payload, version_of=_origin(config))
     elif step.__class__ in REMOVALS:
         creation: Any = step
         yield REMOVALS[step.__class__](creation.spec.name)
+
+
+def _origin(version: Payload) -> str:
+    """Return the name of which a restored secret or config is to remain a version, or ""."""
+    return version.predecessors.first_name if version.predecessors else version.version_of
 
 
 def _with_network_names(view: Reader, spec: ServiceSpec) -> ServiceSpec:

@@ -7,7 +7,7 @@ import trio
 
 from pyswarm import LocalSwarm, NotFound
 from pyswarm.model import replace
-from pyswarm.node import payloads
+from pyswarm.node import payloads, rotations
 
 
 def swarm_that_reports_to(seen):
@@ -194,3 +194,31 @@ async def test_a_task_finds_only_recorded_versions_by_an_earlier_name():
         mounts = ["source=key,target=a", "source=token_v2,target=b"]
         await (await cluster.services.create("web", image="web", secrets=mounts)).wait_converged()
     assert seen == [(b"2", None)]
+
+
+async def test_a_rotated_secret_that_a_rollback_restores_keeps_its_first_name(tmp_path):
+    async with LocalSwarm(1, 0, virtual_time=True) as swarm:
+        (cluster,) = swarm.managers
+        await deploy(swarm, tmp_path, {"key": "1", "other": "2"}, {"a": "key", "b": "other"})
+        await cluster.secrets.rotate("shop_key", "rotated")
+        await deploy(swarm, tmp_path, {"other": "2"}, {"b": "other"}, prune=True)
+        assert await secret_names(cluster) == ["other"]
+        await (await cluster.stacks.get("shop")).rollback()
+        await cluster.secrets.rotate("shop_key", "again")
+        assert await secret_names(cluster) == ["key_v3", "other"]
+
+
+async def test_an_existing_secret_is_not_added_to_a_record_without_names(monkeypatch):
+    async with LocalSwarm(1, 0, virtual_time=True) as swarm:
+        secrets = swarm.managers[0].secrets
+        await secrets.create("token", "a")
+        unrelated = await secrets.create("token_v2", "b")
+        with monkeypatch.context() as format_5:
+            format_5.setattr(rotations, "recorded_names", lambda names: ())
+            for content in "cd":
+                await secrets.rotate("token", content)
+        await secrets.rotate("token", "e")
+        await unrelated.remove()
+        with pytest.raises(NotFound):
+            await secrets.rotate("token_v2", "f")
+        assert (await secrets.rotate("token_v3", "g")).name == "token_v6"
