@@ -14,14 +14,15 @@ first entry wakes it: calls in flight at the same time share their wake-ups in b
 from __future__ import annotations
 
 import asyncio
+import errno
 import inspect
 import os
 import sys
 import threading
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine
-from contextlib import closing, suppress
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from contextlib import closing, contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
 from queue import Empty, SimpleQueue
@@ -116,6 +117,9 @@ class Loop(ABC):
         except RuntimeError:
             self._is_woken = False
             self._refuse_all()
+        except BaseException:  # Ctrl-C may have come before the wake-up
+            self._is_woken = False
+            raise
 
     def _drain(self) -> None:
         self._is_woken = False
@@ -211,17 +215,27 @@ class Loop(ABC):
         done = threading.Lock()
         done.acquire()
         call.notify = done.release
+        is_main = threading.get_ident() == threading.main_thread().ident
         try:
             send()
+            if is_main:  # this may be a signal handler, which has interrupted a wake-up
+                self._is_woken = False
             self._flush()
             # A signal that the kernel gives to another thread does not wake the main thread, which
             # alone runs its handler.
-            must_wake = poll is not None or threading.get_ident() == threading.main_thread().ident
-            while not done.acquire(timeout=ALIVE_CHECK_S if must_wake else -1):
-                (poll or nothing)()
+            must_wake = poll is not None or is_main
+            with self._without_wake_lock():
+                while not done.acquire(timeout=ALIVE_CHECK_S if must_wake else -1):
+                    (poll or nothing)()
         except BaseException:
             self.soon(call.cancel)
             raise
+
+    @contextmanager
+    def _without_wake_lock(self) -> Iterator[None]:
+        """Release the lock that :meth:`_wake` takes, if the caller is a signal handler that has
+        interrupted that method. The loop needs the lock in order to answer the handler."""
+        yield
 
     def ask(self, function: Callable[[], T]) -> T:
         """Call ``function()`` in this loop, and return its result. Any thread may call this,
@@ -386,7 +400,27 @@ class TrioLoop(Loop):
     def _wake(self, function: Callable[[], object]) -> None:
         if self._token is None:
             raise RuntimeError("the loop was not started")
-        self._token.run_sync_soon(function)
+        try:
+            self._token.run_sync_soon(function)
+        except OSError as error:
+            if error.errno != errno.EBADF:
+                raise
+            raise RuntimeError("a signal handler has stopped the loop meanwhile") from error
+
+    @contextmanager
+    def _without_wake_lock(self) -> Iterator[None]:
+        token: Any = self._token
+        depth = 0
+        # trio's lock is private. It is reentrant, so only the thread that holds it can release it.
+        with suppress(AttributeError, RuntimeError):
+            while True:
+                token._reentry_queue.lock.release()
+                depth += 1
+        try:
+            yield
+        finally:
+            for _ in range(depth):
+                token._reentry_queue.lock.acquire()
 
     def _is_own_thread(self) -> bool:
         return super()._is_own_thread() and trio.lowlevel.in_trio_run()
@@ -503,7 +537,8 @@ class LoopThread(BackgroundLoop):
     def join(self) -> None:
         """Block until the thread has ended."""
         if self._thread.is_alive():
-            self._thread.join()
+            with self._without_wake_lock():
+                self._thread.join()
 
     async def aclose(self) -> None:
         """Do what :meth:`stop` does, from a task of another loop. This cannot be cancelled."""
@@ -564,25 +599,42 @@ def _stop_once(task: asyncio.Task[None]) -> Callable[[], bool]:
     return stop
 
 
-def _ignore_repeated_shutdown(task: asyncio.Task[Any]) -> None:
-    """Replace ``task.cancel``, so that the end of ``asyncio.run`` cancels the task only once.
+class _CancelOnce:
+    """Replaces ``task.cancel`` while the task has open blocks, so that the end of ``asyncio.run``
+    cancels it only once.
 
     ``asyncio.run`` cancels every task while the loop is not running. A parent in a ``TaskGroup`` or
     in ``wait_for`` then passes its own cancellation on, which would interrupt the clean-up of a
-    block. Timeouts are not affected, because they cancel from a callback and not from a task.
+    block. A timeout still works, because it cancels from a callback, or from a task that has not
+    been cancelled.
     """
-    cancel, loop, expects_repeat = task.cancel, task.get_loop(), False
 
-    def cancel_once(msg: object = None) -> bool:
-        nonlocal expects_repeat
+    def __init__(self, task: asyncio.Task[Any]) -> None:
+        self.open_blocks = 0
+        self._task = task
+        self._cancel = task.cancel
+        self._expects_repeat = False
+
+    @classmethod
+    def of(cls, task: asyncio.Task[Any]) -> _CancelOnce | None:
+        """Return the task's replacement, or None if it has that of :func:`_stop_once`."""
+        cancel: object = task.cancel
+        if inspect.isfunction(cancel):
+            return None
+        replacement = cancel if isinstance(cancel, _CancelOnce) else cls(task)
+        task.cancel = replacement  # type: ignore[method-assign]
+        return replacement
+
+    def __call__(self, msg: object = None) -> bool:
+        loop = self._task.get_loop()
         if not loop.is_running():
-            expects_repeat = True
-        elif expects_repeat and asyncio.current_task(loop) not in (None, task):
-            expects_repeat = False
-            return True
-        return cancel(msg)
-
-    task.cancel = cancel_once  # type: ignore[method-assign]
+            self._expects_repeat = True
+        elif self._expects_repeat:
+            caller = asyncio.current_task(loop)
+            if caller is not None and caller is not self._task and caller.cancelling():
+                self._expects_repeat = False
+                return True
+        return self._cancel(msg)
 
 
 class AsyncioLoop(Loop):
@@ -656,6 +708,10 @@ class AsyncioLoop(Loop):
         loop = self._loop
         if not self._tasks or loop.is_running() or loop.is_closed() or os.getpid() != self._pid:
             return
+        # The application's other tasks would continue too. A script that Ctrl-C has interrupted
+        # must not, whereas a notebook has not asked for its kernel's loop to stop.
+        if asyncio.all_tasks(loop) - self._tasks and "ipykernel" not in sys.modules:
+            return
         task = asyncio.ensure_future(function(), loop=loop)
         task.add_done_callback(lambda _: loop.stop())
         while not task.done():  # the application may have left further requests to stop
@@ -677,10 +733,12 @@ class _AsyncioInterrupter(Interrupter):
     def __init__(self) -> None:
         self._task = asyncio.current_task()
         self._earlier_requests = self._task.cancelling() if self._task is not None else 0
-        self._has_cancelled = self._has_replaced_cancel = False
-        if self._task is not None and not inspect.isfunction(self._task.cancel):
-            _ignore_repeated_shutdown(self._task)
-            self._has_replaced_cancel = True
+        self._has_cancelled = False
+        self._cancel_once: _CancelOnce | None = None
+        if self._task is not None:
+            self._cancel_once = _CancelOnce.of(self._task)
+        if self._cancel_once is not None:
+            self._cancel_once.open_blocks += 1
 
     @property
     def is_unwinding(self) -> bool:
@@ -693,8 +751,10 @@ class _AsyncioInterrupter(Interrupter):
 
     def close(self, error: BaseException | None) -> BaseException | None:
         task, self._task = self._task, None
-        if task is not None and self._has_replaced_cancel:
-            del task.cancel
+        if task is not None and self._cancel_once is not None:
+            self._cancel_once.open_blocks -= 1
+            if not self._cancel_once.open_blocks:  # blocks may overlap without being nested
+                del task.cancel
         if task is None or not self._has_cancelled:
             return error
         # asyncio merges several cancellation requests into one exception, so only their count shows

@@ -254,7 +254,8 @@ async def _wait_for_unwinding_blocks(loop: TrioLoop) -> None:
     ends = [block._ended for block, body in open_blocks if block.loop is loop and body.is_unwinding]
 
     async def wait() -> None:
-        with trio.move_on_after(SHUTDOWN_S):
+        # The caller's parent may pass on the same cancellation while this waits.
+        with trio.move_on_after(SHUTDOWN_S, shield=True):
             for ended in ends:
                 await ended.wait()
 

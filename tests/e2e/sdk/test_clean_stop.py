@@ -3,6 +3,7 @@
 import asyncio
 import subprocess
 import sys
+from contextlib import AsyncExitStack
 
 import pytest
 
@@ -153,6 +154,7 @@ if host == "blocking":
 elif host == "trio":
     trio.run(main)
 elif way == "kernel":  # Jupyter stops its loop, and exits without cancelling any task
+    sys.modules["ipykernel"] = type(sys)("ipykernel")
     loop = asyncio.new_event_loop()
     loop.run_until_complete(notebook())
     loop.call_soon(loop.stop)
@@ -233,3 +235,79 @@ def test_a_task_group_does_not_cancel_a_lock_block_again_when_the_event_loop_end
     with pytest.raises(SystemExit), asyncio.Runner(loop_factory=VirtualEventLoop) as runner:
         runner.run(main())
     assert steps == [True]
+
+
+async def pass_cancellation_on(*children):
+    async with asyncio.TaskGroup() as group:
+        for child in children:
+            group.create_task(child)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await asyncio.sleep(0.1)  # the children's clean-up begins meanwhile
+
+
+async def exit_and_clean_up(lease, steps):
+    asyncio.get_running_loop().call_soon(sys.exit)
+    try:
+        await asyncio.Event().wait()
+    finally:
+        await asyncio.sleep(1)
+        steps.append(lease.is_held)
+
+
+def test_a_block_that_outlasts_an_earlier_one_is_cancelled_once():
+    steps = []
+
+    async def hold(cluster):
+        async with AsyncExitStack() as stack:
+            async with cluster.lock("first"):
+                lease = await stack.enter_async_context(cluster.lock("second"))
+            await exit_and_clean_up(lease, steps)
+
+    async def main():
+        async with LocalSwarm(1, 0) as swarm:
+            await pass_cancellation_on(hold(swarm.managers[0]))
+
+    with pytest.raises(SystemExit), asyncio.Runner(loop_factory=VirtualEventLoop) as runner:
+        runner.run(main())
+    assert steps == [True]
+
+
+def test_a_node_in_a_task_group_waits_for_the_clean_up_of_a_sibling():
+    steps, clusters = [], asyncio.Queue()
+
+    async def run_node():
+        async with LocalSwarm(1, 0) as swarm:
+            clusters.put_nowait(swarm.managers[0])
+            await asyncio.Event().wait()
+
+    async def hold():
+        async with (await clusters.get()).lock("lock") as lease:
+            await exit_and_clean_up(lease, steps)
+
+    with pytest.raises(SystemExit), asyncio.Runner(loop_factory=VirtualEventLoop) as runner:
+        runner.run(pass_cancellation_on(run_node(), hold()))
+    assert steps == [True]
+
+
+def test_a_deadline_ends_the_clean_up_of_a_task_that_was_cancelled_outside_the_loop():
+    steps = []
+
+    async def hold(entered):
+        async with LocalSwarm(1, 0) as swarm, swarm.managers[0].lock("lock"):
+            try:
+                entered.set_result(None)
+                await asyncio.Event().wait()
+            finally:
+                await asyncio.sleep(5)
+                steps.append("too late")
+
+    with asyncio.Runner(loop_factory=VirtualEventLoop) as runner:
+        loop = runner.get_loop()
+        holder = loop.create_task(hold(entered := loop.create_future()))
+        loop.run_until_complete(entered)
+        holder.cancel()
+        with pytest.raises(TimeoutError):
+            loop.run_until_complete(asyncio.wait_for(holder, 1))
+    assert steps == []

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import gc
 import signal
+import sys
 import threading
-from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager, suppress
 from contextvars import ContextVar
 
 import pytest
@@ -14,7 +16,7 @@ import trio
 import trio.testing
 
 from pyswarm.errors import Cancelled, NotFound
-from pyswarm.ioutil.loops import LoopThread, trio_loop
+from pyswarm.ioutil.loops import LoopThread, current_loop, trio_loop
 from pyswarm.sdk.streams import Stream
 
 
@@ -202,3 +204,59 @@ def test_a_blocked_main_thread_handles_a_signal_that_another_thread_has_received
     finally:
         signal.signal(signal.SIGUSR1, former)
         loop.stop()
+
+
+def call_with_handler(loop: LoopThread, function: str, handler: Callable[[], object]) -> None:
+    """Make a call, and interrupt it with ``handler`` at the beginning of ``function``."""
+
+    def interrupt(frame, event, _):
+        if event == "call" and frame.f_code.co_name == function:
+            sys.setprofile(None)
+            handler()
+
+    sys.setprofile(interrupt)
+    try:
+        loop.call(where)
+    finally:
+        is_pending = sys.getprofile() is interrupt
+        sys.setprofile(None)
+        assert not is_pending
+
+
+@pytest.mark.parametrize("function", ["_wake", "wakeup_thread_and_signal_safe"])
+@pytest.mark.parametrize("action", ["raise", "call", "stop"])
+def test_a_signal_handler_may_interrupt_the_wake_up_of_a_loop(function: str, action: str) -> None:
+    loop, answers = LoopThread("pyswarm"), []
+
+    def handler() -> None:
+        if action == "raise":
+            raise KeyboardInterrupt
+        answers.append(loop.call(trio.to_thread.run_sync, int))
+        if action == "stop":
+            loop.stop()
+
+    loop.start()
+    with suppress({"raise": KeyboardInterrupt, "call": (), "stop": Cancelled}[action]):
+        call_with_handler(loop, function, handler)
+    loop.stop()
+    assert answers == ([] if action == "raise" else [0])
+
+
+def test_a_script_whose_loop_was_stopped_is_not_resumed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delitem(sys.modules, "ipykernel", raising=False)
+    steps, owners = [], []
+
+    async def script() -> None:
+        owners.append(current_loop())
+        owners[0].spawn(asyncio.Event().wait, on_done=lambda: None)
+        await asyncio.sleep(0)
+        asyncio.get_running_loop().stop()
+        await asyncio.sleep(0)
+        steps.append("continued")
+
+    with asyncio.Runner() as runner:
+        task = runner.get_loop().create_task(script())
+        runner.get_loop().run_forever()
+        owners[0].resume_for(lambda: asyncio.sleep(0))
+        assert not task.done()
+    assert steps == []
