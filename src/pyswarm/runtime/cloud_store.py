@@ -148,7 +148,8 @@ class CloudStore:
 def _new_names(client: Any, folder: str, after: str, listed: set[str]) -> Iterator[list[str]]:
     """Yield the pages of a listing without the names in ``listed``, and add the others to it."""
     for page in client.list(folder, offset=after or None, chunk_size=PAGE_NAMES):
-        names = [item["path"] for item in page if item["path"] not in listed]
+        # An empty object is a folder's marker, whose final slash obstore has removed.
+        names = [item["path"] for item in page if item["size"] and item["path"] not in listed]
         listed.update(names)
         yield names
 

@@ -236,7 +236,8 @@ class Bucket(dict):
         keys = sorted(key for key in list(self) if key.startswith(query["prefix"]) and key > after)
         entry, text = AZURE_ENTRY if is_azure else S3_ENTRY, ""
         for key in keys[: self.page_keys]:
-            text += entry.format(re.sub("[\0-\37&<]", lambda match: f"&#{ord(match[0])};", key))
+            escaped = re.sub("[\0-\37&<]", lambda match: f"&#{ord(match[0])};", key)
+            text += entry.format(escaped, int(not key.endswith("/")))
         text = f"<Blobs>{text}</Blobs>" if is_azure else f"<Name>bucket</Name>{text}"
         if len(keys) > self.page_keys:
             tag = "NextMarker" if is_azure else "NextContinuationToken"
@@ -245,12 +246,12 @@ class Bucket(dict):
 
 
 S3_ENTRY = (
-    "<Contents><Key>{}</Key><Size>1</Size><LastModified>2027-01-04T00:00:00Z</LastModified>"
+    "<Contents><Key>{}</Key><Size>{}</Size><LastModified>2027-01-04T00:00:00Z</LastModified>"
     "</Contents>"
 )
 AZURE_ENTRY = (
     "<Blob><Name>{}</Name><Properties><Last-Modified>Mon, 04 Jan 2027 00:00:00 GMT</Last-Modified>"
-    "<Content-Length>1</Content-Length><Content-Type>a/b</Content-Type></Properties></Blob>"
+    "<Content-Length>{}</Content-Length><Content-Type>a/b</Content-Type></Properties></Blob>"
 )
 OWN_NAMES = sorted(map(layout.record_name, range(1, 8)))
 ODD_NAMES = ["/x", "../x", "old//x", "z/./x", "a\tb", "z\1", "z\0", "z\x7f", "z\uffff"]
@@ -276,6 +277,11 @@ def test_keys_that_obstore_rejects_hide_no_other_name(refusing, monkeypatch, sch
     options |= {"account_name": ACCOUNT} if scheme == "az" else {}
     for after, expected in ("", OWN_NAMES), (OWN_NAMES[0], OWN_NAMES[1:]):
         assert own_names(f"{scheme}://bucket/{prefix}", after, **options) == expected
+
+
+def test_a_folder_that_is_named_like_a_record_is_no_record(refusing):
+    refusing.fault = Bucket.fromkeys([*OWN_NAMES, f"{layout.record_name(99)}/"])
+    assert own_names("s3://bucket", endpoint=refusing.url, skip_signature=True) == OWN_NAMES
 
 
 def serve_tls(server: Proxy, ca: RootCA) -> None:
