@@ -137,7 +137,7 @@ class History:
         now = partial(self.world.local, self.host)
         writer = self.writer = Writer(self.host.machine.manager, self.policy, self.codec, now)
         self.healthy_since = self.world.now
-        for procedure in writer.append_records(), writer.maintain():
+        for procedure in writer.append_records(), writer.upload_snapshots(), writer.maintain():
             self.store.run(
                 self.host,
                 procedure,

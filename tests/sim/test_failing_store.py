@@ -47,6 +47,18 @@ def test_a_burst_on_a_slow_link_is_backed_up_and_restored_without_a_silence():
     assert one.violations == []
 
 
+def test_a_snapshot_that_the_records_need_does_not_wait_for_a_long_listing(monkeypatch):
+    def list_for_an_hour(self, head):
+        yield requests.Pause(3600.0)
+        return 0
+
+    monkeypatch.setattr(writer.Writer, "_check_objects", list_for_an_hour)
+    one = started()
+    one.writer._broken = one.writer.head.snapshot
+    one.create("later")
+    assert one.wait(lambda: restored_names(one) == ["later"], 10.0)
+
+
 def test_an_entry_that_no_record_can_carry_goes_into_a_snapshot(monkeypatch):
     monkeypatch.setattr(writer, "LARGE_RECORD_S", 2.0)
     one = started(bandwidth=125_000.0)

@@ -1,10 +1,10 @@
 """Copies a manager's committed state to the backup location.
 
-A leader runs two procedures side by side, so that snapshots and listings do not hold up new
-entries: :meth:`Writer.append_records` and :meth:`Writer.maintain`. Their duties fail and back off
-separately (:mod:`.duties`). A manager that has stopped cleanly runs :meth:`Writer.flush`. Each
-record is derived from the head that it follows. After a conflict, the writer therefore only has to
-read the head again.
+A leader runs three procedures side by side, so that snapshots do not hold up new entries, and long
+listings hold up neither: :meth:`Writer.append_records`, :meth:`Writer.upload_snapshots` and
+:meth:`Writer.maintain`. Their duties fail and back off separately (:mod:`.duties`). A manager that
+has stopped cleanly runs :meth:`Writer.flush`. Each record is derived from the head that it follows.
+After a conflict, the writer therefore only has to read the head again.
 
 Only committed entries are written, so all managers of one owner write the same history. What a
 writer does about a head of another owner is decided in :meth:`Writer._check_owner`.
@@ -554,12 +554,18 @@ class Writer:
 
     # -- maintenance
 
-    def maintain(self) -> Procedure[None]:
-        """Upload snapshots, check the location, and remove what has expired, forever."""
+    def upload_snapshots(self) -> Procedure[None]:
+        """Upload snapshots, forever. None may begin while unfinished ones are being removed."""
         steps = {
-            "probe": (self._probe, MAINTENANCE_RETRY_MAX_S),
             "leftovers": (self._remove_leftovers, MAINTENANCE_RETRY_MAX_S),
             "snapshots": (self._snapshot_when_due, 2 * RETRY_MAX_S),
+        }
+        yield from self.duties.run(steps)
+
+    def maintain(self) -> Procedure[None]:
+        """Check the location, and remove what has expired, forever."""
+        steps = {
+            "probe": (self._probe, MAINTENANCE_RETRY_MAX_S),
             "checks": (self._check_when_due, MAINTENANCE_RETRY_MAX_S),
             "expiry": (self._expire, MAINTENANCE_RETRY_MAX_S),
         }
@@ -567,10 +573,7 @@ class Writer:
 
     @property
     def _own_head(self) -> Record | None:
-        """The head, if it is this owner's and has a state. It is None while the uploads wait for
-        this writer's first snapshot, whose parts must not take turns with long listings."""
-        if not (self._has_own_snapshot or self.duties.errors or self._continues()):
-            return None
+        """The head, if it is this owner's and has a state."""
         head = self.head
         return head if head and head.owner == self._owner and head.snapshot else None
 

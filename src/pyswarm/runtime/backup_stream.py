@@ -123,6 +123,7 @@ class BackupStream:
             with plain_errors():
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(append_records)
+                    nursery.start_soon(self.location.run, writer.upload_snapshots(), confirm)
                     nursery.start_soon(self.location.run, writer.maintain(), confirm)
                     nursery.start_soon(self._report)
                     while leads():

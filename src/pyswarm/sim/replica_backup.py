@@ -69,7 +69,8 @@ class ReplicaBackup:
         life, known = host.life, self._writers.get(host.name)
         if known is None or known[1] is not leadership:
             known = self._writers[host.name] = manager, leadership, self._new_writer(host, manager)
-            for procedure in known[2].append_records(), known[2].maintain():
+            writer = known[2]
+            for procedure in writer.append_records(), writer.upload_snapshots(), writer.maintain():
                 self.store.run(host, procedure, supersede, leads)
         known[2].collect()
         if (token_time := known[2].owed_token_time) is not None:
