@@ -273,7 +273,7 @@ class Contention(GroupPlacement):
         is_ready = is_unfinished = False
         if waiting and (may_preempt or own):
             search = Preemption(self, policy.priority, own)
-            search.search(waiting, (self.by_id[node_id] for node_id in own.values()))
+            search.search(waiting, [self.by_id[node_id] for node_id in own.values()])
             self._held_back |= search.held_back
             is_ready = len(search.reservations) == len(waiting)
             if (is_ready or not policy.is_gang) and not self._has_read_more():

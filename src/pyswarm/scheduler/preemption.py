@@ -104,8 +104,9 @@ class Preemption:
         self._budgets: dict[str, Budget | None] = {}
         self._is_volatile = False  # whether a victim's cost depends on tasks on other nodes
         self._packs = type(state.strategy) is BinPack
+        self._respects_budgets = True  # whether tasks of planned work avoid protected victims
 
-    def search(self, waiting: Waiting, own_nodes: Iterable[NodeInfo]) -> None:
+    def search(self, waiting: Waiting, own_nodes: Sequence[NodeInfo]) -> None:
         """Find room for as many tasks as possible, in their order."""
         self._changed = dict.fromkeys(info.index for info in own_nodes)
         self._fill(waiting)
@@ -119,6 +120,13 @@ class Preemption:
         if len(self.reservations) > 1:
             for victim in sorted(self.victims, key=_sparing_order):
                 self._spare_if_possible(victim)
+        if self.held_back and waiting[0][0].policy.is_gang:
+            # A gang that lacks room even beyond the budgets does not wait for a budget.
+            unbounded = Preemption(self._state, self._priority, self._own)
+            unbounded._respects_budgets = False
+            unbounded.search(waiting, own_nodes)
+            if len(unbounded.reservations) < len(waiting):
+                self.held_back = {}
 
     def _fill(self, waiting: Waiting) -> None:
         """Find room for each task, first on the node where it has room set aside already."""
@@ -181,7 +189,7 @@ class Preemption:
                 return
             branch = min(heaps, key=rank_of)
             best = heaps[branch][0][4]
-            if best.priority > self._priority and is_planned(task):
+            if best.priority > self._priority and self._respects_budgets and is_planned(task):
                 protected = max(best.victims, key=attrgetter("priority"))
                 self.held_back[task.id] = protected.tasks[0].service_name
                 continue

@@ -362,6 +362,20 @@ def test_waiting_restarts_that_a_change_of_labels_admits_preempt_only_within_bud
     assert len(swarm.serving()) == 2 and "budget max_unavailable of web" in waiting.err
 
 
+@pytest.mark.parametrize(("replicas", "waits_for_the_budget"), [(2, True), (3, False)])
+def test_a_gang_names_a_budget_only_if_it_would_fit_without_it(replicas, waits_for_the_budget):
+    swarm = full_swarm()
+    keys = {"reserve_cpu": CPUS, "priority": 10, "constraints": ["node.labels.gpu==yes"]}
+    gang = swarm.create(service_spec("gang", image="v1", replicas=replicas, gang=True, **keys))
+    for node_id in ("n1", "n2"):
+        swarm.run(1)
+        swarm.node(node_id, labels={"gpu": "yes"})
+    swarm.run(10)
+    assert len(swarm.serving()) == 3
+    reasons = [task.err for task in swarm.live(gang, TaskState.PENDING)]
+    assert ["budget" in reason for reason in reasons] == [waits_for_the_budget] * replicas
+
+
 def test_a_new_global_service_may_preempt_beyond_a_budget():
     swarm = full_swarm()
     swarm.create(service_spec("urgent", image="v1", mode="global", reserve_cpu=CPUS, priority=10))
