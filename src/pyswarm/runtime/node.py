@@ -172,7 +172,7 @@ class RunningNode:
         self._disk = disk
         self._loop = trio_loop()
         self._waiters: dict[int, Waiter | DirectCall] = {}
-        """Callers remove their own entries, from any thread."""
+        """Callers remove their entries, from any thread."""
         self._tokens = count(1)
         self._request_id_prefix = new_id(self._rng)
         """The common prefix of this run's request ids; a number follows it."""
@@ -242,13 +242,15 @@ class RunningNode:
         timeout_s: float = REQUEST_TIMEOUT_S,
         remaining_s: float | None = None,
         then: Callable[[Any], Any] | None = None,
+        send_by: float | None = None,
     ) -> Any:
         """Give ``body`` to the machine, once, and return its answer or raise its error.
         ``remaining_s`` is the part of the timeout that earlier attempts have left. ``then``
-        converts the answer, in the node's loop."""
+        converts the answer, in the node's loop. A call that reaches that loop after the elapsed
+        time ``send_by`` is refused."""
         wait_s = timeout_s if remaining_s is None else remaining_s
         token = next(self._tokens)
-        submit = partial(self._submit, token, body, wait_s)
+        submit = partial(self._submit, token, body, wait_s, send_by)
         try:
             if self.machine.manager is not None:  # a manager enforces deadlines itself
                 return await self._loop.await_answer(submit, then)
@@ -266,9 +268,18 @@ class RunningNode:
         with trio.fail_after(wait_s):
             return await self._loop.await_answer(submit, then)
 
-    def _submit(self, token: int, body: Any, wait_s: float, waiter: Waiter | DirectCall) -> None:
+    def _submit(
+        self,
+        token: int,
+        body: Any,
+        wait_s: float,
+        send_by: float | None,
+        waiter: Waiter | DirectCall,
+    ) -> None:
         if self.halted is not None:
             raise Unavailable("this node has stopped")
+        if send_by is not None and self._elapsed() > send_by:
+            raise Unavailable("a blocked event loop has delayed this call", hint="retry it")
         if self.driver.waiting >= INBOX_MAX:
             raise Unavailable(f"{INBOX_MAX} inputs are queued for this node", hint="retry later")
         now = self.clock.monotonic()
@@ -363,13 +374,17 @@ class RunningNode:
         while True:
             is_sent, term = False, self._applied_term()
             try:
-                if is_in_doubt and self._elapsed() - started > RECORD_RETENTION_MIN_S:
+                send_by = started + RECORD_RETENTION_MIN_S if is_in_doubt else None
+                if send_by is not None and self._elapsed() > send_by:
                     may_repeat = partial(self._may_repeat, body, started)
                     if not await self._read_current(may_repeat, remaining):
                         break
                     remaining = max(deadline - self.clock.monotonic(), 0.001)
+                    send_by = self._elapsed() + RECORD_RETENTION_MIN_S
                 is_sent = True
-                return await self.call(body, timeout_s=timeout_s, remaining_s=remaining, then=then)
+                return await self.call(
+                    body, timeout_s=timeout_s, remaining_s=remaining, then=then, send_by=send_by
+                )
             except Unavailable as error:
                 is_in_doubt |= error.outcome == "unknown" and isinstance(body, Request)
                 pause = backoff(RETRY_FIRST_S, RETRY_MAX_S, retries)
@@ -482,9 +497,10 @@ class RunningNode:
 
     def _wake(self) -> Wake:
         now = self.clock.monotonic()
-        for waiter in list(self._waiters.values()):
+        for token, waiter in list(self._waiters.items()):
             if waiter.deadline <= now:
                 waiter.answer(None, _CallTimedOut())
+                self._waiters.pop(token, None)  # the caller cannot, if its loop was closed
         return Wake(self.clock.realtime())
 
     def _follow_revocations(self) -> None:

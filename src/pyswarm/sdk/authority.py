@@ -65,7 +65,7 @@ class Rotation(ApiObject, target="rotation"):
     def _state(self) -> bytes:
         return self.cert
 
-    @reads
+    @reads(in_any_loop=True)
     async def progress(self) -> RotationProgress:
         """Return the current progress. Raises ``FailedPrecondition`` if a newer rotation began."""
         return await self._store_backend.read(self._read_progress)

@@ -254,13 +254,13 @@ class ServiceHandle(Handle[Service], target="service"):
         self.value = outcome.service
         return (await outcomes_with_last_lines(backend, (outcome,)))[0]
 
-    @reads
+    @reads(in_any_loop=True)
     async def progress(self) -> core.Progress:
         """Return the service's progress: how many slots are wanted and done, and what the remaining
         slots are waiting for."""
-        watcher = core.ConvergenceWatcher(self.value, self._store_backend.make_scheduler)
 
         def read_progress(store: Reader) -> core.Progress:
+            watcher = core.ConvergenceWatcher(self.value, self._store_backend.make_scheduler)
             watcher.check(store)
             return watcher.progress
 

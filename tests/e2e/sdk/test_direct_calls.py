@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from pyswarm import LeaseLost, NotFound, SwarmError
+from pyswarm import LeaseLost, NotFound, SwarmError, Unavailable
 from pyswarm.ioutil.calls import Workers
 from pyswarm.testing import LocalSwarm, VirtualEventLoop
 
@@ -55,6 +55,7 @@ def test_services_nodes_and_configs_need_no_task_either(monkeypatch):
             node = await follower.nodes.get(follower.node_id)
             await node.label(zone="a")
             assert await config.data() == b"on"
+            assert (await web.progress()).wanted == 2
             assert {task.slot for task in await web.tasks()} == {1, 2}
             assert node.spec.labels["zone"] == "a"
 
@@ -65,6 +66,27 @@ def test_a_write_is_retried_across_an_election():
     async def test(swarm, follower, handle):
         await swarm.crash(await swarm.leader())
         await handle.update(Count(1))
+        assert (handle.spec, handle.generation) == (Count(1), 2)
+
+    in_swarm(test)
+
+
+def test_a_retry_that_a_blocked_loop_delays_looks_for_the_first_attempt_again(monkeypatch):
+    async def test(swarm, follower, handle):
+        node, kinds = follower._backend.node, []
+        submit, elapsed = node._submit, node._elapsed
+
+        def submit_late(token, body, *rest):
+            kinds.append(type(body).__name__)
+            if len(kinds) == 1:
+                raise Unavailable("the answer was lost", details={"outcome": "unknown"})
+            node._elapsed = lambda: elapsed() + 60
+            submit(token, body, *rest)
+
+        with monkeypatch.context() as patch:
+            patch.setattr(node, "_submit", submit_late)
+            await handle.update(Count(1))
+        assert kinds == ["Request", "Request", "Barrier", "Request"]
         assert (handle.spec, handle.generation) == (Count(1), 2)
 
     in_swarm(test)

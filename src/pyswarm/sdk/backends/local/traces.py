@@ -15,6 +15,7 @@ from typing import Any
 import trio
 
 from pyswarm.errors import SwarmError
+from pyswarm.ioutil.calls import nothing
 from pyswarm.ioutil.clock import wall_time
 from pyswarm.ioutil.loops import Loop
 from pyswarm.model import Service, Task, TaskState
@@ -49,7 +50,7 @@ async def request(
         if isinstance(value, Service):
             parent = trace.set_span_in_context(span)
             task_spans = _TaskSpans(tracer, parent, value)
-            loop.soon(lambda: trio.lowlevel.spawn_system_task(task_spans.follow, node))
+            loop.spawn(task_spans.follow, node, on_done=nothing)
     return value
 
 
