@@ -212,7 +212,7 @@ def restart(tx: Transaction, service: Service, task: Task, now: float, rng: Rng)
     template = prepare_successor(tx, service, task)
     siblings = [other for other in siblings if tx.task(other.id) is not None]
     kept_room = resources_to_keep(tx, [task])
-    if (existing := _successor(tx, service, siblings)) is not None:
+    if (existing := _successor(tx, service, task, siblings)) is not None:
         if kept_room is not None and is_unplaced(existing) and existing.kept_room is None:
             existing = tx.update(replace(existing, kept_room=kept_room), why_stopped(tx, task))
         if existing.takes_over == existing.replaces == task.id and has_stopped(ended, tx):
@@ -346,15 +346,15 @@ def _is_policy_applicable(view: Reader, service: Service, task: Task, node: Node
     return not (is_pinned(service) and is_invalid_node(node)) or serves_drain(view, service, node)
 
 
-def _successor(view: Reader, service: Service, siblings: Sequence[Task]) -> Task | None:
-    """Return the slot's live task of the current spec, or None. A start-first update creates such a
-    task while the old task is still running, so the old task may already have a successor when it
-    ends."""
+def _successor(view: Reader, service: Service, task: Task, siblings: Sequence[Task]) -> Task | None:
+    """Return the live successor that a start-first update or a move has given ``task`` while it
+    was still running, or None. That of a move may have an earlier spec."""
     others = [other for other in siblings if is_wanted(other) and not has_ended(other)]
     if not others:
         return None
     outdated = Outdated(service)
-    return next((other for other in others if not outdated(other, view)), None)
+    current = [other for other in others if not outdated(other, view)]
+    return next(iter(current or (other for other in others if other.takes_over == task.id)), None)
 
 
 def _allows_successor(view: Reader, service: Service, node: Node | None) -> bool:

@@ -347,10 +347,11 @@ class Contention(GroupPlacement):
         return self._lowest_placed < priority
 
     def _may_backfill(self, groups: Sequence[TaskGroup]) -> bool:
-        """Return whether any job or later work may hold room, or keep it during a restart."""
+        """Return whether any task that :class:`Backfill` expects to end may hold room, or keep it
+        during a restart."""
         group = groups[0]
         may_end = self.jobs or self.reservations.kept or self.latest_arrival > group.age
-        return group.shape.dynamic and bool(may_end)
+        return group.shape.dynamic and bool(may_end or self._may_preempt(group))
 
     def _needing_room(self, waiting: Waiting, new_max: int) -> list[tuple[TaskGroup, Task]]:
         """Return the tasks that need more room than is set aside for them, including at most

@@ -272,14 +272,17 @@ class Scheduler(Contention):
 
     def _wake_limited(self, pending: PendingShape, freed: Sequence[NodeInfo]) -> None:
         """Queue the groups for which ``max_replicas_per`` may now allow other nodes. A gang may
-        also have lacked room under a label whose limit was not reached."""
+        also have lacked room under a label whose limit was not reached, and a reservation may now
+        belong to a slot that is ahead of its owner."""
         for group in pending.groups.values():
             if group.policy.max_replicas_per and group.policy.is_gang:
                 self.make_due(group)
             elif group.policy.max_replicas_per:
                 was_full = group.full
                 self.note_full_labels(group)
-                if group.full != was_full or any(not self.rejected_by(i, group) for i in freed):
+                own = self.reservations.placeholders_of(group.service_id)
+                may_change = group.full != was_full or any(map(is_reservation, own))
+                if may_change or any(not self.rejected_by(info, group) for info in freed):
                     self.make_due(group)
 
     def _wake_incomplete_gangs(self, pending: PendingShape) -> None:

@@ -376,6 +376,39 @@ def test_a_gang_names_a_budget_only_if_it_would_fit_without_it(replicas, waits_f
     assert ["budget" in reason for reason in reasons] == [waits_for_the_budget] * replicas
 
 
+def test_a_task_that_waits_for_a_budget_reserves_its_node_whatever_came_before():
+    swarm = full_swarm()
+    keys = {"reserve_cpu": CPUS, "priority": 10, "constraints": ["node.labels.gpu==yes"]}
+    urgent = swarm.create(service_spec("urgent", image="v1", replicas=2, **keys))
+    swarm.run(1)
+    swarm.node("n4", availability=Availability.ACTIVE)
+    passing = swarm.create(service_spec("passing", image="v1", reserve_cpu=1))
+    swarm.node("n4", availability=Availability.PAUSE)
+    swarm.remove(passing)
+    swarm.run(2)
+    for node_id in ("n1", "n2"):
+        swarm.node(node_id, labels={"gpu": "yes"})
+        swarm.run(5)
+    assert [task.reserved_on for task in swarm.live(urgent, TaskState.PENDING)] == ["n2"]
+
+
+@pytest.mark.parametrize("gang", [False, True])
+def test_a_lost_task_gets_no_second_successor_beside_that_of_its_drain(gang):
+    swarm = Swarm(twins=True, reserve_cpu=CPUS, gang=gang, update_order="start-first")
+    for node_id in ("n4", "n5"):
+        swarm.node(node_id, availability=Availability.PAUSE)
+    last = swarm.latest(3)
+    labels = {DRAIN_ORDER: "start-first"}
+    swarm.node(last.node_id, availability=Availability.DRAIN, labels=labels)
+    swarm.run(1)
+    swarm.change(swarm.web, image="v2")
+    swarm.run(1)
+    swarm.node(last.node_id, state=NodeState.DOWN)
+    swarm.run(10)
+    wanted = [t for t in swarm.tasks(swarm.web, 3) if t.desired_state <= TaskState.RUNNING]
+    assert len(wanted) == 1
+
+
 def test_a_new_global_service_may_preempt_beyond_a_budget():
     swarm = full_swarm()
     swarm.create(service_spec("urgent", image="v1", mode="global", reserve_cpu=CPUS, priority=10))

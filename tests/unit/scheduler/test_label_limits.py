@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from pyswarm import service_spec
 from pyswarm.model import (
     Availability,
     Replicated,
@@ -55,3 +56,26 @@ def test_a_gang_is_woken_when_a_zone_that_was_not_full_has_room_for_all(is_remov
     else:
         scheduler.upsert_node(replace(drained, spec=replace(drained.spec, labels={"zone": "b"})))
     assert [decision.placed for decision in scheduler.schedule(2.0)] == [True, True]
+
+
+def test_a_reservation_passes_to_an_earlier_slot_once_the_limit_allows_that_slot() -> None:
+    nodes = [{"name": name, "cpus": 2, "labels": {"zone": "a"}} for name in ("drained", "kept")]
+    drained, kept = parse_plan({"nodes": nodes}).nodes
+    drained = replace(drained, spec=replace(drained.spec, availability=Availability.DRAIN))
+    scheduler = Scheduler()
+    for node in (drained, kept):
+        scheduler.upsert_node(node)
+    spec = service_spec("web", image="web", reserve_cpu=2, max_replicas_per={"zone": 1})
+    scheduler.upsert_service(Service("web", spec))
+    scheduler.upsert_service(Service("other", service_spec("other", image="other")))
+    old = Task("old", "web", spec.task, slot=2, node_id=drained.id, state=TaskState.RUNNING)
+    old = replace(old, desired_state=TaskState.SHUTDOWN)
+    scheduler.upsert_task(old)
+    scheduler.upsert_task(replace(old, id="stopping", service_id="other", node_id=kept.id))
+    for slot in (1, 2):
+        scheduler.upsert_task(
+            Task(f"new-{slot}", "web", spec.task, slot=slot, state=TaskState.PENDING)
+        )
+    assert [new.id for _, new in scheduler.schedule(1.0) if new.reserved_on] == ["new-2"]
+    scheduler.upsert_task(replace(old, state=TaskState.SHUTDOWN))
+    assert [new.id for _, new in scheduler.schedule(2.0) if new.reserved_on] == ["new-1"]
