@@ -6,6 +6,7 @@ The checks count the tasks themselves instead of relying on the counts of the co
 from __future__ import annotations
 
 from collections.abc import Iterator
+from math import inf
 
 from pyswarm.invariants.state import Violation
 from pyswarm.model import Replicated, Service, Task, TaskOrigin, TaskState, UpdateState
@@ -118,8 +119,8 @@ def _check_budget(
 
 def _check_parallelism(view: Reader, service: Service, change: Change) -> Iterator[Violation]:
     """Check that an update leaves at most ``parallelism`` slots without a running task. Slots that
-    would be empty even without the update do not count, nor do those whose new task has lost its
-    node and is not restarted."""
+    would be empty even without the update do not count, even after their node has returned. Nor do
+    those whose new task has lost its node, and has no successor with a node."""
     status, update = service.update_status, service.spec.update
     if change.because.code != "update-old-task" or not update or not update.parallelism:
         return
@@ -138,7 +139,11 @@ def _check_parallelism(view: Reader, service: Service, change: Change) -> Iterat
         if is_held or not is_invalid_node(node):
             slot = view.tasks_of_slot(service.id, task.slot)
             has_run = any(t.state >= TaskState.RUNNING and _is_successor(t, task) for t in slot)
-            if not has_run and any(t.desired_state <= TaskState.RUNNING for t in slot):
+            wanted = [t for t in slot if t.desired_state <= TaskState.RUNNING]
+            # The update begins a slot afresh once it has lost its node and finds no other.
+            afresh = [t.created_at for t in slot if t.origin is TaskOrigin.CREATED]
+            until = inf if task.node_id else change.new.updated_at
+            if wanted and not has_run and not any(task.created_at < at < until for at in afresh):
                 emptied[task.slot] = None
     if change.new.slot in emptied and len(emptied) > update.parallelism:
         text = f"the update of {service.spec.name} has emptied the slots {sorted(emptied)}"
