@@ -180,13 +180,15 @@ class DisasterWorkload(ReplicaWorkload):
         )
 
     def _on_refusal(self, host: SimulatedHost) -> None:
-        if host.node_id == self._suspect:
+        # A recovery may choose a replica whose damaged state a snapshot has replaced.
+        if host.node_id == self._suspect and host.disk.refusal != RECOVERING:
             self._is_refused = True
             if self._platform_rng.chance(0.5):  # the process dies before it can set the disk aside
                 self._world.at(0.0, partial(self._replicas.kill, host))
 
     def _on_halt(self, host: SimulatedHost, machine: NodeMachine, halt: Halted) -> None:
-        if host.node_id == self._suspect and halt.error is not None:
+        is_suspect = host.node_id == self._suspect and machine.disk_refusal != RECOVERING
+        if is_suspect and halt.error is not None:
             self._on_refusal(host)
         elif (host.node_id in self._damaged and machine.disk_refusal == DIVERGED) or (
             machine.disk_refusal in (RECOVERING, LEFT_OUT) and self._has_recovered
