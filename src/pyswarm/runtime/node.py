@@ -376,11 +376,10 @@ class RunningNode:
             try:
                 send_by = started + RECORD_RETENTION_MIN_S if is_in_doubt else None
                 if send_by is not None and self._elapsed() > send_by:
-                    may_repeat = partial(self._may_repeat, body, started)
-                    if not await self._read_current(may_repeat, remaining):
+                    question = partial(self._may_repeat_until, body, started)
+                    if (send_by := await self._read_current(question, remaining)) is None:
                         break
                     remaining = max(deadline - self.clock.monotonic(), 0.001)
-                    send_by = self._elapsed() + RECORD_RETENTION_MIN_S
                 is_sent = True
                 return await self.call(
                     body, timeout_s=timeout_s, remaining_s=remaining, then=then, send_by=send_by
@@ -402,10 +401,12 @@ class RunningNode:
             remaining = max(deadline - self.clock.monotonic(), 0.001)
         raise history_lost_error()
 
-    def _may_repeat(self, request: Request, started: float, store: Store) -> bool:
-        """Return whether ``store`` would still have the record of an earlier attempt."""
-        has_record = store.get("request", request.id) is not None
-        return has_record or keeps_records(store, self._elapsed() - started)
+    def _may_repeat_until(self, request: Request, started: float, store: Store) -> float | None:
+        """Return the elapsed time by which ``request`` must be sent again, or None if ``store``
+        may have lost the record of an earlier attempt."""
+        now, has_record = self._elapsed(), store.get("request", request.id) is not None
+        is_safe = has_record or keeps_records(store, now - started)
+        return now + RECORD_RETENTION_MIN_S if is_safe else None
 
     def _applied_term(self) -> int:
         manager = self.machine.manager

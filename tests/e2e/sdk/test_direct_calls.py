@@ -74,19 +74,26 @@ def test_a_write_is_retried_across_an_election():
 def test_a_retry_that_a_blocked_loop_delays_looks_for_the_first_attempt_again(monkeypatch):
     async def test(swarm, follower, handle):
         node, kinds = follower._backend.node, []
-        submit, elapsed = node._submit, node._elapsed
+        submit, elapsed, read = node._submit, node._elapsed, node._read_current
+
+        async def return_late(*arguments):
+            answer = await read(*arguments)
+            node._elapsed = lambda: elapsed() + 120
+            return answer
 
         def submit_late(token, body, *rest):
             kinds.append(type(body).__name__)
             if len(kinds) == 1:
                 raise Unavailable("the answer was lost", details={"outcome": "unknown"})
-            node._elapsed = lambda: elapsed() + 60
+            if len(kinds) == 2:
+                node._elapsed = lambda: elapsed() + 60
             submit(token, body, *rest)
 
         with monkeypatch.context() as patch:
             patch.setattr(node, "_submit", submit_late)
+            patch.setattr(node, "_read_current", return_late)
             await handle.update(Count(1))
-        assert kinds == ["Request", "Request", "Barrier", "Request"]
+        assert kinds == ["Request", *["Request", "Barrier"] * 2, "Request"]
         assert (handle.spec, handle.generation) == (Count(1), 2)
 
     in_swarm(test)
