@@ -18,10 +18,11 @@ therefore gives the first new process or function a *trial* period: the update s
 until a new task has run for a few seconds.
 
 A dirty slot whose task has no node or no address is UNPLACED. Nothing runs there, so it gets a task
-of the new spec at once, outside ``parallelism``, and the update does not wait for it. A busy slot
-does block the update when its new task cannot be placed, because the new spec may fit nowhere, and
-continuing would stop every task. If the slot's previous node was lost, or drained in a way that
-would have stopped its task anyway, and no old task is left, the slot becomes UNPLACED instead.
+of the new spec at once, outside ``parallelism``, and the update counts its failure but does not
+wait. A busy slot does block the update when its new task cannot be placed, because the new spec
+may fit nowhere, and continuing would stop every task. If the slot's previous node was lost, or
+drained in a way that would have stopped its task anyway, and no old task is left, the slot becomes
+UNPLACED instead.
 
 A stop-first update also draws on the service's budget (:mod:`~pyswarm.orchestrator.budget`), and
 shares its parallelism with graceful drains. When the budget is used up, the update starts only
@@ -343,7 +344,14 @@ class Rollout:
         status = self.service.update_status
         # The user who resumed the update knew of earlier failures.
         is_known = status is not None and 0.0 < status.resumed_at >= reported_at(task)
-        return ended_by_itself(task) and self.has_created(task) and not is_known
+        is_own = self.has_created(task) or self._replaces_unplaced(task)
+        return ended_by_itself(task) and is_own and not is_known
+
+    def _replaces_unplaced(self, task: Task) -> bool:
+        """Return whether this update created the task for an UNPLACED slot."""
+        is_first = task.origin is TaskOrigin.CREATED and not task.takes_over
+        is_new = task.spec_version == self.service.spec_version
+        return is_first and is_new and 0.0 < task.queued_at < self.started_at <= task.created_at
 
     @property
     def is_paused_for_approval(self) -> bool:

@@ -39,6 +39,8 @@ class Backfill:
     cluster time ``since``.
 
     ``own`` has the ids of the tasks and placeholders whose room the waiting tasks take over.
+    If they wait for a budget (``is_held_back``), no task of lower priority that has a budget is
+    expected to end. A reservation could otherwise take the room that the budget needs to recover.
     """
 
     def __init__(
@@ -48,13 +50,14 @@ class Backfill:
         since: float,
         service_id: str = "",
         own: Collection[str] = (),
+        is_held_back: bool = False,
     ) -> None:
         self.reservations: dict[str, Task] = {}
         """The placeholders of the tasks that have found room, by task id."""
         self.awaits_services: bool = False
         """Whether a task has found room only because later work is expected to end."""
         self._state, self._priority, self._since = state, priority, since
-        self._service_id, self._own = service_id, own
+        self._service_id, self._own, self._is_held_back = service_id, own, is_held_back
         self._taken: dict[int, list[Task]] = {}  # placeholders by node index
         self._trials: dict[int, NodeInfo] = {}  # nodes as they will be, with these placeholders
         self._counts: dict[int, int] = {}
@@ -173,7 +176,7 @@ class Backfill:
         policy, is_own = state.policy(task.service_id), task.service_id == self._service_id
         is_rival = not is_own and policy.priority <= self._priority and state.can_evict(task)
         if is_rival and policy.priority < self._priority and state.may_evict:
-            return True
+            return not (self._is_held_back and policy.budget)
         if is_job(task):
             return not (is_own and policy.is_gang) and holds_room(task)
         return is_rival and queued_at(task) > since and holds_room(task)

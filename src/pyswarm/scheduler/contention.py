@@ -387,6 +387,10 @@ class Contention(GroupPlacement):
         old = self.tasks.get(task.replaces)
         return old if old is not None and old.desired_state <= TaskState.COMPLETE else None
 
+    def _new_backfill(self, group: TaskGroup, since: float, own: dict[str, str]) -> Backfill:
+        is_held_back = bool(self._awaited_budget(group))
+        return Backfill(self, group.policy.priority, since, group.service_id, own, is_held_back)
+
     def _backfill(self, waiting: Waiting, own: dict[str, str]) -> dict[str, Task]:
         """Return reservations for all these tasks, or no reservations at all.
 
@@ -401,7 +405,7 @@ class Contention(GroupPlacement):
         if any(self._running_predecessor(task) for _, task in waiting):
             return {}  # a reservation would tell the update to stop that task
         since = min(task.created_at for _, task in waiting)
-        search = Backfill(self, group.policy.priority, since, group.service_id, own)
+        search = self._new_backfill(group, since, own)
         search.search(waiting)
         if len(search.reservations) < len(waiting) or self._has_read_more():
             return {}
@@ -427,7 +431,7 @@ class Contention(GroupPlacement):
         for since, equally_old in groupby(remaining, lambda pair: pair[1].created_at):
             tasks = list(equally_old)
             group = tasks[0][0]
-            search = Backfill(self, group.policy.priority, since, group.service_id, own)
+            search = self._new_backfill(group, since, own)
             search.search(tasks, extended.values())
             extended = extended | search.reservations
             # If the tasks are equally old and wait only for jobs to end, they keep their

@@ -55,9 +55,13 @@ class Swarm(ReconcilerHarness):
         self.node(node_id, availability=Availability.DRAIN, labels=labels)
 
 
-def pending(swarm):
+def pause_all(swarm):
     for number in range(1, 6):
         swarm.node(f"n{number}", availability=Availability.PAUSE)
+
+
+def pending(swarm):
+    pause_all(swarm)
     swarm.report(swarm.latest(), TaskState.FAILED)
     swarm.run(6)
 
@@ -376,7 +380,7 @@ def test_a_gang_names_a_budget_only_if_it_would_fit_without_it(replicas, waits_f
     assert ["budget" in reason for reason in reasons] == [waits_for_the_budget] * replicas
 
 
-def test_a_task_that_waits_for_a_budget_reserves_its_node_whatever_came_before():
+def test_a_task_that_waits_for_a_budget_reserves_no_room_whatever_came_before():
     swarm = full_swarm()
     keys = {"reserve_cpu": CPUS, "priority": 10, "constraints": ["node.labels.gpu==yes"]}
     urgent = swarm.create(service_spec("urgent", image="v1", replicas=2, **keys))
@@ -389,7 +393,40 @@ def test_a_task_that_waits_for_a_budget_reserves_its_node_whatever_came_before()
     for node_id in ("n1", "n2"):
         swarm.node(node_id, labels={"gpu": "yes"})
         swarm.run(5)
-    assert [task.reserved_on for task in swarm.live(urgent, TaskState.PENDING)] == ["n2"]
+    assert [task.reserved_on for task in swarm.live(urgent, TaskState.PENDING)] == [""]
+
+
+@pytest.mark.parametrize("is_older", [False, True])
+def test_a_task_that_waits_for_a_budget_leaves_the_room_in_which_that_budget_recovers(is_older):
+    swarm = Swarm(twins=True, replicas=0, reserve_cpu=CPUS / 2, max_unavailable=1)
+    keys = {"reserve_cpu": CPUS, "priority": 10, "constraints": ["node.labels.gpu==yes"]}
+    for is_first in (True, False):
+        if is_first == is_older:
+            urgent = swarm.create(service_spec("urgent", image="v1", **keys))
+        else:
+            swarm.change(swarm.web, replicas=3)
+        swarm.run(2)
+    first, _, third = (task.node_id for task in swarm.serving())
+    pause_all(swarm)
+    swarm.node(third, state=NodeState.DOWN)
+    swarm.run(10)
+    swarm.node(first, availability=Availability.ACTIVE, labels={"gpu": "yes"})
+    swarm.run(10)
+    assert len(swarm.serving()) == 3 and not swarm.live(urgent)
+
+
+def test_an_update_counts_the_failure_of_a_slot_that_had_no_node_when_it_began():
+    swarm = Swarm(twins=True, reserve_cpu=CPUS, max_unavailable=1, update_failure_action="rollback")
+    swarm.programs["v2"] = Program(rejected=True)
+    pause_all(swarm)
+    swarm.change(swarm.web, replicas=4)
+    swarm.run(1)
+    swarm.change(swarm.web, image="v2")
+    swarm.run(1)
+    for node_id in ("n4", "n5"):
+        swarm.node(node_id, availability=Availability.ACTIVE)
+    swarm.run(30)
+    assert swarm.images() == ["v1"] * 4
 
 
 @pytest.mark.parametrize("gang", [False, True])
