@@ -129,12 +129,15 @@ class HostedBlock(Generic[T_co]):
 
     def exit(self, cause: BaseException | None = None) -> bool:
         """Leave the block; return whether it suppressed ``cause``."""
-        if not self._begin_exit():
-            return False
         try:
+            if not self._begin_exit():
+                return False
             self.loop.call(self._leave, cause)
         except Cancelled:
             self._note_closed()
+        except BaseException:  # Ctrl-C may have come before the loop learned of the call
+            self.loop.soon(self._abort)
+            raise
         if (thread := self._thread_to_join()) is not None:
             thread.stop()
         return self._outcome(cause)
@@ -184,7 +187,13 @@ class HostedBlock(Generic[T_co]):
 
     # -- in the block's loop
 
+    def _abort(self) -> None:
+        self._scope.cancel()
+        self._leaving.set()
+
     async def _enter(self) -> T_co:
+        if self._leaving.is_set():  # the caller was interrupted, and its exit has run first
+            raise Cancelled("the block was left before it was entered")
         context = contextvars.copy_context()
         context.run(_enclosing.set, (*_enclosing.get(), self))
         context.run(is_unattended.set, self.on_failure is None)
@@ -201,6 +210,7 @@ class HostedBlock(Generic[T_co]):
 
     async def _leave(self, cause: BaseException | None) -> None:
         if not self._is_spawned:
+            self._leaving.set()
             return
         traceback = None if cause is None else cause.__traceback__
         if isinstance(cause, Exception):
@@ -324,8 +334,8 @@ class Startable(AbstractAsyncContextManager[T_co]):
         self._own_thread = own_thread
         self._if_closed = if_closed
         self._cancels_body = cancels_body
-        self._is_used = False
         self._created_at = _application_line()
+        self._is_used = False
         self._hosted: HostedBlock[T_co] | None = None
         self._interrupter: Interrupter | None = None
 

@@ -219,7 +219,11 @@ class Startable(SyncProxy, Generic[T]):
             hosted = HostedBlock(block, self._loop)
         self._hosted, self._loop = hosted, hosted.loop
         self._wrapped = hosted.enter()
-        proxy = to_blocking(self._loop, self._wrapped)
+        try:
+            proxy = to_blocking(self._loop, self._wrapped)
+        except BaseException as error:  # Ctrl-C; `with` does not call `__exit__` then
+            hosted.exit(error)
+            raise
         if not isinstance(proxy, SyncProxy) or isinstance(self, type(proxy)):
             return cast("T", self)
         if isinstance(proxy, Startable):
