@@ -332,7 +332,8 @@ class DisasterWorkload(ReplicaWorkload):
             world.network.heal()
         voters = self._voters()
         lost = [host for host in voters if host is not survivor][: len(voters) // 2 + 1]
-        if not (_is_manager(survivor) and lost):
+        # A new replica with a full disk has stored nothing, and would not survive a crash.
+        if not (_is_manager(survivor) and survivor.disk.hard_state.term and lost):
             return
         for host in lost:
             self._replicas.delete(host)
