@@ -702,7 +702,8 @@ class Swarm(Serializable):
     """The epoch that accepts no more writes, because another swarm has taken over its backup."""
     token_floor: float = attrs.field(default=0.0, metadata=since(5))
     """The lower bound of :meth:`token_time`. A recovery or a restore raises it, so that new fencing
-    tokens exceed any that were granted in lost commits."""
+    tokens exceed any that were granted in lost commits. So does the release of a token that is
+    ahead of this time."""
     demoted: tuple[Demotion, ...] = attrs.field(default=(), metadata=since(6))
     """The former managers whose certificates have not expired yet."""
     keys_version: int = attrs.field(default=0, metadata=since(6))

@@ -57,6 +57,8 @@ TTL_MIN_S = 0.5
 ERROR_CHARACTERS_MAX = 1024
 """The maximum length of a singleton's error message in an event."""
 
+TOKEN_FLOOR_FORMAT = 5  # the format that introduced `Swarm.token_floor`
+
 RENEWED = "lock-renewed"
 """The reason of a change that only renews a lease. Such changes are not reported as events."""
 
@@ -175,7 +177,7 @@ def release_lock(tx: Transaction, request: ReleaseLock, context: Context) -> Non
         reason = because("singleton-failed", truncated(request.error, ERROR_CHARACTERS_MAX))
     else:
         reason = because("lock-released" if lock.is_held else "lock-abandoned")
-    tx.delete("lock", lock.id, reason)
+    _remove(tx, lock, reason)
     _grant_next(tx, lock)
 
 
@@ -184,7 +186,7 @@ def _revoke(tx: Transaction, name: str) -> None:
     if not holders:
         raise NotFound(f"nobody holds the lock {shown(name)}", hint="lock names are case-sensitive")
     for lock in holders:
-        tx.delete("lock", lock.id, because("lock-revoked"))
+        _remove(tx, lock, because("lock-revoked"))
     _grant_next(tx, holders[-1])
 
 
@@ -192,8 +194,21 @@ def expire_lock(tx: Transaction, id: str, renewals: int) -> None:
     """Remove a holder or waiter whose time is up, unless a renewal has arrived meanwhile."""
     lock: Lock | None = tx.get("lock", id)
     if lock is not None and lock.renewals == renewals:
-        tx.delete("lock", id, because("lock-expired", f"{lock.ttl:g}"))
+        _remove(tx, lock, because("lock-expired", f"{lock.ttl:g}"))
         _grant_next(tx, lock)
+
+
+def _remove(tx: Transaction, lock: Lock, reason: Reason) -> None:
+    """Delete a holder or waiter, and make further tokens greater than its own.
+
+    Many grants in one turn count ahead of :func:`_token_of_turn`. The time usually catches up at
+    once, but it stands still for up to a day after a recovery or a restore.
+    """
+    tx.delete("lock", lock.id, reason)
+    highest = max([lock.token, *(token for _, token in lock.owned)])
+    if highest >= _token_of_turn(tx) and tx.format >= TOKEN_FLOOR_FORMAT:
+        floor = (highest - tx.version + 2) / 1_000_000  # one microsecond may be lost in rounding
+        tx.update(replace(tx.swarm, token_floor=floor), because("tokens-advanced"))
 
 
 def _grant_next(tx: Transaction, removed: Lock) -> None:

@@ -27,6 +27,7 @@ from pyswarm.model.formats import FORMAT, format_of
 from pyswarm.model.replicas import is_replica
 from pyswarm.model.requests import UpdateNode
 from pyswarm.model.session import ManagerAddress
+from pyswarm.node.locks import TOKEN_FLOOR_FORMAT
 from pyswarm.node.nodes import drop_replica
 from pyswarm.node.plugins import plugins_of, plugins_to_record
 from pyswarm.node.upgrade import is_older_manager
@@ -52,7 +53,6 @@ LEFT_OUT_MESSAGE = "the swarm was recreated without this manager"
 """The status message of a manager that ``force_new_cluster`` left out, until it returns as a
 worker."""
 
-TOKEN_FLOOR_FORMAT = 5
 RECOVERY_MARGIN_S = 86_400.0
 """How far a recovery advances the time from which fencing tokens are derived. Tokens keep
 increasing unless both the survivor's state and its wall clock are further behind than this."""

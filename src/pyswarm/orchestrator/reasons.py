@@ -95,6 +95,7 @@ CODES: dict[str, str] = {
     "lock-revoked": "an operator released the lock",
     "lock-abandoned": "the caller stopped waiting for the lock",
     "lock-expired": "the lease was not renewed for {0} s",
+    "tokens-advanced": "further fencing tokens were made greater than those of a released lock",
     "partitions-assigned": "the holder's share of the partitions changed",
     "partition-failed": "the function of a partition raised {0}",
     "singleton-failed": "the singleton's function raised {0}",
