@@ -19,7 +19,7 @@ from pyswarm.agent import DescriptionChanged
 from pyswarm.ca.renewal import BACKDATE_S, FORCED_RENEWAL_DELAY_S, NODE_EXPIRY_S, Renewal
 from pyswarm.dispatch.dispatcher import trust_of
 from pyswarm.errors import SwarmError
-from pyswarm.model import Identity, Role, RootCAState, RootRotation, TLSInfo
+from pyswarm.model import Identity, Role, RootCAState, RootRotation, Swarm, TLSInfo
 from pyswarm.model.session import OpenSession, Trust
 from pyswarm.node import FromExecutor, FromPeer
 from pyswarm.node.certificate_policy import (
@@ -97,6 +97,7 @@ class Certificates:
     def __init__(self, world: World, root: RootCAState) -> None:
         self.refused: int = 0  # messages dropped because one host did not trust the other
         self.untrusted_peers: dict[tuple[str, str], float] = {}
+        self._trusts: dict[str, tuple[Swarm, Trust]] = {}  # by host
         """For each (host, sender), the time at which the sender presented a valid certificate that
         did not chain to any root that the host trusts. A rotation must never cause this."""
         self.uses_host_clocks = True
@@ -180,11 +181,18 @@ class Certificates:
             if type(received.message) is OpenSession and not manager.store.node(identity.node_id):
                 return received  # a dropped replica proves the secret
             if manager.store.swarm.demoted and manager.store.as_of >= trust.as_of:
-                trust = trust_of(manager.store)
+                trust = self._trust_of(host, manager.store)
         if not trust.demoted or host is sender:
             return received
         identity = Rights(trust).identity_of(identity, theirs.certificate.not_before)
         return attrs.evolve(received, identity=identity)
+
+    def _trust_of(self, host: SimulatedHost, store: Store) -> Trust:
+        """Return ``trust_of(store)``, which is too slow to compute for every message."""
+        known = self._trusts.get(host.name)
+        if known is None or known[0] is not store.swarm:
+            known = self._trusts[host.name] = store.swarm, trust_of(store)
+        return known[1]
 
     def certified(self, host: SimulatedHost) -> TLSInfo | None:
         """Return the TLS information that the host reports about its certificate."""
