@@ -21,6 +21,7 @@ from pyswarm.orchestrator.task import (
     has_ended,
     is_job,
     is_unplaced,
+    is_wanted,
     missing_file,
     with_desired,
 )
@@ -50,8 +51,8 @@ def prepare_successor(tx: Transaction, service: Service, task: Task) -> Service:
     """Return the version of the service from which to create the successor of ``task``.
 
     In a gang whose update has found no room so far, that is the version of ``task``. The waiting
-    tasks of the update are then deleted, since the scheduler places all waiting tasks of a gang or
-    none. The update creates them again when the gang is whole.
+    tasks of this update and of unfinished earlier ones are then deleted, since the scheduler places
+    all waiting tasks of a gang or none. The update creates them again when the gang is whole.
     """
     current = service_for_successor(service, task, tx)
     status, version = service.update_status, service.spec_version
@@ -59,13 +60,17 @@ def prepare_successor(tx: Transaction, service: Service, task: Task) -> Service:
         return current
     if is_job(service) or not policy_of(service.spec).is_gang:
         return current
-    new = [other for other in tx.tasks_of_service(service.id) if other.spec_version == version]
+    tasks = tx.tasks_of_service(service.id)
+    new = [other for other in tasks if other.spec_version == version]
     has_same_ports = task.endpoint is None or task.endpoint.spec == endpoint_spec(service)
     has_found_room = any(other.node_id or other.reserved_on for other in new)
     if has_found_room or not has_same_ports or missing_file(tx, task.spec):
         return current
-    for other in new:
-        if other.origin is TaskOrigin.UPDATED and is_unplaced(other):
+    occupied = {task.slot} | {other.slot for other in tasks if other.node_id and is_wanted(other)}
+    for other in tasks:
+        is_extra = other.spec_version != task.spec_version and other.slot in occupied
+        is_of_update = other.spec_version == version or is_extra
+        if is_of_update and other.origin is TaskOrigin.UPDATED and is_unplaced(other):
             tx.delete("task", other.id, because("gang-restored"))
     spec = attrs.evolve(service.spec, task=task.spec)
     return replace(service, spec=spec, spec_version=task.spec_version)

@@ -28,6 +28,7 @@ the node accepts no tasks or no longer fits.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import chain
 
 from pyswarm.env import Rng
 from pyswarm.machine import Reason
@@ -348,13 +349,14 @@ def _is_policy_applicable(view: Reader, service: Service, task: Task, node: Node
 
 def _successor(view: Reader, service: Service, task: Task, siblings: Sequence[Task]) -> Task | None:
     """Return the live successor that a start-first update or a move has given ``task`` while it
-    was still running, or None. That of a move may have an earlier spec."""
+    was still running, or None. It may have an earlier spec than the service."""
     others = [other for other in siblings if is_wanted(other) and not has_ended(other)]
     if not others:
         return None
     outdated = Outdated(service)
     current = [other for other in others if not outdated(other, view)]
-    return next(iter(current or (other for other in others if other.takes_over == task.id)), None)
+    later = (other for other in others if other.created_at > task.created_at)
+    return next(chain(current, later), None)
 
 
 def _allows_successor(view: Reader, service: Service, node: Node | None) -> bool:

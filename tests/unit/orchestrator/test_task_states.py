@@ -446,6 +446,22 @@ def test_a_lost_task_gets_no_second_successor_beside_that_of_its_drain(gang):
     assert len(wanted) == 1
 
 
+@pytest.mark.parametrize("gang", [False, True])
+def test_a_lost_task_gets_no_second_successor_beside_that_of_an_earlier_update(gang):
+    swarm = Swarm(twins=True, reserve_cpu=CPUS, gang=gang, update_order="start-first")
+    swarm.node("n5", availability=Availability.PAUSE)
+    swarm.change(swarm.web, image="v2")
+    swarm.run(0.5)
+    swarm.node("n1", availability=Availability.PAUSE)
+    swarm.run(5)
+    (second,) = (task for task in swarm.serving() if task.slot == 2)
+    swarm.change(swarm.web, image="v3")
+    swarm.node(second.node_id, state=NodeState.DOWN)
+    swarm.run(10)
+    wanted = [t for t in swarm.tasks(swarm.web, 2) if t.desired_state <= TaskState.RUNNING]
+    assert len(wanted) == 1
+
+
 def test_a_new_global_service_may_preempt_beyond_a_budget():
     swarm = full_swarm()
     swarm.create(service_spec("urgent", image="v1", mode="global", reserve_cpu=CPUS, priority=10))
