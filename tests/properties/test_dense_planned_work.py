@@ -16,6 +16,7 @@ from pyswarm.invariants import state
 from pyswarm.invariants.planned import check_planned_work
 from pyswarm.invariants.waits import check_waits
 from pyswarm.model import NodeState, Resources, TaskState, replace, requests
+from pyswarm.model.resources import NANO, ResourceRequirements
 from pyswarm.node import nodes, rebalancing, services
 from pyswarm.node.context import Context
 from pyswarm.orchestrator.leases import Leases
@@ -29,27 +30,32 @@ HANDLERS = {
     requests.UpdateService: services.update_service,
     requests.RemoveService: services.remove_service,
     requests.UpdateNode: nodes.update_node,
+    requests.RemoveNode: nodes.remove_node,
     requests.MoveTasks: rebalancing.move_tasks,
 }
 
 
+def offer_cpus(tx, node_ids):
+    for node in map(tx.node, node_ids):
+        description = attrs.evolve(node.description, resources=Resources(4 * NANO))
+        tx.update(replace(node, description=description), WHY)
+
+
 class History(ReconcilerHarness):
-    def __init__(self, seed):
+    """``is_tight`` adds more gangs with reservations, and nodes that are removed or join."""
+
+    def __init__(self, seed, is_tight):
         rng = self.rng = Rng(seed)
         super().__init__(2 + rng.below(4), twins=False, seed=seed, ingress=False)
         prepare, stop = rng.choice((0.05, 0.2)), rng.choice((0.05, 0.3, 1))
         self.programs["simulated"] = Program(prepare=prepare, start=0.05, stop=stop)
-        self.turn(self._offer_cpus)
         self.node_ids = [node.id for node in self.store.nodes()]
+        self.turn(lambda tx: offer_cpus(tx, self.node_ids))
+        self.is_tight, self.joined = is_tight, len(self.node_ids)
         world = SimpleNamespace(
             observers=[], managers=lambda: [None], request=lambda _, body, __: self.ask(body)
         )
         self.planned, self.plain = PlannedChanges(world, rng), Workload(world, rng)
-
-    def _offer_cpus(self, tx):
-        for node in tx.nodes():
-            description = attrs.evolve(node.description, resources=Resources(4 * 10**9))
-            tx.update(replace(node, description=description), WHY)
 
     def _installed(self, commit):
         assert not [*check_planned_work(self.store, commit)]
@@ -67,6 +73,9 @@ class History(ReconcilerHarness):
     def run_and_check(self, seconds):
         self.run(seconds)
         if not self.is_checked:
+            wanted = [t for s in self.store.services() for t in state.wanted_tasks(self.store, s)]
+            waiting = [(t.service_id, t.slot) for t in wanted if t.slot and state.is_unplaceable(t)]
+            assert len(waiting) == len(set(waiting))
             assert not state.check_view(self.store)
             assert not state.check_rebuilt_reconcilers(self.store, self.now, self._running, Rng(1))
         self.is_checked = True
@@ -76,10 +85,36 @@ class History(ReconcilerHarness):
             if self.store.node(node_id).state is NodeState.DOWN:
                 self.node(node_id, state=NodeState.READY)
 
+    def change_membership(self):
+        rng, kind = self.rng, self.rng.random()
+        if kind < 0.04 and len(self.node_ids) > 1:
+            self.node(node_id := rng.choice(self.node_ids), state=NodeState.DOWN)
+            self.run(rng.choice((0, 3)))
+            self.ask(requests.RemoveNode(node_id, force=True))
+            self.node_ids.remove(node_id)
+        elif kind < 0.07:
+            self.joined += 1
+            self.node_ids.append(f"n{self.joined}")
+            self.node(self.node_ids[-1])
+            self.turn(lambda tx: offer_cpus(tx, self.node_ids[-1:]))
+
+    def tightened(self, body):
+        if not (self.is_tight and type(body) is requests.CreateService and self.rng.chance(0.5)):
+            return body
+        reserved = ResourceRequirements(reservations=Resources(self.rng.choice((1, 2, 2)) * NANO))
+        gang = {"pyswarm.scheduling.gang": self.rng.choice(("true", "true", "false"))}
+        task, labels = (
+            attrs.evolve(body.spec.task, resources=reserved),
+            {**body.spec.labels, **gang},
+        )
+        return requests.CreateService(attrs.evolve(body.spec, task=task, labels=labels))
+
     def step(self):
         rng, plain, kind = self.rng, self.plain, self.rng.random()
+        if self.is_tight:
+            self.change_membership()
         if kind < 0.72:
-            self.ask(rng.choice(self.planned._request_makers())(self.store))
+            self.ask(self.tightened(rng.choice(self.planned._request_makers())(self.store)))
         elif kind < 0.84:
             makers = plain._create, plain._scale, plain._update, plain._availability, plain._remove
             self.ask(rng.choice(makers)(self.store))
@@ -108,4 +143,9 @@ class History(ReconcilerHarness):
 # Each of these seeds has found a fault.
 @pytest.mark.parametrize("seed", [1284, 1502, 2823, 2868, 2938])
 def test_planned_work_keeps_its_rules_and_converges(seed):
-    History(seed).play()
+    History(seed, is_tight=False).play()
+
+
+@pytest.mark.parametrize("seed", [20791, 21250])
+def test_gangs_on_few_and_changing_nodes_keep_the_rules_and_converge(seed):
+    History(seed, is_tight=True).play()

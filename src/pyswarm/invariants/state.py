@@ -422,7 +422,7 @@ def waits_for_room(view: Reader, service: Service) -> bool:
     return any(
         task.spec_version == service.spec_version
         or task.spec == service.spec.task
-        or (is_gang and task.created_at > status.started_at)
+        or (is_gang and task.created_at >= status.started_at)
         for task in wanted_tasks(view, service)
         if is_unplaceable(task)
     )

@@ -212,7 +212,8 @@ class Contention(GroupPlacement):
         elif self._try_gang(groups, decisions):
             return
         elif not self._has_read_more():
-            groups = self._groups_of(service_id)
+            groups = self._groups_of(service_id)  # the trial may have given up kept room
+            waiting = [task for group in groups for task in group.tasks.values()]
             will_fit = self._set_room_aside(groups, decisions, NO_LIMIT)
             is_incomplete = len(members) < (size or NO_LIMIT)
             may_stay = _is_stuck_update(members, waiting) or _is_within_budget(
