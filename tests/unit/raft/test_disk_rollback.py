@@ -362,3 +362,20 @@ def test_copy_that_leads_in_the_current_term_is_ignored(receiver: int) -> None:
     member.step(AppendEntries(receiver, 3, term, EPOCH, last, term, (forked,), commit=last + 1))
     member.step(Heartbeat(receiver, 3, term, EPOCH, last + 1))
     assert (member.leader, member.last_index, member.disk_refusal) == (1, last, "")
+
+
+@pytest.mark.parametrize("knows_the_candidate", [False, True])
+def test_copy_from_before_a_member_joined_asks_the_candidate_before_it_votes(knows_the_candidate):
+    empty = HardState(epoch=EPOCH)
+    member = Replica(RaftConfig(id=3), Rng(1), hard_state=empty, counts_starts=True)
+    if knows_the_candidate:  # it then waits for the answer even after its silence has ended
+        member.step(Heartbeat(3, 1, 4, EPOCH, 0))
+        member.step(Started(3, 2, 0, EPOCH, 7, 7))
+        for _ in range(100):
+            member.tick()
+    member.step(VoteRequest(3, 2, 5, EPOCH, 9, 4))
+    sent = member.ready().messages_after_sync
+    assert not any(isinstance(message, VoteReply) for message in sent)
+    announcement = next(message for message in sent if isinstance(message, Started))
+    member.step(StartReply(3, announcement.to, 0, EPOCH, announcement.mark, False))
+    assert member.has_outdated_disk
