@@ -146,6 +146,6 @@ def test_planned_work_keeps_its_rules_and_converges(seed):
     History(seed, is_tight=False).play()
 
 
-@pytest.mark.parametrize("seed", [20791, 21250])
+@pytest.mark.parametrize("seed", [20791, 21250, 21726])
 def test_gangs_on_few_and_changing_nodes_keep_the_rules_and_converge(seed):
     History(seed, is_tight=True).play()

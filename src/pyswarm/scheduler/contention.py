@@ -388,8 +388,9 @@ class Contention(GroupPlacement):
         old = self.tasks.get(task.replaces)
         return old if old is not None and old.desired_state <= TaskState.COMPLETE else None
 
-    def _new_backfill(self, group: TaskGroup, since: float, own: dict[str, str]) -> Backfill:
-        is_held_back = bool(self._awaited_budget(group))
+    def _new_backfill(self, waiting: Waiting, since: float, own: dict[str, str]) -> Backfill:
+        group, groups = waiting[0][0], dict.fromkeys(group for group, _ in waiting)
+        is_held_back = any(map(self._awaited_budget, groups))  # a gang may have several groups
         return Backfill(self, group.policy.priority, since, group.service_id, own, is_held_back)
 
     def _backfill(self, waiting: Waiting, own: dict[str, str]) -> dict[str, Task]:
@@ -406,7 +407,7 @@ class Contention(GroupPlacement):
         if any(self._running_predecessor(task) for _, task in waiting):
             return {}  # a reservation would tell the update to stop that task
         since = min(task.created_at for _, task in waiting)
-        search = self._new_backfill(group, since, own)
+        search = self._new_backfill(waiting, since, own)
         search.search(waiting)
         if len(search.reservations) < len(waiting) or self._has_read_more():
             return {}
@@ -432,7 +433,7 @@ class Contention(GroupPlacement):
         for since, equally_old in groupby(remaining, lambda pair: pair[1].created_at):
             tasks = list(equally_old)
             group = tasks[0][0]
-            search = self._new_backfill(group, since, own)
+            search = self._new_backfill(tasks, since, own)
             search.search(tasks, extended.values())
             extended = extended | search.reservations
             # If the tasks are equally old and wait only for jobs to end, they keep their
