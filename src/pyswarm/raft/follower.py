@@ -79,7 +79,10 @@ def on_heartbeat(s: State, m: Heartbeat) -> None:
     if m.commit > s.log.last_index:
         refuse_disk(s)
         return
-    follow_commit(s, m.commit)
+    # An old copy of the disk may have other entries than those that were acknowledged. Only an
+    # entry of the leader's term proves that the logs match.
+    if m.commit > s.log.commit_index and s.log.matches(m.commit, s.term):
+        follow_commit(s, m.commit)
     if m.round:
         s.send(HeartbeatReply(m.from_, s.id, s.term, s.epoch, m.round))
 

@@ -379,3 +379,13 @@ def test_copy_from_before_a_member_joined_asks_the_candidate_before_it_votes(kno
     announcement = next(message for message in sent if isinstance(message, Started))
     member.step(StartReply(3, announcement.to, 0, EPOCH, announcement.mark, False))
     assert member.has_outdated_disk
+
+
+def test_heartbeat_does_not_commit_the_abandoned_entries_of_an_old_copy() -> None:
+    member = group()[3]
+    last, term = member.last_index, member.term
+    abandoned = Entry(last + 1, term, EntryKind.NORMAL, b"abandoned")
+    member.step(AppendEntries(3, 1, term, EPOCH, last, term, (abandoned,), commit=last))
+    # The next leader has replaced that entry on the member's latest disk.
+    member.step(Heartbeat(3, 2, term + 1, EPOCH, last + 1))
+    assert member.commit_index == last
