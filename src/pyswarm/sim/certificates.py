@@ -97,9 +97,9 @@ class Certificates:
     def __init__(self, world: World, root: RootCAState) -> None:
         self.refused: int = 0  # messages dropped because one host did not trust the other
         self.untrusted_peers: dict[tuple[str, str], float] = {}
-        self._trusts: dict[str, tuple[Swarm, Trust]] = {}  # by host
         """For each (host, sender), the time at which the sender presented a valid certificate that
         did not chain to any root that the host trusts. A rotation must never cause this."""
+        self._trusts: dict[str, tuple[Swarm, Trust]] = {}  # by host
         self.uses_host_clocks = True
         """If False, dates are set and checked by the true time, whatever the hosts' clocks show."""
         self._world = world
