@@ -129,6 +129,7 @@ class History(ReconcilerHarness):
         self.run_and_check(rng.random() * rng.choice((0.3, 2, 3)))
 
     def play(self):
+        """Play the history, which is checked at every step, and return what is wrong at its end."""
         for _ in range(STEPS):
             self.step()
         self.bring_nodes_back()
@@ -137,15 +138,15 @@ class History(ReconcilerHarness):
             left = state.unconverged_services(self.store) + self.planned.unsettled(self.store)
             if not self.planned.mend(None, self.store) and not left and self._next() is None:
                 break
-        assert not [*left, *state.check_settled(self.store), *check_waits(self.store)]
+        return [*left, *state.check_settled(self.store), *check_waits(self.store)]
 
 
 # Each of these seeds has found a fault.
 @pytest.mark.parametrize("seed", [1284, 1502, 2823, 2868, 2938])
 def test_planned_work_keeps_its_rules_and_converges(seed):
-    History(seed, is_tight=False).play()
+    assert History(seed, is_tight=False).play() == []
 
 
 @pytest.mark.parametrize("seed", [20791, 21250, 21726])
 def test_gangs_on_few_and_changing_nodes_keep_the_rules_and_converge(seed):
-    History(seed, is_tight=True).play()
+    assert History(seed, is_tight=True).play() == []
