@@ -11,7 +11,7 @@ from __future__ import annotations
 from pyswarm.raft.leadership import become_leader
 from pyswarm.raft.message import TimeoutNow, VoteReply, VoteRequest
 from pyswarm.raft.role import Role
-from pyswarm.raft.starts import announce_if_empty, is_accepted_by
+from pyswarm.raft.starts import announce_if_unknown, is_accepted_by
 from pyswarm.raft.state import State
 
 
@@ -121,8 +121,7 @@ def on_vote_request(s: State, m: VoteRequest) -> None:
     leader.) A member that has just started may have voted before, and its disk may have lost that
     vote: see ``starts``.
     """
-    announce_if_empty(s, m.from_)
-    if s.now < s.silent_until or not is_accepted_by(s, m.from_):
+    if announce_if_unknown(s, m.from_) or s.now < s.silent_until or not is_accepted_by(s, m.from_):
         return
     up_to_date = s.log.is_up_to_date(m.last_index, m.last_term)
     if m.pre:

@@ -16,7 +16,7 @@ often* it has started:
 - Until all peers have answered, or the shortest election timeout is over, the member neither votes
   nor campaigns. After that, it exchanges votes only with peers that have accepted this start.
   As a leader, it sends entries only to those peers, since a copy would overwrite later ones.
-- A member with an empty log knows no peers, so it announces its start to each candidate.
+- A member also announces its start to each candidate that is missing from its log.
 - While its log grows, a voter regularly *renews* its start: it announces the next number without
   restarting. A snapshot of a running member's disk is therefore soon recognized as a copy too.
 
@@ -113,11 +113,15 @@ def announce_to(s: State, peer: MemberID, *, may_advance: bool = False) -> None:
     s.promise(Started(peer, s.id, 0, s.epoch, start.number, start.mark))
 
 
-def announce_if_empty(s: State, candidate: MemberID) -> None:
-    """Announce this start to a candidate if this member knows no peers. It may be new, or its disk
-    may be a copy from before it joined."""
-    if s.is_counted and not s.members and candidate not in s.start_acked_by:
-        announce_to(s, candidate)
+def announce_if_unknown(s: State, candidate: MemberID) -> bool:
+    """Announce this start to a candidate that is missing from the log, since the disk may be a copy
+    from before one of the two joined. Return True the first time: the vote must then wait for the
+    next request, so that the answer can arrive. An older version never answers."""
+    if not s.is_counted or candidate in s.members or candidate in s.start_acked_by:
+        return False
+    is_first = _find(s.starts.announced, candidate) is None
+    announce_to(s, candidate)
+    return is_first
 
 
 def _find(starts: tuple[Start, ...], id: MemberID) -> Start | None:
@@ -139,8 +143,7 @@ def unanswered_peers(s: State) -> list[MemberID]:
 def awaits_answer(s: State, peer: MemberID) -> bool:
     """Return whether ``peer`` has yet to accept this start. A peer that has never announced a start
     of its own may run a version that does not answer, and is not waited for."""
-    is_peer = peer in s.members or not s.members
-    is_open = s.mark != 0 and peer not in s.start_acked_by and is_peer
+    is_open = s.mark != 0 and peer not in s.start_acked_by
     return is_open and _find(s.starts.known, peer) is not None
 
 

@@ -8,6 +8,7 @@ import pytest
 
 from pyswarm.env import Rng
 from pyswarm.raft import (
+    AddMember,
     DemoteMember,
     HardState,
     PromoteMember,
@@ -389,3 +390,42 @@ def test_heartbeat_does_not_commit_the_abandoned_entries_of_an_old_copy() -> Non
     # The next leader has replaced that entry on the member's latest disk.
     member.step(Heartbeat(3, 2, term + 1, EPOCH, last + 1))
     assert member.commit_index == last
+
+
+def test_copy_does_not_elect_a_candidate_that_is_missing_from_its_log() -> None:
+    cluster = LocalRaft(2, counts_starts=True)
+    cluster.stabilize()
+    cluster.elect(1)
+    copy = cluster.nodes[2].disk.copy()
+    cluster[1].propose_membership(AddMember())
+    cluster.add(3)
+    cluster.tick_all(20)
+    cluster[1].propose_membership(PromoteMember(3))
+    cluster.tick_all(RENEW_TICKS)
+    cluster.isolate(3)
+    cluster.propose(1, b"only on 1 and 2")
+    cluster.crash(1)
+    cluster.crash(2)
+    cluster.nodes[2].disk = copy
+    cluster.restart(2)
+    cluster.tick_all(40)
+    cluster.heal()
+    cluster.tick_all(60)
+    assert cluster[3].last_term == 2, "it lacks a committed entry, so it must never have led"
+    assert cluster[2].has_outdated_disk
+
+
+@pytest.mark.parametrize("answers", [False, True])
+def test_member_elects_a_candidate_that_is_missing_from_its_log(answers: bool) -> None:
+    """A candidate of an older version does not answer announcements."""
+    cluster = group()
+    cluster.tick_all(20)
+    cluster.crash(1)
+    cluster.tick(3, 100)
+    for _ in range(2):
+        cluster[3].step(VoteRequest(3, 4, 9, EPOCH, 99, 8))
+        cluster.settle(3)
+        sent = cluster.drop(4)
+        if answers and isinstance(sent[0], Started):
+            cluster[3].step(StartReply(3, 4, 0, EPOCH, sent[0].mark, True))
+    assert VoteReply(4, 3, 9, EPOCH, True) in sent
