@@ -84,10 +84,10 @@ def gives_a_partition_the_token_of_its_owner(patch: Patch) -> None:
     """A partition that moves to an earlier holder gets a lower token."""
     share_out = locks.share_out
 
-    def careless(holders: list[Any], token: int) -> list[Any]:
+    def careless(holders: list[Any], token: int, is_timed: bool) -> list[Any]:
         return [
             replace(one, owned=tuple((partition, one.token) for partition, _ in one.owned))
-            for one in share_out(holders, token)
+            for one in share_out(holders, token, is_timed)
         ]
 
     patch.setattr(locks, "share_out", careless)

@@ -160,7 +160,8 @@ def release_partitions(tx: Transaction, request: ReleasePartitions, context: Con
 
 def _share_out(tx: Transaction, name: str) -> None:
     holders = {lock.id: lock for lock in queue_of(tx, name) if lock.is_held and lock.partitions}
-    for lock in share_out([*holders.values()], _token_of_turn(tx)):
+    is_timed = tx.swarm.token_time(tx.now + 1) > tx.swarm.token_time(tx.now)
+    for lock in share_out([*holders.values()], _token_of_turn(tx), is_timed):
         if lock != holders[lock.id]:
             tx.update(lock, _reason(tx, lock, "partitions-assigned"))
 

@@ -30,8 +30,12 @@ def count_in_use(holders: Sequence[Lock]) -> int:
     return max(votes, key=votes.__getitem__, default=0)
 
 
-def share_out(holders: Sequence[Lock], token: int) -> list[Lock]:
-    """Return the holders with their new grants, which get ``token``, and with their surplus."""
+def share_out(holders: Sequence[Lock], token: int, is_timed: bool = True) -> list[Lock]:
+    """Return the holders with their new grants, which get ``token``, and with their surplus.
+
+    ``is_timed`` is false while the time of tokens stands still. They then do not tell the age of a
+    grant, so only those of this turn count as recent.
+    """
     count = count_in_use(holders)
     members = [holder for holder in holders if holder.partitions == count]
     others = [holder for holder in holders if holder.partitions != count]
@@ -39,7 +43,8 @@ def share_out(holders: Sequence[Lock], token: int) -> list[Lock]:
     if not any(holder.owned for holder in others):
         members = _with_grants(members, count, token)
     retiring = [replace(one, surplus=tuple(sorted(dict(one.owned)))) for one in others]
-    return [*_with_surplus(members, token), *retiring]
+    settled = token - (SETTLED_US if is_timed else 1)
+    return [*_with_surplus(members, settled), *retiring]
 
 
 def _with_grants(members: list[Lock], count: int, token: int) -> list[Lock]:
@@ -68,7 +73,7 @@ def _with_grants(members: list[Lock], count: int, token: int) -> list[Lock]:
     ]
 
 
-def _with_surplus(members: list[Lock], token: int) -> list[Lock]:
+def _with_surplus(members: list[Lock], settled: int) -> list[Lock]:
     """Mark the fewest partitions whose moves make the shares differ by at most one."""
     failing = {partition for member in members for partition in member.declined}
     healthy = [[grant for grant in one.owned if grant[0] not in failing] for one in members]
@@ -80,19 +85,19 @@ def _with_surplus(members: list[Lock], token: int) -> list[Lock]:
         loads[donor] -= 1
         loads[receiver] += 1
     return [
-        replace(member, surplus=_choose(grants, len(grants) - keep, member.surplus, token))
+        replace(member, surplus=_choose(grants, len(grants) - keep, member.surplus, settled))
         for member, grants, keep in zip(members, healthy, kept, strict=True)
     ]
 
 
 def _choose(
-    grants: list[tuple[int, int]], number: int, marked: tuple[int, ...], token: int
+    grants: list[tuple[int, int]], number: int, marked: tuple[int, ...], settled: int
 ) -> tuple[int, ...]:
     """Return the ``number`` partitions to give up. Those that are ``marked`` may be stopping
-    already, so they come first."""
+    already, so they come first. Grants with a token above ``settled`` are recent."""
     if not number:
         return ()
-    recent = [one for one, granted in reversed(grants) if token - granted < SETTLED_US]
+    recent = [one for one, granted in reversed(grants) if granted > settled]
     eligible = dict(grants)
     order = dict.fromkeys([*(one for one in marked if one in eligible), *recent, *eligible])
     return tuple(sorted([*order][:number]))

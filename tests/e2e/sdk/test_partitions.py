@@ -142,3 +142,17 @@ def test_partitions_work_for_every_kind_of_caller(caller):  # noqa: F811
         assert await done(cluster.locks.list()) == []
 
     caller.run(scenario)
+
+
+async def test_a_partition_stays_where_it_works_although_token_time_stands_still():
+    consumers = Consumers()
+    async with LocalSwarm(1, 0, virtual_time=True) as swarm, AsyncExitStack() as stack:
+        cluster = await swarm.restart(await swarm.stop(swarm.managers[0]), force_new_cluster=True)
+        for n in range(2):
+            function = consumers.of(n, lambda one, n=n: n == 0 and one in (0, 7))
+            await stack.enter_async_context(cluster.partitions("p", 8, function))
+            await swarm.advance("10ms")
+        await swarm.advance("60s")
+        starts = consumers.starts.total()
+        await swarm.advance("40s")
+        assert (consumers.starts.total(), consumers.shares()) == (starts, [4, 4])
