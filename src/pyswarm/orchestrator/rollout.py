@@ -42,7 +42,7 @@ from heapq import heapify, heappop, heappush
 import attrs
 
 from pyswarm.model.backoff import ended_by_itself
-from pyswarm.model.budgets import rollback_config
+from pyswarm.model.budgets import MAX_UNAVAILABLE, rollback_config
 from pyswarm.model.defaults import UPDATE_TRIAL, monitor
 from pyswarm.model.draining import is_draining, is_graceful, paces, starts_first
 from pyswarm.model.label_settings import pause_after
@@ -344,7 +344,7 @@ class Rollout:
         status = self.service.update_status
         # The user who resumed the update knew of earlier failures.
         is_known = status is not None and 0.0 < status.resumed_at >= reported_at(task)
-        is_own = self.has_created(task) or self._replaces_unplaced(task)
+        is_own = self.has_created(task) or self._replaces_unplaced(task) or self._may_block(task)
         return ended_by_itself(task) and is_own and not is_known
 
     def _replaces_unplaced(self, task: Task) -> bool:
@@ -352,6 +352,17 @@ class Rollout:
         is_first = task.origin is TaskOrigin.CREATED and not task.takes_over
         is_new = task.spec_version == self.service.spec_version
         return is_first and is_new and 0.0 < task.queued_at < self.started_at <= task.created_at
+
+    def _may_block(self, task: Task) -> bool:
+        """Return whether a task of the new spec that the update did not create, such as a new
+        replica, may use up the budget before the update can find out that the spec is broken. The
+        restarts after a slot's first crash do not count again."""
+        service = self.service
+        if MAX_UNAVAILABLE not in service.spec.labels or is_rollback(service):
+            return False
+        is_first = not (task.takes_over or task.failed_before or task.crash_counts_until)
+        is_new = task.spec_version == service.spec_version and task.created_at >= self.started_at
+        return is_first and is_new and self.settings.order is UpdateOrder.STOP_FIRST
 
     @property
     def is_paused_for_approval(self) -> bool:
@@ -380,9 +391,10 @@ class Rollout:
     def has_failed(self, task: Task) -> bool:
         """Return whether the task counts as a failure of this update.
 
-        That is the case if this update created it, and it ended by itself, either before it ran or
-        within ``monitor`` seconds of starting. A task that was lost with its node is no failure,
-        and neither is a task that was told to stop, whatever its node reports afterwards.
+        That is the case if this update created it or may be blocked by it, and it ended by itself,
+        either before it ran or within ``monitor`` seconds of starting. A task that was lost with
+        its node is no failure, and neither is a task that was told to stop, whatever its node
+        reports afterwards.
         """
         if not is_wanted(task) or not self._is_new_failure(task):
             return False

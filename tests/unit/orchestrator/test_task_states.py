@@ -429,6 +429,37 @@ def test_an_update_counts_the_failure_of_a_slot_that_had_no_node_when_it_began()
     assert swarm.images() == ["v1"] * 4
 
 
+def test_an_update_counts_the_failure_of_a_new_replica_that_uses_up_the_budget():
+    swarm = Swarm(twins=True, max_unavailable=1, update_failure_action="rollback")
+    swarm.programs["v2"] = Program(rejected=True)
+    swarm.change(swarm.web, image="v2", replicas=4)
+    swarm.run(10)
+    assert swarm.service(swarm.web).update_status.state is UpdateState.ROLLBACK_COMPLETED
+    assert swarm.images() == ["v1"] * 3
+
+
+def test_an_update_counts_a_crash_loop_that_uses_up_the_budget_once():
+    keys = {"update_max_failure_ratio": 0.5, "restart_delay": 1}
+    swarm = Swarm(twins=True, max_unavailable=1, **keys)
+    swarm.programs["v2"] = Program(rejected=True)
+    swarm.change(swarm.web, image="v2", replicas=4)
+    swarm.run(4)
+    assert len(swarm.service(swarm.web).update_status.failed) == 1
+
+
+def test_an_update_counts_the_failure_of_a_slot_whose_first_new_task_lost_its_node():
+    swarm = full_swarm(update_failure_action="rollback")
+    swarm.programs["v2"] = Program(rejected=True)
+    swarm.change(swarm.web, replicas=4)
+    swarm.run(1)
+    swarm.change(swarm.web, image="v2")
+    swarm.node("n4", availability=Availability.ACTIVE)
+    swarm.node("n4", state=NodeState.DOWN)
+    swarm.node("n5", availability=Availability.ACTIVE)
+    swarm.run(15)
+    assert swarm.images() == ["v1"] * 4
+
+
 @pytest.mark.parametrize("gang", [False, True])
 def test_a_lost_task_gets_no_second_successor_beside_that_of_its_drain(gang):
     swarm = Swarm(twins=True, reserve_cpu=CPUS, gang=gang, update_order="start-first")
