@@ -96,7 +96,8 @@ class ClusterState:
         self.altered: ChangeLog = ChangeLog()
         self.fewer_tasks: dict[str, list[int]] = {}
         """For each service, the nodes that lost tasks of that service since the last decision.
-        Tasks that a limit of replicas per node kept off these nodes may now fit."""
+        Tasks that a limit of replicas per node kept off these nodes may now fit. A gang that has
+        lost a waiting task is listed too."""
         self.policies: dict[str, Policy] = {}  # only of the services that have any
         self.lowest_priority: int = 0
         self.slot_nodes: dict[str, tuple[str, ...]] = {}  # of sticky services
@@ -714,8 +715,10 @@ class ClusterState:
     def _leave(self, task_id: str) -> None:
         """Remove a task from all collections of waiting tasks."""
         self.to_shut_down.pop(task_id, None)
-        if task_id in self.waiting:
+        if (group := self.waiting.get(task_id)) is not None:
             self._leave_group(task_id)
+            if group.policy.is_gang:  # its other waiting tasks may fit without this one
+                self.fewer_tasks.setdefault(group.service_id, [])
         task = self.preassigned.pop(task_id, None)
         if task is not None:
             self.preassigned_due.pop(task_id, None)

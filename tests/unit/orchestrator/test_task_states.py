@@ -460,6 +460,19 @@ def test_an_update_counts_the_failure_of_a_slot_whose_first_new_task_lost_its_no
     assert swarm.images() == ["v1"] * 4
 
 
+def test_a_gang_preempts_for_its_remaining_move_when_another_is_withdrawn():
+    swarm = Swarm(twins=True, reserve_cpu=CPUS, gang=True, priority=10)
+    swarm.node("n5", availability=Availability.PAUSE)
+    swarm.create(service_spec("batch", image="v1", reserve_cpu=CPUS))
+    swarm.node("n4", availability=Availability.PAUSE)
+    for node_id in ("n1", "n2"):
+        swarm.node(node_id, availability=Availability.DRAIN, labels={DRAIN_ORDER: "start-first"})
+    for node_id in ("n4", "n1"):
+        swarm.node(node_id, availability=Availability.ACTIVE)
+        swarm.run(3)
+    assert sorted(task.node_id for task in swarm.serving()) == ["n1", "n3", "n4"]
+
+
 @pytest.mark.parametrize("gang", [False, True])
 def test_a_lost_task_gets_no_second_successor_beside_that_of_its_drain(gang):
     swarm = Swarm(twins=True, reserve_cpu=CPUS, gang=gang, update_order="start-first")
