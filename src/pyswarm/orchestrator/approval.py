@@ -14,12 +14,12 @@ from pyswarm.model.budgets import MAX_UNAVAILABLE
 from pyswarm.model.draining import is_graceful
 from pyswarm.model.objects import Service, Task
 from pyswarm.model.replace import replace
-from pyswarm.model.states import NodeState, UpdateState
+from pyswarm.model.states import NodeState, TaskOrigin, UpdateState
 from pyswarm.orchestrator.conditions import (
     awaits_approval as awaits_approval,
     is_paused_for_approval as is_paused_for_approval,
 )
-from pyswarm.orchestrator.task import endpoint_spec, has_ended, missing_file
+from pyswarm.orchestrator.task import Outdated, endpoint_spec, has_ended, missing_file
 from pyswarm.store import Reader
 
 
@@ -34,7 +34,16 @@ def service_for_successor(service: Service, ended: Task, reader: Reader) -> Serv
     if _moves_during_pause(service, ended, reader):
         spec = attrs.evolve(service.spec, task=ended.spec)
         return replace(service, spec=spec, spec_version=ended.spec_version)
-    return approved_service(service, reader)
+    return service if _was_kept(service, ended, reader) else approved_service(service, reader)
+
+
+def _was_kept(service: Service, task: Task, reader: Reader) -> bool:
+    """Return whether the update has kept the task, so that its slot already has the new spec. The
+    update would stop every successor of the previous spec there."""
+    status = service.update_status
+    if status is None or task.origin is not TaskOrigin.UPDATED:
+        return False
+    return task.start_after >= status.started_at and not Outdated(service)(task, reader)
 
 
 def _moves_during_pause(service: Service, task: Task, reader: Reader) -> bool:

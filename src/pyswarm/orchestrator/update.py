@@ -417,6 +417,8 @@ def _stop_outdated(tx: Transaction, service: Service, keys: dict[Key, None]) -> 
         for task in tasks:
             if task.created_at < newest.created_at:
                 is_replaced = is_updated or outdated(task, tx)
+            elif task.takes_over == newest.id:
+                continue  # a drain would create it again at once
             else:  # a rollback may have kept a task that is older than the task it replaces
                 is_replaced = task.created_at <= newest.start_after and outdated(task, tx)
             if is_replaced:

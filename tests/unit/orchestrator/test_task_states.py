@@ -9,6 +9,7 @@ from pyswarm.invariants.planned import check_planned_work
 from pyswarm.model import Availability, NodeState, Resources, TaskState, UpdateState, replace
 from pyswarm.model.backoff import NODE_RESTARTED
 from pyswarm.model.draining import DRAIN_ORDER, DRAIN_PACE
+from pyswarm.model.specs import Placement
 
 from .harness import WHY, Program, ReconcilerHarness
 
@@ -471,6 +472,21 @@ def test_a_gang_preempts_for_its_remaining_move_when_another_is_withdrawn():
         swarm.node(node_id, availability=Availability.ACTIVE)
         swarm.run(3)
     assert sorted(task.node_id for task in swarm.serving()) == ["n1", "n3", "n4"]
+
+
+@pytest.mark.parametrize("keys", [{"gang": True}, {"pause_after": 1}])
+def test_new_constraints_do_not_fight_a_drain_that_waits_for_room(keys):
+    swarm = Swarm(twins=True, **keys)
+    pause_all(swarm)
+    labels = SSD | {DRAIN_ORDER: "start-first"}
+    swarm.node("n1", availability=Availability.DRAIN, labels=labels)
+    swarm.run(1)
+    swarm.change(swarm.web, placement=Placement(constraints=("node.labels.disk==ssd",)))
+    swarm.run(3)
+    assert len(swarm.serving()) == 3
+    swarm.node("n4", availability=Availability.ACTIVE)
+    swarm.run(5)
+    assert sorted(task.node_id for task in swarm.serving()) == ["n2", "n3", "n4"]
 
 
 @pytest.mark.parametrize("gang", [False, True])
