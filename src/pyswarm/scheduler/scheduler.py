@@ -267,6 +267,8 @@ class Scheduler(Contention):
         depends_on_neighbours = (due_group.shape.needs.party for due_group in self.due.values())
         if self.on_neighbours and (self.preassigned_due or any(depends_on_neighbours)):
             self._wake_neighbours()
+        if self.policies and self.pending:
+            self._wake_whole_gangs()
         self._enqueue()
         return freed
 
@@ -404,6 +406,14 @@ class Scheduler(Contention):
             if shape.needs.party is not None:
                 for group in pending.groups.values():
                     self.make_due(group)
+
+    def _wake_whole_gangs(self) -> None:
+        """Queue the other groups of each due gang. The gang is served at the turn of its first
+        group, and its reservations must be lifted before that."""
+        gangs = {group.service_id: None for group in self.fresh if group.policy.is_gang}
+        for key, group in self.groups.items() if gangs else ():
+            if key[0] in gangs and key not in self.due:
+                self.make_due(group)
 
     def _enqueue(self) -> None:
         if self.fresh:

@@ -359,7 +359,7 @@ class ClusterState:
         if keepers := [id for id, room in kept.items() if room.node_id == node_id]:
             for group in self.groups.values():  # these tasks must give up their room
                 if any(id in group.tasks for id in keepers):
-                    self.due[group.key] = group
+                    self.make_due(group)
 
     def _regroup_sticky(self) -> None:
         """Regroup the sticky services after a node was added or removed, because a sticky slot

@@ -489,6 +489,26 @@ def test_new_constraints_do_not_fight_a_drain_that_waits_for_room(keys):
     assert sorted(task.node_id for task in swarm.serving()) == ["n2", "n3", "n4"]
 
 
+def test_room_that_a_gang_gives_up_in_a_second_update_goes_to_the_next_task():
+    swarm = Swarm(twins=True, reserve_cpu=CPUS, gang=True, update_order="start-first")
+    swarm.node("n5", availability=Availability.PAUSE)
+    swarm.change(swarm.web, image="v2")
+    batch = swarm.create(service_spec("batch", image="v1", reserve_cpu=CPUS))
+    swarm.run(0.5)
+    assert swarm.latest(2).reserved_on == "n1"
+    swarm.change(swarm.web, image="v3")
+    assert [task.reserved_on for task in swarm.live(batch, TaskState.PENDING)] == ["n1"]
+
+
+def test_a_task_gives_up_the_room_that_it_kept_on_a_removed_node():
+    swarm = Swarm(twins=True, reserve_cpu=CPUS)
+    pending(swarm)
+    node_id = swarm.latest().kept_room.node_id
+    swarm.turn(lambda tx: tx.delete("node", node_id, WHY))
+    swarm.run(1)
+    assert swarm.latest().kept_room is None
+
+
 @pytest.mark.parametrize("gang", [False, True])
 def test_a_lost_task_gets_no_second_successor_beside_that_of_its_drain(gang):
     swarm = Swarm(twins=True, reserve_cpu=CPUS, gang=gang, update_order="start-first")
