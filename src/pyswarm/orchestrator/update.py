@@ -30,7 +30,7 @@ import attrs
 from pyswarm.env import Rng
 from pyswarm.errors import SwarmError
 from pyswarm.model.limits import truncated
-from pyswarm.model.objects import Node, Service, Task, UpdateStatus
+from pyswarm.model.objects import KeptRoom, Node, Service, Task, UpdateStatus
 from pyswarm.model.policies import policy_of
 from pyswarm.model.replace import replace
 from pyswarm.model.states import FailureAction, TaskOrigin, TaskState, UpdateOrder, UpdateState
@@ -489,6 +489,7 @@ def _update_slot(tx: Transaction, rollout: Rollout, key: Key, now: float, rng: R
     if stops_only_with_room and not start_first:
         # The slot's live task may not have started yet, because an older task is still stopping.
         waits_for = predecessor(filter(is_wanted, live), tx) or waits_for
+    kept_room = resources_to_keep(tx, replaced)
     new = new_task(
         tx,
         service,
@@ -500,12 +501,19 @@ def _update_slot(tx: Transaction, rollout: Rollout, key: Key, now: float, rng: R
         start_after=now,
         replaces=waits_for,
         succeeds=list(filter(is_wanted, live)),
-        kept_room=resources_to_keep(tx, replaced),
+        kept_room=_unless_in_use(tx, kept_room) if start_first else kept_room,
     )
     tx.create(new, reason)
     if stops_only_with_room:
         replaced = [task for task in replaced if task.id != new.replaces]
     _stop(tx, replaced, new)
+
+
+def _unless_in_use(view: Reader, room: KeptRoom | None) -> KeptRoom | None:
+    """Return the room that a start-first task may keep. A gang's stop-first update also keeps the
+    room of a task that has not been told to stop, and start-first would never free that room."""
+    holder = None if room is None else view.task(room.task_id)
+    return None if holder is not None and is_wanted(holder) else room
 
 
 def _stops_only_with_room(view: Reader, service: Service) -> bool:
@@ -581,7 +589,8 @@ def _keep_task(
         replaces=predecessor(others, tx) if follows else keep.replaces,
     )
     if start_first and waits:
-        kept = with_desired(replace(kept, replaces=""), TaskState.RUNNING)
+        kept = replace(kept, replaces="", kept_room=_unless_in_use(tx, kept.kept_room))
+        kept = with_desired(kept, TaskState.RUNNING)
     kept = tx.update(kept, because("update-slot", key[0] or key[1]))
     if start_first and kept.state < TaskState.RUNNING:
         others = [

@@ -9,7 +9,8 @@ from pyswarm.invariants.planned import check_planned_work
 from pyswarm.model import Availability, NodeState, Resources, TaskState, UpdateState, replace
 from pyswarm.model.backoff import NODE_RESTARTED
 from pyswarm.model.draining import DRAIN_ORDER, DRAIN_PACE
-from pyswarm.model.specs import Placement
+from pyswarm.model.specs import Placement, UpdateConfig
+from pyswarm.model.states import UpdateOrder
 
 from .harness import WHY, Program, ReconcilerHarness
 
@@ -507,6 +508,17 @@ def test_a_task_gives_up_the_room_that_it_kept_on_a_removed_node():
     swarm.turn(lambda tx: tx.delete("node", node_id, WHY))
     swarm.run(1)
     assert swarm.latest().kept_room is None
+
+
+@pytest.mark.parametrize("image", ["v2", "v3"])
+def test_a_start_first_update_does_not_reserve_the_room_of_a_member_that_keeps_running(image):
+    swarm = Swarm(twins=True, reserve_cpu=CPUS, gang=True)
+    pause_all(swarm)
+    swarm.change(swarm.web, image="v2")
+    swarm.run(1)
+    swarm.change(swarm.web, image=image, update=UpdateConfig(order=UpdateOrder.START_FIRST))
+    swarm.node("n1", availability=Availability.ACTIVE)
+    assert [task.reserved_on for task in swarm.live(swarm.web, TaskState.PENDING)] == [""]
 
 
 @pytest.mark.parametrize("gang", [False, True])
