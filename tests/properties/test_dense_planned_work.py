@@ -147,6 +147,6 @@ def test_planned_work_keeps_its_rules_and_converges(seed):
     assert History(seed, is_tight=False).play() == []
 
 
-@pytest.mark.parametrize("seed", [20791, 21250, 21726])
+@pytest.mark.parametrize("seed", [20791, 21250, 21726, 23682])
 def test_gangs_on_few_and_changing_nodes_keep_the_rules_and_converge(seed):
     assert History(seed, is_tight=True).play() == []

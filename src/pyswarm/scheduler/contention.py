@@ -574,9 +574,16 @@ def _is_within_budget(policy: Policy, members: Sequence[Task], waiting: Sequence
 
 
 def _is_stuck_update(members: Sequence[Task], waiting: Sequence[Task]) -> bool:
-    """Return whether a gang is incomplete only because its new spec finds no room."""
+    """Return whether a gang is incomplete only because its new spec finds no room. A
+    start-first update stops no member for a waiting task, so such a task in an empty slot stands
+    for a member that was lost."""
+    slots = {member.slot: None for member in members}
+
+    def is_of_update(task: Task) -> bool:
+        return task.origin is TaskOrigin.UPDATED and bool(task.replaces or task.slot in slots)
+
     return all(
-        (task.origin is TaskOrigin.UPDATED or task.kept_room is not None)
+        (is_of_update(task) or task.kept_room is not None)
         and any(member.spec != task.spec for member in members)
         for task in waiting
     )
