@@ -197,8 +197,10 @@ class _TaskKiller(trio.abc.Instrument):
 
 def _remove_shields(task: trio.lowlevel.Task) -> None:
     scopes = list(_scopes_around(task))
-    cancelled = next((n for n, scope in enumerate(scopes) if scope.cancel_called), 0)
-    for scope in scopes[:cancelled]:
+    cancelled = [n for n, scope in enumerate(scopes) if scope.cancel_called]
+    # An expired timeout, such as that of a sleep, would catch the cancellation.
+    lasting = (n for n in cancelled if scopes[n].deadline > trio.current_time())
+    for scope in scopes[: next(lasting, min(cancelled, default=0))]:
         scope.shield = False
 
 

@@ -247,6 +247,7 @@ def test_no_shield_lets_an_application_or_a_function_task_finish_after_a_crash(v
                 partial(trio.to_thread.run_sync, survivors.append, "thread"),
                 partial(sender.send, "message"),
                 partial(trio.sleep, 0.01),
+                partial(trio.sleep_until, trio.current_time()),
             ):
                 with suppress(trio.Cancelled), trio.move_on_after(5) as scope:
                     scope.shield = True
