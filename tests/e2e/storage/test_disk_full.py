@@ -13,6 +13,7 @@ from pyswarm import Cluster
 from pyswarm.errors import DeadlineExceeded, Unavailable
 from pyswarm.model import Request, TaskState, service_spec
 from pyswarm.model.requests import CreateService
+from pyswarm.raft.starts import unanswered_peers
 from pyswarm.runtime import MemoryNetwork
 from pyswarm.storage import directory
 from pyswarm.storage.files import SystemFiles
@@ -150,8 +151,11 @@ async def test_failed_disk_stays_unused_until_the_node_restarts(
 ) -> None:
     async with LocalSwarm(3, 0, images=IMAGES, state_dir=tmp_path) as swarm:
         old = await swarm.leader()
-        the_disk(old).code = errno.EIO
         others = [node for node in swarm.managers if node is not old]
+        # A leader sends entries only to members that have stored its start.
+        states = [node._store_backend.node.machine.manager.replica._s for node in others]
+        await until(lambda: not any(map(unanswered_peers, states)))
+        the_disk(old).code = errno.EIO
         await others[0].services.create("one", image="sleeper", replicas=0)
         await until(lambda: any(node.is_leader for node in others))
         the_disk(old).code = 0
