@@ -81,6 +81,7 @@ class ReplicaWorkload(Workload):
         self._stopped_at: dict[str, float] = {}
         """The time of each node's clean stop, by node id, until it starts again."""
         self._protected = ""  # the id of a node that must keep its vote now
+        self._terminating: Sequence[SimulatedHost] = ()
         self._acknowledged: list[str] = []
         self._seen = 0
         self._step = "the first start"
@@ -93,9 +94,11 @@ class ReplicaWorkload(Workload):
         run_steps(self._world, self._operate(), POLL_S)
 
     def restart(self, host: SimulatedHost) -> None:
-        """Start a replica again as ``Cluster.form`` does."""
-        self._stopped_at.pop(host.node_id, None)
-        self._replicas.restart(host)
+        """Start a replica again as ``Cluster.form`` does, unless the platform is terminating it. It
+        could get a vote again just before its disk is deleted."""
+        if host not in self._terminating:
+            self._stopped_at.pop(host.node_id, None)
+            self._replicas.restart(host)
 
     def rewind(self, version: int, commits: Sequence[Commit]) -> None:
         """Also check the commits that replace the lost commits."""
@@ -240,8 +243,10 @@ class ReplicaWorkload(Workload):
 
     def _terminate(self, hosts: Sequence[SimulatedHost]) -> Steps:
         """Stop replicas, and delete them with their disks."""
+        self._terminating = hosts
         yield from self._stop(hosts)
         yield from pause(self._world, RESTART_S, lambda: self._world.leader() is not None)
+        self._terminating = ()
         for host in hosts:
             if not self._may_vote(host):
                 self._replicas.delete(host)
