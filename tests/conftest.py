@@ -58,9 +58,6 @@ RELEASE_TESTS = re.compile(
         | e2e/executors/process/test_(crash_points.*(False|below)|live_restore.*under_load)
         | e2e/testing/.*(seed[1-9]|failover_operator) | e2e/daemon/test_daemon.*five_daemons
         | e2e/sdk/test_calling_styles.*(trio-connect|blocking-process)
-        | e2e/sdk/test_operator_releases.*seed[1-9] | sim/test_combined.*use_every_part
-        | e2e/testing/test_virtual_event_loop.*(other_processes|race_in_the_guide)
-        | released/test_downgrade.*undone_at_every_stage
         # Real-time versions of the start-up scenarios that the simulator enumerates
         | e2e/sdk/test_(one_swarm|rescue) | e2e/docs/test_replicas
     )""",
