@@ -94,8 +94,8 @@ class ReplicaWorkload(Workload):
         run_steps(self._world, self._operate(), POLL_S)
 
     def restart(self, host: SimulatedHost) -> None:
-        """Start a replica again as ``Cluster.form`` does, unless the platform is terminating it. It
-        could get a vote again just before its disk is deleted."""
+        """Start a replica again as ``Cluster.form`` does, unless the platform is terminating it.
+        A restart could give it a vote again just before its disk is deleted."""
         if host not in self._terminating:
             self._stopped_at.pop(host.node_id, None)
             self._replicas.restart(host)
