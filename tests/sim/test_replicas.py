@@ -28,6 +28,20 @@ def test_the_swarm_survives_more_histories(seed: int) -> None:
     check(seed)
 
 
+def test_the_end_of_the_faults_does_not_restart_a_terminating_replica() -> None:
+    simulation = Simulation(2, workload="replicas")
+    world, platform = simulation.world, simulation.workload
+    platform.start()
+    platform.stop()
+    assert world.run_until(platform._is_healthy, 60.0)
+    host = next(iter(world.hosts.values()))
+    next(platform._terminate([host]))
+    assert world.run_until(lambda: not host.is_up, 30.0)
+    simulation.heal()
+    world.run(2.0)
+    assert not host.is_up
+
+
 def test_a_spare_gets_a_lock_without_waiting_for_its_batch() -> None:
     world = World(1)
     hosts = [world.add_host(f"replica-{number}") for number in range(2)]
