@@ -133,7 +133,8 @@ def test_partitions_work_for_every_kind_of_caller(caller):  # noqa: F811
         first = cluster.partitions("orders", 4, lambda *call: calls.append(call))
         second = cluster.partitions("orders", 4, lambda *call: calls.append(call))
         async with entered(first) as one, entered(second) as other:
-            while len(one.held) != 2 or len(other.held) != 2 or len(dict(calls)) < 4:
+            # A partition that moves is held shortly before its new call records the new lease.
+            while (len(one.held), len(other.held), sum(c[1].is_held for c in calls)) != (2, 2, 4):
                 await caller.sleep(0.01)
             assert one.held | other.held == {0, 1, 2, 3}  # a function that returns keeps it
             lease = dict(calls)[min(one.held)]
