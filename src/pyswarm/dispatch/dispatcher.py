@@ -78,7 +78,7 @@ class ToNode:
 
 @attrs.define
 class _Attempts:
-    since: float  # when the last attempt was admitted; refused ones do not extend the wait
+    since: float  # when the window began; later attempts do not extend it
     count: int
     has_worked: bool = False  # whether a session got as far as a heartbeat
 
@@ -134,7 +134,6 @@ class Dispatcher:
             message = f"node {node_id} exceeded rate limit count of registrations"
             self._refuse(node_id, addr, "unavailable", message)
             return False
-        attempts.since = now
         # Otherwise the old deadline could pass before the registration is committed, and the node
         # would be down with an open session.
         self._set_deadline(node_id, now + GRACE_PERIODS * self._period)

@@ -147,6 +147,13 @@ def test_registrations_are_limited() -> None:
     assert harness.dispatcher.admits(node, "n", "n", harness.now), "refused ones do not prolong it"
 
 
+def test_registrations_that_are_seconds_apart_are_never_limited() -> None:
+    harness = DispatcherHarness("n")
+    for _ in range(3 * RATE_COUNT):
+        harness.now += RATE_WINDOW_S / RATE_COUNT
+        harness.open("n")
+
+
 def test_a_new_session_ends_the_old_one() -> None:
     harness = DispatcherHarness("n")
     old = harness.open("n")
