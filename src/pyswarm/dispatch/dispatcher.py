@@ -12,7 +12,8 @@ deadlines are extended by the time lost.
 
 **Registration** is rate-limited: after opening a session, a node may open three more within eight
 seconds, so that a broken agent cannot fill the log. The count starts over when a node
-restarts after a session that worked.
+restarts after a session that worked. It also does when the swarm's roots change, because every node
+must then register again to report its new certificate or root.
 """
 
 from __future__ import annotations
@@ -256,6 +257,8 @@ class Dispatcher:
             if change.kind == "request":
                 continue  # most commits have one, and it concerns no node
             if change.kind == "swarm" and (trust := trust_of(view)) != self._trust:
+                if (trust.root, trust.coming) != (self._trust.root, self._trust.coming):
+                    self._attempts.clear()
                 self._trust = trust
                 self.managers_changed(view, known_managers)
             elif change.kind == "task":

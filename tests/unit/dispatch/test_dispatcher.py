@@ -27,6 +27,7 @@ from pyswarm.model import (
     NodeState,
     Role,
     RootCAState,
+    RootRotation,
     Swarm,
     Task,
     TaskSpec,
@@ -152,6 +153,26 @@ def test_registrations_that_are_seconds_apart_are_never_limited() -> None:
     for _ in range(3 * RATE_COUNT):
         harness.now += RATE_WINDOW_S / RATE_COUNT
         harness.open("n")
+
+
+@pytest.mark.parametrize(
+    ("changes", "is_admitted"),
+    [
+        ({"root_ca": RootCAState(rotation=RootRotation(b"next root"))}, True),
+        ({"root_ca": RootCAState(cert=b"next root")}, True),
+        ({"format": 1}, False),
+    ],
+    ids=["rotation begins", "rotation ends", "same roots"],
+)
+def test_a_change_of_the_roots_lets_nodes_register_again(
+    changes: dict[str, Any], is_admitted: bool
+) -> None:
+    harness = DispatcherHarness("n")
+    harness.commit(replace(harness.store.swarm, format=6))
+    for _ in range(RATE_COUNT + 1):
+        harness.open("n")
+    assert harness.commit(replace(harness.store.swarm, **changes))
+    assert harness.dispatcher.admits(harness.store.node("n"), "n", "n", harness.now) is is_admitted
 
 
 def test_a_new_session_ends_the_old_one() -> None:
