@@ -13,7 +13,7 @@ from pyswarm.env import Rng
 from pyswarm.model import Task, TaskStatus
 from pyswarm.node import NodeRecord, RecoveredLog
 from pyswarm.node.record import RECORD
-from pyswarm.raft import Ready
+from pyswarm.raft import HardState, Ready
 from pyswarm.raft.storedlog import StoredLog
 from pyswarm.sim.credentials import HostCredentials
 from pyswarm.sim.logdisk import DiskFaults as DiskFaults, LogDisk, WriteOutcome as WriteOutcome
@@ -109,6 +109,9 @@ class SimulatedDisk(LogDisk):
         return dict(self._tasks)
 
     def log(self, member_id: int) -> RecoveredLog:
-        """Return the log as a restarted member reads it."""
+        """Return the log as a restarted member reads it. As on a real disk, a member that has
+        written nothing yet has its epoch from the record."""
         log = self.stored
+        if log == StoredLog() and (record := self.record) is not None:
+            return RecoveredLog(member_id, HardState(epoch=record.epoch))
         return RecoveredLog(member_id, log.hard_state, log.snapshot, tuple(log.entries))

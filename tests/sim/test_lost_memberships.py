@@ -1,0 +1,42 @@
+"""A manager returns although a full disk and a crash have lost a change of its membership."""
+
+from __future__ import annotations
+
+from pyswarm.model import Role
+from pyswarm.sim import World
+from pyswarm.sim.workloads.services import node_update
+
+
+def swarm_of_two(role: Role):
+    world = World(1)
+    leader, host = world.add_host("leader"), world.add_host("other")
+    world.found(leader)
+    world.run(1.0)
+    world.join(host, role, leader)
+    world.run(2.0)
+    return world, leader, host
+
+
+def give_role(world, leader, host, role: Role) -> None:
+    node = leader.machine.store.node(host.node_id)
+    world.request(leader, node_update(node, desired_role=role), lambda *outcome: None)
+    assert world.run_until(lambda: host.machine.identity.role is role, 30)
+
+
+def assert_catches_up_after_a_crash(world, leader, host) -> None:
+    world.crash(host)
+    host.disk.is_full = False
+    world.start(host)
+    version = leader.machine.store.version
+    assert world.run_until(lambda: host.disk.last_index >= version, 30)
+    assert host.machine.manager.replica.epoch == leader.machine.manager.replica.epoch
+
+
+def test_a_new_member_of_a_recovered_swarm_restarts_before_its_first_write() -> None:
+    world, leader, host = swarm_of_two(Role.WORKER)
+    world.force_new_cluster(leader)
+    world.run(1.0)
+    give_role(world, leader, host, Role.MANAGER)
+    assert host.disk.record.epoch and not host.disk.hard_state.epoch
+
+    assert_catches_up_after_a_crash(world, leader, host)
