@@ -84,6 +84,10 @@ PASSIVE_EFFECTS = frozenset(
 )
 """Effects that change nothing on a simulated host."""
 
+FORWARDING_EFFECTS = (TrafficChanged, NetworksChanged)
+"""Effects that pass on the leader's updates, whatever the state of the node's own manager is. They
+add up, so an observer must get all of them."""
+
 
 @attrs.define(eq=False)
 class SimulatedHost:
@@ -178,7 +182,8 @@ class World:
         self.executor_faults: ExecutorFaults = executor or ExecutorFaults()
         self.steps: int = 0
         self.observers: list[Observer] = []
-        """Called with each effect, except for the effects of :meth:`outsiders <is_outsider>`."""
+        """Called with each effect. Of the effects of :meth:`outsiders <is_outsider>`, they get only
+        the changes of published ports and networks."""
         self._seed = seed
         self._queue: list[tuple[float, int, Callable[[], None]]] = []
         self._tie_breaker = count()
@@ -546,13 +551,14 @@ class World:
         if machine is None:
             return
         self.steps += 1
-        observers = () if self.is_outsider(host) else self.observers
+        is_outsider = self.is_outsider(host)
         effects = machine.step(self.now + LOCAL_OFFSET_S, input)
         if self.records:
             host.recordings[-1].add(self.local(host), input, effects)
         for effect in effects:
-            for observer in observers:
-                observer(self.now, host, effect)
+            if not is_outsider or type(effect) in FORWARDING_EFFECTS:
+                for observer in self.observers:
+                    observer(self.now, host, effect)
             if type(effect) is SendTo:  # the most common effect
                 self._transmit(host, effect.addr, effect.message, effect.node_id)
             elif type(effect) not in PASSIVE_EFFECTS:
