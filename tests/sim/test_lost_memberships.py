@@ -40,3 +40,28 @@ def test_a_new_member_of_a_recovered_swarm_restarts_before_its_first_write() -> 
     assert host.disk.record.epoch and not host.disk.hard_state.epoch
 
     assert_catches_up_after_a_crash(world, leader, host)
+
+
+def test_a_manager_restarts_with_its_member_id_from_before_a_recovery() -> None:
+    world, leader, host = swarm_of_two(Role.MANAGER)
+    member_id, host.disk.is_full = host.disk.record.member_id, True
+    world.force_new_cluster(leader)
+    assert world.run_until(lambda: host.machine.manager is None, 30)
+    give_role(world, leader, host, Role.MANAGER)
+    world.run(1.0)
+    assert host.disk.record.member_id == member_id != host.machine.manager.replica.id
+
+    assert_catches_up_after_a_crash(world, leader, host)
+
+
+def test_a_manager_is_promoted_again_before_it_learns_of_a_recovery() -> None:
+    world, leader, host = swarm_of_two(Role.MANAGER)
+    world.crash(host)
+    world.force_new_cluster(leader)
+    world.run(1.0)
+    store = leader.machine.store
+    promotion = node_update(store.node(host.node_id), desired_role=Role.MANAGER)
+    world.request(leader, promotion, lambda *outcome: None)
+    assert world.run_until(lambda: store.node(host.node_id).manager is not None, 30)
+
+    assert_catches_up_after_a_crash(world, leader, host)

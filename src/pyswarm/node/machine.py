@@ -788,12 +788,15 @@ def _was_removed_from_group(manager: Manager, manager_status: ManagerStatus | No
     if the log never reached it, or if all members that it knows have left. A replica that follows a
     leader stays a member, even if another swarm, recreated by force from one member, reports
     otherwise.
+
+    Member ids keep growing across recoveries. So a higher id in another epoch replaces this
+    membership, whereas a lower id comes from a swarm that a recovery has left behind.
     """
     replica = manager.replica
-    if manager_status is not None and (
-        manager_status.member_id == replica.id or manager_status.epoch != replica.epoch
-    ):
-        return False
+    if manager_status is not None:
+        member_id, is_other_epoch = manager_status.member_id, manager_status.epoch != replica.epoch
+        if member_id == replica.id or (is_other_epoch and member_id < replica.id):
+            return False
     return manager.leader is None
 
 
