@@ -696,8 +696,8 @@ class Swarm(Serializable):
     clock_steps: float = attrs.field(default=0.0, metadata=since(5))
     """The sum of all corrections of the swarm's time while it ran, in seconds."""
     clock_rewound: float = attrs.field(default=0.0, metadata=since(5))
-    """The total seconds by which cluster time was set back. :meth:`token_time` adds them, so that
-    fencing tokens keep increasing."""
+    """The seconds by which cluster time was set back, minus those by which it was set forward.
+    :meth:`token_time` adds them, so that corrections do not affect fencing tokens."""
     superseded_epoch: int | None = attrs.field(default=None, metadata=since(5))
     """The epoch that accepts no more writes, because another swarm has taken over its backup."""
     token_floor: float = attrs.field(default=0.0, metadata=since(5))

@@ -241,7 +241,9 @@ class RaftMembership:
 
 def _pass_lost_tokens(tx: Transaction) -> None:
     """Make further fencing tokens greater than those of the history that a recovery has lost."""
-    swarm = tx.swarm
+    # The lost history may have begun at a state without this one's steps forward, so that its
+    # tokens have followed the wall clock.
+    swarm = replace(tx.swarm, clock_rewound=max(tx.swarm.clock_rewound, 0.0))
     # Adding the margin to the previous floor would accumulate it, so restoring a backup from before
     # two recoveries would give lower tokens. Tokens count microseconds, so raising the floor by a
     # minute makes up for 60 million lost versions.

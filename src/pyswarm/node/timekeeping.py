@@ -115,6 +115,8 @@ def _set_clock(tx: Transaction, step: float) -> None:
         tx.swarm,
         resumed_at=tx.now,
         clock_steps=tx.swarm.clock_steps + step,
-        clock_rewound=tx.swarm.clock_rewound + max(-step, 0.0),
+        # If tokens followed a step forward, a restore or a recovery that lacks the step would grant
+        # lower ones.
+        clock_rewound=tx.swarm.clock_rewound - step,
     )
     tx.update(swarm, because("clock-step", f"{step:+.0f}") if step else because("clock-resumed"))

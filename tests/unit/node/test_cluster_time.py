@@ -152,6 +152,34 @@ def test_tokens_grow_across_a_recovery_from_a_lagging_survivor_with_a_slow_clock
     assert cluster["m3"].store.as_of > trust
 
 
+def test_tokens_grow_if_a_correction_of_the_time_is_lost() -> None:
+    """A restore has a margin of an hour and a recovery of a day, which a correction can exceed."""
+    cluster = SteppedCluster.formed(3)
+    cluster.crash("m3")
+    set_clocks(cluster, YEAR)
+    cluster.wait(CORRECT_AFTER_S + 3)
+    assert error_of(cluster) == pytest.approx(YEAR, abs=1)
+    token = cluster.ask("m1", AcquireLock("first", "billing", 5.0)).token
+    cluster.crash("m1")
+    cluster.crash("m2")
+    set_clocks(cluster, 0.0)
+    cluster.force_new_cluster("m3", epoch=7)
+    cluster.wait_until(lambda: cluster["m3"].leads)
+    assert cluster.ask("m3", AcquireLock("second", "billing", 5.0)).token > token
+
+
+def test_a_recovery_grants_tokens_above_the_wall_clock_after_a_correction() -> None:
+    """A backup from before the correction may have been restored first, with such tokens."""
+    cluster = SteppedCluster.formed(1)
+    set_clocks(cluster, YEAR)
+    cluster.wait(CORRECT_AFTER_S + 3)
+    cluster.crash("m1")
+    cluster.force_new_cluster("m1", epoch=7)
+    cluster.wait_until(lambda: cluster["m1"].leads)
+    token = cluster.ask("m1", AcquireLock("first", "billing", 5.0)).token
+    assert token > (cluster.wall(cluster["m1"]) + 23 * HOUR) * 1e6
+
+
 def test_a_sole_manager_that_has_lost_its_date_keeps_the_stored_times() -> None:
     cluster = SteppedCluster.formed(1)
     made = cluster.ask("m1", JOB)
