@@ -47,6 +47,7 @@ class _LeaderChecks:
         """Each member's wall clock minus this node's monotonic clock, and when it was asked."""
         self.digests: dict[int, str] = {}
         self.verdict = ""
+        self.is_repeating = False  # whether the comparison repeats an incomplete one
 
 
 class ManagerChecks:
@@ -175,21 +176,25 @@ class ManagerChecks:
             return
         leader.checks_to_comparison -= 1
         is_over = leader.checks_to_comparison + (0 if own is None else own.slices) <= 0
+        if own is not None and own.digest:
+            leader.digests[replica.id] = own.digest
+        is_complete = all(id in leader.digests for id in replica.active_members())
         if own is not None and not leader.verdict:
-            if own.digest:
-                leader.digests[replica.id] = own.digest
-            is_final = is_over or all(id in leader.digests for id in replica.active_members())
             leader.verdict = divergence.verdict_of(
-                leader.digests, replica.configuration, is_final=is_final
+                leader.digests, replica.configuration, is_final=is_over or is_complete
             )
             if leader.verdict:
                 return  # the members must get the verdict before the next comparison begins
+        checks = divergence.PAUSE_MIN_CHECKS - leader.checks_to_comparison
+        must_repeat = checks == divergence.REPEAT_AFTER_CHECKS and not (
+            is_complete or leader.is_repeating
+        )
         if len(replica.configuration.members) == 1:
             self._has_no_majority = False
-        elif is_over:
+        elif is_over or must_repeat:
             number = 1 if own is None else own.comparison[1] + 1
             self._begin_digest((leader.term, number), store.version, now)
-            leader.digests, leader.verdict = {}, ""
+            leader.digests, leader.verdict, leader.is_repeating = {}, "", must_repeat
             leader.checks_to_comparison = divergence.PAUSE_MIN_CHECKS
 
     def _send_checks(

@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Mapping
 
 from pyswarm.errors import FailedPrecondition
+from pyswarm.model import Swarm
 from pyswarm.raft import Configuration
 from pyswarm.store import Store
 from pyswarm.store.comparison import SlicedDigest
@@ -28,6 +29,10 @@ FIRST_COMPARISON_CHECKS = 5
 PAUSE_MIN_CHECKS = 30
 """The checks between two comparisons. One more is added for each slice of the digest, so that
 comparing takes about 0.2 % of a core however large the state is."""
+
+REPEAT_AFTER_CHECKS = 5
+"""A comparison is repeated once if a running member has reported no digest after this many checks.
+A step of the clock or a short history may have kept it from rebuilding the version."""
 
 SLICE_PAUSE_S = 0.02
 
@@ -58,16 +63,21 @@ class OwnDigest:
         if self._sliced is None:
             if store.version < self.version:
                 return
-            # A later change of the swarm object may be a step of the clock, which alters objects
-            # without a trace in the history.
-            rows = store.rows_at(self.version) if store.swarm.version <= self.version else None
-            if rows is None:
+            rows = store.rows_at(self.version)
+            # A step of the clock alters objects without a trace in the history.
+            if rows is None or _has_stepped(rows["swarm"].get(store.swarm.id), store.swarm):
                 self.is_pending = False
                 return
             self._sliced = SlicedDigest(rows)
         self.slices += 1
         if (digest := self._sliced.step()) is not None:
             self.digest, self.is_pending, self._sliced = digest, False, None
+
+
+def _has_stepped(old: Swarm | None, new: Swarm) -> bool:
+    """Return whether the clock may have stepped between two versions of the swarm object.
+    ``resumed_at`` also reveals steps that cancel out."""
+    return old is None or (old.clock_steps, old.resumed_at) != (new.clock_steps, new.resumed_at)
 
 
 def verdict_of(digests: Mapping[int, str], configuration: Configuration, *, is_final: bool) -> str:

@@ -8,10 +8,11 @@ import pytest
 
 from pyswarm.model import replace, service_spec
 from pyswarm.model.labels import FrozenDict
-from pyswarm.model.requests import CreateService
+from pyswarm.model.requests import CreateService, UpdateSwarm
 from pyswarm.node.checks import NO_MAJORITY_PROBLEM
 from pyswarm.node.divergence import FIRST_COMPARISON_CHECKS, PAUSE_MIN_CHECKS
 from pyswarm.node.messages import ManagerCheck
+from pyswarm.node.timekeeping import CORRECT_AFTER_S
 from pyswarm.store.comparison import SlicedDigest
 from unit.node.stepped_cluster import SteppedCluster, SteppedHost
 
@@ -60,6 +61,45 @@ def test_a_difference_is_found_later_too_and_while_writes_go_on() -> None:
         if cluster["m2"].halted or cluster.now > deadline:
             break
     assert [one.name for one in cluster.hosts.values() if one.halted] == ["m2"]
+
+
+def delay_checks(cluster: SteppedCluster, name: str) -> None:
+    cluster.is_held = lambda packet: isinstance(packet.message, ManagerCheck) and packet.to == name
+
+
+@pytest.mark.long
+def test_a_difference_is_found_while_the_swarm_object_keeps_changing() -> None:
+    cluster = with_service(3)
+    corrupt(cluster["m3"])
+    for number in range(VERDICT_S):
+        delay_checks(cluster, "m3")
+        cluster.wait(1)
+        swarm = cluster["m1"].store.swarm
+        spec = replace(swarm.spec, labels=FrozenDict({"number": str(number)}))
+        cluster.ask("m1", UpdateSwarm(swarm.version, spec))
+        cluster.wait(0.1)
+        cluster.heal()
+        cluster.pump()
+    assert [one.name for one in cluster.hosts.values() if one.halted] == ["m3"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("differing", [[], ["m3"]], ids=["equal", "different"])
+def test_a_comparison_is_repeated_if_a_step_of_the_clock_has_prevented_it(differing) -> None:
+    cluster = with_service(3)
+    cluster.wait(VERDICT_S)
+    leader = cluster["m1"].node.manager.checks._leader
+    cluster.wait_until(lambda: leader.checks_to_comparison == CORRECT_AFTER_S)
+    for host in cluster.hosts.values():
+        host.skew_s = 3600.0
+        if host.name in differing:
+            corrupt(host)
+    cluster.wait_until(lambda: leader.checks_to_comparison == 1)
+    delay_checks(cluster, "m3")
+    cluster.wait_until(lambda: cluster["m3"].store.swarm.clock_steps > 0)
+    cluster.heal()
+    cluster.wait(VERDICT_S)
+    assert [one.name for one in cluster.hosts.values() if one.halted] == differing
 
 
 def test_without_a_majority_nobody_stops_and_all_report_the_problem() -> None:
