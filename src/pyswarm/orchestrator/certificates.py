@@ -63,10 +63,9 @@ class Certificates:
         rotation = tx.swarm.root_ca.rotation
         if rotation is not self._rotation and rotation != self._rotation:
             self._read_all_nodes(tx, now)
-        else:
-            for change in changed:
-                if change.kind == "node":
-                    self._read_node(change.id, change.new, tx.swarm.root_ca, now)
+        for change in changed:  # also after reading all nodes, which misses the removed ones
+            if change.kind == "node":
+                self._read_node(change.id, change.new, tx.swarm.root_ca, now)
         self._asked.pop_due(now)
         self._clear_requests(tx)
         self._request_renewals(tx, now)

@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from pyswarm.model import Node, NodeDescription, NodeState, RootCAState, RootRotation, TLSInfo
 from pyswarm.model.replace import replace
 from pyswarm.orchestrator.certificates import NODES_PER_ROUND, ROUND_S, Certificates
@@ -151,6 +153,24 @@ def test_removing_a_down_node_completes_the_rotation() -> None:
     world.renew("n1", "n3")
     world.remove("n2")
     assert world.root.cert == b"new root"
+
+
+@pytest.mark.parametrize("nodes", [3, NODES_PER_ROUND + 1], ids=["asked", "waiting to be asked"])
+@pytest.mark.parametrize("rotation", [successor("second"), None], ids=["restarted", "cancelled"])
+def test_a_node_that_is_removed_while_the_rotation_changes_is_not_waited_for(
+    nodes: int, rotation: RootRotation | None
+) -> None:
+    world = Rotating(nodes)
+    world.begin("first")
+
+    def remove_last_node(tx: Transaction) -> None:
+        tx.delete("node", max(node.id for node in tx.nodes()), WHY)
+        tx.update(replace(tx.swarm, root_ca=replace(OLD, rotation=rotation)), WHY)
+
+    world.turn(remove_last_node)
+    world.begin("second")
+    world.renew(*world.asked)
+    assert world.root.cert == b"second root"
 
 
 def test_second_rotation_requests_all_renewals_again() -> None:
