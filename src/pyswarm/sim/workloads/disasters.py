@@ -26,6 +26,7 @@ from pyswarm.node import Halted, NodeMachine, SendTo
 from pyswarm.node.divergence import DIVERGED
 from pyswarm.node.manager import LEFT_OUT, RECOVERING
 from pyswarm.node.messages import RaftPacket
+from pyswarm.node.objects import find_object
 from pyswarm.node.timekeeping import TOLERANCE_S
 from pyswarm.node.voters import REPLACE_AFTER_S
 from pyswarm.raft.disaster import succeeds
@@ -45,6 +46,8 @@ SPARES = (0, 1, 1, 2)  # the possible numbers of spares at the first start
 BACKUP_SHARE = 0.4  # the share of histories with `backup=`
 ANNOUNCED_WITHIN_S = 3.0  # how long the platform waits for all peers to learn of a start
 STALE_ANSWER_S = 2.0  # for how long DNS lists only the replica that asks
+LASTING = ("Lasting", "lasting")  # the kind and name of an object that no client removes
+STORED_WITHIN_S = 3.0  # how long the platform waits for all replicas to store that object
 SILENCE_MAX_S = 15.0  # how long two swarms that can reach each other may serve without a report
 RECOVER_AGAIN_S = 8.0  # how long an operator waits before repeating `cluster.recover()`
 DAMAGE_FOUND_S = 45.0  # long enough for the next comparison, and for joining again
@@ -125,7 +128,7 @@ class DisasterWorkload(ReplicaWorkload):
             steps.append(self._damaged_state)
         if 3 <= voters < len(hosts):
             steps += [self._full_disk, self._full_disk]
-        if self._replicas.policy.bootstrap_expect == 1 and all(map(_has_data, hosts)):
+        if self._replicas.policy.bootstrap_expect == 1:
             steps += [self._stray_swarm] * 3
         if self._replicas.backup is not None:
             steps += [self._restore] * 3
@@ -231,8 +234,17 @@ class DisasterWorkload(ReplicaWorkload):
     def _stray_swarm(self, rng: Rng) -> Steps:
         """Give a new replica DNS answers with only its own address, so that it founds a second
         swarm. If a client writes to that swarm, the operator removes it once the conflict is
-        reported."""
-        world, host = self._world, self._add_replica()
+        reported.
+
+        The first swarm gets an object that nobody removes. The other clients may remove all of
+        theirs at any time, and a swarm without data rightly yields to the second one."""
+        world, leader = self._world, self._world.leader()
+        assert leader is not None
+        world.request(leader, CreateObject(*LASTING, b"{}"), lambda value, error: None)
+        yield from pause(world, STORED_WITHIN_S, self._is_lasting_object_stored)
+        if not self._is_lasting_object_stored():
+            return
+        host = self._add_replica()
         self._replicas.mislead(host, STALE_ANSWER_S)
         yield from pause(
             self._world, STALE_ANSWER_S, lambda: bool(host.machine and host.machine.is_leader)
@@ -258,6 +270,10 @@ class DisasterWorkload(ReplicaWorkload):
             elif not self._is_reported(host):
                 continue
             self._replicas.delete(host)
+
+    def _is_lasting_object_stored(self) -> bool:
+        """Return whether the swarm is healthy, and every replica has that object on its disk."""
+        return self._is_healthy() and all(map(_has_lasting_object, self._world.hosts.values()))
 
     def _is_reported(self, stray: SimulatedHost) -> bool:
         """Return whether the operator has been told to choose between two swarms with data."""
@@ -394,6 +410,12 @@ def _has_disk_error(host: SimulatedHost) -> bool:
 
 def _is_working(host: SimulatedHost) -> bool:
     return host.is_up and not host.disk.is_full
+
+
+def _has_lasting_object(host: SimulatedHost) -> bool:
+    manager = host.machine.manager if host.machine is not None else None
+    stored = None if manager is None else find_object(manager.store, *LASTING)
+    return stored is not None and stored.version <= host.disk.last_index
 
 
 def _has_data(host: SimulatedHost) -> bool:
