@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import attrs
 import pytest
 
 from pyswarm.env import Rng
@@ -12,6 +13,7 @@ from pyswarm.sim import Certificates, World
 from pyswarm.sim.certificates import first_root, next_root
 from pyswarm.sim.replica_set import ReplicaSet, is_ready
 from pyswarm.sim.workloads.services import node_update
+from pyswarm.sim.world import EPOCH_S
 
 
 def test_a_replica_that_was_removed_soon_after_its_promotion_joins_again() -> None:
@@ -73,3 +75,23 @@ def test_a_removed_replica_with_a_certificate_of_a_cancelled_rotation_joins_agai
 
     world.network.heal()
     assert world.run_until(lambda: host.node_id != node_id and is_ready(host), 60)
+
+
+@pytest.mark.parametrize(("dated_s", "is_accepted"), [(-1800.0, False), (7200.0, True)])
+def test_certificates_with_true_dates_ignore_a_demotion_that_a_wrong_clock_dated_ahead(
+    dated_s: float, is_accepted: bool
+) -> None:
+    world = World(1)
+    replicas = ReplicaSet(world, Rng(1), ReplicaPolicy(1, 1, False), 0.0)
+    replicas.root = first_root("root")
+    Certificates(world, replicas.root).uses_host_clocks = False
+    leader = replicas.add()
+    assert world.run_until(lambda: is_ready(leader), 10)
+    host = replicas.add()
+    assert world.run_until(lambda: is_ready(host), 10)
+
+    # The replica has heard of the leader's demotion, but not that it was promoted again.
+    demoted, credentials = ((leader.node_id, EPOCH_S + dated_s),), host.disk.credentials
+    credentials.trust = attrs.evolve(credentials.trust, demoted=demoted, as_of=(2 * EPOCH_S, 0))
+    replicas.kill(host)
+    assert world.run_until(lambda: is_ready(host), 3) is is_accepted

@@ -184,6 +184,11 @@ class Certificates:
                 trust = self._trust_of(host, manager.store)
         if not trust.demoted or host is sender:
             return received
+        if not self.uses_host_clocks:
+            # Demotions need clocks that agree within 30 minutes. No certificate with true dates
+            # could begin after a demotion that a wrong clock has dated in the future.
+            past = tuple(entry for entry in trust.demoted if entry[1] < self._now(host))
+            trust = attrs.evolve(trust, demoted=past)
         identity = Rights(trust).identity_of(identity, theirs.certificate.not_before)
         return attrs.evolve(received, identity=identity)
 
