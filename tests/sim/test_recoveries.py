@@ -5,11 +5,13 @@ from __future__ import annotations
 import pytest
 
 from pyswarm.env import Rng
+from pyswarm.errors import FailedPrecondition
 from pyswarm.model.replicas import ReplicaPolicy
 from pyswarm.node.inputs import RefuseDisk
 from pyswarm.node.manager import RECOVERING
 from pyswarm.sim import World
 from pyswarm.sim.replica_set import ReplicaSet, is_ready
+from pyswarm.sim.world import SimulatedHost
 
 
 @pytest.mark.parametrize("apart_s", [0.0, 0.4, 1.2])
@@ -33,3 +35,32 @@ def test_only_one_of_two_chosen_survivors_becomes_the_only_voter(apart_s) -> Non
     assert world.run_until(lambda: is_ready(first) and is_ready(second), 30)
     assert len(recovered) == 1
     assert len(first.set_aside + second.set_aside) == 1
+
+
+def formed(count: int) -> tuple[World, ReplicaSet, list[SimulatedHost]]:
+    world = World(1)
+    replicas = ReplicaSet(world, Rng(1), ReplicaPolicy(count, count, True), 0.0)
+    hosts = [replicas.add() for _ in range(count)]
+    assert world.run_until(lambda: all(map(is_ready, hosts)), 20)
+    world.run(1.0)
+    return world, replicas, hosts
+
+
+def test_a_call_that_another_recovery_has_overtaken_does_not_recover_again() -> None:
+    world, replicas, (*lost, caller, other) = formed(4)
+    for host in lost:
+        replicas.delete(host)
+    world.run(3.0)
+    recovered, errors = [], []
+    world.recovered = lambda host, version: recovered.append(host)
+    world.send_input(other, RefuseDisk(RECOVERING))
+    assert world.run_until(lambda: world.leader() is other, 10)
+
+    replicas.process_of(caller).recover(lambda value, error: errors.append(error))
+    assert world.run_until(lambda: caller.set_aside and is_ready(caller), 10)
+    assert not errors  # its survey is still waiting for the lost replicas
+    world.network.partition([caller.name], [other.name])
+    world.run(10.0)
+
+    assert recovered == [other]
+    assert [type(error) for error in errors] == [FailedPrecondition]

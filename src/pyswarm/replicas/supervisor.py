@@ -256,10 +256,17 @@ class Supervisor:
     def plan_recovery(self) -> Procedure[tuple[str, dict[str, PeerState]]]:
         """Return the address of the replica from which to recover, and all running replicas by
         address. Raises ``FailedPrecondition``."""
-        deadline = self._env.now() + SETTLE_S
+        deadline, epoch = self._env.now() + SETTLE_S, self.state().epoch
         while True:
             _, answers = yield from self._survey()
             own = self.state()  # the replica may be unable to reach its own address
+            if succeeds(own.epoch, epoch):
+                # The call concerns the former epoch. If this replica is cut off from the new one
+                # for a moment, a second recovery would discard what that has acknowledged.
+                raise FailedPrecondition(
+                    "another call has recovered the swarm meanwhile, so it needs no recovery",
+                    hint="`pyswarm status` lists its problems",
+                )
             members = distinct_members(own.swarm_id, {**answers, own.addr: own})
             try:
                 return choose_survivor(members), members
