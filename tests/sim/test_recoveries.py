@@ -6,11 +6,13 @@ import pytest
 
 from pyswarm.env import Rng
 from pyswarm.errors import FailedPrecondition
+from pyswarm.model import Role
 from pyswarm.model.replicas import ReplicaPolicy
 from pyswarm.node.inputs import RefuseDisk
 from pyswarm.node.manager import RECOVERING
 from pyswarm.sim import World
 from pyswarm.sim.replica_set import ReplicaSet, is_ready
+from pyswarm.sim.workloads.services import node_update
 from pyswarm.sim.world import SimulatedHost
 
 
@@ -64,3 +66,20 @@ def test_a_call_that_another_recovery_has_overtaken_does_not_recover_again() -> 
 
     assert recovered == [other]
     assert [type(error) for error in errors] == [FailedPrecondition]
+
+
+@pytest.mark.parametrize("has_log", [True, False])
+def test_a_left_out_replica_that_was_promoted_while_it_was_down_returns(has_log) -> None:
+    world, replicas, (survivor, host) = formed(2)
+    world.crash(host)
+    if not has_log:
+        host.disk.drop_log()  # it had left the group, but could not store its record
+    world.force_new_cluster(survivor)
+    store, node_id = survivor.machine.store, host.node_id
+    assert world.run_until(lambda: is_ready(survivor) and not store.node(node_id).manager, 10)
+    promotion = node_update(store.node(node_id), desired_role=Role.MANAGER)
+    world.request(survivor, promotion, lambda *outcome: None)
+    assert world.run_until(lambda: store.node(node_id).manager is not None, 10)
+
+    replicas.restart(host)
+    assert world.run_until(lambda: is_ready(host), 30)
