@@ -196,7 +196,9 @@ class ReplicaWorkload(Workload):
             self._add_replica()
         yield from pause(self._world, REPLACED_WITHIN_S, self._is_healthy)
         if self._is_calm and not self._is_healthy():
-            self._violate("a failed voter is replaced", f"{host.name} still has its vote")
+            unready = [other.name for other in self._world.hosts.values() if not is_ready(other)]
+            problem = f"{', '.join(unready)} not ready" if unready else "the wrong voters"
+            self._violate("a failed voter is replaced", f"{problem} after the loss of {host.name}")
 
     def _outage(self, rng: Rng) -> Steps:
         """Take a replica away until the swarm has given up on it. It may keep running meanwhile."""
