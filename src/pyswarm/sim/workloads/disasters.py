@@ -16,7 +16,7 @@ from functools import partial
 
 import attrs
 
-from pyswarm.backups.founding import Restored
+from pyswarm.backups.founding import TOKEN_MARGIN_S, Restored
 from pyswarm.env import Rng
 from pyswarm.errors import SwarmError
 from pyswarm.machine import Effect
@@ -25,6 +25,7 @@ from pyswarm.model.requests import CreateObject
 from pyswarm.node import Halted, NodeMachine, SendTo
 from pyswarm.node.divergence import DIVERGED
 from pyswarm.node.manager import LEFT_OUT, RECOVERING
+from pyswarm.node.membership import RECOVERY_MARGIN_S
 from pyswarm.node.messages import RaftPacket
 from pyswarm.node.objects import find_object
 from pyswarm.node.timekeeping import TOLERANCE_S
@@ -317,6 +318,8 @@ class DisasterWorkload(ReplicaWorkload):
         yield from pause(world, BACKED_UP_WITHIN_S, lambda: backed_up_leader() is not None)
         if (machine := backed_up_leader()) is None:
             return
+        if _downtime_between(backup.newest_state(), machine.store) > TOKEN_MARGIN_S / 2:
+            return
         self._restore_goal, version = 0, machine.store.version
         if rng.chance(0.6):
             yield from self._stop(hosts)
@@ -351,6 +354,9 @@ class DisasterWorkload(ReplicaWorkload):
         # A new replica with a full disk has stored nothing, and would not survive a crash.
         if not (_is_manager(survivor) and survivor.disk.hard_state.term and lost):
             return
+        assert survivor.machine is not None
+        if _downtime_between(survivor.machine.store, newest_store(world)) > RECOVERY_MARGIN_S / 2:
+            return
         for host in lost:
             self._replicas.delete(host)
         yield from pause(self._world, rng.uniform(0.5, 3.0))
@@ -384,6 +390,14 @@ class DisasterWorkload(ReplicaWorkload):
             if process is not None and _is_manager(host) and is_fair():
                 process.recover(lambda value, error: None)
             yield from pause(self._world, RECOVER_AGAIN_S, has_new_leader)
+
+
+def _downtime_between(kept: Store | None, lost: Store | None) -> float:
+    """Return the cluster time between two states, without corrections. It is long only if all
+    managers were down, by their wall clocks. Fencing tokens need not survive the loss of that."""
+    if kept is None or lost is None or not kept.has_swarm:
+        return 0.0
+    return lost.stamp - lost.swarm.clock_steps - (kept.stamp - kept.swarm.clock_steps)
 
 
 def _is_vote(message: object) -> bool:
