@@ -11,6 +11,7 @@ invariants always hold:
 - **Starts complete.** If no application has entered its block, the replicas start by themselves.
 - **Witnesses are heard.** The only voter's copy acknowledges no write while its peers answer.
 - **Recoveries hold.** Former voters that reach a recovered swarm join it, and it accepts writes.
+- **Replacements hold.** Disks from before a restore or a recovery never evict a later replica.
 
 Two exceptions are unavoidable, and the scenarios leave them out. A replica that never learned of a
 write's commit cannot tell it from an entry that Raft may overwrite. And a swarm that an operator
@@ -79,7 +80,15 @@ class Recovery(NamedTuple):
     store: str
 
 
-Scenario = OldDisks | InterruptedStart | Recovery
+class Replacement(NamedTuple):
+    """A swarm of three is replaced, and then some of the new disks are exchanged for old ones."""
+
+    way: str
+    copies: int
+    store: str  # whether the old disks reach the backup
+
+
+Scenario = OldDisks | InterruptedStart | Recovery | Replacement
 
 
 def scenarios() -> Iterator[Scenario]:
@@ -102,6 +111,8 @@ def scenarios() -> Iterator[Scenario]:
             yield start
     for values in product(("recover", "force_new_cluster"), ("down", "cut off"), ("none", "up")):
         yield Recovery(*values)
+    for values in product(("restore", "recover", "force_new_cluster"), (1, 2), ("up", "cut off")):
+        yield Replacement(*values)
 
 
 def covering(all_scenarios: Sequence[Scenario]) -> list[Scenario]:
@@ -346,6 +357,53 @@ def run_recovery(scenario: Recovery, seed: int) -> Run:
     return run
 
 
+def run_replacement(scenario: Replacement, seed: int) -> Run:
+    run = Run(seed, ReplicaPolicy(3, 3, False), has_backup=True)
+    world, replicas = run.world, run.replicas
+    hosts = run.add(3)
+    run.write(hosts[:1], "base", 1, 1.0)
+    survivor, *others = hosts
+    copies = [(host, host.disk.copy()) for host in others[: scenario.copies]]
+    for host in hosts if scenario.way == "restore" else others:
+        world.wipe(host)
+    world.run(3.0)
+    if scenario.way == "recover":
+        replicas.process_of(survivor).recover(lambda *outcome: None)
+    elif scenario.way == "force_new_cluster":
+        world.force_new_cluster(survivor)
+    assert run.wait(partial(run.have_begun, hosts), 2 * SILENCE_S), "the set-up has failed"
+    run.write([survivor], "new", 1, 3.0)
+    assert run.wait(lambda: run.acknowledged <= run.backed_up(), 2 * SILENCE_S)
+    written = set(run.acknowledged)
+
+    for host, copy in copies:
+        world.crash(host)
+        host.disk.restore(copy)
+        if scenario.store == "cut off":
+            run.backup.store.cut_off.add(host.name)
+        replicas.restart(host)
+    world.run(SETTLE_S)
+    if not (survivor.is_up and written <= names(survivor.machine.store)):
+        run.violations.append("replacements hold: the old disks have evicted a later replica")
+        return run
+    for host, _ in copies:
+        if host.is_up and host.machine.is_leader and not written <= names(host.machine.store):
+            manager = host.machine.manager
+            if not (replicas.problem(host) or is_superseded(manager.store, manager.replica)):
+                run.violations.append("forks are reported: the replaced swarm runs in silence")
+
+    for host, _ in copies:  # the remedy that the manual gives
+        world.wipe(host)
+    run.backup.store.cut_off.clear()
+    world.run(3.0)
+    replicas.process_of(survivor).recover(lambda *outcome: None)
+    if not run.wait(partial(run.have_begun, hosts), SILENCE_S):
+        run.violations.append("replacements hold: the swarm does not work without the old disks")
+    elif lost := written - names(world.leader().machine.store):
+        run.violations.append(f"writes are kept: lost {tags(lost)}")
+    return run
+
+
 def violations(scenario: Scenario, seed: int) -> list[str]:
     """Run one scenario, and return the invariants that it violates."""
     with infrequent_gc():
@@ -353,6 +411,8 @@ def violations(scenario: Scenario, seed: int) -> list[str]:
             return run_old_disks(scenario, seed).violations
         if isinstance(scenario, Recovery):
             return run_recovery(scenario, seed).violations
+        if isinstance(scenario, Replacement):
+            return run_replacement(scenario, seed).violations
         return run_interrupted_start(scenario, seed).violations
 
 

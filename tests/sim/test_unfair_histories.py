@@ -5,7 +5,15 @@ from __future__ import annotations
 import pytest
 
 from pyswarm.model.replicas import ReplicaPolicy
-from unfair_histories import InterruptedStart, OldDisks, Run, covering, scenarios, violations
+from unfair_histories import (
+    InterruptedStart,
+    OldDisks,
+    Replacement,
+    Run,
+    covering,
+    scenarios,
+    violations,
+)
 
 
 @pytest.mark.parametrize(
@@ -78,6 +86,12 @@ def test_a_disk_from_before_a_recovery_does_not_continue_a_backup_that_began_aft
         replicas.restart(host)
     world.run(8.0)
     assert run.backed_up() == {"recovered-0"}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("way", ["restore", "force_new_cluster"])
+def test_old_disks_that_form_a_quorum_do_not_undo_the_replacement_of_their_swarm(way) -> None:
+    assert violations(Replacement(way, 2, "cut off"), 1) == []
 
 
 @pytest.mark.long

@@ -27,6 +27,7 @@ from pyswarm.model.states import Availability
 from pyswarm.node import NodeRecord, RecoveredLog
 from pyswarm.node.checks import CHECKS_FORMAT
 from pyswarm.node.formation import Join, Survey, states_of
+from pyswarm.node.history import with_replaced_epochs
 from pyswarm.node.membership import member_context
 from pyswarm.node.nodes import drop_replica
 from pyswarm.raft import Configuration, Entry, EntryKind, HardState, Member, latest_configuration
@@ -109,7 +110,8 @@ class Restored:
         status = ManagerStatus(member_id, addr, self.epoch)
         spec = replace(node.spec, desired_role=Role.MANAGER)
         tx.update(replace(node, spec=spec, role=Role.MANAGER, addr=addr, manager=status), reason)
-        swarm = replace(tx.swarm, is_forming=is_forming)
+        replaced = map(layout.owner_epoch, filter(None, self.owners))
+        swarm = with_replaced_epochs(replace(tx.swarm, is_forming=is_forming), replaced)
         if swarm.format >= CHECKS_FORMAT:
             token_time = max(self.token_time, swarm.token_time(store.stamp))
             swarm = replace(swarm, token_floor=token_time + TOKEN_MARGIN_S)

@@ -713,6 +713,8 @@ class Swarm(Serializable):
     )
     """A mark of each recent leader, by which copies of the state are compared. Its contents are
     internal."""
+    replaced_epochs: tuple[int, ...] = attrs.field(default=(), repr=False, metadata=since(6))
+    """The latest epochs that restores and recoveries of this swarm have ended."""
 
     def token_time(self, now: float) -> float:
         """Return the time from which fencing tokens are made when the swarm's time is ``now``.

@@ -6,11 +6,15 @@ first turn. A restored copy has to elect a leader before it can write, so its wr
 new id. A :class:`Position` is a version with the marks that lead up to it, and :func:`compare`
 relates two positions. Surveys, sessions, Raft's messages and backup records carry one as text.
 
+A restore or a recovery begins a new epoch, and marks are not compared across epochs. Instead, the
+state lists the epochs that it has replaced, so that their disks cannot pass for the current swarm.
+
 A swarm has no marks before format 6, and all comparisons then give ``UNKNOWN``.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from enum import Enum
 from functools import lru_cache
 from typing import NamedTuple
@@ -18,7 +22,7 @@ from typing import NamedTuple
 import attrs
 
 from pyswarm.machine import Reason
-from pyswarm.model import replace
+from pyswarm.model import Swarm, replace
 from pyswarm.store import Store, Transaction
 
 HISTORY_FORMAT = 6
@@ -53,26 +57,31 @@ class Position:
     epoch: int = 0
     version: int = 0
     marks: tuple[Mark, ...] = ()
+    replaced_epochs: tuple[int, ...] = ()
 
     @classmethod
     def of(cls, store: Store, epoch: int) -> Position:
         """Return the position of a committed state."""
-        leaders = store.swarm.leaders if store.has_swarm else ()
-        return cls(epoch, store.version, _as_marks(leaders))
+        if not store.has_swarm:
+            return cls(epoch, store.version)
+        swarm = store.swarm
+        return cls(epoch, store.version, _as_marks(swarm.leaders), swarm.replaced_epochs)
 
     @classmethod
     def parse(cls, text: str) -> Position:
         """Return the position that :attr:`text` describes, or else the unknown position."""
         try:
-            epoch, version, marks = text.split(" ", 2)
-            return cls(int(epoch, 16), int(version, 16), _parse_marks(marks))
+            epochs, version, marks = text.split(" ", 2)
+            epoch, *replaced = (int(one, 16) for one in epochs.split(".", MARKS_MAX + 1))
+            return cls(epoch, int(version, 16), _parse_marks(marks), tuple(replaced))
         except (TypeError, ValueError):
             return cls()
 
     @property
     def text(self) -> str:
         """The position for a message; "" if it is unknown."""
-        return f"{self.epoch:x} {self.version:x} {_format_marks(self.marks)}" if self.marks else ""
+        epochs = ".".join(f"{epoch:x}" for epoch in (self.epoch, *self.replaced_epochs))
+        return f"{epochs} {self.version:x} {_format_marks(self.marks)}" if self.marks else ""
 
     def mark_at(self, version: int) -> Mark | None:
         """Return the mark of the leader that wrote ``version``, if it is still known."""
@@ -87,7 +96,7 @@ class Position:
         """Return the position once a new leader has committed its ``mark``."""
         if mark in self.marks:
             return self
-        return Position(self.epoch, mark.after + 1, (*self.marks, mark))
+        return attrs.evolve(self, version=mark.after + 1, marks=(*self.marks, mark))
 
 
 @lru_cache(maxsize=16)  # the marks change only with an election
@@ -124,6 +133,11 @@ def contains(history: Position, position: Position) -> bool:
     return compare(position, history) in (Relation.SAME, Relation.ANCESTOR)
 
 
+def has_replaced(one: Position, other: Position) -> bool:
+    """Return whether ``one`` comes from a restore or a recovery that has ended ``other``."""
+    return bool(other.marks) and other.epoch in one.replaced_epochs
+
+
 def has_branched_off(one: Position, other: Position) -> bool:
     """Return whether two histories have forked, and ``one`` began with an old copy of ``other``: it
     has left their last common leader no later in the log, and later in time. This is true for at
@@ -141,6 +155,14 @@ def has_branched_off(one: Position, other: Position) -> bool:
 def _mark_after(position: Position, mark: Mark) -> Mark | None:
     later = position.marks[position.marks.index(mark) + 1 :]
     return later[0] if later else None
+
+
+def with_replaced_epochs(swarm: Swarm, epochs: Iterable[int]) -> Swarm:
+    """Return ``swarm`` with the record that it has replaced ``epochs``."""
+    if swarm.format < HISTORY_FORMAT:
+        return swarm
+    replaced = tuple(dict.fromkeys((*swarm.replaced_epochs, *epochs)))
+    return replace(swarm, replaced_epochs=replaced[-MARKS_MAX:])
 
 
 def add_mark(tx: Transaction, mark: Mark) -> None:

@@ -60,7 +60,7 @@ from pyswarm.node.clock import earlier
 from pyswarm.node.config import NodeConfig, RecoveredLog
 from pyswarm.node.effects import DropLog, Halted, SaveBlob, WrapKeys
 from pyswarm.node.forks import OTHER_HISTORY
-from pyswarm.node.history import Position, Relation
+from pyswarm.node.history import Position, Relation, has_replaced
 from pyswarm.node.inputs import (
     AdvanceTokens,
     Call,
@@ -435,8 +435,10 @@ class NodeMachine:
         assert self.manager is not None and self.manager.leadership is not None
         position = request.position if identity.is_manager else ""
         relation = self.manager.forks.meet(position, is_led=False)
-        is_ahead = relation is Relation.DESCENDANT and (
-            Position.parse(position).version > self.manager.replica.announced_index
+        theirs = Position.parse(position)
+        is_ahead = has_replaced(theirs, self.manager.forks.position) or (
+            relation is Relation.DESCENDANT
+            and theirs.version > self.manager.replica.announced_index
         )
         if relation is Relation.FORKED or is_ahead:
             refusal = SessionRefused(request.session_id, "unavailable", OTHER_HISTORY)

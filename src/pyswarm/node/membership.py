@@ -27,6 +27,7 @@ from pyswarm.model.formats import FORMAT, format_of
 from pyswarm.model.replicas import is_replica
 from pyswarm.model.requests import UpdateNode
 from pyswarm.model.session import ManagerAddress
+from pyswarm.node.history import with_replaced_epochs
 from pyswarm.node.locks import TOKEN_FLOOR_FORMAT
 from pyswarm.node.nodes import drop_replica
 from pyswarm.node.plugins import plugins_of, plugins_to_record
@@ -223,6 +224,9 @@ class RaftMembership:
         statuses = [node.manager for node in member_nodes if node is not None and node.manager]
         if all(status.epoch == configuration.epoch for status in statuses):
             return False
+        ended = [status.epoch for status in statuses if status.epoch != configuration.epoch]
+        if (swarm := with_replaced_epochs(tx.swarm, ended)) != tx.swarm:
+            tx.update(swarm, Reason("new-cluster"))
         is_recovery = any(succeeds(configuration.epoch, status.epoch) for status in statuses)
         for node in list(tx.nodes()):
             was_manager = node.manager is not None or node.spec.desired_role is Role.MANAGER

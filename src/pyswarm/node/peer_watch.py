@@ -4,7 +4,8 @@ Formation cannot rule out a second swarm with ``bootstrap_expect=1``, after a fo
 replicas start from old disks. So a running replica keeps asking the listed peers that are not live
 members of its own swarm, and also learns from the peers that ask it. A peer is *foreign* if it has
 another swarm id, or if its history has forked from this replica's. Histories that cannot be
-compared, as after a forced recovery, have forked if they keep following different leaders.
+compared, as after a forced recovery, have forked if they keep following different leaders, or if
+the one that was replaced keeps a leader.
 
 A swarm without data yields to the other one (``PeerState.outranks``). Any other conflict is
 reported as a problem, since only an operator can decide which data to keep.
@@ -113,7 +114,10 @@ def _conflict(own: PeerState, peer: PeerState) -> tuple[str, ...]:
     if peer.swarm_id not in ("", own.swarm_id) or peer.has_forked_from(own):
         return (peer.swarm_id,)
     is_split = own.leadership and peer.leadership and own.leadership != peer.leadership
-    return (own.leadership, peer.leadership) if is_split else ()
+    is_revived = any(
+        old.has_leader and new.has_replaced(old) for old, new in ((own, peer), (peer, own))
+    )
+    return (own.leadership, peer.leadership) if is_split or is_revived else ()
 
 
 def foreign_problem(own: PeerState, foreign: list[PeerState]) -> str:

@@ -87,7 +87,10 @@ def choose_survivor(members: dict[str, PeerState]) -> str:
     candidates = {
         addr: peer
         for addr, peer in members.items()
-        if peer.log_index and not any(succeeds(one.epoch, peer.epoch) for one in members.values())
+        if peer.log_index
+        if not any(
+            succeeds(one.epoch, peer.epoch) or one.has_replaced(peer) for one in members.values()
+        )
     }
     if not candidates:
         raise FailedPrecondition(

@@ -2,10 +2,12 @@
 
 import os
 
+import attrs
 import pytest
 
 from pyswarm.errors import FailedPrecondition
 from pyswarm.node.formation import PeerState
+from pyswarm.node.history import Mark, Position
 from pyswarm.node.rescue import QuorumExists, choose_survivor
 from pyswarm.raft.disaster import EPOCH_BITS, succeeds, successor_epoch
 
@@ -16,6 +18,12 @@ def peers(**logs):
         id: PeerState(id, node_id=id, log_term=term, log_index=index, epoch=epoch, voters="abcde")
         for id, (term, index, epoch) in logs.items()
     }
+
+
+def at(peer, leader, replaced=()):
+    """Return a replica whose last entries were written by the leader with this id."""
+    position = Position(peer.epoch, peer.log_index, (Mark(1, 0, leader),), replaced)
+    return attrs.evolve(peer, position=position.text)
 
 
 def test_a_later_term_beats_a_longer_log():
@@ -36,6 +44,11 @@ def test_a_majority_of_voters_is_refused_before_it_has_elected_a_leader():
 def test_left_out_replicas_are_neither_chosen_nor_counted():
     later = successor_epoch(7, os.urandom)
     assert choose_survivor(peers(a=(2, 5, later), b=(9, 90, 7), c=(9, 90, 7), d=(9, 9, 7))) == "a"
+
+
+def test_a_restored_replica_is_chosen_over_the_disks_that_it_has_replaced():
+    old, restored = peers(a=(9, 90, 0), b=(2, 5, 1 << 62)).values()
+    assert choose_survivor({"a": at(old, 1), "b": at(restored, 2, replaced=(0,))}) == "b"
 
 
 @pytest.mark.parametrize("first", [0, 7, 2**EPOCH_BITS - 1])
