@@ -12,6 +12,8 @@ not count towards a quorum.
 
 from __future__ import annotations
 
+from itertools import combinations
+
 import attrs
 
 from pyswarm.errors import FailedPrecondition
@@ -97,6 +99,13 @@ def choose_survivor(members: dict[str, PeerState]) -> str:
             "no running replica has a usable copy of the state",
             hint="repair the replicas' disks, or restore a backup",
         )
+    for (addr, one), (other_addr, other) in combinations(candidates.items(), 2):
+        if one.has_forked_from(other):
+            raise FailedPrecondition(
+                f"the replicas at {addr} and {other_addr} have forked, so a recovery would discard "
+                "the writes of one of them",
+                hint="stop the replicas whose history you do not want to keep, and recover again",
+            )
     # Compare the logs as Raft does. The node id breaks ties, so that concurrent recoveries choose
     # the same replica.
     addr, best = max(

@@ -51,6 +51,12 @@ def test_a_restored_replica_is_chosen_over_the_disks_that_it_has_replaced():
     assert choose_survivor({"a": at(old, 1), "b": at(restored, 2, replaced=(0,))}) == "b"
 
 
+def test_forked_voters_are_no_quorum_and_the_operator_chooses_between_them():
+    a, b, c = peers(a=(1, 9, 7), b=(1, 9, 7), c=(2, 5, 7)).values()
+    with pytest.raises(FailedPrecondition, match="at a and c have forked"):
+        choose_survivor({"a": at(a, 1), "b": at(b, 1), "c": at(c, 2)})
+
+
 @pytest.mark.parametrize("first", [0, 7, 2**EPOCH_BITS - 1])
 def test_an_epoch_succeeds_its_ancestors_but_not_its_siblings(first):
     second, sibling = (successor_epoch(first, lambda n, b=b: b * n) for b in (b"a", b"b"))
