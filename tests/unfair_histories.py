@@ -111,7 +111,8 @@ def scenarios() -> Iterator[Scenario]:
             yield start
     for values in product(("recover", "force_new_cluster"), ("down", "cut off"), ("none", "up")):
         yield Recovery(*values)
-    for values in product(("restore", "recover", "force_new_cluster"), (1, 2), ("up", "cut off")):
+    ways = "restore", "recover", "force_new_cluster", "second attempt"
+    for values in product(ways, (1, 2), ("up", "cut off")):
         yield Replacement(*values)
 
 
@@ -363,13 +364,25 @@ def run_replacement(scenario: Replacement, seed: int) -> Run:
     hosts = run.add(3)
     run.write(hosts[:1], "base", 1, 1.0)
     survivor, *others = hosts
+    original = survivor.disk.copy()
+    if scenario.way == "second attempt":  # the old disks are those of the first attempt
+        for host in others:
+            world.wipe(host)
+        world.force_new_cluster(survivor)
+        assert run.wait(partial(run.have_begun, hosts), SILENCE_S), "the set-up has failed"
+        run.write(hosts[:1], "mistake", 1, 2.0)
     copies = [(host, host.disk.copy()) for host in others[: scenario.copies]]
     for host in hosts if scenario.way == "restore" else others:
         world.wipe(host)
+    if scenario.way == "second attempt":
+        world.crash(survivor)
+        survivor.disk.restore(original)
+        replicas.restart(survivor)
+        run.acknowledged.clear()
     world.run(3.0)
     if scenario.way == "recover":
         replicas.process_of(survivor).recover(lambda *outcome: None)
-    elif scenario.way == "force_new_cluster":
+    elif scenario.way != "restore":
         world.force_new_cluster(survivor)
     assert run.wait(partial(run.have_begun, hosts), 2 * SILENCE_S), "the set-up has failed"
     run.write([survivor], "new", 1, 3.0)

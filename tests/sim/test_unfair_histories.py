@@ -89,7 +89,7 @@ def test_a_disk_from_before_a_recovery_does_not_continue_a_backup_that_began_aft
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("way", ["restore", "force_new_cluster"])
+@pytest.mark.parametrize("way", ["restore", "force_new_cluster", "second attempt"])
 def test_old_disks_that_form_a_quorum_do_not_undo_the_replacement_of_their_swarm(way) -> None:
     assert violations(Replacement(way, 2, "cut off"), 1) == []
 

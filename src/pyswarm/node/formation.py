@@ -41,7 +41,7 @@ from pyswarm.model.formats import FORMAT, release_of
 from pyswarm.model.replicas import is_replica
 from pyswarm.model.session import ManagerAddress
 from pyswarm.node.config import RecoveredLog
-from pyswarm.node.history import Position, Relation, compare, has_branched_off, has_replaced
+from pyswarm.node.history import Position, Relation, compare, has_branched_off, has_replaced, rivals
 from pyswarm.node.inputs import PeersFound
 from pyswarm.node.leadership import is_superseded
 from pyswarm.node.machine import NodeMachine
@@ -138,6 +138,11 @@ class PeerState:
         """Return whether this peer's swarm is a restore or a recovery that has ended ``other``."""
         positions = Position.parse(self.position), Position.parse(other.position)
         return self.swarm_id == other.swarm_id and has_replaced(*positions)
+
+    def rivals(self, other: PeerState) -> bool:
+        """Return whether this peer's swarm is a restore or a recovery unknown to ``other``."""
+        positions = Position.parse(self.position), Position.parse(other.position)
+        return self.swarm_id == other.swarm_id and rivals(*positions)
 
     def outranks(self, other: PeerState) -> bool:
         """Return whether ``other`` is in a different swarm, which should yield to this peer's. Only

@@ -138,6 +138,13 @@ def has_replaced(one: Position, other: Position) -> bool:
     return bool(other.marks) and other.epoch in one.replaced_epochs
 
 
+def rivals(one: Position, other: Position) -> bool:
+    """Return whether ``one`` comes from a restore or a recovery that ``other`` does not know:
+    it has either replaced ``other``, or both have replaced the same swarm."""
+    is_known = one.epoch in (other.epoch, *other.replaced_epochs)
+    return bool(one.replaced_epochs and other.marks) and not is_known
+
+
 def has_branched_off(one: Position, other: Position) -> bool:
     """Return whether two histories have forked, and ``one`` began with an old copy of ``other``: it
     has left their last common leader no later in the log, and later in time. This is true for at

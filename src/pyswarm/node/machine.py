@@ -60,7 +60,7 @@ from pyswarm.node.clock import earlier
 from pyswarm.node.config import NodeConfig, RecoveredLog
 from pyswarm.node.effects import DropLog, Halted, SaveBlob, WrapKeys
 from pyswarm.node.forks import OTHER_HISTORY
-from pyswarm.node.history import Position, Relation, has_replaced
+from pyswarm.node.history import Position, Relation, rivals
 from pyswarm.node.inputs import (
     AdvanceTokens,
     Call,
@@ -436,7 +436,7 @@ class NodeMachine:
         position = request.position if identity.is_manager else ""
         relation = self.manager.forks.meet(position, is_led=False)
         theirs = Position.parse(position)
-        is_ahead = has_replaced(theirs, self.manager.forks.position) or (
+        is_ahead = rivals(theirs, self.manager.forks.position) or (
             relation is Relation.DESCENDANT
             and theirs.version > self.manager.replica.announced_index
         )

@@ -224,7 +224,8 @@ class RaftMembership:
         statuses = [node.manager for node in member_nodes if node is not None and node.manager]
         if all(status.epoch == configuration.epoch for status in statuses):
             return False
-        ended = [status.epoch for status in statuses if status.epoch != configuration.epoch]
+        epochs = (node.manager.epoch for node in tx.nodes() if node.manager)
+        ended = sorted(set(epochs) - {configuration.epoch})
         if (swarm := with_replaced_epochs(tx.swarm, ended)) != tx.swarm:
             tx.update(swarm, Reason("new-cluster"))
         is_recovery = any(succeeds(configuration.epoch, status.epoch) for status in statuses)

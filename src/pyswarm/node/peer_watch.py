@@ -5,7 +5,7 @@ replicas start from old disks. So a running replica keeps asking the listed peer
 members of its own swarm, and also learns from the peers that ask it. A peer is *foreign* if it has
 another swarm id, or if its history has forked from this replica's. Histories that cannot be
 compared, as after a forced recovery, have forked if they keep following different leaders, or if
-the one that was replaced keeps a leader.
+one keeps a leader although the other comes from a restore or a recovery that it does not know.
 
 A swarm without data yields to the other one (``PeerState.outranks``). Any other conflict is
 reported as a problem, since only an operator can decide which data to keep.
@@ -114,9 +114,7 @@ def _conflict(own: PeerState, peer: PeerState) -> tuple[str, ...]:
     if peer.swarm_id not in ("", own.swarm_id) or peer.has_forked_from(own):
         return (peer.swarm_id,)
     is_split = own.leadership and peer.leadership and own.leadership != peer.leadership
-    is_revived = any(
-        old.has_leader and new.has_replaced(old) for old, new in ((own, peer), (peer, own))
-    )
+    is_revived = any(old.has_leader and new.rivals(old) for old, new in ((own, peer), (peer, own)))
     return (own.leadership, peer.leadership) if is_split or is_revived else ()
 
 

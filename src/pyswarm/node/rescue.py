@@ -100,7 +100,7 @@ def choose_survivor(members: dict[str, PeerState]) -> str:
             hint="repair the replicas' disks, or restore a backup",
         )
     for (addr, one), (other_addr, other) in combinations(candidates.items(), 2):
-        if one.has_forked_from(other):
+        if one.has_forked_from(other) or (one.rivals(other) and other.rivals(one)):
             raise FailedPrecondition(
                 f"the replicas at {addr} and {other_addr} have forked, so a recovery would discard "
                 "the writes of one of them",

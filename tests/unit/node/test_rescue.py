@@ -57,6 +57,12 @@ def test_forked_voters_are_no_quorum_and_the_operator_chooses_between_them():
         choose_survivor({"a": at(a, 1), "b": at(b, 1), "c": at(c, 2)})
 
 
+def test_the_operator_chooses_between_two_restores_of_one_backup():
+    a, b = peers(a=(9, 90, 1 << 61), b=(2, 5, 1 << 62)).values()
+    with pytest.raises(FailedPrecondition, match="have forked"):
+        choose_survivor({"a": at(a, 1, replaced=(0,)), "b": at(b, 2, replaced=(0,))})
+
+
 @pytest.mark.parametrize("first", [0, 7, 2**EPOCH_BITS - 1])
 def test_an_epoch_succeeds_its_ancestors_but_not_its_siblings(first):
     second, sibling = (successor_epoch(first, lambda n, b=b: b * n) for b in (b"a", b"b"))
