@@ -30,6 +30,7 @@ from pyswarm.invariants.state import Violation
 from pyswarm.model import NodeState, Role, RootRotation, SwarmSpec, replace
 from pyswarm.model.requests import RemoveNode, UpdateNode, UpdateSwarm
 from pyswarm.node.certificate_policy import role_for
+from pyswarm.node.membership import LEFT_OUT_MESSAGE
 from pyswarm.sim.certificates import (
     Certificates,
     HostCredentials,
@@ -240,7 +241,7 @@ class CertificateWorkload(MemberWorkload):
     def _trust_violations(self, store: Store) -> Iterator[Violation]:
         for names in self.certificates.untrusted_peers:
             hosts = [self._world.hosts.get(name) for name in names]
-            if all(host is not None and store.node(host.node_id) is not None for host in hosts):
+            if all(host is not None and _is_member(host, store) for host in hosts):
                 one, other = names
                 yield Violation("roots", f"{one} does not know the root of {other}'s certificate")
         self.certificates.untrusted_peers.clear()
@@ -304,3 +305,10 @@ class RotationWorkload(CertificateWorkload):
     """Rotations only: no history lasts a year."""
 
     years: float = 0.0
+
+
+def _is_member(host: SimulatedHost, store: Store) -> bool:
+    """A manager that a forced recovery has left out is no member until it returns. It may trust
+    only a root whose rotation ended in the lost history, and must then join as a new node."""
+    node = store.node(host.node_id)
+    return node is not None and node.message != LEFT_OUT_MESSAGE
