@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pyswarm.model import Role
 from pyswarm.sim import World
+from pyswarm.sim.workloads.certificates import _is_member
 from pyswarm.sim.workloads.services import node_update
 
 
@@ -65,3 +66,13 @@ def test_a_manager_is_promoted_again_before_it_learns_of_a_recovery() -> None:
     assert world.run_until(lambda: store.node(host.node_id).manager is not None, 30)
 
     assert_catches_up_after_a_crash(world, leader, host)
+
+
+def test_the_check_of_roots_spares_a_left_out_manager_only_until_it_returns() -> None:
+    world, leader, host = swarm_of_two(Role.MANAGER)
+    world.crash(host)
+    world.force_new_cluster(leader)
+    world.run(1.0)
+    assert not _is_member(host, leader.machine.store)
+    world.start(host)
+    assert world.run_until(lambda: _is_member(host, leader.machine.store), 30)
