@@ -282,3 +282,16 @@ async def test_a_peer_may_ask_just_before_the_node_is_supervised(monkeypatch):
     monkeypatch.setattr(forming.ReplicaStartup, "_run", run_after_a_question)
     async with replicas(None, 1, managers=1) as group:
         await write(group, "started")
+
+
+async def test_releasing_a_halted_node_leaves_the_disk_of_its_successor_open(tmp_path):
+    async with replicas(tmp_path / "old", 1, managers=1) as old:
+        member = old.running[0]._backend
+        async with replicas(tmp_path / "new", 1, managers=1) as new:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(member.release_node)  # as `crash()` does during a rejoin
+                await trio.lowlevel.checkpoint()
+                await trio.lowlevel.checkpoint()
+                member.node.crash()
+                member.continue_with(new.running[0]._backend)
+            await new.running[0].objects(Note).create("note", Note("note"))

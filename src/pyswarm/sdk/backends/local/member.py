@@ -88,8 +88,9 @@ class Member(NodeBackend):
 
     async def release_node(self) -> None:
         """Wait until the halted node has ended, and close its disk."""
+        disk = self._disk  # a successor may take over meanwhile
         await self.node.ended.wait()
-        await self._disk.aclose()
+        await disk.aclose()
 
     def continue_with(self, successor: Member) -> None:
         """Serve all further calls through the node of ``successor``."""
