@@ -152,7 +152,7 @@ def test_registrations_that_are_seconds_apart_are_never_limited() -> None:
     harness = DispatcherHarness("n")
     for _ in range(3 * RATE_COUNT):
         harness.now += RATE_WINDOW_S / RATE_COUNT
-        harness.open("n")
+        assert harness.dispatcher.admits(harness.store.node("n"), "n", "n", harness.now)
 
 
 @pytest.mark.parametrize(
