@@ -18,6 +18,14 @@ def swarm_of_two(role: Role):
     return world, leader, host
 
 
+def swarm_recovered_without_a_manager():
+    world, leader, host = swarm_of_two(Role.MANAGER)
+    world.crash(host)
+    world.force_new_cluster(leader)
+    world.run(1.0)
+    return world, leader, host
+
+
 def give_role(world, leader, host, role: Role) -> None:
     node = leader.machine.store.node(host.node_id)
     world.request(leader, node_update(node, desired_role=role), lambda *outcome: None)
@@ -56,10 +64,7 @@ def test_a_manager_restarts_with_its_member_id_from_before_a_recovery() -> None:
 
 
 def test_a_manager_is_promoted_again_before_it_learns_of_a_recovery() -> None:
-    world, leader, host = swarm_of_two(Role.MANAGER)
-    world.crash(host)
-    world.force_new_cluster(leader)
-    world.run(1.0)
+    world, leader, host = swarm_recovered_without_a_manager()
     store = leader.machine.store
     promotion = node_update(store.node(host.node_id), desired_role=Role.MANAGER)
     world.request(leader, promotion, lambda *outcome: None)
@@ -69,10 +74,7 @@ def test_a_manager_is_promoted_again_before_it_learns_of_a_recovery() -> None:
 
 
 def test_the_check_of_roots_spares_a_left_out_manager_only_until_it_returns() -> None:
-    world, leader, host = swarm_of_two(Role.MANAGER)
-    world.crash(host)
-    world.force_new_cluster(leader)
-    world.run(1.0)
+    world, leader, host = swarm_recovered_without_a_manager()
     assert not _is_member(host, leader.machine.store)
     world.start(host)
     assert world.run_until(lambda: _is_member(host, leader.machine.store), 30)
