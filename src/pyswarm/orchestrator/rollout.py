@@ -136,11 +136,16 @@ def progress(service: Service, reader: Reader) -> tuple[int, int]:
     return status.slots_done, status.slots_total
 
 
-def _lost_its_node(task: Task, service: Service, reader: Reader) -> bool:
+def _lost_its_node(task: Task, slot: list[Task], service: Service, reader: Reader) -> bool:
     """Return whether a new task is unplaced because its predecessor's node was drained or lost, so
     that the slot would be empty without the update too."""
-    old = reader.task(task.replaces) if task.state is TaskState.PENDING and task.err else None
-    if old is None or not has_stopped(old, reader):
+    if task.state is not TaskState.PENDING or not task.err:
+        return False
+    # A task does not name a predecessor whose node was already lost when the task was created.
+    earlier = [other for other in slot if other is not task]
+    previous = max(reversed(earlier), key=lambda other: other.created_at, default=None)
+    old = reader.task(task.replaces) if task.replaces else previous
+    if old is None or not old.node_id or not has_stopped(old, reader):
         return False
     node = reader.node(old.node_id)
     if node is not None and is_draining(node) and not is_global(service):
@@ -312,7 +317,7 @@ class Rollout:
                 return SlotPhase.UP, max(running_since, task.start_after)
             if is_wanted(task):
                 is_empty = all(map(is_unplaced, filter(is_wanted, tasks)))
-                is_lost = is_empty and _lost_its_node(task, self.service, reader)
+                is_lost = is_empty and _lost_its_node(task, tasks, self.service, reader)
                 return SlotPhase.UNPLACED if is_lost else SlotPhase.BUSY, 0.0
         live = live_tasks(tasks, self.service, reader)
         has_outdated = any(self.outdated(task, reader) for task in live)

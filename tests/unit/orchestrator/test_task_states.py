@@ -591,3 +591,24 @@ def test_a_gang_stops_if_a_member_is_lost_while_its_move_waits_for_room():
     assert len(swarm.serving()) == 3
     swarm.node("n1", state=NodeState.DOWN)
     assert not swarm.serving()
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_an_update_passes_a_slot_whose_node_is_lost_in_the_turn_that_starts_it(is_removed):
+    swarm = Swarm(twins=True, reserve_cpu=CPUS)
+    for node_id in ("n4", "n5"):
+        swarm.node(node_id, availability=Availability.PAUSE)
+    nodes = [swarm.latest(slot).node_id for slot in (1, 2)]
+
+    def lose_nodes(tx):
+        for node_id in nodes:
+            if is_removed:
+                tx.delete("node", node_id, WHY)
+            else:
+                tx.update(replace(tx.node(node_id), state=NodeState.DOWN), WHY)
+
+    swarm.change(swarm.web, image="v2")
+    swarm.turn(lose_nodes)
+    swarm.run(30)
+    assert [image for image in swarm.images() if image == "v2"] == ["v2"]
+    assert swarm.service(swarm.web).update_status.state is UpdateState.COMPLETED
