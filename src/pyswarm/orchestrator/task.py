@@ -231,6 +231,7 @@ def updatable(slot_tasks: Sequence[Task], service: Service) -> list[Task]:
     provided that the restart policy does not restart it (an update still replaces it). Newest means
     created last, not reported last as in Swarm, because an older task that is slow to stop must not
     make the slot dead. During a rollback, an ended task of the abandoned spec does not count.
+    Afterwards, a replacement that never ran gives way to the task that outlived it and then exited.
     """
     live = [task for task in slot_tasks if task.desired_state <= TaskState.RUNNING]
     if live or not slot_tasks:
@@ -248,6 +249,12 @@ def updatable(slot_tasks: Sequence[Task], service: Service) -> list[Task]:
         and newest.spec_version != service.spec_version
     ):
         return []
+    if newest.spec_version != service.spec_version and not newest.running_at:
+        for task in slot_tasks:
+            has_exited = task.running_at and task.state in (TaskState.COMPLETE, TaskState.FAILED)
+            has_outlived = has_exited and reported_at(task) > newest.created_at
+            if has_outlived and not should_restart(task, slot_tasks):
+                return [task]
     return [] if should_restart(newest, slot_tasks) else [newest]
 
 

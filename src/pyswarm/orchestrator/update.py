@@ -104,8 +104,8 @@ class Updates:
         for change in changed:
             if change.kind == "task":
                 self._on_task(change)
-                if change.new is None:
-                    self._on_deletion(tx, change.old)
+                if change.new is None or not is_wanted(change.new):
+                    self._on_task_gone(tx, change.new or change.old)
             elif change.kind == "service":
                 self._on_service(change)
             elif change.kind == "node":
@@ -151,13 +151,13 @@ class Updates:
         elif task.service_id in self._held:
             self._due[task.service_id] = None
 
-    def _on_deletion(self, tx: Transaction, deleted: Task) -> None:
-        """Queue the service for a full check if deleting a task has left an ended, outdated task as
-        the slot's current task."""
-        service = tx.service(deleted.service_id)
+    def _on_task_gone(self, tx: Transaction, gone: Task) -> None:
+        """Queue the service for a full check if stopping or deleting a task has left an ended,
+        outdated task as the slot's current task."""
+        service = tx.service(gone.service_id)
         if service is None or is_job(service) or service.update_status is not None:
             return
-        live = live_tasks(tx.tasks_of_slot(service.id, *slot_key(deleted)), service, tx)
+        live = live_tasks(tx.tasks_of_slot(service.id, *slot_key(gone)), service, tx)
         if live and not is_wanted(live[0]) and Outdated(service)(live[0], tx):
             self._unread[service.id] = self._due[service.id] = None
 

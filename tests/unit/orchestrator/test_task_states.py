@@ -612,3 +612,35 @@ def test_an_update_passes_a_slot_whose_node_is_lost_in_the_turn_that_starts_it(i
     swarm.run(30)
     assert [image for image in swarm.images() if image == "v2"] == ["v2"]
     assert swarm.service(swarm.web).update_status.state is UpdateState.COMPLETED
+
+
+def roll_back_a_replacement_that_never_ran(program):
+    """Return a swarm whose only task, which is not restarted, has outlived its replacement."""
+    keys = {"update_order": "start-first", "restart_condition": "none"}
+    swarm = Swarm(twins=True, replicas=1, **keys)
+    original = swarm.latest()
+    swarm.programs["v2"] = program
+    swarm.change(swarm.web, image="v2")
+    swarm.run(0.5)
+    swarm.rollback(swarm.web)
+    swarm.run(5)
+    swarm.change(swarm.web, replicas=2)  # a later change clears the status of the rollback
+    swarm.run(5)
+    return swarm, original
+
+
+@pytest.mark.parametrize("program", [Program(prepare=60), Program(rejected=True)])
+@pytest.mark.parametrize("state", [TaskState.COMPLETE, TaskState.FAILED])
+def test_a_task_that_outlived_its_rolled_back_replacement_does_not_run_again(program, state):
+    swarm, original = roll_back_a_replacement_that_never_ran(program)
+    swarm.report(original, state)
+    swarm.rebuild()
+    swarm.run(5)
+    assert [task.slot for task in swarm.serving()] == [2]
+
+
+def test_a_slot_that_is_left_with_an_abandoned_task_is_updated_without_a_new_leader():
+    swarm, original = roll_back_a_replacement_that_never_ran(Program(prepare=60))
+    swarm.report(original, TaskState.SHUTDOWN)
+    swarm.run(5)
+    assert swarm.images() == ["v1", "v1"]
