@@ -231,7 +231,8 @@ def updatable(slot_tasks: Sequence[Task], service: Service) -> list[Task]:
     provided that the restart policy does not restart it (an update still replaces it). Newest means
     created last, not reported last as in Swarm, because an older task that is slow to stop must not
     make the slot dead. During a rollback, an ended task of the abandoned spec does not count.
-    Afterwards, a replacement that never ran gives way to the task that outlived it and then exited.
+    Afterwards, a replacement that never ran gives way to the task that outlived it and then exited,
+    if that task is closer to the current spec.
     """
     live = [task for task in slot_tasks if task.desired_state <= TaskState.RUNNING]
     if live or not slot_tasks:
@@ -250,10 +251,12 @@ def updatable(slot_tasks: Sequence[Task], service: Service) -> list[Task]:
     ):
         return []
     if newest.spec_version != service.spec_version and not newest.running_at:
+        distance = Outdated(service).distance
         for task in slot_tasks:
             has_exited = task.running_at and task.state in (TaskState.COMPLETE, TaskState.FAILED)
             has_outlived = has_exited and reported_at(task) > newest.created_at
-            if has_outlived and not should_restart(task, slot_tasks):
+            is_closer = has_outlived and distance(task) < distance(newest)
+            if is_closer and not should_restart(task, slot_tasks):
                 return [task]
     return [] if should_restart(newest, slot_tasks) else [newest]
 
@@ -310,9 +313,7 @@ class Outdated:
         service = self.service
         if task.spec_version and task.spec_version == service.spec_version:
             return False
-        if task.endpoint is not None and task.endpoint.spec != self._endpoint:
-            return True
-        difference = self._difference(task.spec)
+        difference = self.distance(task)
         if difference == self.PLACEMENT:
             node = reader.node(task.node_id) if task.node_id else None
             # As in Swarm, a task that still fits stays, even if other constraints changed.
@@ -321,6 +322,12 @@ class Outdated:
             )
         has_image = TaskState.READY <= task.state <= TaskState.RUNNING
         return difference == self.DIFFERENT or (difference == self.CREDENTIALS and not has_image)
+
+    def distance(self, task: Task) -> int:
+        """Return how much the task differs from the current spec, from SAME to DIFFERENT."""
+        if task.endpoint is not None and task.endpoint.spec != self._endpoint:
+            return self.DIFFERENT
+        return self._difference(task.spec)
 
     def _difference(self, spec: TaskSpec) -> int:
         for known, difference in self._known:

@@ -644,3 +644,18 @@ def test_a_slot_that_is_left_with_an_abandoned_task_is_updated_without_a_new_lea
     swarm.report(original, TaskState.SHUTDOWN)
     swarm.run(5)
     assert swarm.images() == ["v1", "v1"]
+
+
+@pytest.mark.parametrize("order", ["stop-first", "start-first"])
+def test_scaling_does_not_rerun_a_slot_whose_replacement_of_the_current_spec_was_rejected(order):
+    swarm = Swarm(twins=True, replicas=1, restart_condition="none", update_order=order)
+    original = swarm.latest()
+    swarm.programs["v2"] = Program(rejected=True)
+    swarm.change(swarm.web, image="v2")
+    swarm.run(0.5)
+    swarm.report(original, TaskState.FAILED)
+    swarm.run(5)
+    swarm.programs["v2"] = Program()
+    swarm.change(swarm.web, replicas=2)
+    swarm.run(5)
+    assert [task.slot for task in swarm.serving()] == [2]
