@@ -141,10 +141,21 @@ def _lost_its_node(task: Task, slot: list[Task], service: Service, reader: Reade
     that the slot would be empty without the update too."""
     if task.state is not TaskState.PENDING or not task.err:
         return False
-    # A task does not name a predecessor whose node was already lost when the task was created.
-    earlier = [other for other in slot if other is not task]
-    previous = max(reversed(earlier), key=lambda other: other.created_at, default=None)
-    old = reader.task(task.replaces) if task.replaces else previous
+    if task.replaces:
+        return _is_lost(reader.task(task.replaces), service, reader)
+    # A task does not name a predecessor whose node was already lost when the task was created. That
+    # is the newest other task, or the task that a move or an earlier update had failed to replace.
+    earlier = sorted((t for t in slot if t is not task), key=lambda other: other.created_at)
+    held = [t for t in earlier if t.running_at or not _is_planned_replacement(t)]
+    return any(_is_lost(old, service, reader) for old in (*earlier[-1:], *held[-1:]))
+
+
+def _is_planned_replacement(task: Task) -> bool:
+    return bool(task.takes_over) or task.origin is TaskOrigin.UPDATED
+
+
+def _is_lost(old: Task | None, service: Service, reader: Reader) -> bool:
+    """Return whether a task has stopped, and its node would have made it stop anyway."""
     if old is None or not old.node_id or not has_stopped(old, reader):
         return False
     node = reader.node(old.node_id)

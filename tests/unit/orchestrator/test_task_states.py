@@ -659,3 +659,27 @@ def test_scaling_does_not_rerun_a_slot_whose_replacement_of_the_current_spec_was
     swarm.change(swarm.web, replicas=2)
     swarm.run(5)
     assert [task.slot for task in swarm.serving()] == [2]
+
+
+@pytest.mark.parametrize("spare", ["move", "rollback"])
+def test_an_update_passes_a_lost_slot_whose_newest_task_never_ran(spare):
+    swarm = Swarm(twins=True, reserve_cpu=CPUS)
+    node_id = swarm.latest().node_id
+    for other in ("n4", "n5"):
+        swarm.node(other, availability=Availability.PAUSE)
+    if spare == "move":
+        swarm.node(node_id, availability=Availability.DRAIN, labels={DRAIN_ORDER: "start-first"})
+    else:
+        swarm.change(swarm.web, image="v3", update=UpdateConfig(order=UpdateOrder.START_FIRST))
+        swarm.rollback(swarm.web)
+    swarm.run(5)
+
+    def update_and_lose_node(tx):
+        spec = service_spec("web", image="v2", replicas=3, reserve_cpu=CPUS, update_monitor=1)
+        service = tx.service(swarm.web)
+        tx.update(replace(service, spec=spec, spec_version=tx.version, update_status=None), WHY)
+        tx.update(replace(tx.node(node_id), state=NodeState.DOWN), WHY)
+
+    swarm.turn(update_and_lose_node)
+    swarm.run(30)
+    assert swarm.images() == ["v2", "v2"]
