@@ -107,7 +107,8 @@ def _check_budget(
     for other in commit.changes:
         if other.kind == "task" and other.new and other.new.service_id == service.id:
             lost_on = view.node(other.new.node_id)
-            is_lost = is_invalid_node(lost_on) and not (lost_on and paces(lost_on, service))
+            is_paced = lost_on and is_draining(lost_on) and paces(lost_on, service)
+            is_lost = is_invalid_node(lost_on) and not is_paced
             if _is_stop(other) and (is_lost or other.because.code == "evicted"):
                 serving[other.new.slot] = None
     if replicas - len(serving) > limit:

@@ -12,7 +12,7 @@ from pyswarm.model.draining import DRAIN_ORDER, DRAIN_PACE
 from pyswarm.model.specs import Placement, UpdateConfig
 from pyswarm.model.states import UpdateOrder
 
-from .harness import WHY, Program, ReconcilerHarness
+from .harness import WHY, Program, ReconcilerHarness, reported
 
 CPUS = 4  # of each node
 SSD = {"disk": "ssd"}
@@ -683,3 +683,20 @@ def test_an_update_passes_a_lost_slot_whose_newest_task_never_ran(spare):
     swarm.turn(update_and_lose_node)
     swarm.run(30)
     assert swarm.images() == ["v2", "v2"]
+
+
+def test_nodes_that_go_down_as_an_update_stops_a_task_do_not_violate_the_budget():
+    swarm = Swarm(twins=True, max_unavailable=1, update_order="start-first")
+    swarm.change(swarm.web, image="v2")
+    swarm.run(0.25)
+    new = swarm.latest()
+    nodes = sorted({task.node_id for task in swarm.tasks(swarm.web)})
+
+    def start_and_lose_nodes(tx):
+        tx.update(reported(new, TaskState.RUNNING, tx.now), WHY)
+        for node_id in nodes:
+            tx.update(replace(tx.node(node_id), state=NodeState.DOWN), WHY)
+
+    swarm.turn(start_and_lose_nodes)
+    swarm.run(30)
+    assert swarm.images() == ["v2"] * 3
