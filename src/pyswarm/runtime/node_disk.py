@@ -114,8 +114,10 @@ class Disk:
         record = NodeRecord.from_bytes(blob)
         self.belongs_to(record.identity)
         log: RecoveredLog | None = None
+        directory = self.directory
+        was_dropped = isinstance(directory, FileDirectory) and directory.finish_dropping_log()
         if record.member_id:
-            if self._has_log_marker and not self.directory.has_log():
+            if self._has_log_marker and not was_dropped and not directory.has_log():
                 raise MissingFile("raft")
             recovered = self._open_log().load()
             # A Raft member that has written nothing yet has its epoch from the record.

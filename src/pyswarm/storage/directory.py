@@ -37,7 +37,7 @@ from pyswarm.storage.filestorage import FileStorage
 from pyswarm.storage.keys import KeyRing
 from pyswarm.storage.protocol import BlobStorage, Done, Identity, LogStorage
 from pyswarm.storage.statefile import StateFile
-from pyswarm.storage.wal import SEGMENT_BYTES
+from pyswarm.storage.wal import DROPPED, MANIFEST, SEGMENT_BYTES
 from pyswarm.storage.writer import Deliver, DiskThread
 
 logger: logging.Logger = logging.getLogger("pyswarm.storage")
@@ -222,9 +222,28 @@ class FileDirectory:
         with read_errors():
             return "manifest" in self._files.list(self.path / "raft")
 
+    def finish_dropping_log(self) -> bool:
+        """Remove the rest of a log that an earlier run began to drop, and return whether there was
+        such a log. Blocking."""
+        with read_errors():
+            names = self._files.list(self.path / "raft")
+        if DROPPED not in names or MANIFEST in names:
+            return False
+        with disk_errors("the state directory"):
+            self._remove_log_files()
+        return True
+
+    def _remove_log_files(self) -> None:
+        raft = self.path / "raft"
+        names = [name for name in self._files.list(raft) if name != DROPPED]
+        for name in sorted(names, key=lambda name: name == MANIFEST):
+            remove_file(self._files, raft / name)
+        if names:
+            self._files.sync_directory(raft)
+
     def drop_log(self, done: Done | None = None) -> None:
-        """See :class:`StateDirectory`. The manifest is removed last. Until then, this is a log with
-        missing parts, which cannot be opened by mistake."""
+        """See :class:`StateDirectory`. The manifest is renamed first, which works on a full disk.
+        It shows that the log was not lost, until the files are gone and the state is written."""
         log, self._log = self._log, None
 
         def remove() -> None:
@@ -232,11 +251,12 @@ class FileDirectory:
                 log.close_blocking()
             raft = self.path / "raft"
             with disk_errors("the state directory"):
-                names = self._files.list(raft)
-                for name in sorted(names, key=lambda name: name == "manifest"):
-                    remove_file(self._files, raft / name)
-                if names:
+                with contextlib.suppress(OSError):  # the log is removed in any case
+                    self._files.rename(raft / MANIFEST, raft / DROPPED)
                     self._files.sync_directory(raft)
+                self._remove_log_files()
+                if not self._state.is_behind:
+                    remove_file(self._files, raft / DROPPED)
 
         self.disk.run(remove, done)
 

@@ -182,6 +182,11 @@ class StateFile:
         """The id of the data key that the file needs."""
         return self._key_id
 
+    @property
+    def is_behind(self) -> bool:
+        """Whether the file lacks a change, because the last write has failed."""
+        return self._is_behind
+
     def write(self, items: list[dict[str, Any]]) -> BaseException | None:
         """Write one group, with the last value of each name. After an error the next change
         rewrites the file, including what failed."""

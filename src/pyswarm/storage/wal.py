@@ -59,6 +59,7 @@ BLOCK_BYTES, FILL_BYTES = 4096, 64 * 1024
 """The first write into a preallocated block takes 50% longer, since the file system must
 note that the block holds data. So a small write also writes zeros to the next blocks."""
 MANIFEST = "manifest"
+DROPPED = "dropped"  # the manifest of a log that is being removed
 MANIFEST_MAGIC = b"PYSWMMAN"
 _NAME = re.compile(r"([0-9a-f]{16})\.wal\Z")
 
@@ -441,6 +442,8 @@ class WriteAheadLog:
             self.files.make_directory(self.directory)
             self.write_manifest(1, 0)
             self.has_manifest = True
+            if DROPPED in self.files.list(self.directory):
+                remove_file(self.files, self.directory / DROPPED)
         for name in self.leftovers:
             remove_file(self.files, self.directory / name)
         self.leftovers = []

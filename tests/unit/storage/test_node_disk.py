@@ -322,3 +322,37 @@ async def test_node_that_left_leaves_its_keys_unlocked(tmp_path) -> None:
     assert await disk.wrap_keys(UnlockKey(b"l" * 32), 2) is False, "there is no log yet"
     assert FileDirectory.is_locked(tmp_path), "an older swarm's news does not count"
     await disk.aclose()
+
+
+def fail_with(code: int):
+    def fail(*args, **kwargs) -> None:
+        raise OSError(code, os.strerror(code))
+
+    return fail
+
+
+@pytest.mark.parametrize("removals", [0, 1, None])
+async def test_a_demotion_that_was_not_recorded_leaves_a_disk_that_opens(tmp_path, removals):
+    """The disk is full, and the node dies after that many files are removed, or after all."""
+    disk = new_disk(tmp_path)
+    await persisted(disk, ready(1, *entries(1, 4), term=2), ready(2, snap=snapshot(2)))
+    await disk.directory.state.flush()
+    files, removed = disk.directory._files, []  # type: ignore[attr-defined]
+    remove = files.unlink
+    files.write = files.create = fail_with(errno.ENOSPC)
+    files.unlink = lambda path: (
+        fail_with(errno.EIO)() if len(removed) == removals else removed.append(remove(path))
+    )
+    disk.drop_log()
+    disk.save(RECORD, attrs.evolve(ME, member_id=0).to_bytes())
+    await disk.aclose()
+    disk, found = open_disk(tmp_path)
+    assert found.log == RecoveredLog(3, HardState(epoch=8))
+    assert await persisted(disk, ready(1, entry(1, 7), term=7)) == [None]
+    await disk.aclose()
+    disk, found = open_disk(tmp_path)
+    assert found.log is not None and found.log.entries == (entry(1, 7),)
+    await disk.aclose()
+    (tmp_path / "raft" / "manifest").unlink()  # the loss of a later log is still noticed
+    with pytest.raises(MissingFile):
+        open_disk(tmp_path)
