@@ -295,3 +295,27 @@ async def test_releasing_a_halted_node_leaves_the_disk_of_its_successor_open(tmp
                 member.node.crash()
                 member.continue_with(new.running[0]._backend)
             await new.running[0].objects(Note).create("note", Note("note"))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("has_successor", [False, True])
+async def test_a_crash_ends_a_rejoin(tmp_path, monkeypatch, has_successor):
+    async with replicas(tmp_path, 3) as group:
+        cluster, reached = group.running[1], trio.Event()
+
+        async def stall(*arguments):
+            reached.set()
+            await trio.sleep_forever()
+
+        step = "_wait_ready" if has_successor else "_perform_on_disk"
+        with monkeypatch.context() as patch, trio.fail_after(WAIT_S):
+            patch.setattr(forming.ReplicaStartup, step, stall)
+            cluster._backend.node.driver.act(RefuseDisk(OUTDATED))
+            await reached.wait()
+            await cluster.crash()
+        assert "without a restart" not in (await cluster.health()).problems[0].message
+        with trio.fail_after(WAIT_S):
+            assert await cluster.wait_stopped() == "crashed"
+        del group.running[1]
+        await group.start(1)  # its directory and its address are free
+        await write(group, "restarted")

@@ -198,6 +198,26 @@ class ReplicaStartup:
         await member.nursery.start(self._run, member)
 
     async def _run(self, member: Member, *, task_status: trio.TaskStatus[None]) -> None:
+        """Keep a node running for ``member``, until the application crashes it."""
+        scope, ended = trio.CancelScope(), trio.Event()
+
+        async def end_rejoin() -> None:
+            if self._member is not None:
+                self._member.node.crash()
+            scope.cancel()
+            await ended.wait()
+
+        member.end_rejoin = end_rejoin
+        try:
+            with scope:
+                await self._replace_nodes(member, task_status)
+            member.node.rejoin_progress = None
+            assert member.replaced is not None
+            member.replaced.set()  # no successor is expected any more
+        finally:
+            ended.set()
+
+    async def _replace_nodes(self, member: Member, task_status: trio.TaskStatus[None]) -> None:
         """Look after the node of ``member``, and replace it whenever its disk is refused."""
         current = member
 

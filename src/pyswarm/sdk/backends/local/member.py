@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any, ClassVar, TypeVar
@@ -77,6 +77,8 @@ class Member(NodeBackend):
         self._disk = disk
         self.rescuer: Rescuer | None = None
         """Set for a replica, since only replicas can find each other without a leader."""
+        self.end_rejoin: Callable[[], Awaitable[None]] | None = None
+        """Set for a replica. It crashes the node that would take the place of the halted one."""
 
     # -- replacing a node whose disk was refused
 
@@ -270,6 +272,8 @@ class Member(NodeBackend):
 
     async def crash(self) -> None:
         self.node.crash()
+        if self.is_rejoining and self.end_rejoin is not None:
+            await self.end_rejoin()
         if not isinstance(self.directory, MemoryDirectory):
             await self.release_node()  # a process that dies releases its locks
 
