@@ -67,6 +67,7 @@ from pyswarm.orchestrator.task import (
     has_stopped,
     is_global,
     is_invalid_node,
+    is_running,
     is_unplaced,
     is_wanted,
     reported_at,
@@ -351,7 +352,7 @@ class Rollout:
         """Return whether a slot in which ``task`` came up still has an outdated task, which nothing
         is going to replace. A slot whose new task has failed waits until the update is resumed."""
         old, new = self._old_and_new(tasks, reader)
-        if not old or any(other.state is not TaskState.RUNNING for other in new):
+        if not old or not all(is_running(other, reader) for other in new):
             return False
         return bool(new) or not self._is_new_failure(task)
 

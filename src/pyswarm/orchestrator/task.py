@@ -286,6 +286,12 @@ def is_on_down_node(reader: Reader, task: Task) -> bool:
     return bool(task.node_id) and not _is_node_up(reader, task)
 
 
+def is_running(task: Task, reader: Reader) -> bool:
+    """Return whether a task runs on a node that is up. A node can be lost in the turn in which its
+    task starts, and the task is shut down only later in that turn."""
+    return task.state is TaskState.RUNNING and _is_node_up(reader, task)
+
+
 def _is_node_up(reader: Reader, task: Task) -> bool:
     node = reader.node(task.node_id)
     return node is not None and node.state is not NodeState.DOWN

@@ -45,6 +45,7 @@ from pyswarm.orchestrator.task import (
     has_ended,
     is_global,
     is_job,
+    is_running,
     is_unplaced,
     is_wanted,
     missing_file,
@@ -401,7 +402,7 @@ def _stop_outdated(tx: Transaction, service: Service, keys: dict[Key, None]) -> 
         running = [
             task
             for task in tasks
-            if task.state is TaskState.RUNNING
+            if is_running(task, tx)
             and task.origin is not TaskOrigin.CREATED
             and not outdated(task, tx)
         ]
@@ -461,7 +462,7 @@ def _stop_superseded(tx: Transaction, tasks: list[Task], outdated: Outdated) -> 
     resources.
     """
     for new in tasks:
-        if new.origin is TaskOrigin.UPDATED and new.state is TaskState.RUNNING:
+        if new.origin is TaskOrigin.UPDATED and is_running(new, tx):
             older = [task for task in tasks if task.created_at < new.created_at]
             current = filter(None, (tx.task(task.id) for task in older if outdated(task, tx)))
             _stop(tx, list(current), new)
@@ -592,7 +593,7 @@ def _keep_task(
         kept = replace(kept, replaces="", kept_room=_unless_in_use(tx, kept.kept_room))
         kept = with_desired(kept, TaskState.RUNNING)
     kept = tx.update(kept, because("update-slot", key[0] or key[1]))
-    if start_first and kept.state < TaskState.RUNNING:
+    if start_first and not is_running(kept, tx):
         others = [
             task for task in others if task.state is not TaskState.RUNNING or task in up_to_date
         ]

@@ -700,3 +700,25 @@ def test_nodes_that_go_down_as_an_update_stops_a_task_do_not_violate_the_budget(
     swarm.turn(start_and_lose_nodes)
     swarm.run(30)
     assert swarm.images() == ["v2"] * 3
+
+
+@pytest.mark.parametrize("cause", ["update", "drain"])
+def test_a_replacement_that_starts_as_its_node_is_lost_does_not_stop_the_old_task(cause):
+    swarm = Swarm(twins=True, replicas=1, update_order="start-first")
+    old = swarm.latest()
+    swarm.node(old.node_id, availability=Availability.PAUSE)
+    if cause == "update":
+        swarm.change(swarm.web, image="v2")
+    else:
+        labels = {DRAIN_ORDER: "start-first"}
+        swarm.node(old.node_id, availability=Availability.DRAIN, labels=labels)
+    new = swarm.latest()
+
+    def start_and_lose(tx):
+        tx.update(reported(tx.task(new.id), TaskState.RUNNING, tx.now), WHY)
+        tx.update(replace(tx.node(new.node_id), state=NodeState.DOWN), WHY)
+
+    swarm.turn(start_and_lose)
+    assert [task.id for task in swarm.serving()] == [old.id]
+    swarm.run(10)
+    assert [task.node_id in (old.node_id, new.node_id) for task in swarm.serving()] == [False]
