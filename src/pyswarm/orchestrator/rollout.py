@@ -462,7 +462,7 @@ class Rollout:
     def is_waiting_for_tasks(self) -> bool:
         """Whether the update starts no further slot until a new task has come up."""
         is_full = 0 < self.settings.parallelism <= len(self.busy)
-        return is_full or (self.is_paused_for_approval and bool(self.busy))
+        return is_full or bool(self._restoring) or (self.is_paused_for_approval and bool(self.busy))
 
     def is_held_by_budget(self, reader: Reader) -> bool:
         """Return whether the budget lets no further slot start. The members of a gang that wait for

@@ -11,6 +11,7 @@ from pyswarm.model.backoff import NODE_RESTARTED
 from pyswarm.model.draining import DRAIN_ORDER, DRAIN_PACE
 from pyswarm.model.specs import Placement, UpdateConfig
 from pyswarm.model.states import UpdateOrder
+from pyswarm.node.convergence import Blocked, ConvergenceWatcher
 
 from .harness import WHY, Program, ReconcilerHarness, reported
 
@@ -722,3 +723,13 @@ def test_a_replacement_that_starts_as_its_node_is_lost_does_not_stop_the_old_tas
     assert [task.id for task in swarm.serving()] == [old.id]
     swarm.run(10)
     assert [task.node_id in (old.node_id, new.node_id) for task in swarm.serving()] == [False]
+
+
+def test_a_gang_whose_update_waits_for_a_drain_without_room_is_reported_as_blocked():
+    keys = {"update_order": "start-first", "update_parallelism": 2}
+    swarm = Swarm(twins=True, replicas=5, reserve_cpu=CPUS, gang=True, **keys)
+    swarm.change(swarm.web, image="v2")
+    swarm.run(1)
+    swarm.drain(swarm.latest(3).node_id, "forced")
+    swarm.run(10)
+    assert isinstance(ConvergenceWatcher(swarm.service(swarm.web)).check(swarm.store), Blocked)
