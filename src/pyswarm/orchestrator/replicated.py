@@ -18,7 +18,7 @@ from collections.abc import Iterable, Mapping
 from pyswarm.env import Rng
 from pyswarm.model.objects import Service, Task
 from pyswarm.model.specs import Replicated as ReplicatedMode
-from pyswarm.model.states import TaskState, UpdateState
+from pyswarm.model.states import TaskState
 from pyswarm.orchestrator.approval import approved_service
 from pyswarm.orchestrator.backlog import ServiceBacklog
 from pyswarm.orchestrator.reasons import because
@@ -89,8 +89,9 @@ def _may_kill_slot(tx: Transaction, change: Change) -> bool:
     if not is_wanted(old) or is_wanted(change.new):
         return False
     service = tx.service(old.service_id)
-    status = service.update_status if service is not None else None
-    return status is not None and status.state is UpdateState.ROLLBACK_STARTED
+    if service is None or change.new.desired_state is TaskState.REMOVE:
+        return False
+    return not updatable(tx.tasks_of_slot(old.service_id, old.slot), service)
 
 
 def _reconcile(tx: Transaction, service: Service, rng: Rng) -> bool:

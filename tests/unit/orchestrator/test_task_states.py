@@ -9,7 +9,7 @@ from pyswarm.invariants.planned import check_planned_work
 from pyswarm.model import Availability, NodeState, Resources, TaskState, UpdateState, replace
 from pyswarm.model.backoff import NODE_RESTARTED
 from pyswarm.model.draining import DRAIN_ORDER, DRAIN_PACE
-from pyswarm.model.specs import Placement, UpdateConfig
+from pyswarm.model.specs import Placement, RestartPolicy, UpdateConfig
 from pyswarm.model.states import UpdateOrder
 from pyswarm.node.convergence import Blocked, ConvergenceWatcher
 
@@ -733,3 +733,16 @@ def test_a_gang_whose_update_waits_for_a_drain_without_room_is_reported_as_block
     swarm.drain(swarm.latest(3).node_id, "forced")
     swarm.run(10)
     assert isinstance(ConvergenceWatcher(swarm.service(swarm.web)).check(swarm.store), Blocked)
+
+
+def test_a_slot_that_is_left_with_an_abandoned_task_that_restarts_is_filled_at_once():
+    swarm = Swarm(twins=True, replicas=1, update_order="start-first", restart_condition="none")
+    original = swarm.latest()
+    swarm.programs["v2"] = Program(prepare=60)
+    swarm.change(swarm.web, image="v2", restart=RestartPolicy())
+    swarm.run(0.5)
+    swarm.rollback(swarm.web)
+    swarm.run(5)
+    swarm.node(original.node_id, state=NodeState.DOWN)
+    swarm.run(5)
+    assert swarm.images() == ["v1"]
