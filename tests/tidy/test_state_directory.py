@@ -26,6 +26,7 @@ OTHER_DIRECTORIES = {
     "runtime.tls.keyfiles": "self.path",
     "sdk.backends.child.supervisor": "temporary.ensure()",
     "sdk.backends.local.task_credentials": "root, root / task.id",
+    "storage.directory": "raft",
     "storage.filestorage": "self.directory",
     "storage.staging": "path, target",
     "storage.wal": "self.directory",
