@@ -462,8 +462,9 @@ def _stop_superseded(tx: Transaction, tasks: list[Task], outdated: Outdated) -> 
     resources.
     """
     for new in tasks:
-        if new.origin is TaskOrigin.UPDATED and is_running(new, tx):
-            older = [task for task in tasks if task.created_at < new.created_at]
+        if is_running(new, tx):  # the update's task, or a successor of it
+            others = [task for task in tasks if task.id != new.takes_over]  # `moves` stops that one
+            older = [task for task in others if task.created_at < new.created_at]
             current = filter(None, (tx.task(task.id) for task in older if outdated(task, tx)))
             _stop(tx, list(current), new)
 

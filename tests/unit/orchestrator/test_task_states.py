@@ -746,3 +746,16 @@ def test_a_slot_that_is_left_with_an_abandoned_task_that_restarts_is_filled_at_o
     swarm.node(original.node_id, state=NodeState.DOWN)
     swarm.run(5)
     assert swarm.images() == ["v1"]
+
+
+def test_the_restart_of_a_superseded_replacement_stops_the_task_before_it():
+    keys = {"update_order": "start-first", "restart_delay": 1}
+    swarm = Swarm(twins=True, replicas=2, gang=True, **keys)
+    swarm.programs["v2"] = Program(prepare=3)
+    swarm.change(swarm.web, image="v2")
+    swarm.run(4)
+    replacement = swarm.latest(2)
+    swarm.change(swarm.web, image="v3", placement=Placement(constraints=("node.labels.disk==hdd",)))
+    swarm.report(replacement, TaskState.FAILED, NODE_RESTARTED)
+    swarm.run(10)
+    assert sorted(task.slot for task in swarm.serving()) == [1, 2]
