@@ -81,7 +81,7 @@ class GlobalServices:
         return 0.0 if self._nodes or self._pending_nodes else None
 
     def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng, /) -> None:
-        """Check services and nodes that changed, and nodes whose task was deleted."""
+        """Check services and nodes that changed, and nodes whose task was stopped or deleted."""
         for change in changed:
             if change.kind == "service":
                 self._on_service(tx, change)
@@ -92,11 +92,8 @@ class GlobalServices:
                     self._on_neighbour(change)
                 if self._services and _may_advance_drain(tx, change):
                     self._nodes[change.old.node_id] = None
-                if change.new is not None:
-                    continue
-                old: Task = change.old
-                if old.service_id in self._services and old.desired_state < TaskState.REMOVE:
-                    self._pending_nodes_of(old.service_id).add(old.node_id)
+                if _may_free_node(change) and change.old.service_id in self._services:
+                    self._pending_nodes_of(change.old.service_id).add(change.old.node_id)
         for node_id in self._nodes:
             for service_id in self._services:
                 self._pending_nodes_of(service_id).add(node_id)
@@ -168,6 +165,14 @@ def _placement(task: Task | None) -> tuple[str, bool]:
     if task is None or not may_hold_node(task):
         return "", False
     return task.node_id, task.desired_state <= TaskState.COMPLETE
+
+
+def _may_free_node(change: Change) -> bool:
+    """Return whether a task was deleted or stopped, so that its node may have no occupant."""
+    old: Task | None = change.old
+    if old is None or old.desired_state is TaskState.REMOVE:
+        return False
+    return change.new is None or (is_wanted(old) and not is_wanted(change.new))
 
 
 def _may_advance_drain(view: Reader, change: Change) -> bool:

@@ -759,3 +759,15 @@ def test_the_restart_of_a_superseded_replacement_stops_the_task_before_it():
     swarm.report(replacement, TaskState.FAILED, NODE_RESTARTED)
     swarm.run(10)
     assert sorted(task.slot for task in swarm.serving()) == [1, 2]
+
+
+def test_a_rollback_fills_a_node_whose_global_task_ends_without_a_restart():
+    swarm = Swarm(twins=True)
+    agent = swarm.create(service_spec("agent", image="v1", mode="global", restart_condition="none"))
+    swarm.change(agent, image="v2")
+    swarm.run(30)
+    swarm.rollback(agent)
+    [task] = [task for task in swarm.live(agent) if task.node_id == "n5"]
+    swarm.report(task, TaskState.FAILED)
+    swarm.run(30)
+    assert [task.spec.container.image for task in swarm.live(agent)] == ["v1"] * 5
