@@ -24,6 +24,7 @@ from pyswarm.model import (
     UpdateOrder,
 )
 from pyswarm.model.backoff import ended_by_itself
+from pyswarm.model.draining import is_graceful
 from pyswarm.model.step_notes import split_note
 from pyswarm.node.convergence_results import (
     Blocked as Blocked,
@@ -147,6 +148,8 @@ class ConvergenceWatcher:
         else:
             keys = _node_slots(view, service)
             count = len(keys)
+            # The task on such a node stays until the drain is over, which may never happen.
+            slots = {key: slot for key, slot in slots.items() if not is_graceful(view.node(key[1]))}
         outdated = Outdated(service)
         up_to_date: list[Task] = []
         unfinished: list[list[Task]] = []

@@ -11,7 +11,7 @@ from pyswarm.model.backoff import NODE_RESTARTED
 from pyswarm.model.draining import DRAIN_ORDER, DRAIN_PACE
 from pyswarm.model.specs import Placement, RestartPolicy, UpdateConfig
 from pyswarm.model.states import UpdateOrder
-from pyswarm.node.convergence import Blocked, ConvergenceWatcher
+from pyswarm.node.convergence import Blocked, Converged, ConvergenceWatcher
 
 from .harness import WHY, Program, ReconcilerHarness, reported
 
@@ -771,3 +771,15 @@ def test_a_rollback_fills_a_node_whose_global_task_ends_without_a_restart():
     swarm.report(task, TaskState.FAILED)
     swarm.run(30)
     assert [task.spec.container.image for task in swarm.live(agent)] == ["v1"] * 5
+
+
+def test_a_global_service_converges_while_its_task_waits_for_a_graceful_drain():
+    swarm = Swarm(twins=True)
+    agent = swarm.create(service_spec("agent", image="v1", mode="global"))
+    swarm.run(1)
+    pause_all(swarm)
+    labels = {DRAIN_PACE: "graceful", DRAIN_ORDER: "start-first"}
+    swarm.node("n1", availability=Availability.DRAIN, labels=labels)
+    swarm.run(5)
+    assert swarm.holds_tasks("n1")
+    assert isinstance(ConvergenceWatcher(swarm.service(agent)).check(swarm.store), Converged)
