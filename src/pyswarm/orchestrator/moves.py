@@ -49,6 +49,7 @@ from pyswarm.orchestrator.rollout import settings
 from pyswarm.orchestrator.task import (
     has_ended,
     is_replicated,
+    is_unplaced,
     is_wanted,
     new_task,
     successor_origin,
@@ -132,7 +133,7 @@ class Moves:
             if task.takes_over:
                 self._take_over(tx, service, task)
         tasks.sort(key=lambda task: (task.slot, task.id))
-        pace = _Pace(tx, service, sum(map(_is_pending_successor, tasks)))
+        pace = _Pace(tx, service, sum(_is_moving(tx, task) for task in tasks))
         for task in tasks:
             current = tx.task(task.id)
             if current is None or not is_wanted(current) or has_ended(current):
@@ -312,9 +313,13 @@ def _replace_drained(
     tx.create(successor, because("drained" if is_drained else "unfit", task.node_id))
 
 
-def _is_pending_successor(task: Task) -> bool:
-    """Return whether the task is a successor that does not run yet."""
-    return bool(task.takes_over) and task.state < TaskState.RUNNING
+def _is_moving(view: Reader, task: Task) -> bool:
+    """Return whether the task is a successor that does not run yet. One that has found no node,
+    and whose old task has stopped anyway, is only a missing replica, and may stay so for ever."""
+    if not task.takes_over or task.state >= TaskState.RUNNING:
+        return False
+    old = view.task(task.takes_over)
+    return (old is not None and is_wanted(old)) or not (is_unplaced(task) and task.err)
 
 
 def is_updating(service: Service) -> bool:

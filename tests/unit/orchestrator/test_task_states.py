@@ -783,3 +783,15 @@ def test_a_global_service_converges_while_its_task_waits_for_a_graceful_drain():
     swarm.run(5)
     assert swarm.holds_tasks("n1")
     assert isinstance(ConvergenceWatcher(swarm.service(agent)).check(swarm.store), Converged)
+
+
+def test_a_rebalance_does_not_wait_for_the_successor_of_a_lost_task_that_has_no_room():
+    swarm = Swarm(twins=True, replicas=5, max_replicas_per={"disk": 5})
+    swarm.change(swarm.web, labels={"pyswarm.scheduling.max-replicas-per.disk": "4"})
+    swarm.node("n1", availability=Availability.DRAIN, labels=SSD | {DRAIN_ORDER: "start-first"})
+    swarm.node("n1", state=NodeState.DOWN)
+    swarm.run(1)
+    assert [task.state for task in swarm.tasks(swarm.web) if task.takes_over] == [TaskState.PENDING]
+    rebalance(swarm, "n5")
+    swarm.run(5)
+    assert not any(task.move_to for task in swarm.serving())
