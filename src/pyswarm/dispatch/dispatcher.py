@@ -10,10 +10,10 @@ which the leader could receive messages counts. If its process was busy or suspe
 still be unread when a deadline passes (and the agents on the same machine were paused too), so
 deadlines are extended by the time lost.
 
-**Registration** is rate-limited: after opening a session, a node may open three more within eight
-seconds, so that a broken agent cannot fill the log. The count starts over when a node
-restarts after a session that worked. It also does when the swarm's roots change, because every node
-must then register again to report its new certificate or root.
+**Registration** is rate-limited, so that a broken agent cannot fill the log. A node may open four
+sessions at once, and then three in eight seconds, evenly spaced (a leaky bucket). The count starts
+over when a node restarts after a session that worked. It also does when the swarm's roots change,
+because every node must then register again to report its new certificate or root.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ GROUPS_PER_PERIOD = 25
 single heartbeat costs the leader more than answering it."""
 RATE_WINDOW_S = 8.0
 RATE_COUNT = 3
-"""After the first registration, a node may register this many times more within the window."""
+"""After the first registration, a node may register this many times more in each window."""
 
 
 @frozen
@@ -79,8 +79,8 @@ class ToNode:
 
 @attrs.define
 class _Attempts:
-    since: float  # when the window began; later attempts do not extend it
-    count: int
+    counted_at: float
+    count: float = 0.0  # the admitted registrations; it falls by RATE_COUNT in each window
     has_worked: bool = False  # whether a session got as far as a heartbeat
 
 
@@ -128,13 +128,15 @@ class Dispatcher:
             return False
         attempts = self._attempts.get(node_id)
         has_restarted = is_first and attempts is not None and attempts.has_worked
-        if attempts is None or has_restarted or now - attempts.since > RATE_WINDOW_S:
-            self._attempts[node_id] = attempts = _Attempts(now, -1)
-        attempts.count += 1
+        if attempts is None or has_restarted:
+            self._attempts[node_id] = attempts = _Attempts(now)
+        expired = (now - attempts.counted_at) * RATE_COUNT / RATE_WINDOW_S
+        attempts.counted_at, attempts.count = now, max(attempts.count - expired, 0.0)
         if attempts.count > RATE_COUNT:
             message = f"node {node_id} exceeded rate limit count of registrations"
             self._refuse(node_id, addr, "unavailable", message)
             return False
+        attempts.count += 1
         # Otherwise the old deadline could pass before the registration is committed, and the node
         # would be down with an open session.
         self._set_deadline(node_id, now + GRACE_PERIODS * self._period)

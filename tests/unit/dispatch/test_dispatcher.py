@@ -148,6 +148,17 @@ def test_registrations_are_limited() -> None:
     assert harness.dispatcher.admits(node, "n", "n", harness.now), "refused ones do not prolong it"
 
 
+def test_a_burst_of_registrations_does_not_lock_a_node_out_for_the_whole_window() -> None:
+    harness = DispatcherHarness("n")
+    node = harness.store.node("n")
+    admitted_at = [
+        tenth / 10
+        for tenth in range(10 * int(RATE_WINDOW_S))
+        if harness.dispatcher.admits(node, "n", "n", harness.now + tenth / 10)
+    ]
+    assert admitted_at == [0.0, 0.1, 0.2, 0.3, 2.7, 5.4]
+
+
 def test_registrations_that_are_seconds_apart_are_never_limited() -> None:
     harness = DispatcherHarness("n")
     for _ in range(3 * RATE_COUNT):
