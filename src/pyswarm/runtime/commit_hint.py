@@ -40,12 +40,16 @@ def save_commit_hint(
     if manager is None or node.halted is not None or not disk.is_persistent:
         return saved
     replica = manager.replica
+    position = replica.committed_position
+    if not replica.stable_index and (entry := replica.entry(replica.commit_index)) is not None:
+        # A new manager's first entries are still on their way to the disk. If they never arrive,
+        # this hint is ignored.
+        position = replica.epoch, entry.index, entry.term
     # The only voter needs no hint, because it elects itself as soon as it starts.
-    if replica.configuration.voters == (replica.id,) or replica.committed_position == saved:
+    if replica.configuration.voters == (replica.id,) or position == saved:
         return saved
-    saved = replica.committed_position
-    disk.directory.state.save(RECORD, msgpack.packb(saved))  # a failure need not delay the log
-    return saved
+    disk.directory.state.save(RECORD, msgpack.packb(position))  # a failure need not delay the log
+    return position
 
 
 async def save_commit_hints(node: RunningNode, disk: Disk) -> None:

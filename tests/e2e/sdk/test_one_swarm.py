@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 import shutil
 import socket
+import sys
+import time
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -22,6 +24,7 @@ from pyswarm.runtime import bootstrap
 from pyswarm.runtime.node_disk import set_aside
 from pyswarm.runtime.recovery import ReopenOptions
 from pyswarm.storage import FileDirectory
+from pyswarm.storage.files import SystemFiles
 from pyswarm.testing import LocalSwarm
 from swarms import WAIT_S, executor, free_ports, until
 
@@ -165,6 +168,32 @@ async def test_an_old_copy_of_the_only_voter_is_refused_by_a_peer_without_a_lead
                 async with Cluster.connect(f"pyswarm://{group.addrs[1]}", secret=SECRET) as client:
                     await client.recover()
         assert [await colour(one) for one in group.running.values()] == ["new"] * 2
+
+
+@pytest.mark.long
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+async def test_a_spare_that_stops_before_its_slow_disk_has_the_log_can_be_recovered(
+    tmp_path: Path, monkeypatch
+) -> None:
+    write = SystemFiles.write
+
+    def write_slowly(self, fd, data, offset, *, sync):
+        if sync and Path(f"/proc/self/fd/{fd}").readlink().match("1/raft/*.wal"):
+            time.sleep(0.7)
+        write(self, fd, data, offset, sync=sync)
+
+    async with replicas(tmp_path, 2) as group:
+        await group.start(0, managers=1, bootstrap_expect=1)
+        with monkeypatch.context() as patch:
+            patch.setattr(SystemFiles, "write", write_slowly)
+            await group.start(1, managers=1)
+            await group.stop(1)
+        await group.stop(0)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(partial(group.start, 1, managers=1, bootstrap_expect=0))
+            async with Cluster.connect(f"pyswarm://{group.addrs[1]}", secret=SECRET) as client:
+                await client.recover()
+        assert (await group.running[1].health()).is_ready
 
 
 @pytest.mark.long
