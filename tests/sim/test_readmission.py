@@ -9,6 +9,7 @@ from pyswarm.env import Rng
 from pyswarm.model import Role, replace
 from pyswarm.model.replicas import ReplicaPolicy
 from pyswarm.model.requests import UpdateNode, UpdateSwarm
+from pyswarm.model.session import Trust
 from pyswarm.sim import Certificates, World
 from pyswarm.sim.certificates import first_root, next_root
 from pyswarm.sim.replica_set import ReplicaSet, is_ready
@@ -95,3 +96,21 @@ def test_certificates_with_true_dates_ignore_a_demotion_that_a_wrong_clock_dated
     credentials.trust = attrs.evolve(credentials.trust, demoted=demoted, as_of=(2 * EPOCH_S, 0))
     replicas.kill(host)
     assert world.run_until(lambda: is_ready(host), 3) is is_accepted
+
+
+@pytest.mark.parametrize("is_recovered", [False, True])
+def test_distrust_is_a_fault_unless_the_manager_has_missed_a_recovery(is_recovered: bool) -> None:
+    world = World(1)
+    replicas = ReplicaSet(world, Rng(1), ReplicaPolicy(1, 1, False), 0.0)
+    replicas.root = first_root("root")
+    certificates = Certificates(world, replicas.root)
+    leader = replicas.add()
+    assert world.run_until(lambda: is_ready(leader), 10)
+    host = replicas.add()
+    assert world.run_until(lambda: is_ready(host), 10)
+    if is_recovered:
+        world.force_new_cluster(leader)
+    host.disk.credentials.trust = Trust(b"a lost root")
+
+    assert not certificates.believes(host, leader)
+    assert bool(certificates.untrusted_peers) is not is_recovered

@@ -157,11 +157,11 @@ class Certificates:
         certificate, trusted = theirs.certificate, (mine.trust.root, mine.trust.coming)
         is_known = any(root and root in trusted for root in certificate.roots)
         is_valid = certificate.not_before <= self._now(host) <= certificate.not_after
-        if is_valid and not (is_known or mine.is_copy or theirs.is_copy):
-            # A manager that has not learned of a forced recovery may trust only a root whose
-            # rotation ended in the lost history, even if the recovered swarm has heard from it.
-            if not self._world.was_left_behind(host.machine):
-                self.untrusted_peers[host.name, sender.name] = self._world.now
+        is_untrusted = is_valid and not (is_known or mine.is_copy or theirs.is_copy)
+        # A manager that has not learned of a forced recovery may trust only a root whose rotation
+        # ended in the lost history, even if the recovered swarm has heard from it.
+        if is_untrusted and not self._world.was_left_behind(host.machine):
+            self.untrusted_peers[host.name, sender.name] = self._world.now
         self.refused += not (is_known and is_valid)
         return is_known and is_valid
 
