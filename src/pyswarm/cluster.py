@@ -323,12 +323,12 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """
         return self._backend.cluster_time()
 
-    @reads(on_workers=True)
+    @reads(on_workers=True, in_any_loop=True)
     async def status(self) -> sdk.Status:
         """Return this node's view of itself and the swarm, without waiting. Works on workers."""
         return await self._store_backend.status()
 
-    @local
+    @local(in_any_loop=True)
     async def health(self) -> sdk.Health:
         """Return whether this node is ready, and what is wrong with it or the swarm.
 
@@ -341,12 +341,12 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         contents = await sdk.health_checks.listed_contents(self, status)
         return sdk.health_checks.assess(status, contents)
 
-    @reads(on_workers=True)
+    @reads(on_workers=True, in_any_loop=True)
     async def _health(self) -> sdk.Health:
-        status = await self._store_backend.status()
-        return sdk.health_checks.assess(
-            status, sdk.health_checks.stored_contents(self._store_backend)
-        )
+        backend, checks = self._store_backend, sdk.health_checks
+        status = await backend.status()
+        contents = await backend.loop.evaluate(lambda: checks.stored_contents(backend))
+        return checks.assess(status, contents)
 
     @reads(on_workers=True)
     async def wait_ready(self, *, timeout: float | str | None = None) -> None:
@@ -387,7 +387,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """Replace the token and return the new one; the old one admits no more nodes."""
         return await sdk.rotate_join_token(self._store_backend, role)
 
-    @reads
+    @reads(in_any_loop=True)
     async def unlock_key(self) -> str:
         """Return the key that unlocks a restarted manager while autolock is on, ``SWMKEY-1-…``; ""
         while it is off. Keep it outside the swarm, and handle it like a password."""
@@ -456,12 +456,12 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         backend = self._store_backend
         return await sdk.authority.rotate_ca(backend, cert, key, cross_signed, all_keys=True)
 
-    @reads
+    @reads(in_any_loop=True)
     async def ca_rotation(self) -> sdk.authority.RotationProgress:
         """Return the progress of the root's rotation; ``is_done`` is true if there is none."""
         return await sdk.authority.rotation_progress(self._store_backend)
 
-    @writes
+    @writes(in_any_loop=True)
     async def update(self, **settings: Unpack[sdk.SwarmSettings]) -> sdk.Swarm:
         """Change settings of the swarm (see :class:`SwarmSettings`), and return the new object."""
         return await sdk.update(self._store_backend, settings)
@@ -494,7 +494,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """
         return await sdk.recover(self._backend, dry_run=dry_run)
 
-    @reads(on_workers=True)
+    @reads(on_workers=True, in_any_loop=True)
     async def resolve(self, name: str) -> sdk.resolution.Resolved:
         """Return the addresses of a service, alias or task, as DNS gives them on its network.
 
@@ -793,7 +793,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """
         await sdk.reschedule(self._store_backend)
 
-    @writes
+    @writes(in_any_loop=True)
     async def remove_plugin(self, name: str) -> None:
         """Remove a plug-in from ``Swarm.plugins``, so that the swarm no longer requires it. Restart
         every manager without the plug-in first."""
@@ -843,7 +843,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         job = sdk.jobs.Job(command, options, timeout, retries)
         return await sdk.jobs.run_job(self, job)
 
-    @local
+    @local(in_any_loop=True)
     async def object_kinds(self, *, stale: bool = False) -> list[str]:
         """Return the kinds of which applications have stored :meth:`objects`, sorted by name. With
         ``stale``, no leader is needed."""

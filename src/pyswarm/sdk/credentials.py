@@ -43,7 +43,7 @@ class Credentials(ApiObject, target="credentials"):
     def __init__(self, member: Backend) -> None:
         self._backend = member
 
-    @local
+    @local(in_any_loop=True)
     async def create(self, name: str, grants: Grants) -> str:
         """Create a credential and return its secret, which cannot be read again.
 
@@ -59,7 +59,7 @@ class Credentials(ApiObject, target="credentials"):
         await self._create(name, grants, managers.data)
         return f"{CREDENTIAL_PREFIX}{name}:{holders.text()}"
 
-    @writes
+    @writes(in_any_loop=True)
     async def _create(self, name: str, grants: Grants, keys: bytes) -> None:
         backend = self._store_backend
         check_not_worker(backend, "credentials")

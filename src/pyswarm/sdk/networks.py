@@ -68,7 +68,7 @@ class Networks(Collection[NetworkHandle], target="networks"):
         """Return the networks that match every filter (see :class:`NetworkFilters`)."""
         return await self._list(filters, stale)
 
-    @writes
+    @writes(in_any_loop=True)
     async def create(
         self,
         spec: NetworkSpec | str,
@@ -87,7 +87,7 @@ class Networks(Collection[NetworkHandle], target="networks"):
         spec = network_spec(spec, subnet, gateway, ip_range, fields)
         network = await self._store_backend.request(core.CreateNetwork(spec))
         if supports(self._backend, "own_store") and core.awaits_subnets(network):
-            network = await self._with_subnets(network.id, spec.name)
+            network = await self._backend.loop.run(self._with_subnets, network.id, spec.name)
         handle = self._wrap(network)
         handle.warnings = self._store_backend.ignored_settings(spec)
         return handle

@@ -105,7 +105,7 @@ class NodeHandle(Handle[Node], target="node"):
         """Whether the node takes tasks: active, pause or drain."""
         return self.value.spec.availability
 
-    @writes
+    @writes(in_any_loop=True)
     async def drain(
         self,
         *,

@@ -69,7 +69,8 @@ async def resolve(backend: StoreBackend, name: str) -> Resolved:
             lambda store: _look_up(candidate_names(store, normalized), backend, normalized, store)
         )
     backend.check_alive()
-    return _look_up(backend.names, backend, normalized, None)  # a worker has no store to read
+    # A worker has no store to read.
+    return await backend.loop.evaluate(lambda: _look_up(backend.names, backend, normalized, None))
 
 
 def candidate_names(store: Reader, name: str) -> core.Names:

@@ -451,7 +451,7 @@ class Stacks(Collection[StackHandle], target="stacks"):
         unknown = await unknown_secrets(self._store_backend, stack)
         return core.StackDiff(stack.name, changes, (*draft.warnings, *unknown))
 
-    @reads
+    @reads(in_any_loop=True)
     async def export(self, name: str, *, everything: bool = False) -> core.ExportedStack:
         """Return the compose file of a stack, and a list of what must be added by hand.
 

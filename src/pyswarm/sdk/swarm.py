@@ -127,7 +127,7 @@ async def update(member: StoreBackend, settings: Mapping[str, Any]) -> Swarm:
         ),
     )
     if "autolock" in settings:
-        await member.wait_unlock_key_in_use(written)
+        await member.loop.run(member.wait_unlock_key_in_use, written)
     redacted: Swarm = without_secrets(written)
     return redacted
 
@@ -163,10 +163,13 @@ async def remove_plugin(backend: StoreBackend, name: str) -> None:
     """Remove a plug-in's name from the swarm."""
     require(backend, "plugins")
 
-    async def attempt() -> None:
-        swarm = await backend.read(lambda store: store.swarm)
+    def read_swarm(store: Store) -> Swarm:
         # Validate the name here, because the request would treat an empty name as "remove nothing".
-        core.without_plugin(backend.store, name)
+        core.without_plugin(store, name)
+        return store.swarm
+
+    async def attempt() -> None:
+        swarm = await backend.read(read_swarm)
         await backend.request(UpdateSwarm(swarm.version, swarm.spec, remove_plugin=name))
 
     await retry_on_conflict(attempt)

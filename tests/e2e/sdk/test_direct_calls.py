@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from pyswarm import LeaseLost, NotFound, SwarmError, Unavailable
+from pyswarm import Grants, LeaseLost, NotFound, SwarmError, Unavailable
 from pyswarm.ioutil.calls import Workers
 from pyswarm.testing import LocalSwarm, VirtualEventLoop
 
@@ -58,6 +58,31 @@ def test_services_nodes_and_configs_need_no_task_either(monkeypatch):
             assert (await web.progress()).wanted == 2
             assert {task.slot for task in await web.tasks()} == {1, 2}
             assert node.spec.labels["zone"] == "a"
+
+    in_swarm(test)
+
+
+def test_the_swarm_its_networks_and_its_credentials_need_no_task_either(monkeypatch):
+    async def test(swarm, follower, handle):
+        with monkeypatch.context() as patch:
+            patch.setattr(Workers, "start", lambda self, call: call.refuse())
+            assert (await follower.status()).node_id == follower.node_id
+            assert (await follower.health()).is_ready
+            assert (await follower.update(labels={"team": "a"})).spec.labels["team"] == "a"
+            assert await follower.unlock_key() == ""
+            assert (await follower.ca_rotation()).is_done
+            assert await follower.object_kinds() == ["Count"]
+            assert "reader" in await follower.credentials.create("reader", Grants(read=["Count"]))
+            await follower.networks.create("back")
+            await follower.services.create("web", image="web", networks=["back"])
+            assert (await follower.resolve("web")).addresses
+            exported = await follower.stacks.export("all", everything=True)
+            assert "web" in exported.data["services"]
+            node = await follower.nodes.get(follower.node_id)
+            await node.drain()
+            assert str(node.availability) == "drain"
+            with pytest.raises(NotFound, match="plug-in"):
+                await follower.remove_plugin("filter:absent")
 
     in_swarm(test)
 

@@ -7,8 +7,8 @@ Every API object has a :class:`Backend`, which plays one of two roles:
 - A :class:`ForwardingBackend` sends each call whole to another process, where the body runs.
 
 The async methods of a backend must be called in its loop, to which :mod:`pyswarm.sdk.operations`
-takes a call. A node's reads, requests, ``seal`` and ``open_sealed`` work in any loop. Properties
-may be read from any thread.
+takes a call. A node's reads, requests, ``status``, ``seal`` and ``open_sealed`` work in any loop.
+Properties may be read from any thread.
 """
 
 from __future__ import annotations

@@ -158,7 +158,7 @@ class Member(NodeBackend):
         return status_of(self.node)
 
     async def status(self) -> Status:
-        return status_of(self.node)
+        return await self.loop.evaluate(self.current_status)
 
     def now(self) -> float:
         return self.node.clock.realtime()
