@@ -12,7 +12,7 @@ from operator import attrgetter
 from typing import Any
 
 from pyswarm.env import Rng
-from pyswarm.errors import InvalidArgument, NotFound, shown
+from pyswarm.errors import InvalidArgument, NotFound, OutOfSequence, shown
 from pyswarm.ids import ID_PREFIX_MIN, new_id
 from pyswarm.model.labels import Labels, has_label as has_label, label_matcher
 from pyswarm.model.objects import Task
@@ -213,6 +213,14 @@ _FILTERS: dict[tuple[str, str], Any] = {
     ("node", "node_label"): lambda node, matches: matches(node.spec.labels),
     ("network", "driver"): lambda network, value: network.spec.driver == value,
 }
+
+
+def check_version(stored: int, seen: int) -> None:
+    """Raise ``OutOfSequence`` if a request was made for another version of its object. This comes
+    before any comparison with that object, which would blame the request for a concurrent change.
+    """
+    if stored != seen:
+        raise OutOfSequence("update out of sequence")
 
 
 def free_id(reader: Reader, kind: str, rng: Rng) -> str:

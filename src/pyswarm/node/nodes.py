@@ -42,7 +42,7 @@ from pyswarm.model.requests import (
 )
 from pyswarm.model.stopping import STOPPED, is_ending_tasks
 from pyswarm.node.context import Context
-from pyswarm.node.lookup import free_id
+from pyswarm.node.lookup import check_version, free_id
 from pyswarm.orchestrator.orphan import orphan_tasks
 from pyswarm.orchestrator.task import is_pinned, may_hold_node
 from pyswarm.scheduler.rebalance import has_local_data
@@ -91,6 +91,7 @@ def role_of(reader: Reader, token: str) -> Role:
 def update_node(tx: Transaction, request: UpdateNode, context: Context) -> Node:
     """Update a node's labels, availability and desired role."""
     node: Node = tx.need("node", request.node_id)
+    check_version(node.version, request.version)
     format = tx.swarm.format if tx.has_swarm else 1
     check_drain_order(request.spec, node.spec, format)
     spec = with_checked_pace(request.spec, node.spec, format)
@@ -102,7 +103,6 @@ def update_node(tx: Transaction, request: UpdateNode, context: Context) -> Node:
     written: Node = tx.update(
         replace(node, spec=spec, left_seat=node.left_seat and not demotes),
         Reason("update-node", (node.hostname,)),
-        expect=request.version,
     )
     return written
 

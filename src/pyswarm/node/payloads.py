@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from pyswarm.errors import AlreadyExists, InvalidArgument, NotFound, OutOfSequence
+from pyswarm.errors import AlreadyExists, InvalidArgument, NotFound
 from pyswarm.machine import Reason
 from pyswarm.model import Config, Secret, SecretSpec, replace
 from pyswarm.model.requests import (
@@ -21,7 +21,7 @@ from pyswarm.model.requests import (
     UpdateSecret,
 )
 from pyswarm.node.context import Context
-from pyswarm.node.lookup import free_id
+from pyswarm.node.lookup import check_version, free_id
 from pyswarm.node.rotations import by_name, predecessors_of
 from pyswarm.secretstore import (
     Kind,
@@ -103,8 +103,7 @@ def _update(
     changed = replace(obj, spec=spec)
     because = Reason(f"update-{kind}", (spec.name,))
     if request.name and request.name != spec.name:
-        if obj.version != request.version:
-            raise OutOfSequence("update out of sequence")
+        check_version(obj.version, request.version)
         return _swap_names(tx, kind, changed, request.name, because)
     written: Secret | Config = tx.update(changed, because, expect=request.version)
     return written

@@ -8,6 +8,7 @@ from pyswarm.model import SealingKey, Swarm, replace
 from pyswarm.model.requests import UpdateSwarm
 from pyswarm.model.validate import validate_swarm_spec
 from pyswarm.node.context import Context
+from pyswarm.node.lookup import check_version
 from pyswarm.node.plugins import without_plugin
 from pyswarm.secretstore.sealer import KEY_BYTES
 from pyswarm.store import Transaction
@@ -21,6 +22,7 @@ def update_swarm(tx: Transaction, request: UpdateSwarm, context: Context) -> Swa
     if spec.name != swarm.spec.name:
         raise InvalidArgument("modification of cluster name is not allowed")
     validate_swarm_spec(spec)
+    check_version(swarm.version, request.version)
     has_new_root = spec.ca.signing_ca_cert or spec.ca.signing_ca_key
     if has_new_root or (
         spec.ca.force_rotate != swarm.spec.ca.force_rotate and request.root_ca is None
@@ -55,7 +57,6 @@ def update_swarm(tx: Transaction, request: UpdateSwarm, context: Context) -> Swa
             swarm, spec=spec, root_ca=root, unlock_key=unlock_key, certificates_until=valid_until
         ),
         Reason("update-swarm"),
-        expect=request.version,
     )
     return written
 

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
+import trio
 
 from pyswarm import Cluster
 from pyswarm.errors import InvalidArgument, Locked
@@ -157,3 +159,15 @@ async def test_interrupted_data_key_rotation_completes_after_a_restart(tmp_path:
     async with opened(tmp_path, unlock_key=key) as cluster:
         await cluster.wait_ready(timeout=WAIT_S)
         assert cluster._store_backend.directory.ring.ids == (2,)
+
+
+async def test_a_setting_can_change_while_another_caller_switches_autolock_off() -> None:
+    async with LocalSwarm(3, 0, virtual_time=True, seed=1) as swarm:
+        cluster = await swarm.leader()
+        for period in (6, 7, 8, 9):
+            await cluster.update(autolock=True)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(partial(cluster.update, autolock=False))
+                nursery.start_soon(partial(cluster.update, heartbeat_period=period))
+            spec = (await cluster.swarm()).spec
+            assert (spec.autolock, spec.heartbeat_period) == (False, period)

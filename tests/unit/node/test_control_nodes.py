@@ -123,6 +123,15 @@ def test_update_node_changes_its_spec() -> None:
     refused(harness, stale, OutOfSequence, "update out of sequence")
 
 
+def test_an_outdated_update_is_a_conflict_even_if_it_now_looks_like_a_demotion() -> None:
+    harness = ControlHarness()
+    manager, worker = harness.node("m", manager=1), harness.node("w")
+    harness.ask(UpdateNode("w", worker.version, NodeSpec(desired_role=Role.MANAGER)))
+    harness.ask(UpdateNode("m", manager.version, NodeSpec(desired_role=Role.WORKER)))
+    outdated = UpdateNode("w", worker.version, NodeSpec(labels={"zone": "a"}))
+    refused(harness, outdated, OutOfSequence, "update out of sequence")
+
+
 def test_last_manager_cannot_be_demoted() -> None:
     harness = ControlHarness()
     one, two = harness.node("m", manager=1), harness.node("n", manager=2)
