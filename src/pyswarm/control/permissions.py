@@ -311,9 +311,10 @@ def permission_for(access: Access, target: object, method: object) -> Permission
     """Return the conditions of a method. Raises ``PermissionDenied`` if no call of it can be
     allowed."""
     name = f"{target!s:.40}.{method!s:.40}"
+    action = f"call {name.replace('._', '.')}()"  # a private method serves the public one
     permission = METHODS.get(name)
     if permission is None:
-        raise access.denied(f"call {name}()")
+        raise access.denied(action)
     if permission.needs_monitor and not access.grants.monitor:
-        raise access.denied(f"call {name}()", "monitor")
+        raise access.denied(action, "monitor")
     return permission

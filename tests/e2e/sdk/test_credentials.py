@@ -111,6 +111,7 @@ async def test_a_credential_does_what_it_is_granted_and_is_told_what_it_lacks():
         assert "'lock=migrate'" in await refusal(enter(limited.lock("migrate")))
         assert "'write=Report:us-2'" in await refusal(enter(reports.hold("us-2", Report())))
         assert "'monitor'" in await refusal(limited.status())
+        assert "may not call cluster.health()" in await refusal(limited.health())
         assert "no grant allows" in await refusal(limited.join_token("manager"))
         assert "no grant allows" in await refusal(limited.locks.release("reports/daily"))
         assert limited.node.value == pyswarm.Node(cluster.node_id)
