@@ -1325,7 +1325,8 @@ class Networks(Collection[NetworkHandle]):
 
         Without a ``subnet``, the network gets the next free one of the pools. Raises
         ``InvalidArgument`` (bad name or CIDR, subnet in use, unknown IPAM driver),
-        ``AlreadyExists``, ``PoolExhausted``, and ``FailedPrecondition`` if an IPAM driver fails.
+        ``AlreadyExists``, ``PoolExhausted``, ``FailedPrecondition`` if an IPAM driver fails, and
+        ``DeadlineExceeded`` if it has not answered after 20 seconds.
         """
 
 class NodeHandle(Handle[Node]):

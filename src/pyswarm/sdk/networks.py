@@ -11,7 +11,13 @@ import attrs
 
 from pyswarm._util.arguments import check_type
 from pyswarm._util.exports import exported_by
-from pyswarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError
+from pyswarm.errors import (
+    DeadlineExceeded,
+    FailedPrecondition,
+    InvalidArgument,
+    NotFound,
+    SwarmError,
+)
 from pyswarm.model import IPAMConfig, IPAMOptions, Network, NetworkSpec
 from pyswarm.model.strings import trimmed
 from pyswarm.sdk import core
@@ -82,33 +88,45 @@ class Networks(Collection[NetworkHandle], target="networks"):
 
         Without a ``subnet``, the network gets the next free one of the pools. Raises
         ``InvalidArgument`` (bad name or CIDR, subnet in use, unknown IPAM driver),
-        ``AlreadyExists``, ``PoolExhausted``, and ``FailedPrecondition`` if an IPAM driver fails.
+        ``AlreadyExists``, ``PoolExhausted``, ``FailedPrecondition`` if an IPAM driver fails, and
+        ``DeadlineExceeded`` if it has not answered after 20 seconds.
         """
         spec = network_spec(spec, subnet, gateway, ip_range, fields)
         network = await self._store_backend.request(core.CreateNetwork(spec))
         if supports(self._backend, "own_store") and core.awaits_subnets(network):
-            network = await self._backend.loop.run(self._with_subnets, network.id, spec.name)
+            network = await self._backend.loop.run(self._with_subnets, network.id, spec)
         handle = self._wrap(network)
         handle.warnings = self._store_backend.ignored_settings(spec)
         return handle
 
-    async def _with_subnets(self, network_id: str, name: str) -> Network:
+    async def _with_subnets(self, network_id: str, spec: NetworkSpec) -> Network:
         """Wait for a custom IPAM driver, and remove the new network again if the driver fails."""
+        failure, seconds = f"network {spec.name} got no subnet", core.REQUEST_TIMEOUT_S
+
+        def timeout_error() -> DeadlineExceeded:
+            return DeadlineExceeded(
+                f"{failure} from the IPAM driver {spec.ipam.driver} within {seconds:g} s",
+                hint="check the driver and that the swarm has a leader, then try again",
+            )
 
         def has_driver_answered(store: Store) -> Network | None:
             network: Network = store.need("network", network_id)
             if network.ipam_error:
-                raise FailedPrecondition(f"network {name} got no subnet: {network.ipam_error}")
+                raise FailedPrecondition(f"{failure}: {network.ipam_error}")
             return network if network.ipam else None
 
         try:
             await self._store_backend.barrier()
             return await self._store_backend.wait_until(
-                has_driver_answered, timeout=core.REQUEST_TIMEOUT_S
+                has_driver_answered, timeout=seconds, late=timeout_error
             )
-        except (FailedPrecondition, DeadlineExceeded):
-            with suppress(SwarmError):
-                await self._store_backend.request(core.RemoveNetwork(network_id))
+        except (FailedPrecondition, DeadlineExceeded) as error:
+            try:
+                with suppress(NotFound):
+                    await self._store_backend.request(core.RemoveNetwork(network_id))
+            except SwarmError as refusal:
+                hint = f"remove the network before you retry; it could not be removed: {refusal}"
+                raise type(error)(error.message, hint=hint) from refusal
             raise
 
 

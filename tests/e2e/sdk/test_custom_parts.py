@@ -11,6 +11,7 @@ import trio
 from pyswarm import (
     Cluster,
     Converged,
+    DeadlineExceeded,
     FailedPrecondition,
     InvalidArgument,
     Locked,
@@ -25,6 +26,7 @@ from pyswarm.model import Identity, IPAMConfig, IPAMOptions
 from pyswarm.node.messages import LeaveNotice
 from pyswarm.raft import Configuration, Entry, EntryKind, HardState, Member, Snapshot
 from pyswarm.raft.storedlog import StoredLog
+from pyswarm.sdk import core
 from pyswarm.storage import Batch, DamagedRecords, Identity as Owner, MemoryDirectory, Recovered
 from pyswarm.storage.keyvalue import KeyValueDirectory
 from swarms import executor, one_node, until
@@ -103,6 +105,35 @@ async def test_a_failed_allocation_leaves_nothing_behind(answer, text):
             await cluster.networks.create("back", ipam=REGISTER)
         assert not await cluster.networks.list(name="back")
         await until(lambda: not register.leases)
+
+
+async def test_a_driver_that_takes_too_long_is_named(monkeypatch):
+    monkeypatch.setattr(core, "REQUEST_TIMEOUT_S", 0.05)
+    register = Register()
+    register.is_open = trio.Event()
+    async with one_node(ipam={"register": register}) as cluster:
+        with pytest.raises(DeadlineExceeded, match=r"network back .* IPAM driver register"):
+            await cluster.networks.create("back", ipam=REGISTER)
+        assert not await cluster.networks.list(name="back")
+        register.is_open.set()
+
+
+async def test_a_failed_allocation_says_so_if_its_network_remains():
+    register = Register(refuse)
+    register.is_open = trio.Event()
+
+    async def create(fenced):
+        with pytest.raises(FailedPrecondition, match="site a is full") as raised:
+            await fenced.networks.create("back", ipam=REGISTER)
+        assert "could not be removed" in raised.value.hint
+
+    async with one_node(ipam={"register": register}) as cluster:
+        async with trio.open_nursery() as nursery:
+            async with cluster.lock("networks") as lease:
+                nursery.start_soon(create, lease.cluster)
+                await until(lambda: cluster.networks.list(name="back"))
+            register.is_open.set()
+        assert await cluster.networks.list(name="back")
 
 
 class DictStorage:
