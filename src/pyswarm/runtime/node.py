@@ -456,7 +456,7 @@ class RunningNode:
             watch.close()
 
     async def wait_changed(self) -> None:
-        """Wait until the next commit is installed here, or the node halts."""
+        """Wait until the next commit is installed here, or the node halts or is demoted."""
         if self.halted is not None:
             return
         changes = RepeatingEvent()
@@ -548,8 +548,7 @@ class RunningNode:
                 self._persist(effect.ready, effect.seat)
             case Published():
                 self._follow_revocations()
-                for listener in tuple(self._change_listeners):
-                    listener()
+                self._notify_listeners()
             case Perform():
                 self.bridge.perform(effect)
             case TrafficChanged(update):
@@ -568,6 +567,7 @@ class RunningNode:
                 self.keys.request_wrap(effect)
             case DropLog():
                 self._disk.drop_log()
+                self._notify_listeners()  # a demoted manager installs no further commit
             case Observed(event, fields, level):
                 log_event(self.machine.config.description.hostname, event, level, fields)
                 self.observer.event(event, fields)
@@ -577,6 +577,10 @@ class RunningNode:
                 pass
             case _:
                 raise AssertionError(f"nobody performs {effect!r}")
+
+    def _notify_listeners(self) -> None:
+        for listener in tuple(self._change_listeners):
+            listener()
 
     def _send(self, to: str, message: Any) -> None:
         """Send a message of the machine. ``to`` is a node id and an address, joined by a space."""
@@ -653,8 +657,7 @@ class RunningNode:
             error = Cancelled(f"the node has stopped: {halted.reason}")
             waiter.answer(None, with_unknown_outcome(error))
         self._loop.deliver_answers()
-        for listener in tuple(self._change_listeners):
-            listener()
+        self._notify_listeners()
 
     # -- lifecycle --------------------------------------------------------------------------
 

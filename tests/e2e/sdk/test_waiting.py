@@ -162,3 +162,35 @@ async def test_a_crash_is_noticed_before_the_monitor_period_ends() -> None:
         nursery.start_soon(crash_later)
         with trio.fail_after(WAIT_S):
             assert isinstance(await bad.wait_converged(monitored=True), Failed)
+
+
+@pytest.mark.parametrize("wait", ["service", "drain", "events"])
+async def test_a_wait_ends_when_its_manager_is_demoted(wait: str) -> None:
+    async def stop_slowly(task) -> None:
+        try:
+            await trio.sleep_forever()
+        finally:
+            with trio.CancelScope(shield=True):
+                await trio.sleep(9)
+
+    async with LocalSwarm(3, 1, images={"slow": stop_slowly}, virtual_time=True, seed=1) as swarm:
+        leader = await swarm.leader()
+        follower = next(one for one in swarm.managers if one is not leader)
+        service = await follower.services.create("slow", image="slow", replicas=4)
+        await service.wait_converged()
+
+        async def demote() -> None:
+            await trio.sleep(1)
+            await (await leader.nodes.get(follower.node_id)).demote()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(demote)
+            with pytest.raises(FailedPrecondition, match="not a swarm manager"), trio.fail_after(8):
+                if wait == "service":
+                    await service.update(env={"VERSION": "2"})
+                    await service.wait_converged()
+                elif wait == "drain":
+                    await (await follower.nodes.get(swarm.workers[0].node_id)).drain(wait=True)
+                else:
+                    async for _ in follower.events():
+                        pass
