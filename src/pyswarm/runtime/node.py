@@ -92,7 +92,7 @@ from pyswarm.runtime.disk_lock import KeyWrapper
 from pyswarm.runtime.driver import INBOX_MAX, Driver, driver_class
 from pyswarm.runtime.network import DefaultNetwork, Endpoint, MemoryNetwork, Network
 from pyswarm.runtime.node_disk import Disk
-from pyswarm.runtime.request_ids import current_call, history_lost_error
+from pyswarm.runtime.request_ids import Answer, current_call, history_lost_error, recorded_answer
 from pyswarm.runtime.revocations import Revocations
 from pyswarm.runtime.secret_drivers import SecretDrivers
 from pyswarm.runtime.tls.endpoint import TlsEndpoint
@@ -112,8 +112,8 @@ RETRY_MAX_S = 0.5
 """The longest pause between attempts at a request while there is no leader."""
 
 RECORD_RETENTION_MIN_S = 2.0
-"""The time for which a request's record is certain to exist: no swarm handles enough requests in
-this time to evict it."""
+"""The time for which a new record of a request is certain to exist: no swarm handles enough
+requests in this time to evict it."""
 
 GONE_REASONS, CRASHED = ("left", "removed"), "crashed"
 """Values of ``Halted.reason``. ``GONE_REASONS`` mean that the node has left the swarm permanently,
@@ -377,8 +377,10 @@ class RunningNode:
                 send_by = started + RECORD_RETENTION_MIN_S if is_in_doubt else None
                 if send_by is not None and self._elapsed() > send_by:
                     question = partial(self._may_repeat_until, body, started)
-                    if (send_by := await self._read_current(question, remaining)) is None:
+                    found = await self._read_current(question, remaining)
+                    if isinstance(found, Answer):
                         break
+                    send_by = found
                     remaining = max(deadline - self.clock.monotonic(), 0.001)
                 is_sent = True
                 return await self.call(
@@ -399,14 +401,19 @@ class RunningNode:
             with suppress(Cancelled):  # if the loop has ended, the next attempt reports that
                 await self._loop.run(self._wait_for_new_term, term, pause)
             remaining = max(deadline - self.clock.monotonic(), 0.001)
-        raise history_lost_error()
+        if found.error is not None:
+            raise found.error
+        return found.value
 
-    def _may_repeat_until(self, request: Request, started: float, store: Store) -> float | None:
-        """Return the elapsed time by which ``request`` must be sent again, or None if ``store``
-        may have lost the record of an earlier attempt."""
-        now, has_record = self._elapsed(), store.get("request", request.id) is not None
-        is_safe = has_record or keeps_records(store, now - started)
-        return now + RECORD_RETENTION_MIN_S if is_safe else None
+    def _may_repeat_until(self, request: Request, started: float, store: Store) -> float | Answer:
+        """Return the elapsed time by which ``request`` must be sent again, or its answer if it must
+        not be sent. A record that exists now may expire before a retry reaches the leader."""
+        if (record := store.get("request", request.id)) is not None:
+            return recorded_answer(store, record)
+        now = self._elapsed()
+        if not keeps_records(store, now - started):
+            return Answer(error=history_lost_error())
+        return now + RECORD_RETENTION_MIN_S
 
     def _applied_term(self) -> int:
         manager = self.machine.manager

@@ -12,6 +12,7 @@ import trio
 from pyswarm import CallableExecutor, Cluster
 from pyswarm.docker.api.errors import status_and_text
 from pyswarm.errors import (
+    AlreadyExists,
     DeadlineExceeded,
     FailedPrecondition,
     LeaseLost,
@@ -154,6 +155,43 @@ async def test_a_request_is_not_repeated_once_its_record_may_be_gone(monkeypatch
         error = await with_lost_answer(swarm, lambda: follower.configs.create("a", b"1"), displace)
         assert isinstance(error, Unavailable)
         assert error.outcome == "unknown"
+
+
+@pytest.mark.usefixtures("answers_are_messages")
+@pytest.mark.parametrize("is_refused", [False, True])
+async def test_a_request_whose_record_is_about_to_be_evicted_runs_once(monkeypatch, is_refused):
+    monkeypatch.setattr(records, "REQUESTS_MAX", 3)
+    async with managers() as swarm:
+        leader, follower = await roles(swarm)
+        if is_refused:
+            await leader.configs.create("a", b"0")
+        repeated, reliable = trio.Event(), swarm.network.deliver
+
+        async def displace():
+            await (await leader.configs.get("a")).remove()
+            await leader.configs.create("second", b"1")  # the record is now the oldest of three
+            deliver = swarm.network.deliver
+
+            async def deliver_last(*arguments):
+                await leader.configs.create("third", b"1")
+                deliver(*arguments)
+
+            def delaying(sender, addr, message):
+                if not isinstance(message, ForwardRequest) or repeated.is_set():
+                    return deliver(sender, addr, message)
+                repeated.set()
+                nursery.start_soon(deliver_last, sender, addr, message)
+                return True
+
+            swarm.network.deliver = delaying
+
+        async with trio.open_nursery() as nursery:
+            answer = await with_lost_answer(
+                swarm, lambda: follower.configs.create("a", b"1"), displace
+            )
+            swarm.network.deliver = reliable
+        assert await leader.configs.get("a", default=None) is None
+        assert isinstance(answer, AlreadyExists) if is_refused else answer.name == "a"
 
 
 async def test_a_lost_request_is_repeated():
@@ -356,13 +394,12 @@ async def test_a_join_without_an_answer_has_an_unknown_outcome():
         assert raised.value.outcome == "unknown"
 
 
-@pytest.mark.usefixtures("answers_are_messages")
 async def test_a_retried_call_that_times_out_reports_its_whole_timeout():
     async with managers() as swarm:
         _, follower = await roles(swarm)
         deliver = swarm.network.deliver
         swarm.network.deliver = lambda sender, addr, message: (
-            isinstance(message, ForwardReply) or deliver(sender, addr, message)
+            isinstance(message, ForwardRequest) or deliver(sender, addr, message)
         )
         with pytest.raises(DeadlineExceeded, match="no answer within 20 s"):
             await follower.configs.create("unanswered", b"x")
