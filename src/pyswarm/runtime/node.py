@@ -505,8 +505,10 @@ class RunningNode:
 
     def _wake(self) -> Wake:
         now = self.clock.monotonic()
-        for token, waiter in list(self._waiters.items()):
-            if waiter.deadline <= now:
+        # Copying the items would allocate tuples. On Python 3.11 that can start a garbage
+        # collection, during which another thread may remove its entry.
+        for token in list(self._waiters):
+            if (waiter := self._waiters.get(token)) is not None and waiter.deadline <= now:
                 waiter.answer(None, _CallTimedOut())
                 self._waiters.pop(token, None)  # the caller cannot, if its loop was closed
         return Wake(self.clock.realtime())

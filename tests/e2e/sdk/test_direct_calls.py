@@ -1,12 +1,14 @@
 """Reads and writes from other loops and threads reach the node without a task in its loop."""
 
 import asyncio
+import gc
 from dataclasses import dataclass
 
 import pytest
 
 from pyswarm import Grants, LeaseLost, NotFound, SwarmError, Unavailable
 from pyswarm.ioutil.calls import Workers
+from pyswarm.ioutil.waiter import Waiter
 from pyswarm.testing import LocalSwarm, VirtualEventLoop
 
 
@@ -131,6 +133,31 @@ def test_a_cancelled_caller_returns_at_once_and_leaves_no_waiter():
             async with asyncio.timeout(0.1):
                 await handle.update(Count(1))
         assert not follower._backend.node._waiters
+
+    in_swarm(test)
+
+
+def test_callers_may_leave_while_the_node_checks_their_deadlines():
+    """Python 3.11 collects garbage in the middle of a built-in function. Other threads can run
+    then, and the callback stands in for them."""
+
+    async def test(swarm, follower, handle):
+        node, tokens = follower._backend.node, [*range(-20_000, 0)]
+        for token in tokens:
+            node._waiters[token] = waiter = Waiter()
+            waiter.deadline = float("inf")
+
+        def leave(phase, info):
+            node._waiters.pop(tokens.pop())
+
+        gc.callbacks.append(leave)
+        try:
+            await asyncio.sleep(0.2)
+        finally:
+            gc.callbacks.remove(leave)
+        for token in tokens:
+            del node._waiters[token]
+        await handle.update(Count(1))
 
     in_swarm(test)
 
