@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Sequence
 from types import GeneratorType
-from typing import Any
+from typing import Any, NamedTuple
 
 import attrs
 
@@ -25,7 +25,7 @@ from pyswarm.errors import Internal, SwarmError, Unavailable, from_wire
 from pyswarm.machine import Caller, Reason, frozen
 from pyswarm.model import RequestRecord
 from pyswarm.model.limits import REQUEST_BYTES, invalid_string, truncated
-from pyswarm.store import Store, Transaction
+from pyswarm.store import Reader, Store, Transaction
 from pyswarm.store.transaction import Savepoint
 
 TURN_BYTES_MAX = 1024 * 1024
@@ -92,7 +92,8 @@ def run_requests(
     size = tx.size
     for work in works:
         if work.request_id and (record := tx.get("request", work.request_id)) is not None:
-            answers.append(_answer_from_record(store, tx, work, record))
+            first = recorded_answer(store, tx, record, wants_current=work.wants_current)
+            answers.append(WorkResult(work, *first))
             continue
         savepoint = tx.savepoint()
         answer = yield from _run(tx, work, savepoint, size)
@@ -161,27 +162,37 @@ def _record(tx: Transaction, work: Work, value: Any, error: SwarmError | None) -
     tx.create(record, _RECORDED)
 
 
-def _answer_from_record(store: Store, tx: Transaction, work: Work, record: Any) -> WorkResult:
-    """Return the answer of the request's first execution. A later version of the object would let
-    the caller's next update overwrite a change that the caller has never seen."""
+class Answer(NamedTuple):
+    """The result of a request, or its error."""
+
+    value: Any = None
+    error: SwarmError | None = None
+
+
+def recorded_answer(
+    store: Store, view: Reader, record: RequestRecord, *, wants_current: bool = False
+) -> Answer:
+    """Return the answer of a request's first execution. A later version of the object would let
+    the caller's next update overwrite a change that the caller has never seen. ``view`` is
+    ``store``, or a transaction on it."""
     if record.error is not None:
-        return WorkResult(work, None, from_wire(record.error))
+        return Answer(error=from_wire(record.error))
     if not record.written:
-        return WorkResult(work, None, None)
+        return Answer()
     kind, id, version = record.written[0]
-    current = tx.get(kind, id)
-    if work.wants_current or (current is not None and current.version == version):
-        return WorkResult(work, current, None)
+    current = view.get(kind, id)
+    if wants_current or (current is not None and current.version == version):
+        return Answer(current)
     original = store.replaced(kind, id, version) or store.get(kind, id)  # this turn may replace it
     if original is not None and original.version == version:
-        return WorkResult(work, original, None)
+        return Answer(original)
     error = Unavailable(
         f"the request was applied, but {kind} {id} has changed since, and its result is gone",
         hint="read the current state, and do not repeat the change",
         details={APPLIED_KEY: True},
         outcome="unknown",
     )
-    return WorkResult(work, None, error)
+    return Answer(error=error)
 
 
 def kind_of(value: Any) -> str:

@@ -84,7 +84,7 @@ from pyswarm.node.calls import HandOver
 from pyswarm.node.inputs import take_next_input
 from pyswarm.node.manager import MANAGER_COUNT_KEY
 from pyswarm.node.messages import ForwardRequest, RaftPacket
-from pyswarm.node.turn import APPLIED_KEY
+from pyswarm.node.turn import APPLIED_KEY, Answer, recorded_answer
 from pyswarm.raft import RaftConfig, Snapshot
 from pyswarm.runtime.backup_progress import RunningBackup
 from pyswarm.runtime.callers import current_caller
@@ -92,7 +92,7 @@ from pyswarm.runtime.disk_lock import KeyWrapper
 from pyswarm.runtime.driver import INBOX_MAX, Driver, driver_class
 from pyswarm.runtime.network import DefaultNetwork, Endpoint, MemoryNetwork, Network
 from pyswarm.runtime.node_disk import Disk
-from pyswarm.runtime.request_ids import Answer, current_call, history_lost_error, recorded_answer
+from pyswarm.runtime.request_ids import current_call, history_lost_error
 from pyswarm.runtime.revocations import Revocations
 from pyswarm.runtime.secret_drivers import SecretDrivers
 from pyswarm.runtime.tls.endpoint import TlsEndpoint
@@ -409,7 +409,7 @@ class RunningNode:
         """Return the elapsed time by which ``request`` must be sent again, or its answer if it must
         not be sent. A record that exists now may expire before a retry reaches the leader."""
         if (record := store.get("request", request.id)) is not None:
-            return recorded_answer(store, record)
+            return recorded_answer(store, store, record)
         now = self._elapsed()
         if not keeps_records(store, now - started):
             return Answer(error=history_lost_error())

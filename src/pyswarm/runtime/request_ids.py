@@ -19,15 +19,13 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import Any, NamedTuple
+from typing import Any
 
 import attrs
 
-from pyswarm.errors import InvalidArgument, SwarmError, Unavailable, from_wire
+from pyswarm.errors import InvalidArgument, SwarmError, Unavailable
 from pyswarm.ioutil.outcomes import MAY_BE_APPLIED, uncertain_refusal
 from pyswarm.model.formats import CALLS_FORMAT
-from pyswarm.model.objects import RequestRecord
-from pyswarm.node.turn import APPLIED_KEY
 from pyswarm.store import Store
 from pyswarm.store.records import keeps_records
 
@@ -119,33 +117,6 @@ def current_call() -> RepeatableCall | None:
     """Return the call that the current task executes, if its client can repeat it."""
     call = _current.get()
     return call if call is not None and call.id else None
-
-
-class Answer(NamedTuple):
-    """The result of a request, or its error."""
-
-    value: Any = None
-    error: SwarmError | None = None
-
-
-def recorded_answer(store: Store, record: RequestRecord) -> Answer:
-    """Return what the leader would answer to a retry of the request with this record."""
-    if record.error is not None:
-        return Answer(error=from_wire(record.error))
-    if not record.written:
-        return Answer()
-    kind, id, version = record.written[0]
-    if (current := store.get(kind, id)) is not None and current.version == version:
-        return Answer(current)
-    if (original := store.replaced(kind, id, version)) is not None:
-        return Answer(original)
-    error = Unavailable(
-        f"the request was applied, but {kind} {id} has changed since, and its result is gone",
-        hint="read the current state, and do not repeat the change",
-        details={APPLIED_KEY: True},
-        outcome="unknown",
-    )
-    return Answer(error=error)
 
 
 def history_lost_error() -> Unavailable:
