@@ -161,6 +161,17 @@ async def test_interrupted_data_key_rotation_completes_after_a_restart(tmp_path:
         assert cluster._store_backend.directory.ring.ids == (2,)
 
 
+async def test_a_setting_can_change_while_another_caller_begins_a_root_rotation() -> None:
+    async with LocalSwarm(3, 0, virtual_time=True, seed=1) as swarm:
+        cluster = await swarm.leader()
+        for rotations, period in enumerate((6, 7, 8, 9), 1):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(cluster.rotate_ca)
+                nursery.start_soon(partial(cluster.update, heartbeat_period=period))
+            spec = (await cluster.swarm()).spec
+            assert (spec.ca.force_rotate, spec.heartbeat_period) == (rotations, period)
+
+
 async def test_a_setting_can_change_while_another_caller_switches_autolock_off() -> None:
     async with LocalSwarm(3, 0, virtual_time=True, seed=1) as swarm:
         cluster = await swarm.leader()
