@@ -150,14 +150,18 @@ def test_callers_may_leave_while_the_node_checks_their_deadlines():
         def leave(phase, info):
             node._waiters.pop(tokens.pop())
 
+        thresholds = gc.get_threshold()
+        gc.set_threshold(700)  # Python's default; at the suite's, a collection could miss the check
         gc.callbacks.append(leave)
         try:
             await asyncio.sleep(0.2)
         finally:
             gc.callbacks.remove(leave)
+            gc.set_threshold(*thresholds)
         for token in tokens:
             del node._waiters[token]
         await handle.update(Count(1))
+        assert (await follower.objects(Count).get("one")).spec == Count(1)
 
     in_swarm(test)
 
