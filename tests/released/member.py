@@ -17,9 +17,10 @@ import trio
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
+import pyswarm
 from pyswarm import Cluster
 from released.objects import SPECS
-from released.stored import FORM_SECRET, STACK, WAIT_S, options, reconcile
+from released.stored import FORM_SECRET, STACK, WAIT_S, all_partitions, options, reconcile
 
 
 async def exercise(cluster: Cluster) -> None:
@@ -66,6 +67,13 @@ async def exercise(cluster: Cluster) -> None:
 
     async with cluster.singleton("used-once", lead):
         await started.wait()
+    async with all_partitions(cluster, "used"):
+        pass
+    grants = pyswarm.Grants(monitor=True)
+    await cluster.credentials.create("used", grants)
+    granted = await cluster.services.create("used-grants", grants=grants, **quick)
+    await granted.wait_converged(timeout=WAIT_S)
+    await cluster.rotate_keys(timeout=WAIT_S)
     await cluster.rotate_join_token("worker")
     await (await cluster.rotate_ca()).wait(timeout=WAIT_S)
 

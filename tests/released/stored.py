@@ -42,6 +42,7 @@ MANAGER, WORKER, LOCKED = "127.22.12.1:2377", "127.22.12.2:2377", "127.22.12.3:2
 FORMED = ["127.22.12.4:2377", "127.22.12.5:2377", "127.22.12.6:2377"]
 FORM_SECRET = "k3Jq8vN2xW7pL5tR9cY4hB6mZ1dF0gSaUeIoTn"
 MEMBERS = {1: "one", 2: "two", 3: "three"}
+PARTITIONS = 4
 WAIT_S = 60.0
 
 
@@ -195,6 +196,33 @@ async def fill_format_5(cluster: Cluster) -> None:
     await cluster.objects(quota_class()).create("one", quota_class()(size_gb=2.0))
 
 
+async def fill_format_6(cluster: Cluster) -> str:
+    """A credential, a task with grants, and keys that have been replaced since all of them were
+    stored. Return the credential's secret."""
+    grants = pyswarm.Grants(locks=["reports/*"])
+    secret = await cluster.credentials.create("reports", grants)
+    granted = await cluster.services.create("granted", image="reader", grants=grants)
+    await granted.wait_converged(timeout=WAIT_S)
+    await cluster.rotate_keys(timeout=WAIT_S)
+    return secret
+
+
+@asynccontextmanager
+async def all_partitions(cluster: Cluster, name: str) -> AsyncIterator[list[int]]:
+    """Hold every partition of a group, and yield their fencing tokens."""
+    tokens: list[int] = []
+
+    async def consume(partition: int, lease: Any) -> None:
+        tokens.append(lease.token)
+        await trio.sleep_forever()
+
+    async with cluster.partitions(name, PARTITIONS, consume, ttl=1):
+        with trio.fail_after(WAIT_S):
+            while len(tokens) < PARTITIONS:
+                await trio.sleep(0.05)
+        yield tokens
+
+
 @cache
 def quota_class() -> Any:
     """Return a class with a version, which releases before format 5 cannot define."""
@@ -233,6 +261,8 @@ async def swarm(directory: Path) -> dict[str, Any]:
             await fill_format_3(manager)
         if hasattr(Cluster, "health"):
             await fill_format_5(manager)
+        if hasattr(Cluster, "partitions"):
+            known["credential"] = await fill_format_6(manager)
         await manager.backup(directory / "backup")
         known["swarm"] = await facts(manager)
         with suppress(SwarmError):  # the lock cannot be released after the crash
@@ -240,6 +270,9 @@ async def swarm(directory: Path) -> dict[str, Any]:
                 if hasattr(Cluster, "lock"):
                     lease = await held.enter_async_context(manager.lock("migrate", ttl=1))
                     known["token"] = lease.token
+                if hasattr(Cluster, "partitions"):
+                    holding = all_partitions(manager, "orders")
+                    known["partition token"] = max(await held.enter_async_context(holding))
                 await worker.crash()
                 await manager.crash()
     return known

@@ -59,6 +59,13 @@ def places(stored: Path, *, unlock_key: str | None = None) -> list[dict[str, obj
     ]
 
 
+async def wait_until_moved(manager: Cluster) -> None:
+    async def has_moved() -> bool:
+        return (await manager.status()).format == FORMAT
+
+    await until(has_moved)
+
+
 async def test_the_previous_release_opens_the_disks_and_backups(previous, tmp_path) -> None:
     stored = extracted("stored.tar.xz", tmp_path)
     backup = BackupPolicy(stored / "continuous", secret=FORM_SECRET, interval=0.05)
@@ -91,11 +98,7 @@ async def test_the_previous_release_refuses_them_after_the_move(
     stored = extracted("stored.tar.xz", tmp_path)
     backup = BackupPolicy(stored / "continuous", secret=FORM_SECRET, interval=0.05)
     async with opened(stored / "manager", MANAGER, backup=backup) as manager:
-
-        async def has_moved() -> bool:
-            return (await manager.status()).format == FORMAT
-
-        await until(has_moved)
+        await wait_until_moved(manager)
         await manager.backup(stored / "single")
         expected = await facts(manager)
 
@@ -105,7 +108,7 @@ async def test_the_previous_release_refuses_them_after_the_move(
 
 
 async def test_a_swarm_of_mixed_releases_is_founded_and_moves_without_an_old_spare(
-    previous, tmp_path
+    previous, tmp_path, monkeypatch
 ) -> None:
     peers = sorted(f"127.0.0.1:{port}" for port in free_ports(2))  # the first one founds the swarm
     spare = {"state": tmp_path / "spare", "addr": peers[1], "peers": peers}
@@ -129,7 +132,8 @@ async def test_a_swarm_of_mixed_releases_is_founded_and_moves_without_an_old_spa
             return "moves to format" in (await first.status()).format_delay
 
         await until(has_no_older_manager)
-        await first.rotate_keys(wait=False)
+        monkeypatch.setattr(upgrade, "UNDO_WINDOW_S", 0.0)
+        await wait_until_moved(first)
         assert await reopened(previous, spare, download) == ["NewerFormat", "FailedPrecondition"]
         assert not download["target"].exists()
         async with replica("spare", peers[1]) as upgraded:

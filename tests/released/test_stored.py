@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 import trio
 
-from pyswarm import Cluster, Locked
+from pyswarm import Cluster, Grants, Locked
 from pyswarm.daemon.saved_addresses import AddressFile, SavedAddresses
-from pyswarm.errors import AlreadyExists, InvalidArgument
+from pyswarm.errors import AlreadyExists, InvalidArgument, PermissionDenied
 from pyswarm.ioutil.capabilities import can_make_namespaces
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.policies import Policy, policy_of
@@ -33,6 +33,7 @@ from released.stored import (
     MEMBERS,
     WORKER,
     Words,
+    all_partitions,
     facts,
     formed,
     options,
@@ -93,12 +94,12 @@ async def test_the_first_call_after_upgrading_the_only_manager_may_use_new_featu
         assert policy_of(service.spec).budget
 
 
-async def test_rotating_the_keys_moves_an_upgraded_swarm_at_once(stored) -> None:
+async def test_a_feature_of_the_previous_release_leaves_the_undo_window_open(stored) -> None:
     async with opened(stored / "manager", MANAGER, wait=False) as manager:
-        assert "can go back to pyswarm 0.5.0" in (await manager.status()).format_delay
         await manager.rotate_keys(wait=False)
         status = await manager.status()
-        assert (status.format, status.format_delay) == (FORMAT, "")
+        assert status.format == FORMAT - 1
+        assert "can go back to pyswarm 0.6.0" in status.format_delay
 
 
 async def test_stored_swarm_opens_and_keeps_working(stored: Path) -> None:
@@ -180,6 +181,23 @@ async def test_stored_budgets_rotations_and_class_versions_keep_working(stored: 
         assert policy.budget and policy.max_replicas_per == (("zone", 2),)
         assert (await manager.secrets.rotate("token", b"third")).name == "token_v3"
         assert (await manager.objects(quota_class()).get("one")).spec.size_gb == 2.0
+
+
+async def test_stored_credentials_and_partitions_keep_working(stored: Path) -> None:
+    if "granted" not in known(stored, "swarm")["services"]:
+        pytest.skip("this release had none of them")
+    async with opened(stored / "manager", MANAGER) as manager:
+        secret = known(stored, "credential")
+        async with Cluster.connect(f"pyswarm://{MANAGER}", secret=secret) as limited:
+            async with limited.lock("reports/daily"):
+                pass
+            with pytest.raises(PermissionDenied):
+                await limited.join_token("manager")
+        granted = await manager.services.get("granted")
+        assert granted.spec.task.grants == Grants(locks=["reports/*"])
+
+        async with all_partitions(manager, "orders") as tokens:
+            assert min(tokens) > known(stored, "partition token")
 
 
 @pytest.mark.long

@@ -42,4 +42,7 @@ ADDITIONS = {
         services.apply:grants services.create:grants services.get:default stacks.get:default
         tasks.get:default
     """,
+    7: """
+
+    """,
 }

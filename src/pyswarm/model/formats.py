@@ -37,7 +37,7 @@ from pyswarm.version import __version__
 
 T = TypeVar("T")
 
-FORMAT = 6  # this version's format; versions that report none have format 1
+FORMAT = 7  # this version's format; versions that report none have format 1
 FORMAT_LABEL = "pyswarm.format"
 VERSION_LABEL = "pyswarm.version"
 UNNUMBERED_VERSION = "0.1.0.dev0"  # what all releases before format 4 report as their version
@@ -71,7 +71,7 @@ def format_of(description: NodeDescription | None) -> int:
 
 def release_of(format: int) -> str:
     """Return the first release that knows ``format``. Those before format 4 have no numbers."""
-    return f"0.{max(format, 4)}.0"
+    return f"1.{format - 7}.0" if format >= 7 else f"0.{max(format, 4)}.0"
 
 
 def stated(format: int) -> int:

@@ -1,10 +1,10 @@
-"""Credentials and grants need the current format, on managers and on the nodes of tasks."""
+"""Credentials and grants need format 6, on managers and on the nodes of tasks."""
 
 import pytest
 
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model import service_spec
-from pyswarm.model.formats import FORMAT
+from pyswarm.model.grants import GRANTS_FORMAT
 from pyswarm.model.requests import CreateCredential, CreateService
 from unit.node import stepped_cluster
 from unit.node.stepped_cluster import SteppedCluster
@@ -15,7 +15,8 @@ SERVICE = CreateService(service_spec("web", grants="monitor", constraints=["node
 
 @pytest.fixture
 def versions(monkeypatch):
-    monkeypatch.setattr(stepped_cluster, "description", (made := Versions()).describe)
+    made = Versions(GRANTS_FORMAT - 1)
+    monkeypatch.setattr(stepped_cluster, "description", made.describe)
     return made
 
 
@@ -28,7 +29,7 @@ def upgrade(cluster, versions, name):
 
 @pytest.mark.parametrize("body", [CreateCredential("reports"), SERVICE])
 def test_they_wait_for_the_last_older_manager(versions, monkeypatch, body):
-    monkeypatch.setattr(stepped_cluster, "FORMAT", FORMAT - 1)
+    monkeypatch.setattr(stepped_cluster, "FORMAT", versions.old_format)
     versions.old = {"m1", "m2", "m3"}
     cluster = SteppedCluster.formed(3)
     for name in ("m1", "m2", "m3"):
@@ -37,7 +38,7 @@ def test_they_wait_for_the_last_older_manager(versions, monkeypatch, body):
         upgrade(cluster, versions, name)
     cluster.ask("m1", body)
     cluster.settle()
-    assert {manager.store.swarm.format for manager in cluster.managers()} == {FORMAT}
+    assert min(manager.store.swarm.format for manager in cluster.managers()) >= GRANTS_FORMAT
 
 
 def test_a_task_with_grants_waits_for_a_node_that_can_give_it_a_credential(versions):

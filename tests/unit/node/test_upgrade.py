@@ -28,13 +28,14 @@ SPEC = service_spec("web", image="host", stop_signal="SIGINT")
 
 
 class Versions:
-    """Tracks the hosts that report the previous version."""
+    """Tracks the hosts that report an earlier format."""
 
-    def __init__(self) -> None:
+    def __init__(self, old_format: int = FORMAT - 1) -> None:
+        self.old_format = old_format
         self.old: set[str] = set()
 
     def describe(self, name: str) -> NodeDescription:
-        labels = {formats.FORMAT_LABEL: str(FORMAT - 1)} if name in self.old else {}
+        labels = {formats.FORMAT_LABEL: str(self.old_format)} if name in self.old else {}
         return attrs.evolve(plain_description(name), engine_labels=labels)
 
 

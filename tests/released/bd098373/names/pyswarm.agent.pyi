@@ -1,0 +1,1 @@
+from pyswarm import TaskContext as TaskContext
