@@ -8,7 +8,7 @@ crashes, so a node can be started again from it.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
@@ -23,7 +23,7 @@ from pyswarm.env import Entropy, system_entropy
 from pyswarm.errors import InvalidArgument, NewerFormat
 from pyswarm.ioutil.waiter import Waiter
 from pyswarm.model import Identity, Task, TaskStatus
-from pyswarm.model.formats import FORMAT, fits
+from pyswarm.model.formats import FORMAT, STATED_FORMAT, fits
 from pyswarm.model.wire import decode_trusted, encode
 from pyswarm.node import NodeRecord, RecoveredLog
 from pyswarm.node.record import RECORD, is_init_unfinished
@@ -70,6 +70,14 @@ class RecoveredState:
     is_unfounded = is_init_unfinished  # the name in earlier releases
 
 
+@attrs.frozen
+class _Move:
+    """The first log entry in a newer format."""
+
+    index: int
+    format: int
+
+
 class Disk:
     """One node's state. Writes are queued and done in order, on the directory's own thread."""
 
@@ -84,7 +92,8 @@ class Disk:
         self._log: LogStorage | None = None
         self._has_log_marker = directory.state.load(LOG) is not None
         self._format = int(directory.state.load(FORMAT_RECORD) or 1)
-        self._move_index = 0  # of the first entry in a newer format, until a snapshot covers it
+        self._final_format = self._format  # needed by the data that no leader can replace
+        self._moves: list[_Move] = []  # in the order of the log, until a snapshot covers them
         self._state_write_failed = False
         self._held_readies = 0
         self._failed_ready: tuple[int, BaseException] | None = None
@@ -124,8 +133,10 @@ class Disk:
             state = HardState(epoch=record.epoch) if recovered.is_empty else recovered.hard_state
             log = RecoveredLog(record.member_id, state, recovered.snapshot, recovered.entries)
             self.notes += recovered.notes
-            if self._format > 1 and format_of_log((), log.snapshot) < self._format:
-                self._move_index = _first_index_in(self._format, log.entries)
+            self._final_format = 1
+            self._follow_log(log.entries, log.snapshot)
+            if self._needed_format() < self._format:  # a task or an earlier log has set the mark
+                self._final_format = self._format
         return RecoveredState(record, log, dict(self._load_tasks()))
 
     def _load_tasks(self) -> list[tuple[str, SavedTask]]:
@@ -153,7 +164,10 @@ class Disk:
 
         After an error every Ready is refused until the failed Ready is submitted again.
         """
-        is_marking = (self._format < FORMAT or self._move_index) and self._follow_format(ready)
+        is_marking = False
+        if self._format < FORMAT or self._moves:
+            self._follow_log(ready.entries, ready.snapshot)
+            is_marking = self._update_mark()
         if self._failed_ready is not None and self._failed_ready[0] != ready.number:
             done(self._failed_ready[1])
         elif is_marking or self._state_write_failed or self._held_readies:
@@ -161,32 +175,30 @@ class Disk:
         else:
             self._submit(ready, done)
 
-    def _follow_format(self, ready: Ready) -> bool:
-        """Mark the disk when its log gets the entry that moves the swarm to a new format, and
-        remove the mark if another leader replaces that entry. Return whether the log has to wait
-        for a new mark."""
-        entries, snapshot, index = ready.entries, ready.snapshot, self._move_index
-        is_replaced = (entries and entries[0].index <= index) or (
-            snapshot is not None and snapshot.index >= index
-        )
-        if index and not is_replaced:
-            return False
-        format = format_of_log(entries, snapshot)
-        is_final = format == 1 or format_of_log((), snapshot) == format
-        self._move_index = 0 if is_final else _first_index_in(format, entries)
-        if index and format == 1:
-            self._format = 1
-            self.save(FORMAT_RECORD, None)
-        return self._mark_format(format)
+    def _follow_log(self, entries: Sequence[Entry], snapshot: Snapshot | None) -> None:
+        """Note the moves to a new format that a write to the log adds, replaces or makes final."""
+        if snapshot is not None:
+            self._final_format = max(self._final_format, format_of_log((), snapshot))
+            self._moves = [move for move in self._moves if move.index > snapshot.index]
+        while entries and self._moves and self._moves[-1].index >= entries[0].index:
+            self._moves.pop()
+        needed = self._needed_format()
+        for entry in entries:
+            if entry.kind is EntryKind.NORMAL and (format := stated_format(entry.data)) > needed:
+                self._moves.append(_Move(entry.index, format))
+                needed = format
 
-    def _mark_format(self, format: int) -> bool:
+    def _needed_format(self) -> int:
+        return max(self._final_format, self._moves[-1].format if self._moves else 1)
+
+    def _update_mark(self) -> bool:
         """Make earlier releases refuse this disk, before it gets data that they would take for
-        damage. Return whether a new mark is being written."""
-        if format <= self._format:
-            return False
-        self._format = format
-        self.save(FORMAT_RECORD, b"%d" % format)
-        return True
+        damage, and accept it again if another leader replaces that data. Return whether a write of
+        the data has to wait for the mark."""
+        marked, self._format = self._format, self._needed_format()
+        if self._format != marked:
+            self.save(FORMAT_RECORD, b"%d" % self._format if self._format > 1 else None)
+        return self._format > marked
 
     async def write_now(
         self,
@@ -285,14 +297,17 @@ class Disk:
         if task is None or status is None:
             self.save(TASK_PREFIX + task_id, None)
         else:
-            if self._format < FORMAT and not (fits(task, FORMAT - 1) and fits(status, FORMAT - 1)):
-                self._mark_format(FORMAT)
+            format = max(self._format, STATED_FORMAT - 1)
+            while not (fits(task, format) and fits(status, format)):
+                format += 1
+                self._final_format = format
+            self._update_mark()
             self.save(TASK_PREFIX + task_id, msgpack.packb([encode(task), encode(status)]))
 
     def drop_log(self) -> None:
         """Delete the log after all queued writes, because this member left permanently."""
         self._log = self._failed_ready = None
-        self._move_index = 0
+        self._final_format, self._moves = self._format, []
         if self._has_log_marker:
             self._has_log_marker = False
             self.save(LOG, None)
@@ -308,7 +323,7 @@ class Disk:
         self.drop_log()
         for name in self.directory.state.names():
             self.directory.state.delete(name)
-        self._format = 1
+        self._format = self._final_format = 1
         self.certificates.forget()
         await self.directory.rewrap(None, 0)
 
@@ -333,10 +348,6 @@ def format_of_log(entries: Iterable[Entry], snapshot: Snapshot | None) -> int:
         with suppress(InvalidArgument):  # whoever restores the snapshot reports that
             parts += islice(unpack_slices(snapshot.chunks), 1)
     return max([1, *map(stated_format, parts)])
-
-
-def _first_index_in(format: int, entries: Iterable[Entry]) -> int:
-    return next((entry.index for entry in entries if format_of_log((entry,), None) == format), 0)
 
 
 async def set_aside(

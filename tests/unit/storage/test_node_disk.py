@@ -23,16 +23,18 @@ from pyswarm.model import (
     TaskState,
     TaskStatus,
 )
+from pyswarm.model.grants import Grants
 from pyswarm.model.session import ManagerAddress
 from pyswarm.model.states import Role
 from pyswarm.node import NodeRecord, RecoveredLog
 from pyswarm.node.record import RECORD
-from pyswarm.raft import HardState, Ready
+from pyswarm.raft import HardState, Ready, SlicePacker
 from pyswarm.raft.records import TRAILER_BYTES
 from pyswarm.runtime.node_disk import Disk, open_disk
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import DiskFull, FileDirectory, MissingFile, OtherNode, ReadFailed
 from pyswarm.storage.directory import lock_file
+from pyswarm.storage.protocol import FORMAT_RECORD
 from pyswarm.storage.wal import SEGMENT_BYTES
 
 ME = NodeRecord(
@@ -125,6 +127,60 @@ async def test_a_move_that_is_not_committed_leaves_no_mark(tmp_path, restarts, r
     await persisted(disk, ready(2, entry(replaced, 2, b""), term=2))
     await disk.aclose()
     assert (tmp_path / "state").read_bytes()[8] == format  # which 0.5.0 compares with 1
+
+
+def stating(index: int, format: int, term: int = 1):
+    """Return an entry that states ``format``; for 0, the empty entry of a new leader."""
+    return entry(index, term, b"pswe%c" % format if format else b"")
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize(
+    ("writes", "mark"),
+    [
+        ([(2, 6), (3, 7)], b"7"),
+        ([(2, 6), (3, 7), (4, 7), (4, 0)], b"7"),
+        ([(2, 6), (3, 7), (3, 0)], b"6"),
+        ([(2, 6), (3, 7), (3, 6)], b"6"),
+        ([(2, 6), (3, 7), (3, 0), (4, 7)], b"7"),
+        ([(2, 6), (3, 7), (2, 0)], None),
+        ([(2, 6), (3, 6), (3, 0)], b"6"),
+    ],
+)
+async def test_the_mark_follows_a_log_through_two_moves(tmp_path, restarts, writes, mark) -> None:
+    disk = new_disk(tmp_path)
+    for term, (index, format) in enumerate([(1, 1), *writes], 1):
+        written = ready(term, stating(index, format, term), term=term)
+        assert await persisted(disk, written) == [None]
+        if restarts:
+            await disk.aclose()
+            disk, _ = open_disk(tmp_path)
+    assert disk.directory.state.load(FORMAT_RECORD) == mark
+    await disk.aclose()
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_a_replaced_move_leaves_the_mark_of_the_snapshot(tmp_path, restarts) -> None:
+    disk = new_disk(tmp_path)
+    packer = SlicePacker()
+    packer.add(b"psws\6")
+    snap = snapshot(2, chunks=packer.chunks())
+    await persisted(disk, ready(1, term=1, snap=snap), ready(2, stating(3, 6), stating(4, 7)))
+    if restarts:
+        await disk.aclose()
+        disk, _ = open_disk(tmp_path)
+    await persisted(disk, ready(3, stating(3, 0, 2), term=2))
+    assert disk.directory.state.load(FORMAT_RECORD) == b"6"
+    await disk.aclose()
+
+
+@pytest.mark.parametrize(("grants", "mark"), [(None, None), (Grants(monitor=True), b"6")])
+async def test_a_task_marks_the_disk_with_the_format_that_it_needs(tmp_path, grants, mark) -> None:
+    disk = new_disk(tmp_path)
+    task = Task("t1", "service", TaskSpec(grants=grants))
+    disk.save_task("t1", task, TaskStatus(TaskState.RUNNING))
+    assert disk.directory.state.load(FORMAT_RECORD) == mark
+    await disk.aclose()
 
 
 async def test_membership_without_writes_keeps_its_epoch(tmp_path) -> None:
