@@ -402,7 +402,7 @@ class Manager:
         for message in messages:
             peer = members.get(message.to) or self._peers.get(message.to)
             if peer is not None and not (
-                peer.node_id in window.older_spares and window.withholds(message)
+                peer.node_id in window.older_spares and window.withholds(peer.node_id, message)
             ):
                 position = self.forks.position_to_send(message)
                 self.out.send(peer.node_id, peer.addr, RaftPacket(message, position))

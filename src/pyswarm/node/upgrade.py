@@ -96,8 +96,9 @@ class UndoWindow:
         self._store = store
         self.older: dict[str, Node] = {}
         """The managers that keep the window from starting, by id."""
-        self.older_spares: set[str] = set()
-        """The ids of older managers without a vote. The swarm may move while they are stopped."""
+        self.older_spares: dict[str, int] = {}
+        """The formats of older managers without a vote, by id. The swarm may move while they are
+        stopped."""
         self.is_open: bool = True
         """False once the swarm has moved."""
         self._began_at = inf
@@ -119,15 +120,16 @@ class UndoWindow:
             self.older.pop(node_id, None)
         is_spare = node is not None and node.manager is not None and not node.manager.is_voter
         if node is not None and is_spare and format_of(node.description) < FORMAT:
-            self.older_spares.add(node_id)
+            self.older_spares[node_id] = format_of(node.description)
         else:
-            self.older_spares.discard(node_id)
+            self.older_spares.pop(node_id, None)
 
-    def withholds(self, message: Message) -> bool:
+    def withholds(self, node_id: str, message: Message) -> bool:
         """Return whether a Raft message must not go to one of :attr:`older_spares`, which would
-        store entries that it cannot read. Replication resumes when it reports this release."""
+        store entries that it cannot read. Replication resumes when it has been upgraded."""
         entries = message.entries if isinstance(message, AppendEntries) else ()
-        return not self.is_open or any(stated_format(entry.data) >= FORMAT for entry in entries)
+        formats = (self._store.swarm.format, *(stated_format(entry.data) for entry in entries))
+        return max(formats) > self.older_spares[node_id]
 
     def _review(self) -> None:
         if not self._store.has_swarm:

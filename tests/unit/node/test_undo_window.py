@@ -96,31 +96,41 @@ def test_a_request_that_is_refused_anyway_does_not_end_the_window(cluster):
     assert formats_of(cluster) == {FORMAT - 1}
 
 
+@pytest.mark.parametrize("format", [FORMAT, FORMAT - 1])
 def test_a_spare_that_the_swarm_has_moved_without_gets_no_entries_until_it_is_upgraded(
     versions,  # noqa: F811
     monkeypatch,
+    format,
 ):
+    """A swarm that has skipped a release moves to the previous format without waiting."""
+
     def describe(name):
         plain = versions.describe(name)
         labels = {**plain.engine_labels, REPLICA_LABEL: ReplicaPolicy(1, 1).label}
         return replace(plain, engine_labels=labels)
 
     def spare_has_moved():
-        return cluster["m2"].store.has_swarm and cluster["m2"].store.swarm.format == FORMAT
+        return cluster["m2"].store.has_swarm and cluster["m2"].store.swarm.format == format
 
-    monkeypatch.setattr(stepped_cluster, "FORMAT", FORMAT - 1)
+    versions.old_format = format - 1
+    monkeypatch.setattr(stepped_cluster, "FORMAT", format - 1)
     monkeypatch.setattr(stepped_cluster, "description", describe)
-    versions.old = {"m2"}
+    versions.old = {"m1", "m2"}
     cluster = SteppedCluster.formed(1)
     cluster.join("m2", stepped_cluster.MANAGER_TOKEN)
     cluster.wait(1)
     cluster.stop("m2")
     cluster.wait(1)
     cluster.crash("m2")
-    cluster.ask("m1", CreateService(SPEC))
+    versions.old = {"m2"}
+    cluster.crash("m1")
+    cluster.start("m1")
+    cluster.wait(3)
+    if format == FORMAT:
+        cluster.ask("m1", CreateService(SPEC))
     cluster.start("m2")
     cluster.wait(3)
-    assert cluster["m1"].store.swarm.format == FORMAT and not spare_has_moved()
+    assert cluster["m1"].store.swarm.format == format and not spare_has_moved()
     versions.old = set()
     cluster.crash("m2")
     cluster.start("m2")
