@@ -13,6 +13,8 @@ from pyswarm.node import Published, SendTo
 from pyswarm.node.messages import RaftPacket
 from pyswarm.raft.message import LeaderSynced
 
+LEADER_SYNCED_FORMAT = 6  # not the sender's constant, so that a mistake in that one is found
+
 
 class OldVersionsCanRead:
     """No node of an older version receives a field that it does not know, in a commit or a message:
@@ -36,7 +38,8 @@ class OldVersionsCanRead:
         if reader is None or reader.format >= FORMAT:
             return
         for value in values:
-            if isinstance(value, RaftPacket) and isinstance(value.message, LeaderSynced):
+            is_synced = isinstance(value, RaftPacket) and isinstance(value.message, LeaderSynced)
+            if is_synced and reader.format < LEADER_SYNCED_FORMAT:
                 yield Violation("old versions", f"{reader.name} cannot read a LeaderSynced")
             try:
                 check_within(value, reader.format)
