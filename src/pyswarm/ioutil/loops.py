@@ -3,7 +3,7 @@
 A node runs in a trio loop. Its callers may be tasks of that loop, tasks of another trio or asyncio
 loop, or plain threads. A :class:`Loop` is a handle on an event loop that all of them can use: the
 coroutine runs in that loop while the caller waits, and cancelling the caller cancels it. The same
-mechanism runs an application's callbacks in the application's own loop (:func:`call_user`). A
+mechanism runs an application's callbacks in the application's own loop (:mod:`.user_calls`). A
 caller that only needs answers from a driver stays in its own loop or thread, and uses
 :meth:`TrioLoop.await_answer`.
 
@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import inspect
 import os
 import sys
 import threading
@@ -23,7 +22,7 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import closing, contextmanager, suppress
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Any, TypeVar, cast
@@ -33,9 +32,6 @@ import trio
 from pyswarm.errors import Cancelled, SwarmError, Unavailable
 from pyswarm.ioutil import fork, greenlets
 from pyswarm.ioutil.calls import STOPPED as STOPPED, Call, DirectCall, Workers, deliver, nothing
-from pyswarm.ioutil.clock import simulated_clock
-from pyswarm.ioutil.determinism import report_wrong_loop
-from pyswarm.ioutil.errorgroups import is_exit
 from pyswarm.ioutil.fork import check_not_forked
 from pyswarm.ioutil.trio_clock import RealTrioClock, keep_clock_running
 from pyswarm.ioutil.waiter import Waiter
@@ -52,8 +48,13 @@ ALIVE_CHECK_S = 0.2
 SHUTDOWN_S = 10.0
 """How long an application has to leave its blocks after it has cancelled a callback's task."""
 
+FORCED_CANCEL_ROUNDS = 4
+"""A forced cancellation is repeated in this many consecutive rounds of an asyncio loop. In Python
+3.11, ``wait_for`` drops one that arrives with a result, and in a busy task almost any single one
+does."""
 
-class _TaskCancelled(Cancelled):
+
+class TaskCancelled(Cancelled):
     """Other code has cancelled the asyncio task that ran a call."""
 
 
@@ -87,6 +88,11 @@ class Loop(ABC):
     @abstractmethod
     def interrupter(self) -> Interrupter:
         """Return an object that can cancel the current task of this loop."""
+
+    def forced_canceller(self) -> Callable[[], None]:
+        """Return a function that cancels the current task of this loop even if it has been
+        cancelled before. Any thread may call it. Trio repeats a cancellation by itself."""
+        return nothing
 
     def guest(self) -> TrioLoop | None:
         """Return the trio loop in which this loop's nodes run, or None if each gets a thread."""
@@ -576,19 +582,21 @@ class _Uncancellable(asyncio.Future[None]):
         return False
 
 
-def _stop_once(task: asyncio.Task[None]) -> Callable[[], bool]:
-    """Return a function that cancels ``task``, unless it has been told to stop already.
+def _stop_once(task: asyncio.Task[None], sentinel: asyncio.Task[Any]) -> Callable[[], bool]:
+    """Return a function that cancels ``task``, which is one of our own, unless it has been told to
+    stop already. A second cancellation would interrupt its clean-up.
 
-    A second cancellation would interrupt the task's clean-up. ``asyncio.run`` also cancels every
-    task when it shuts down, before or after we do, so this replaces ``task.cancel`` to count that
-    too. It is the only caller while the loop is not running. The task's own timeouts and task
-    groups work as usual, and so does a repeated Ctrl-C.
+    A program that shuts down cancels all tasks, before or after we do. Only such a sweep cancels
+    ``sentinel``, which tells it apart from the task's own timeouts. The sweep of ``asyncio.run``
+    may also come second, so this replaces ``task.cancel`` to recognize it: it is the only caller
+    while the loop is not running. A repeated Ctrl-C still cancels the task.
     """
     cancel, is_stopping = task.cancel, False
 
     def stop() -> bool:
         nonlocal is_stopping
-        was_stopping, is_stopping = is_stopping, True
+        was_stopping = is_stopping or (sentinel.cancelled() and task.cancelling() > 0)
+        is_stopping = True
         return not task.done() if was_stopping else cancel()
 
     def cancel_or_stop(msg: object = None) -> bool:
@@ -599,42 +607,8 @@ def _stop_once(task: asyncio.Task[None]) -> Callable[[], bool]:
     return stop
 
 
-class _CancelOnce:
-    """Replaces ``task.cancel`` while the task has open blocks, so that the end of ``asyncio.run``
-    cancels it only once.
-
-    ``asyncio.run`` cancels every task while the loop is not running. A parent in a ``TaskGroup`` or
-    in ``wait_for`` then passes its own cancellation on, which would interrupt the clean-up of a
-    block. A timeout still works, because it cancels from a callback, or from a task that has not
-    been cancelled.
-    """
-
-    def __init__(self, task: asyncio.Task[Any]) -> None:
-        self.open_blocks = 0
-        self._task = task
-        self._cancel = task.cancel
-        self._expects_repeat = False
-
-    @classmethod
-    def of(cls, task: asyncio.Task[Any]) -> _CancelOnce | None:
-        """Return the task's replacement, or None if it has that of :func:`_stop_once`."""
-        cancel: object = task.cancel
-        if inspect.isfunction(cancel):
-            return None
-        replacement = cancel if isinstance(cancel, _CancelOnce) else cls(task)
-        task.cancel = replacement  # type: ignore[method-assign]
-        return replacement
-
-    def __call__(self, msg: object = None) -> bool:
-        loop = self._task.get_loop()
-        if not loop.is_running():
-            self._expects_repeat = True
-        elif self._expects_repeat:
-            caller = asyncio.current_task(loop)
-            if caller is not None and caller is not self._task and caller.cancelling():
-                self._expects_repeat = False
-                return True
-        return self._cancel(msg)
+async def _wait_for_sweep() -> None:
+    await asyncio.Event().wait()
 
 
 class AsyncioLoop(Loop):
@@ -644,6 +618,7 @@ class AsyncioLoop(Loop):
         super().__init__()
         self._loop = loop
         self._tasks: set[asyncio.Task[None]] = set()  # asyncio itself holds weak references
+        self._sentinel: asyncio.Task[None] | None = None  # runs beside them; see `_stop_once`
         self._pending_flush: Loop | None = None  # the loop that this one is about to wake
 
     @property
@@ -657,18 +632,23 @@ class AsyncioLoop(Loop):
         def finish(task: asyncio.Task[None]) -> None:
             self._tasks.discard(task)
             del task.cancel
+            if not self._tasks and self._sentinel is not None:
+                self._sentinel.cancel()
             if task.cancelled():
                 # If nobody called `task.cancel()`, the function raised CancelledError itself.
-                error = _TaskCancelled if task.cancelling() else Cancelled
-                call.error = error("the application's event loop cancelled the call")
+                kind = TaskCancelled if task.cancelling() else Cancelled
+                error = kind("the application's event loop cancelled the call")
+                error.__cause__, call.error = call.error, error
             else:
                 task.exception()  # the caller gets it, so asyncio need not report it
             call.finish()
 
+        if self._sentinel is None or self._sentinel.cancelling():
+            self._sentinel = self._loop.create_task(_wait_for_sweep(), context=Context())
         task = self._loop.create_task(self._serve(call), context=call.context)
         self._tasks.add(task)
         task.add_done_callback(finish, context=call.context)
-        call.abort = _stop_once(task)
+        call.abort = _stop_once(task, self._sentinel)
 
     async def _serve(self, call: Call) -> None:
         try:
@@ -710,7 +690,8 @@ class AsyncioLoop(Loop):
             return
         # The application's other tasks would continue too. A script that Ctrl-C has interrupted
         # must not, whereas a notebook has not asked for its kernel's loop to stop.
-        if asyncio.all_tasks(loop) - self._tasks and "ipykernel" not in sys.modules:
+        others = asyncio.all_tasks(loop) - self._tasks - {self._sentinel}
+        if others and "ipykernel" not in sys.modules:
             return
         task = asyncio.ensure_future(function(), loop=loop)
         task.add_done_callback(lambda _: loop.stop())
@@ -725,6 +706,16 @@ class AsyncioLoop(Loop):
     def interrupter(self) -> Interrupter:
         return _AsyncioInterrupter()
 
+    def forced_canceller(self) -> Callable[[], None]:
+        task = asyncio.current_task()
+        assert task is not None
+
+        def cancel(rounds: int) -> None:
+            if task.cancel() and rounds > 1:
+                self._loop.call_soon(cancel, rounds - 1)
+
+        return partial(self.soon, partial(cancel, FORCED_CANCEL_ROUNDS))
+
     def guest(self) -> TrioLoop | None:
         return self._loop._trio_guest() if isinstance(self._loop, TrioHost) else None
 
@@ -734,11 +725,6 @@ class _AsyncioInterrupter(Interrupter):
         self._task = asyncio.current_task()
         self._earlier_requests = self._task.cancelling() if self._task is not None else 0
         self._has_cancelled = False
-        self._cancel_once: _CancelOnce | None = None
-        if self._task is not None:
-            self._cancel_once = _CancelOnce.of(self._task)
-        if self._cancel_once is not None:
-            self._cancel_once.open_blocks += 1
 
     @property
     def is_unwinding(self) -> bool:
@@ -751,10 +737,6 @@ class _AsyncioInterrupter(Interrupter):
 
     def close(self, error: BaseException | None) -> BaseException | None:
         task, self._task = self._task, None
-        if task is not None and self._cancel_once is not None:
-            self._cancel_once.open_blocks -= 1
-            if not self._cancel_once.open_blocks:  # blocks may overlap without being nested
-                del task.cancel
         if task is None or not self._has_cancelled:
             return error
         # asyncio merges several cancellation requests into one exception, so only their count shows
@@ -802,64 +784,6 @@ def user_loop() -> Loop | None:
     return loop
 
 
-def is_async(function: Callable[..., object]) -> bool:
-    """Return whether ``function`` is an ``async def``, or an object whose ``__call__`` is one."""
-    call = type(function).__call__
-    return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(call)
-
-
 is_unattended: ContextVar[bool] = ContextVar("pyswarm unattended", default=False)
 """Whether the current task works for a block whose body cannot be cancelled, because it is blocking
 code or because the block was started with ``start()``."""
-
-
-async def call_user(function: Callable[..., Any], *args: Any, may_block: bool = False) -> Any:
-    """Call a plain or async function of the application, from a trio task, and return its result.
-
-    It runs in the application's own loop. For blocking code, which has none, a coroutine runs in
-    this loop and a plain function in a worker thread. With ``may_block``, a plain function always
-    runs in a worker thread, which is abandoned if the caller is cancelled. A loop with a simulated
-    clock uses only virtual threads, since its time would pass while any other thread runs.
-
-    ``SystemExit`` and the like end the block that the caller works for. If nobody would notice that
-    (see :data:`is_unattended`), they become an ordinary error, which the caller logs and survives.
-    """
-    loop = user_loop()
-    try:
-        if (may_block or loop is None) and not is_async(function) and can_use_threads():
-            return await call_in_thread(loop or trio_loop(), function, *args, abandon=True)
-        return await (loop or trio_loop()).run(resolve, function, *args)
-    except _TaskCancelled:
-        # asyncio.run cancels all tasks at once when it shuts down, so the caller's block is about
-        # to end. An error before that would be reported as a failure, and the function retried.
-        await trio.sleep(SHUTDOWN_S)
-        raise
-    except BaseException as error:
-        if is_exit(error) and is_unattended.get():
-            raise RuntimeError(f"the function raised {error!r}") from error
-        raise
-
-
-def can_use_threads() -> bool:
-    """Return whether the current trio loop can run the application's blocking functions."""
-    return simulated_clock() is None or trio_loop().has_virtual_threads
-
-
-async def call_in_thread(
-    loop: Loop, function: Callable[..., Any], *args: Any, abandon: bool = False
-) -> Any:
-    """Call a plain function in a worker thread. If it returns an awaitable, as a lambda that calls
-    an async function does, await that in ``loop``."""
-    # The result is wrapped, because trio would refuse a bare coroutine.
-    (result,) = await trio_loop().run_in_thread(lambda: (function(*args),), abandon=abandon)
-    return await loop.run(resolve, lambda: result) if inspect.isawaitable(result) else result
-
-
-async def resolve(function: Callable[..., Any], *args: Any) -> Any:
-    """Return ``function(*args)``, awaited if it is awaitable."""
-    try:
-        result = function(*args)
-        return await result if inspect.isawaitable(result) else result
-    except Exception as error:
-        report_wrong_loop(error)
-        raise

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from typing import Any, Protocol
 
@@ -18,6 +18,10 @@ from pyswarm._util.exports import exported_by
 from pyswarm.model.strings import printable, printable_document
 
 logger: logging.Logger = logging.getLogger("pyswarm.node")
+
+error_listeners: list[Callable[[str, BaseException], bool]] = []
+"""How a ``LocalSwarm`` learns of failed assertions, whatever the level of the logger. The latest
+listener is asked first, in any thread, and returns whether the node is its own."""
 
 _LEVELS = {
     "debug": logging.DEBUG,
@@ -122,8 +126,17 @@ def _field_text(key: str, value: object) -> str:
     return f"{value}"
 
 
+def announce_error(node: str, error: BaseException) -> None:
+    """Tell the :data:`error_listeners` about an exception that ``node`` has caught and survives."""
+    for listener in error_listeners[::-1]:
+        if listener(node, error):
+            return
+
+
 def log_event(node: str, event: str, level: str, fields: Mapping[str, Any]) -> None:
-    """Write one event to the standard logger."""
+    """Write one event to the standard logger. The field ``exc`` adds an exception's traceback."""
+    if (error := fields.get("exc")) is not None:
+        announce_error(node, error)
     number = _LEVELS[level]
     if logger.isEnabledFor(number):
         plain = {key: value for key, value in fields.items() if key != "exc"}

@@ -34,10 +34,10 @@ from pyswarm.ids import new_id
 from pyswarm.ioutil.addresses import advertise_address, is_local_address, listen_address
 from pyswarm.ioutil.clock import SystemClock, loop_entropy
 from pyswarm.ioutil.interpreter import checked_python
-from pyswarm.ioutil.loops import is_async
 from pyswarm.ioutil.observe import Observer, SafeObserver, log_event
 from pyswarm.ioutil.outcomes import TrackedWrites, write_attempt
 from pyswarm.ioutil.paths import checked_path
+from pyswarm.ioutil.user_calls import is_async
 from pyswarm.ipam import IpamDriver
 from pyswarm.ipam.pool import check_pools
 from pyswarm.model import Availability, Identity, NodeDescription, Role, Swarm, SwarmSpec

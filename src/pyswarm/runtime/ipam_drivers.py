@@ -15,8 +15,8 @@ import trio
 
 from pyswarm._util.backoff import backoffs
 from pyswarm.errors import DeadlineExceeded, InvalidArgument, NotFound, SwarmError
-from pyswarm.ioutil.loops import call_user
 from pyswarm.ioutil.observe import log_event
+from pyswarm.ioutil.user_calls import call_user
 from pyswarm.ipam.driver import IpamDriver, SubnetRequest, granted_subnets
 from pyswarm.model.limits import truncated
 from pyswarm.model.requests import AssignSubnets, SubnetsReleased

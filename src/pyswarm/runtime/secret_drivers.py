@@ -25,7 +25,7 @@ import trio
 from pyswarm._util.exports import exported_by
 from pyswarm.agent import FileSource, TaskRejected
 from pyswarm.errors import NotFound, SwarmError
-from pyswarm.ioutil.loops import call_user
+from pyswarm.ioutil.user_calls import call_user
 from pyswarm.model import Task, TaskSpec
 from pyswarm.model.session import (
     Assignments,

@@ -8,8 +8,9 @@ from typing import Any
 
 import trio
 
-from pyswarm.ioutil.loops import call_user, is_async, trio_loop, user_loop
+from pyswarm.ioutil.loops import trio_loop, user_loop
 from pyswarm.ioutil.stop_signal import StopSignal
+from pyswarm.ioutil.user_calls import call_user, is_async
 from pyswarm.sdk.sync import to_blocking
 
 

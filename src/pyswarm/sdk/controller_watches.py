@@ -15,8 +15,8 @@ import attrs
 import trio
 
 from pyswarm.errors import InvalidArgument, exception_text, shown
-from pyswarm.ioutil.loops import call_user
 from pyswarm.ioutil.observe import log_event
+from pyswarm.ioutil.user_calls import call_user
 from pyswarm.model import replace
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import Backend

@@ -17,8 +17,8 @@ import trio
 from pyswarm._util.exports import exported_by
 from pyswarm.errors import InvalidArgument, NotFound, Unimplemented, exception_text
 from pyswarm.ioutil.errorgroups import run_alongside
-from pyswarm.ioutil.loops import call_user
 from pyswarm.ioutil.observe import log_event
+from pyswarm.ioutil.user_calls import call_user
 from pyswarm.model import Replicated
 from pyswarm.model.parse import parse_duration
 from pyswarm.sdk import core

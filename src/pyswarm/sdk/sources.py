@@ -19,7 +19,7 @@ import trio
 
 from pyswarm._util.exports import exported_by
 from pyswarm.errors import InvalidArgument
-from pyswarm.ioutil.loops import call_user
+from pyswarm.ioutil.user_calls import call_user
 from pyswarm.model import Mount, MountType, ServiceSpec
 from pyswarm.model.parse import parse_mount
 from pyswarm.model.references import with_container

@@ -16,8 +16,9 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, cast
 
 from pyswarm.errors import Cancelled, FailedPrecondition, NotStarted
 from pyswarm.ioutil import startable
-from pyswarm.ioutil.loops import STOPPED, TrioLoop, resolve
+from pyswarm.ioutil.loops import STOPPED, TrioLoop
 from pyswarm.ioutil.startable import Closeable, HostedBlock
+from pyswarm.ioutil.user_calls import resolve
 from pyswarm.sdk import streams
 from pyswarm.sdk.cached_specs import CachedSpecs
 from pyswarm.sdk.operations import ApiObject, operation_of

@@ -17,8 +17,9 @@ from pyswarm.executors import CallableExecutor
 from pyswarm.executors.function import TaskFunction
 from pyswarm.ioutil.clock import virtual_clock
 from pyswarm.ioutil.errorgroups import plain_errors
-from pyswarm.ioutil.loops import call_user, can_use_threads, is_async, trio_loop, user_loop
+from pyswarm.ioutil.loops import trio_loop, user_loop
 from pyswarm.ioutil.stop_signal import StopSignal
+from pyswarm.ioutil.user_calls import call_user, can_use_threads, is_async
 from pyswarm.ioutil.virtual_process import VirtualProcess, current_process
 from pyswarm.ioutil.virtual_threads import ProcessExit, VirtualThread, current_virtual_thread
 from pyswarm.runner.functions import load

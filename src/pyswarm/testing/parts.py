@@ -18,7 +18,8 @@ from pyswarm.cluster import Cluster
 from pyswarm.errors import AlreadyExists, SwarmError
 from pyswarm.executors import CallableExecutor
 from pyswarm.ioutil.clock import wall_time
-from pyswarm.ioutil.loops import call_user, run_under_trio
+from pyswarm.ioutil.loops import run_under_trio
+from pyswarm.ioutil.user_calls import call_user
 from pyswarm.ipam import IpamDriver, SubnetRequest
 from pyswarm.ipam.driver import granted_subnets
 from pyswarm.model import IPAMOptions, NetworkSpec

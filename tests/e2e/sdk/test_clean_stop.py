@@ -3,7 +3,7 @@
 import asyncio
 import subprocess
 import sys
-from contextlib import AsyncExitStack
+from contextlib import suppress
 
 import pytest
 
@@ -206,45 +206,78 @@ def test_the_end_of_the_event_loop_does_not_interrupt_a_clean_up_that_has_begun(
     assert steps == [True]
 
 
-def test_a_task_group_does_not_cancel_a_lock_block_again_when_the_event_loop_ends():
+def test_the_application_can_cancel_a_clean_up_inside_a_block_when_the_event_loop_ends():
     steps = []
 
     async def hold(cluster):
-        async with cluster.lock("lock") as lease:
+        async with cluster.lock("lock"):
+            asyncio.get_running_loop().call_soon(sys.exit)
             try:
                 await asyncio.Event().wait()
             finally:
-                with pytest.raises(TimeoutError):
-                    async with asyncio.timeout(1):
-                        await asyncio.Event().wait()
-                steps.append(lease.is_held)
-
-    async def supervise(cluster):
-        async with asyncio.TaskGroup() as group:
-            group.create_task(hold(cluster))
-            try:
-                await asyncio.Event().wait()
-            finally:
-                await asyncio.sleep(0)  # asyncio.run may wake the child first
+                await asyncio.sleep(8)
+                steps.append("too late")
 
     async def main():
         async with LocalSwarm(1, 0) as swarm:
-            asyncio.get_running_loop().call_later(1, sys.exit)
-            await asyncio.wait([asyncio.create_task(supervise(swarm.managers[0]))])
+            holder = asyncio.create_task(hold(swarm.managers[0]))
+            try:
+                await asyncio.Event().wait()
+            finally:
+                await asyncio.wait([holder], timeout=0.5)
+                holder.cancel()
+                await asyncio.wait([holder])
+                steps.append(await swarm.managers[0].locks.list())
 
     with pytest.raises(SystemExit), asyncio.Runner(loop_factory=VirtualEventLoop) as runner:
         runner.run(main())
-    assert steps == [True]
+    assert steps == [[]]
 
 
-async def pass_cancellation_on(*children):
-    async with asyncio.TaskGroup() as group:
-        for child in children:
-            group.create_task(child)
+def run_virtually(main):
+    with asyncio.Runner(loop_factory=VirtualEventLoop) as runner:
+        return runner.run(main())
+
+
+def test_a_handler_that_cancels_all_tasks_does_not_interrupt_a_clean_up():
+    steps = []
+
+    async def consume(partition, lease):
         try:
             await asyncio.Event().wait()
         finally:
-            await asyncio.sleep(0.1)  # the children's clean-up begins meanwhile
+            await asyncio.sleep(25)
+            steps.append(lease.is_held)
+
+    def cancel_all_tasks():
+        for task in asyncio.all_tasks():
+            task.cancel()
+
+    async def main():
+        async with LocalSwarm(1, 0) as swarm, swarm.managers[0].partitions("orders", 2, consume):
+            asyncio.get_running_loop().call_later(1, cancel_all_tasks)
+            await asyncio.Event().wait()
+
+    with pytest.raises(asyncio.CancelledError):
+        run_virtually(main)
+    assert steps == [True, True]
+
+
+def test_a_function_that_has_caught_a_cancellation_of_its_own_is_still_stopped():
+    async def consume(lease):
+        # Older timeout libraries do this, and never call `uncancel`.
+        asyncio.current_task().cancel()
+        with suppress(asyncio.CancelledError):
+            await asyncio.sleep(1)
+        await asyncio.Event().wait()
+
+    async def main():
+        async with LocalSwarm(1, 0) as swarm, asyncio.timeout(2):
+            async with swarm.managers[0].singleton("consumer", consume):
+                await asyncio.sleep(1)
+            return await swarm.managers[0].locks.list()
+
+    assert run_virtually(main) == []
 
 
 async def exit_and_clean_up(lease, steps):
@@ -256,25 +289,7 @@ async def exit_and_clean_up(lease, steps):
         steps.append(lease.is_held)
 
 
-def test_a_block_that_outlasts_an_earlier_one_is_cancelled_once():
-    steps = []
-
-    async def hold(cluster):
-        async with AsyncExitStack() as stack:
-            async with cluster.lock("first"):
-                lease = await stack.enter_async_context(cluster.lock("second"))
-            await exit_and_clean_up(lease, steps)
-
-    async def main():
-        async with LocalSwarm(1, 0) as swarm:
-            await pass_cancellation_on(hold(swarm.managers[0]))
-
-    with pytest.raises(SystemExit), asyncio.Runner(loop_factory=VirtualEventLoop) as runner:
-        runner.run(main())
-    assert steps == [True]
-
-
-def test_a_node_in_a_task_group_waits_for_the_clean_up_of_a_sibling():
+def test_a_node_waits_for_the_clean_up_of_another_task_when_the_event_loop_ends():
     steps, clusters = [], asyncio.Queue()
 
     async def run_node():
@@ -286,8 +301,11 @@ def test_a_node_in_a_task_group_waits_for_the_clean_up_of_a_sibling():
         async with (await clusters.get()).lock("lock") as lease:
             await exit_and_clean_up(lease, steps)
 
-    with pytest.raises(SystemExit), asyncio.Runner(loop_factory=VirtualEventLoop) as runner:
-        runner.run(pass_cancellation_on(run_node(), hold()))
+    async def main():
+        await asyncio.wait([asyncio.create_task(run_node()), asyncio.create_task(hold())])
+
+    with pytest.raises(SystemExit):
+        run_virtually(main)
     assert steps == [True]
 
 

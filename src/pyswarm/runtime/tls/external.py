@@ -24,7 +24,7 @@ from pyswarm.errors import (
     SwarmError,
     Unavailable,
 )
-from pyswarm.ioutil.loops import call_user
+from pyswarm.ioutil.user_calls import call_user
 from pyswarm.model import Identity, Role, RootCAState
 
 SIGN_TIMEOUT_S = 5.0  # the timeout of an external CA, the same as Docker Swarm's
