@@ -7,11 +7,11 @@ which finds them among all processes of the host, as :func:`kill_rest` does ever
 
 from __future__ import annotations
 
+import logging
 import os
 import signal
 import sys
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterable
 
 from pyswarm.agent.executor import Usage
 
@@ -26,12 +26,29 @@ is_alive: Callable[[int], bool] = _table.is_alive
 listening: Callable[..., list[tuple[str, int]]] = _table.listening
 usage_below: Callable[[int], Usage] = _table.usage_below
 host_cpu_seconds: Callable[[], float] = _table.host_cpu_seconds
+task_processes: Callable[[int, str], list[int]] = _table.task_processes
+
+logger = logging.getLogger("pyswarm.executor")
+
+
+def signal_each(pids: Iterable[int], number: int) -> list[int]:
+    """Send a signal to these processes. Return those for which that is not permitted, such as the
+    programs that ``sudo`` has started."""
+    refused = []
+    for pid in pids:
+        try:
+            os.kill(pid, number)
+        except ProcessLookupError:
+            pass
+        except PermissionError:
+            refused.append(pid)
+    return refused
 
 
 def kill_rest(session: int, mark: str) -> None:
     """Kill every process of a session except its leader, and every process with ``mark``
-    (``NAME=value``) in its environment, until none is left."""
-    while pids := _table.task_processes(session, mark):
-        for pid in pids:
-            with suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGKILL)
+    (``NAME=value``) in its environment, until only those are left that refuse signals."""
+    while pids := task_processes(session, mark):
+        if signal_each(pids, signal.SIGKILL) == pids:
+            logger.warning("the processes %s of a task belong to another user and run on", pids)
+            return

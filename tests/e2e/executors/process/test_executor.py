@@ -111,6 +111,40 @@ async def test_killing_the_supervisor_kills_its_task() -> None:
         await until(lambda: not any(map(is_alive, below)))
 
 
+UNKILLABLE = """
+import os, trio
+from pyswarm.executors import ProcessExecutor
+from pyswarm.testing.executors import Bench, ShellBehaviours
+
+SCRIPT = "exec setpriv --reuid 65534 sh -c 'echo $PPID; while [ -d /proc/$0 ]; do sleep 0.1; done' "
+
+async def main():
+    async with ProcessExecutor() as executor:
+        spec = ShellBehaviours().shell(SCRIPT + str(os.getpid()))
+        id = await Bench(executor, ShellBehaviours()).start(spec)
+        async for line in executor.logs(id, follow=True):
+            break
+        with trio.move_on_after(0.5):
+            await executor.shutdown(id)
+            print("the stop signal has ended the supervisor")
+        await executor.terminate(id)
+        print((await executor.wait(id)).code)
+
+trio.run(main)
+"""
+
+
+@AS_ROOT
+@pytest.mark.long
+@pytest.mark.release
+def test_a_task_that_refuses_signals_is_waited_for_and_then_reported() -> None:
+    without_kill = ["setpriv", "--bounding-set", "-kill", "--inh-caps", "-kill"]
+    command = [*without_kill, sys.executable, "-c", UNKILLABLE]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert (done.returncode, done.stdout) == (0, "137\n"), done.stderr
+    assert "belong to another user" in done.stderr
+
+
 async def test_a_killed_supervisor_spares_a_task_that_has_the_same_id() -> None:
     """A spec may set the variable, and a program that makes its own tasks may repeat an id."""
     spec = SHELL.shell("echo $$ $PPID; exec sleep 1000")
