@@ -87,5 +87,7 @@ def run_file(path, *args):
 if __name__ == "__main__":
     if sys.argv[1] == "-c":
         run_text(*sys.argv[2:])
+    elif sys.argv[1] == "-":
+        run_text(sys.stdin.read(), *sys.argv[2:])
     else:
         run_file(*sys.argv[1:])

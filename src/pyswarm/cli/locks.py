@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import os
-import signal
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -90,59 +87,30 @@ def run(
 ) -> None:
     """Wait for the lock NAME, run COMMAND on this host, and exit with its status.
 
-    The command has this process's streams, receives its signals, and finds the fencing token in
-    PYSWARM_LOCK_TOKEN. If the lease expires, the command and its descendants are killed before
-    anyone else gets the lock. The exit status is then 1, as it is after a timeout.
+    The command has this process's descriptors, receives its signals, and finds the fencing token in
+    PYSWARM_LOCK_TOKEN. The lock is held until its descendants have ended too. They get SIGTERM if
+    they outlive it by the TTL. If the lease expires, all of them are killed before anyone else gets
+    the lock. The exit status is then 1, as it is after a timeout.
 
     \b
     Example:
       pyswarm lock run migrate -- python manage.py migrate
     """
-    from pyswarm.sdk.leased_command import LeasedCommand, checked_command
+    from pyswarm.cli.signal_relay import SignalRelay
+    from pyswarm.sdk.leased_command import LeasedCommand, checked_command, has_terminal
 
-    arguments, in_foreground = checked_command(command), _has_terminal()
-    with connected(control, write=True) as cluster:
+    arguments, in_foreground = checked_command(command), has_terminal()
+    with SignalRelay() as relay, connected(control, write=True) as cluster:
         waiting_for(f"the lock {name}")
         with cluster.lock(name, ttl=lease_ttl, timeout=timeout) as lease:
             waiting_for("", needs_leader=False)
             child = LeasedCommand(lease._wrapped, arguments, in_foreground=in_foreground)
+            relay.send = lambda *received: lease._loop.soon(partial(child.signal, *received))
             try:
-                with _passing_signals(
-                    lambda number: lease._loop.soon(partial(child.signal, number))
-                ):
-                    status = lease._loop.call(child.run)
+                status = lease._loop.call(child.run)
             except OSError as error:
                 failure = FailedPrecondition(f"cannot run {arguments[0]}: {error.strerror}")
                 print_failure(failure, as_json=wants_json())
                 status = NOT_FOUND if isinstance(error, FileNotFoundError) else CANNOT_RUN
+        relay.note_status(status)
     click.get_current_context().exit(status)
-
-
-def _has_terminal(*, as_foreground: bool = False) -> bool:
-    """Return whether this process has a controlling terminal, or is even its foreground job."""
-    with suppress(OSError), open("/dev/tty", "rb", buffering=0) as terminal:
-        return not as_foreground or os.tcgetpgrp(terminal.fileno()) == os.getpgrp()
-    return False
-
-
-@contextmanager
-def _passing_signals(send: Callable[[int], object]) -> Iterator[None]:
-    """Pass signals on during the block, except those that were ignored, as under ``nohup``."""
-
-    def handle(number: int, _: object) -> None:
-        # The terminal sends the signals of its keys to the command too.
-        if number not in (signal.SIGINT, signal.SIGQUIT) or not _has_terminal(as_foreground=True):
-            send(number)
-
-    names = ("SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM", "SIGUSR1", "SIGUSR2", "SIGWINCH")
-    numbers = [signal.Signals[name] for name in names]
-    former = {
-        number: signal.signal(number, handle)
-        for number in numbers
-        if signal.getsignal(number) != signal.SIG_IGN
-    }
-    try:
-        yield
-    finally:
-        for number, handler in former.items():
-            signal.signal(number, handler)
