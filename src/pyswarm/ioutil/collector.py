@@ -14,8 +14,7 @@ The collector belongs to the whole process, so an application has to opt in (``t
 from __future__ import annotations
 
 import gc
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 
 import trio
 
@@ -65,16 +64,3 @@ async def keep_frozen(
             gc.set_threshold(*thresholds)
         gc.callbacks.remove(freeze)
         gc.unfreeze()
-
-
-@contextmanager
-def gc_paused() -> Iterator[None]:
-    """Pause the collector while the block creates many objects: a response of 30 MB is parsed in a
-    third of the time."""
-    was_enabled = gc.isenabled()
-    gc.disable()
-    try:
-        yield
-    finally:
-        if was_enabled:
-            gc.enable()

@@ -43,7 +43,6 @@ from pyswarm.errors import (
     Unimplemented,
 )
 from pyswarm.ioutil.clock import SystemClock
-from pyswarm.ioutil.collector import gc_paused
 from pyswarm.ioutil.loops import TrioLoop, trio_loop
 from pyswarm.ioutil.observe import log_event
 from pyswarm.ioutil.outcomes import note_write, uncertain_refusal, with_unknown_outcome
@@ -227,8 +226,7 @@ class DockerBackend(StoreBackend):
             self.mirror.give_up(query_number)
             raise
         previously_unread = {**self.mirror.unread}
-        with gc_paused():
-            self.mirror.take(answers, self.now(), query_number)
+        self.mirror.take(answers, self.now(), query_number)
         for unread, reason in self.mirror.unread.items() - previously_unread.items():
             log_event("docker", "object.unread", "warning", {"object": unread, "reason": reason})
 

@@ -20,7 +20,6 @@ from pyswarm.docker.api.client.refusals import LEADERLESS as LEADERLESS_MARK, NO
 from pyswarm.docker.client.addresses import EngineAddress
 from pyswarm.docker.client.engine import EngineClient, EngineRefusal
 from pyswarm.errors import InvalidArgument, NotFound, SwarmError, Unavailable
-from pyswarm.ioutil.collector import gc_paused
 from pyswarm.ioutil.outcomes import uncertain_refusal
 from pyswarm.model.strings import trimmed
 
@@ -154,8 +153,7 @@ class SwarmEngine:
                         content = await reply.read(ANSWER_BYTES_MAX)
                 except EngineRefusal as problem:
                     raise error_from_response(problem.status, problem.message) from None
-                with gc_paused():
-                    return json.loads(content) if content.strip() else None
+                return json.loads(content) if content.strip() else None
             error = await self._timeout_error()
             raise error if method == "GET" else uncertain_refusal(error)
 
