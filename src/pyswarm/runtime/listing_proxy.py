@@ -2,7 +2,9 @@
 
 Buckets allow keys with ``//``, ``/../`` or control characters, but obstore rejects the whole page
 of a listing that has one. It can neither shorten a page nor return it unparsed, so no other request
-finds the backup's own names on that page.
+finds the backup's own names on that page: a prefix must be a whole folder, and an offset skips only
+earlier keys. Nor can the names be guessed, since the first records expire and snapshots have random
+names.
 
 Such a listing is repeated through a proxy in this process, which renames the foreign keys in the
 answers. obstore still finds the credentials, and builds and signs the requests, so this works alike
