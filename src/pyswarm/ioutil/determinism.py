@@ -113,10 +113,11 @@ def _is_exempt() -> bool:
     """Return whether the caller is not the application: a node's data plane asks the kernel for
     free ports in virtual time too, and some libraries probe the system when they are imported."""
     for frame, _ in traceback.walk_stack(sys._getframe()):
-        module = frame.f_globals.get("__name__", "")
-        if module.startswith("pyswarm.dataplane.") or frame.f_code.co_name == "_find_and_load":
+        module, function = frame.f_globals.get("__name__", ""), frame.f_code.co_qualname
+        is_import = frame.f_code.co_filename.startswith("<frozen importlib")
+        if is_import or module.startswith("pyswarm.dataplane."):
             return True
-        if frame.f_code.co_name in ("unrolled_run", "run_forever"):
+        if function.endswith(".run_forever") or (module.startswith("trio.") and function == "run"):
             break  # the whole loop may run during an import
     return False
 

@@ -2,20 +2,18 @@
 
 There, a thread is a greenlet, and ``select.epoll`` is removed because it would block all greenlets.
 trio runs well in a greenlet if it gets an epoll that waits through gevent, and if it leaves signals
-alone. trio has no options for that, so this module replaces four of its private names. A node
-cannot run there: it needs real threads for its disk and its routing mesh.
+alone. trio has no options for that, so four of its private names are replaced. A node cannot run
+there: it needs real threads for its disk and its routing mesh.
 """
 
 from __future__ import annotations
 
-import _thread
 import select
 import sys
-from functools import cache
-from importlib import import_module
 from typing import Any
 
 from pyswarm.errors import FailedPrecondition
+from pyswarm.ioutil import internals
 
 
 def is_patched() -> bool:
@@ -46,41 +44,19 @@ def adapt_trio() -> None:
             "pyswarm works under gevent only on Linux",
             hint="use a server with threads, such as gunicorn -k gthread",
         )
+    internals.require(internals.GEVENT)
     are_greenlets = monkey.is_module_patched("threading")
-    if are_greenlets and _trio("_thread_cache").Lock is monkey.get_original("threading", "Lock"):
+    native_lock = monkey.get_original("threading", "Lock")
+    if are_greenlets and internals.lock_of_worker_threads() is native_lock:
         raise FailedPrecondition(
             "gevent patched this process after pyswarm's Cluster (or trio) had been imported",
             hint="call gevent.monkey.patch_all() before other imports; with gunicorn --preload, do "
             "that at the top of gunicorn.conf.py",
         )
-    _trio("_io_epoll").select = _Select(monkey.get_original("select", "epoll"), are_greenlets)
+    internals.replace_select(_Select(monkey.get_original("select", "epoll"), are_greenlets))
     if are_greenlets:  # they all run in the main thread, whose signals belong to the application
-        leave_signals_alone()
-        _give_entry_queues_a_native_lock()
-
-
-def leave_signals_alone() -> None:
-    """Keep trio from handling signals in any thread."""
-    for name in ("_ki", "_wakeup_socketpair"):
-        _trio(name).is_main_thread = lambda: False
-
-
-@cache
-def _give_entry_queues_a_native_lock() -> None:
-    """Satisfy trio's requirement of a native lock. trio never waits while it holds that lock, so
-    greenlets cannot block."""
-    queue, native = _trio("_entry_queue").EntryQueue, _thread.RLock
-    initialize = queue.__init__
-
-    def with_native_lock(self: Any) -> None:
-        initialize(self)
-        self.lock = native()
-
-    queue.__init__ = with_native_lock
-
-
-def _trio(module: str) -> Any:
-    return import_module(f"trio._core.{module}")
+        internals.leave_signals_alone()
+        internals.give_entry_queues_a_native_lock()
 
 
 class _Select:

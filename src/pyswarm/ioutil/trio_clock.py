@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import sys
-from importlib import import_module
 
 import trio
 
-from pyswarm.ioutil.clock import unfrozen
+from pyswarm.ioutil import internals
+from pyswarm.ioutil.clock import simulated_clock, unfrozen
 
 
 class RealTrioClock(trio.abc.Clock):
@@ -28,9 +28,9 @@ class RealTrioClock(trio.abc.Clock):
 
 
 def keep_clock_running() -> None:
-    """Replace the default clock of the current loop, if the program uses freezegun. trio has no
-    public way to do that."""
+    """Replace the default clock of the current loop, if the program uses freezegun."""
     clock = trio.lowlevel.current_clock()
-    if "freezegun" in sys.modules and type(clock).__name__ == "SystemClock":
-        runner = import_module("trio._core._run").GLOBAL_RUN_CONTEXT.runner
-        runner.clock = RealTrioClock(clock.current_time())
+    is_default = type(clock).__module__.startswith("trio.") and simulated_clock() is None
+    if is_default and "freezegun" in sys.modules:
+        internals.require(internals.FREEZEGUN)
+        internals.replace_clock(RealTrioClock(clock.current_time()))

@@ -8,14 +8,13 @@ would cost more than most of them do. Simulated messages, disk writes and Raft t
 Under a ``VirtualEventLoop``, the trio loop is a :class:`VirtualGuest`, and its host decides when
 time passes.
 
-trio offers no public way to replace the clock of a running loop or to fix its order of tasks. This
-module uses trio's internals for that, and it refuses a version that lacks them.
+trio offers no public way to replace the clock of a running loop or to fix its order of tasks, so
+this module does both through :mod:`.internals`.
 """
 
 from __future__ import annotations
 
 import heapq
-import importlib
 import random
 import sys
 import threading
@@ -24,14 +23,14 @@ from collections.abc import AsyncIterator, Callable, Iterator, Sized
 from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
 from itertools import count
 from math import inf
-from operator import attrgetter
 from typing import Any
 
 import trio
 import trio.testing
 
 from pyswarm.env import Rng
-from pyswarm.errors import FailedPrecondition, Unimplemented
+from pyswarm.errors import FailedPrecondition
+from pyswarm.ioutil import internals
 from pyswarm.ioutil.determinism import deterministic, report_wrong_loop
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.ioutil.waiter import Wakeup
@@ -54,19 +53,6 @@ SPIN_ROUNDS = 10_000
 
 SPIN_STEP_MAX_S = 0.01
 
-_trio: Any = importlib.import_module("trio._core._run")
-_RUNNER_FIELDS = attrgetter(
-    "clock",
-    "clock_autojump_threshold",
-    "deadlines._heap",
-    "deadlines.next_deadline",
-    "entry_queue.size",
-    "runq",
-    "system_nursery._cancel_status.parent",
-    "tasks",
-    "waiting_for_idle",
-)
-
 
 def spin_step(rounds: int) -> float:
     """Return how much time passes in a round of a loop that has not been idle for ``rounds``.
@@ -81,7 +67,7 @@ def spin_step(rounds: int) -> float:
 class VirtualClock(trio.abc.Clock, trio.abc.Instrument):
     """The clock of a loop in virtual time, with the randomness of everything that runs in it."""
 
-    def __init__(self, seed: int, epoch: float, runner: Any) -> None:
+    def __init__(self, seed: int, epoch: float, runner: internals.TrioRunner) -> None:
         self.now: float = START_S
         self.wall_offset: float = epoch - START_S
         """Unix time is ``now`` plus this."""
@@ -131,13 +117,15 @@ class VirtualClock(trio.abc.Clock, trio.abc.Instrument):
     def deadline_to_sleep_time(self, deadline: float) -> float:
         """Let time pass. trio calls this when no task can run, just before it would sleep."""
         runner, self._busy_rounds = self._runner, 0
-        if self._guest is not None or deadline <= self.now or runner.entry_queue.size():
+        if self._guest is not None or deadline <= self.now or runner.count_callbacks():
             return 0.0
-        if runner.waiting_for_idle:  # tasks in wait_all_tasks_blocked come first
+        if runner.has_idle_waiters():  # tasks in wait_all_tasks_blocked come first
             return inf
         self._expire_outer_deadlines()
         if self._threads.borrowed_tokens or (deadline == inf and not self._queue):
-            return 0.0 if runner.runq else POLL_S  # the work of a thread takes no virtual time
+            return (
+                0.0 if runner.runnable_tasks else POLL_S
+            )  # the work of a thread takes no virtual time
         self._idle.wake()
         return 0.0
 
@@ -164,8 +152,8 @@ class VirtualClock(trio.abc.Clock, trio.abc.Instrument):
     def _advance(self) -> None:
         """Run callbacks until a task can run, or go to trio's next deadline if that is earlier."""
         queue, runner = self._queue, self._runner
-        runnable, has_entries = runner.runq, runner.entry_queue.size
-        next_deadline, limit = runner.deadlines.next_deadline, self._limit
+        runnable, has_entries = runner.runnable_tasks, runner.count_callbacks
+        next_deadline, limit = runner.next_deadline, self._limit
         host_callbacks = () if self._guest is None else self._guest.host_callbacks
         for _ in range(CALLBACKS_PER_PASS):
             if runnable or host_callbacks or has_entries():
@@ -185,7 +173,7 @@ class VirtualClock(trio.abc.Clock, trio.abc.Instrument):
     def _advance_by(self, seconds: float) -> None:
         """Let time pass although a task can run, at most to the next event."""
         next_callback = self._queue[0][0] if self._queue else inf
-        until = min(self.now + seconds, self._runner.deadlines.next_deadline(), next_callback)
+        until = min(self.now + seconds, self._runner.next_deadline(), next_callback)
         self.now = max(self.now, until)
         for _ in range(CALLBACKS_PER_PASS):
             if self._queue and self._queue[0][0] <= self.now:
@@ -200,11 +188,10 @@ class VirtualClock(trio.abc.Clock, trio.abc.Instrument):
         """Install this as the loop's clock. Timeouts that began earlier stay on the earlier clock,
         so that a test's guard against hanging does not expire in virtual time."""
         runner, outer = self._runner, self._outer
-        self._outer_deadlines = {scope: scope.deadline for scope in self._timed_scopes()}
+        self._outer_deadlines = {scope: scope.deadline for scope in runner.timed_scopes()}
         for scope in self._outer_deadlines:
             scope.deadline = inf
-        threshold = runner.clock_autojump_threshold
-        runner.clock, runner.clock_autojump_threshold = self, inf
+        threshold = runner.swap_clock(self, inf)
         if self._guest is None:  # a host counts its own rounds
             trio.lowlevel.add_instrument(self)
         try:
@@ -214,16 +201,12 @@ class VirtualClock(trio.abc.Clock, trio.abc.Instrument):
                 trio.lowlevel.remove_instrument(self)
             if isinstance(outer, trio.testing.MockClock | VirtualGuest):
                 outer.jump(self.now - START_S)
-            remaining = {scope: scope.deadline - self.now for scope in self._timed_scopes()}
-            runner.clock, runner.clock_autojump_threshold = outer, threshold
+            remaining = {scope: scope.deadline - self.now for scope in runner.timed_scopes()}
+            runner.swap_clock(outer, threshold)
             for scope, deadline in self._outer_deadlines.items():
                 scope.deadline = deadline
             for scope, seconds in remaining.items():
                 scope.deadline = outer.current_time() + seconds
-
-    def _timed_scopes(self) -> list[trio.CancelScope]:
-        heap = self._runner.deadlines._heap
-        return [scope for deadline, _, scope in heap if scope._registered_deadline == deadline]
 
     def _expire_outer_deadlines(self) -> None:
         if not self._outer_deadlines:
@@ -249,6 +232,7 @@ class VirtualGuest(trio.abc.Clock):
                 "this thread already runs a trio loop, and a swarm in virtual time needs its own",
                 hint="do not start a VirtualEventLoop from trio code or beside a trio fixture",
             )
+        internals.require(internals.VIRTUAL_TIME)
         self.host_callbacks = host_callbacks
         self._on_end = on_end
         self._time = START_S
@@ -264,7 +248,7 @@ class VirtualGuest(trio.abc.Clock):
                 host_uses_signal_set_wakeup_fd=True,
                 clock=self,
             )
-        self._runner = _current_runner()
+        self._runner = internals.TrioRunner()
         self._threads = trio.to_thread.current_default_thread_limiter()
 
     @property
@@ -281,8 +265,8 @@ class VirtualGuest(trio.abc.Clock):
         """Run until all tasks wait and all worker threads have finished. No time passes."""
         runner = self._runner
         while self.is_running:
-            has_work = runner.runq or runner.entry_queue.size()
-            if has_work or runner.deadlines.next_deadline() <= self.now:
+            has_work = runner.runnable_tasks or runner.count_callbacks()
+            if has_work or runner.next_deadline() <= self.now:
                 self._tick()
             elif self._threads.borrowed_tokens:
                 time.sleep(THREAD_POLL_S)
@@ -292,7 +276,7 @@ class VirtualGuest(trio.abc.Clock):
     def advance(self, limit: float) -> bool:
         """Let time pass until there is work, at most to ``limit``. Return False if there never
         will be any. Call this only when the guest is idle."""
-        clock, deadline = self._runner.clock, min(self._runner.deadlines.next_deadline(), limit)
+        clock, deadline = self._runner.clock, min(self._runner.next_deadline(), limit)
         if deadline == inf and (clock is self or not clock._queue):
             return False
         if clock is self:
@@ -370,35 +354,23 @@ class _TaskOrder(threading.local):
 
 
 _order = _TaskOrder()
-_replaced: list[tuple[bool, object]] = []  # trio's own settings, once for each virtual loop
-_replacing = threading.Lock()
+_order_patch = internals.task_order_patch(_order)
 
 
 @contextmanager
 def _seeded_order(clock: VirtualClock) -> Iterator[None]:
-    """Seed the order of tasks through the hook that trio has for Hypothesis and pytest-trio."""
+    """Let the seed decide the order of this loop's tasks."""
     _order.clock, _order.salt = clock, clock.rng.child("order").getrandbits(60)
-    with _replacing:
-        _replaced.append((_trio._ALLOW_DETERMINISTIC_SCHEDULING, _trio._r))
-        _trio._r, _trio._ALLOW_DETERMINISTIC_SCHEDULING = _order, True
     try:
-        yield
+        with _order_patch:
+            yield
     finally:
         _order.clock = None
-        with _replacing:
-            _trio._ALLOW_DETERMINISTIC_SCHEDULING, _trio._r = _replaced.pop()
 
 
-def _current_runner() -> Any:
-    try:
-        runner = _trio.GLOBAL_RUN_CONTEXT.runner
-        _RUNNER_FIELDS(runner)
-        attrgetter("_r", "_ALLOW_DETERMINISTIC_SCHEDULING")(_trio)
-    except AttributeError as error:
-        raise Unimplemented(
-            f"virtual time does not work with trio {trio.__version__}: {error}",
-            hint="upgrade pyswarm, or install an earlier version of trio",
-        ) from None
+def _current_runner() -> internals.TrioRunner:
+    internals.require(internals.VIRTUAL_TIME)
+    runner = internals.TrioRunner()
     if isinstance(runner.clock, VirtualClock):
         raise FailedPrecondition(
             "this trio loop already runs a swarm in virtual time",

@@ -6,15 +6,12 @@ callback and thread that descends from there inherits it.
 
 A paused process gets no turn in either loop, and its timers do not expire. Each task of a killed
 process is cancelled at every ``await``, whatever it does to shield itself.
-
-Like :mod:`.virtual_clock`, this module uses trio's internals.
 """
 
 from __future__ import annotations
 
 import asyncio
-import sys
-import traceback
+import logging
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -26,6 +23,7 @@ from typing import Any
 
 import trio
 
+from pyswarm.ioutil import internals
 from pyswarm.ioutil.clock import virtual_clock
 
 HEAD_START_S = 0.2
@@ -63,17 +61,18 @@ class VirtualProcess:
 
     def is_idle(self) -> bool:
         """Return whether all trio tasks of the process wait."""
-        return all(task._next_send_fn is None for task in self._trio_tasks())
+        return all(map(internals.is_waiting, self._trio_tasks()))
 
     def pause(self, within: trio.Nursery | None = None) -> None:
         """Begin a pause. Call this when all tasks of the process wait. The timeouts around the
         nursery ``within`` are the test's own, and keep running."""
+        internals.require(internals.PAUSES)
         self.pauses += 1
         if self.pauses > 1:
             return
         trio.lowlevel.add_instrument(self._holder)
         for task in self._trio_tasks():
-            scopes = list(_scopes_around(task, within))
+            scopes = _scopes_inside(within, task)
             for scope in scopes:
                 if scope.deadline < inf and not scope.cancel_called:
                     is_sleep = scope is scopes[0] and _waits_in_application(task)
@@ -107,6 +106,9 @@ class VirtualProcess:
         """Cancel the application and the function tasks at each ``await`` from now on."""
         if self.is_killed:
             return
+        internals.require(internals.CRASHES)
+        if self._asyncio_tasks:
+            internals.require(internals.ASYNCIO_CRASHES)
         self.is_killed = True
         self._held_inputs.clear()
         self.for_asyncio_tasks(_cancel_until_done)
@@ -144,9 +146,8 @@ class VirtualProcess:
 
     def _trio_tasks(self) -> list[trio.lowlevel.Task]:
         """Return the tasks of this process, the oldest first."""
-        root: Any = trio.lowlevel.current_root_task()
-        own = (task for task in root._runner.tasks if self.owns(task))
-        return sorted(own, key=lambda task: task._counter)
+        tasks = _with_descendants(trio.lowlevel.current_root_task())
+        return sorted(filter(self.owns, tasks), key=internals.creation_number)
 
     def owns(self, task: trio.lowlevel.Task) -> bool:
         """Return whether a trio task belongs to this process."""
@@ -159,11 +160,9 @@ class _TaskHolder(trio.abc.Instrument):
     def __init__(self, process: VirtualProcess) -> None:
         self._process = process
 
-    def task_scheduled(self, task: Any) -> None:
+    def task_scheduled(self, task: trio.lowlevel.Task) -> None:
         if self._process.owns(task):
-            queue = task._runner.runq
-            queue.remove(task)
-            self._process.hold_step(partial(queue.append, task))
+            self._process.hold_step(internals.unschedule(task))
 
 
 class _TaskKiller(trio.abc.Instrument):
@@ -174,13 +173,15 @@ class _TaskKiller(trio.abc.Instrument):
         self._process = process
         self._with_system_tasks = with_system_tasks
 
-    def before_task_step(self, task: Any) -> None:
+    def before_task_step(self, task: trio.lowlevel.Task) -> None:
         if not self._process.owns(task) or all(map(_is_library, _awaiting_modules(task))):
             return
-        if _gets_result_of_thread(task) and task._cancel_status.effectively_cancelled:
-            task._next_send_fn = _wait_for_cancellation
-        elif sys.getprofile() is None:  # a profiler could not be put back
-            task._next_send_fn = partial(_step_without_shields, task, task._next_send_fn)
+        # `to_thread.run_sync` ignores a cancellation once its thread runs.
+        is_after_thread = internals.gets_result_of_thread(task) and _waits_in_application(task)
+        if is_after_thread and internals.is_cancelled(task):
+            internals.skip_next_step(task)
+        else:
+            internals.intercept_cancellation_checks(task, partial(_remove_new_shields, task))
 
     def after_task_step(self, task: trio.lowlevel.Task) -> None:
         if not self._process.owns(task):
@@ -190,13 +191,14 @@ class _TaskKiller(trio.abc.Instrument):
         if not all(map(_is_library, _awaiting_modules(task))):
             _remove_shields(task)
 
-    def task_exited(self, task: Any) -> None:
-        if not any(map(self._process.owns, task._runner.tasks)):
+    def task_exited(self, task: trio.lowlevel.Task) -> None:
+        tasks = _with_descendants(trio.lowlevel.current_root_task())
+        if not any(map(self._process.owns, tasks)):
             trio.lowlevel.remove_instrument(self)
 
 
 def _remove_shields(task: trio.lowlevel.Task) -> None:
-    scopes = list(_scopes_around(task))
+    scopes = list(internals.scopes_around(task))
     cancelled = [n for n, scope in enumerate(scopes) if scope.cancel_called]
     # An expired timeout, such as that of a sleep, would catch the cancellation.
     lasting = (n for n in cancelled if scopes[n].deadline > trio.current_time())
@@ -204,61 +206,35 @@ def _remove_shields(task: trio.lowlevel.Task) -> None:
         scope.shield = False
 
 
-def _step_without_shields(
-    task: trio.lowlevel.Task, step: Callable[[object], object], sent: object
-) -> object:
-    """Run one step of a task, and also remove the shields that it sets up during that step.
-
-    ``to_thread.run_sync``, ``send`` and the like check for a cancellation once, before they first
-    suspend, and then do their work. Only a profile function can act between a new shield and that
-    check.
-    """
-    check, own_frame = trio.lowlevel.checkpoint_if_cancelled.__code__, sys._getframe()
-
-    def on_event(frame: FrameType, event: str, _: object) -> None:
-        if event == "call" and frame.f_code is check:
-            callers = (caller for caller, _ in traceback.walk_stack(frame))
-            frames = takewhile(lambda caller: caller is not own_frame, callers)
-            if not all(map(_is_library, _modules_of(frames))):
-                _remove_shields(task)
-
-    sys.setprofile(on_event)
-    try:
-        return step(sent)
-    finally:
-        sys.setprofile(None)
+def _remove_new_shields(task: trio.lowlevel.Task, stack: list[FrameType]) -> None:
+    """Remove the shields that a task has set up during its current step. ``to_thread.run_sync``,
+    ``send`` and the like check for a cancellation once, before they first suspend, and then do
+    their work."""
+    if not all(map(_is_library, _modules_of(stack))):
+        _remove_shields(task)
 
 
-def _gets_result_of_thread(task: Any) -> bool:
-    """Return whether the next step of a task ends the application's ``to_thread.run_sync``, which
-    ignores a cancellation once its thread runs. Nothing else is woken with a nested outcome."""
-    return hasattr(getattr(task._next_send, "value", None), "unwrap") and _waits_in_application(
-        task
-    )
+def _with_descendants(root: trio.lowlevel.Task | None) -> Iterator[trio.lowlevel.Task]:
+    pending = [] if root is None else [root]
+    while pending:
+        yield (task := pending.pop())
+        for nursery in task.child_nurseries:
+            pending += nursery.child_tasks
 
 
-def _wait_for_cancellation(_: object) -> object:
-    """Stand in for the step of a task, which thereby goes on waiting, but can be cancelled."""
-
-    async def wait() -> None:
-        await trio.lowlevel.wait_task_rescheduled(lambda _: trio.lowlevel.Abort.SUCCEEDED)
-
-    return wait().send(None)
-
-
-def _scopes_around(task: Any, within: Any = None) -> Iterator[trio.CancelScope]:
-    """Yield the cancel scopes around a task, innermost first, up to the nursery ``within``."""
-    status, end = task._cancel_status, within and within._cancel_status
-    while status is not None and status is not end:
-        yield status._scope
-        status = status.parent
+def _scopes_inside(
+    nursery: trio.Nursery | None, task: trio.lowlevel.Task
+) -> list[trio.CancelScope]:
+    """Return the cancel scopes around a task, innermost first, up to ``nursery``."""
+    end = None if nursery is None else nursery.cancel_scope
+    return list(takewhile(lambda scope: scope is not end, internals.scopes_around(task)))
 
 
-def _cancel_system_task(task: Any) -> None:
+def _cancel_system_task(task: trio.lowlevel.Task) -> None:
     """Cancel a task that no node encloses: a call from another loop, a block that was started with
     ``start()``, or a thread."""
-    if task.parent_nursery is task._runner.system_nursery:
-        for scope in list(_scopes_around(task, task.parent_nursery))[-1:]:
+    if internals.is_system_task(task):
+        for scope in _scopes_inside(task.parent_nursery, task)[-1:]:
             scope.cancel()
 
 
@@ -288,7 +264,7 @@ def _waits_in_application(task: trio.lowlevel.Task) -> bool:
 def _cancel_until_done(task: asyncio.Task[Any]) -> None:
     """Cancel a task now, and again after each of its steps."""
     if task.cancel():
-        awaited = getattr(task, "_fut_waiter", None)
+        awaited = internals.awaited_future(task)
         if awaited is None:
             task.get_loop().call_soon(_cancel_until_done, task)
         else:
@@ -315,5 +291,10 @@ def adopting_tasks(loop: asyncio.AbstractEventLoop) -> Iterator[None]:
     try:
         yield
     finally:
-        if loop.get_task_factory() is create_task:
+        if (factory := loop.get_task_factory()) is create_task:
             loop.set_task_factory(previous)
+        elif getattr(factory, "__module__", None) != __name__:  # swarms may overlap
+            logging.getLogger("pyswarm").warning(
+                "the event loop's task factory was replaced while a LocalSwarm ran, so crashes and "
+                "pauses may have missed later tasks; set the factory before you start the swarm"
+            )

@@ -12,6 +12,7 @@ thread, and fails the test with the place where it waits.
 
 from __future__ import annotations
 
+import logging
 import signal
 import sys
 import threading
@@ -187,6 +188,8 @@ class VirtualThread:
 
     def _report_stuck(self, error: Unimplemented) -> None:
         _fail(error)
+        # The test may hang after all, since a thread cannot always be interrupted.
+        logging.getLogger("pyswarm").error("%s", error)
         if _INTERRUPT is not None and self.thread is threading.main_thread():
             signal.pthread_kill(cast("int", self.thread.ident), _INTERRUPT)
 
@@ -312,8 +315,8 @@ def _noting_real_threads() -> Iterator[None]:
     real_start = threading.Thread.start
 
     def start(thread: threading.Thread) -> None:
-        module = getattr(getattr(thread, "_target", None), "__module__", None)
-        if _this.fail is not None and module != "concurrent.futures.thread":
+        callers = (_module_of(frame) for frame, _ in traceback.walk_stack(sys._getframe()))
+        if _this.fail is not None and "concurrent" not in callers:
             _real_threads[thread] = _this.fail
         real_start(thread)
 
@@ -455,7 +458,8 @@ class VirtualBlock(HostedBlock[T]):
         settings.enter_context(_noting_real_threads())
         settings.enter_context(deterministic(self.loop.fail))
         if _INTERRUPT is not None and body.thread is threading.main_thread():
-            previous = signal.signal(_INTERRUPT, self._raise_if_stuck)
+            previous = signal.getsignal(_INTERRUPT)
+            signal.signal(_INTERRUPT, partial(self._handle_interrupt, previous))
             settings.callback(signal.signal, _INTERRUPT, previous or signal.SIG_DFL)
         self.loop.soon(partial(self.loop.nursery.start_soon, self._host))
         try:
@@ -483,9 +487,12 @@ class VirtualBlock(HostedBlock[T]):
             raise failure
         return False
 
-    def _raise_if_stuck(self, *_: object) -> None:
+    def _handle_interrupt(self, previous: object, number: int, frame: FrameType | None) -> None:
+        """Raise the error of a stuck thread. Any other signal is for the application's handler."""
         if self._body._is_stuck:
             self._body.call(trio.lowlevel.checkpoint)
+        elif callable(previous):
+            previous(number, frame)
 
     async def _host(self) -> None:
         try:

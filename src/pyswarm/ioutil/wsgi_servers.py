@@ -6,7 +6,7 @@ import logging
 import sys
 from functools import cache
 
-from pyswarm.ioutil.greenlets import leave_signals_alone
+from pyswarm.ioutil.internals import leave_signals_alone
 
 
 @cache

@@ -14,6 +14,7 @@ from typing import Any
 from pyswarm.backups.policy import BackupPolicy
 from pyswarm.backups.requests import PAGE_NAMES, STALL_S
 from pyswarm.errors import FailedPrecondition, InvalidArgument
+from pyswarm.ioutil import internals
 from pyswarm.runtime.cloud_credentials import METADATA_DISABLED, find_credentials
 
 PIECE_BYTES = 16 * 1024  # a download reports its progress after this much
@@ -105,6 +106,7 @@ class CloudStore:
                 raise
         from pyswarm.runtime.listing_proxy import renaming_foreign_keys
 
+        internals.require(internals.FOREIGN_KEYS)
         with renaming_foreign_keys(client, folder, limit_s) as tolerant:
             yield from _new_names(tolerant, folder, after, listed)
 

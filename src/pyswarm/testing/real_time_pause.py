@@ -10,11 +10,12 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, cast
+from typing import Any
 
 import trio
 
 from pyswarm.errors import Cancelled
+from pyswarm.ioutil import internals
 from pyswarm.ioutil.loops import AsyncioLoop, user_loop
 from pyswarm.ioutil.virtual_process import VirtualProcess
 
@@ -33,6 +34,9 @@ class RealTimePauser:
     async def pause(self, seconds: float, swarm: trio.Nursery) -> None:
         """Pause the process, which runs in the nursery ``swarm``. Another task ends the pause,
         since the caller may be paused too."""
+        internals.require(internals.PAUSES)
+        if isinstance(user_loop(), AsyncioLoop):
+            internals.require(internals.ASYNCIO_PAUSES)
         scope, ended = trio.CancelScope(), trio.Event()
 
         async def run() -> None:
@@ -68,14 +72,15 @@ class RealTimePauser:
 
     # -- in the asyncio loop
 
-    def _detach(self, task: Any) -> None:
+    def _detach(self, task: asyncio.Task[Any]) -> None:
         if task.done() or task in self._detached or not self._process.pauses:
             return
-        if (awaited := task._fut_waiter) is None or awaited.done():  # its next step is due
+        awaited = internals.awaited_future(task)
+        if awaited is None or awaited.done():  # its next step is due
             task.get_loop().call_soon(self._detach, task)
             return
-        for wake, context in list(awaited._callbacks or ()):
-            if cast("Any", getattr(wake, "__self__", None)) is task:
+        for wake, context in internals.done_callbacks(awaited):
+            if getattr(wake, "__self__", None) is task:
                 awaited.remove_done_callback(wake)
                 self._detached[task] = partial(awaited.add_done_callback, wake, context=context)
 

@@ -21,6 +21,7 @@ from contextlib import closing, contextmanager, suppress
 from email.utils import formatdate
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from importlib.metadata import version
 from pathlib import Path
 from urllib.parse import parse_qsl, quote, unquote, urlsplit
 
@@ -32,6 +33,7 @@ from e2e.sdk.test_continuous_backup import SECRET, backed_up, names, node, probl
 from pyswarm import BackupPolicy, Cluster
 from pyswarm.backups import layout, requests
 from pyswarm.ca import Identity, RootCA, create_csr, create_key
+from pyswarm.ioutil import internals
 from pyswarm.ioutil.paths import as_private_file
 from pyswarm.ioutil.tls_server import certificate_context
 from pyswarm.model import Role
@@ -277,6 +279,14 @@ def test_keys_that_obstore_rejects_hide_no_other_name(refusing, monkeypatch, sch
     options |= {"account_name": ACCOUNT} if scheme == "az" else {}
     for after, expected in ("", OWN_NAMES), (OWN_NAMES[0], OWN_NAMES[1:]):
         assert own_names(f"{scheme}://bucket/{prefix}", after, **options) == expected
+
+
+def test_an_obstore_whose_client_cannot_be_copied_is_named(refusing, monkeypatch):
+    monkeypatch.setattr(requests, "FIRST_ATTEMPTS", 1)
+    monkeypatch.setitem(internals.NEEDS, internals.FOREIGN_KEYS, {"obstore.store": "S3Store.gone"})
+    refusing.fault = odd_bucket("app")
+    error = failure("s3://bucket/app", **S3_KEYS, endpoint=refusing.url)
+    assert f"obstore {version('obstore')}, which lacks obstore.store.S3Store.gone" in error.message
 
 
 def test_a_folder_that_is_named_like_a_record_is_no_record(refusing):

@@ -153,10 +153,23 @@ def test_the_error_of_an_application_is_raised_by_the_call_that_waits():
 
 
 @pytest.mark.parametrize("wait", [threading.Event().wait, queue.SimpleQueue().get])
-def test_a_test_that_blocks_on_something_else_gets_an_error(monkeypatch, wait):
+def test_a_test_that_blocks_on_something_else_gets_an_error(monkeypatch, caplog, wait):
     monkeypatch.setattr(virtual_threads, "BLOCKED_MAX_S", 0.1)
     with pytest.raises(Unimplemented, match=f"blocked .* at {__file__}"), virtual():
         wait()
+    assert "has been blocked" in caplog.text, "for a thread that cannot be interrupted"
+
+
+@pytest.mark.skipif(not hasattr(signal, "SIGURG"), reason="needs SIGURG")
+def test_the_applications_handler_of_sigurg_keeps_running():
+    received = []
+    former = signal.signal(signal.SIGURG, handler := lambda number, _: received.append(number))
+    try:
+        with virtual():
+            signal.raise_signal(signal.SIGURG)
+        assert received == [signal.SIGURG] and signal.getsignal(signal.SIGURG) is handler
+    finally:
+        signal.signal(signal.SIGURG, former)
 
 
 def test_an_application_that_polls_an_event_gets_an_error(monkeypatch):

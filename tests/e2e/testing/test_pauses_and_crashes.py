@@ -1,8 +1,9 @@
 """What a pause and a crash do to the applications and the tasks of a node."""
 
 import asyncio
+import sys
 import threading
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from functools import partial
 
 import pytest
@@ -233,8 +234,25 @@ def test_a_crash_ends_function_tasks_stray_tasks_timers_and_thread_calls():
     assert not survivors
 
 
+@contextmanager
+def observed_by(hook):
+    """Install a function as profilers do for "profile", or as debuggers and coverage do for
+    "trace". Check that it stays installed."""
+    get, install = getattr(sys, f"get{hook}", None), getattr(sys, f"set{hook}", None)
+    if get is None or get() is not None:  # a real tool observes this run already
+        yield
+        return
+    install(observer := lambda *_: None)
+    try:
+        yield
+        assert get() is observer
+    finally:
+        install(None)
+
+
+@pytest.mark.parametrize("hook", [None, "profile", "trace"])
 @pytest.mark.parametrize("virtual_time", [True, False])
-def test_no_shield_lets_an_application_or_a_function_task_finish_after_a_crash(virtual_time):
+def test_no_shield_lets_an_application_or_a_function_task_finish_after_a_crash(virtual_time, hook):
     began, survivors = [], []
     sender, receiver = trio.open_memory_channel(10)
 
@@ -260,7 +278,8 @@ def test_no_shield_lets_an_application_or_a_function_task_finish_after_a_crash(v
             await swarm.run_on_managers(flush_at_the_end)
             await swarm["node-1"].services.create("work", image="work")
             await until(lambda: len(began) == 2)
-            await swarm.crash("node-1")
+            with observed_by(hook):
+                await swarm.crash("node-1")
 
     trio.run(main)
     assert not survivors and not receiver.statistics().current_buffer_used
@@ -281,6 +300,17 @@ async def test_a_thread_that_outlasts_a_crash_does_not_return_to_its_application
             await until(lambda: not swarm.nodes)
             has_crashed.set()
     assert steps == ["began"]
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_a_task_factory_that_hides_tasks_from_a_crash_is_reported(caplog, is_replaced):
+    async def main():
+        async with LocalSwarm(1, 0):
+            if is_replaced:
+                asyncio.get_running_loop().set_task_factory(None)
+
+    run(asyncio, main)
+    assert ("task factory was replaced" in caplog.text) is is_replaced
 
 
 @both_libraries

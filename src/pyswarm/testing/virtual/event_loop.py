@@ -32,18 +32,16 @@ from pyswarm.ioutil.determinism import (
     refuse_real_io,
     report_wrong_loop,
 )
+from pyswarm.ioutil.internals import RoundBasedLoop, context_of, run_handle
 from pyswarm.ioutil.loops import BackgroundLoop, TrioHost, TrioLoop, current_loop, trio_loop
 from pyswarm.ioutil.virtual_clock import START_S, VirtualGuest, spin_step
 from pyswarm.ioutil.virtual_process import current_process
-from pyswarm.testing.virtual.anyio_support import (
-    awaited_future,
-    busy_workers,
-    is_busy_worker,
-    is_repeated_cancellation,
-)
+from pyswarm.testing.virtual.anyio_support import Workers, awaited_future, is_repeated_cancellation
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
+_AnyioCallback = tuple[asyncio.Handle, futures.Future[object] | None]
+"""A callback from one of anyio's threads, and the future for which that thread then waits."""
 
 RESOLUTION_S = 2.0**-20
 """Absolute deadlines are rounded up to this, about a microsecond. Their rounding errors would
@@ -88,7 +86,7 @@ class Task(_Numbered, asyncio.Task[Any]):
 
 
 @exported_by("pyswarm.testing")
-class VirtualEventLoop(asyncio.BaseEventLoop, TrioHost):
+class VirtualEventLoop(RoundBasedLoop, TrioHost):
     """An asyncio event loop whose clock jumps ahead whenever all tasks wait.
 
     Use it as ``asyncio.Runner(loop_factory=VirtualEventLoop)``. A :class:`LocalSwarm` in this loop
@@ -98,10 +96,6 @@ class VirtualEventLoop(asyncio.BaseEventLoop, TrioHost):
     even if the error is caught. The clock waits for ``asyncio.to_thread`` and ``anyio.to_thread``.
     If a task polls with ``sleep(0)`` and never waits, time passes in small steps.
     """
-
-    _ready: deque[asyncio.Handle]
-    _stopping: bool
-    _thread_id: int | None
 
     def __init__(self) -> None:
         super().__init__()
@@ -117,10 +111,12 @@ class VirtualEventLoop(asyncio.BaseEventLoop, TrioHost):
         awaits."""
         self._busy_rounds = 0  # since all tasks last waited
         self._only_anyio_ran = False
-        self._from_anyio: dict[threading.Thread, SimpleQueue[asyncio.Handle]] = {}
+        self._anyio_workers = Workers(self, self._fail)
+        self._from_anyio: dict[threading.Thread, SimpleQueue[_AnyioCallback]] = {}
         """The callbacks of anyio's threads, which are held back like the results of ``_jobs``."""
         self._awaited: dict[threading.Thread, futures.Future[object] | None] = {}
         """The task for which each of these threads last waited. The clock runs meanwhile."""
+        self._own_thread = 0
         self._worker_threads: set[int] = set()
         self.set_task_factory(lambda loop, coro, **options: Task(coro, loop=loop, **options))
 
@@ -176,37 +172,39 @@ class VirtualEventLoop(asyncio.BaseEventLoop, TrioHost):
 
     def run_forever(self) -> None:
         """Run until ``stop()`` is called."""
+        if not self.is_running():  # otherwise asyncio raises an error
+            self._own_thread = threading.get_ident()
         with deterministic(self._fail):
             super().run_forever()
 
-    def _run_once(self) -> None:
-        """Run one round. ``BaseEventLoop.run_forever`` calls this."""
+    def _run_round(self, *, is_last: bool) -> None:
         if self._guest is not None:
             self._guest.run_until_idle()
-        if not self._stopping:
+        if not is_last:
             self._let_time_pass()
         while self._next_timer() <= self._now:
-            self._ready.append(heapq.heappop(self._timers)[2])
-        for _ in range(len(self._ready)):
-            handle = self._ready.popleft()
+            self._due_callbacks.append(heapq.heappop(self._timers)[2])
+        for _ in range(len(self._due_callbacks)):
+            handle = self._due_callbacks.popleft()
             if handle.cancelled():
                 continue
-            # `Handle.get_context` needs Python 3.12.
-            process = handle._context.get(current_process)  # type: ignore[attr-defined]
+            process = context_of(handle).get(current_process)
             if process is None:
-                handle._run()
+                run_handle(handle)
             elif process.pauses:
-                process.hold_step(partial(self._ready.append, handle))
+                process.hold_step(partial(self._due_callbacks.append, handle))
             elif not (process.is_killed and isinstance(handle, asyncio.TimerHandle)):
-                handle._run()
+                run_handle(handle)
 
     def _let_time_pass(self) -> None:
         """Advance to the next event if all tasks wait, or by a small step if some never do."""
         has_due_timer = self._next_timer() <= self._now
         # anyio repeats a cancellation in every round until the task has ended. If such a round has
         # woken no task, the next ones will not either.
-        only_anyio = bool(self._ready) and all(map(is_repeated_cancellation, self._ready))
-        is_idle = not self._ready or (only_anyio and self._only_anyio_ran)
+        only_anyio = bool(self._due_callbacks) and all(
+            map(is_repeated_cancellation, self._due_callbacks)
+        )
+        is_idle = not self._due_callbacks or (only_anyio and self._only_anyio_ran)
         self._only_anyio_ran = only_anyio and not has_due_timer and not is_idle
         if is_idle and not has_due_timer:
             self._busy_rounds, step = 0, math.inf
@@ -214,18 +212,18 @@ class VirtualEventLoop(asyncio.BaseEventLoop, TrioHost):
             self._busy_rounds += 1
             step = spin_step(self._busy_rounds)
         if step:
-            held = [self._ready.popleft() for _ in range(len(self._ready))]
+            held = [self._due_callbacks.popleft() for _ in range(len(self._due_callbacks))]
             try:
                 self._wait(min(self._next_timer(), self._now + step))
             finally:
-                self._ready.extendleft(reversed(held))
+                self._due_callbacks.extendleft(reversed(held))
 
     def _wait(self, limit: float) -> None:
         """Advance to the next event, at most to ``limit``."""
         if self._jobs:
             self._finish_job()
             return
-        if any(map(self._hear_from, busy_workers(self))):
+        if any(map(self._hear_from, self._anyio_workers.awaited())):
             return
         if self._guest is not None and self._guest.advance(limit):
             self._now = self._guest.now
@@ -237,10 +235,9 @@ class VirtualEventLoop(asyncio.BaseEventLoop, TrioHost):
     def _sleep(self, timeout: float | None) -> bool:
         """Wait in real time for a callback from another thread; return whether a callback came."""
         self._woken.clear()
-        return bool(self._ready) or self._woken.wait(timeout)
+        return bool(self._due_callbacks) or self._woken.wait(timeout)
 
-    def _write_to_self(self) -> None:
-        """Wake the loop. ``BaseEventLoop.call_soon_threadsafe`` calls this."""
+    def _wake(self) -> None:
         self._woken.set()
 
     def close(self) -> None:
@@ -271,7 +268,7 @@ class VirtualEventLoop(asyncio.BaseEventLoop, TrioHost):
                 self._guest = None
                 ended.set()
 
-        guest = self._guest = VirtualGuest(self._ready, on_end)
+        guest = self._guest = VirtualGuest(self._due_callbacks, on_end)
         BackgroundLoop(owner=current_loop())._attach()
         shift = _round_up(self._now - START_S)
         self._timers = sorted((at - shift, tie, timer) for at, tie, timer in self._timers)
@@ -359,12 +356,11 @@ class VirtualEventLoop(asyncio.BaseEventLoop, TrioHost):
             return False
         callbacks = self._from_anyio.setdefault(worker, SimpleQueue())
         try:
-            handle = callbacks.get(timeout=THREAD_WAIT_S)
+            handle, self._awaited[worker] = callbacks.get(timeout=THREAD_WAIT_S)
         except Empty:
             self._fail(_slow_thread_error())
             return False
-        self._awaited[worker] = awaited_future(handle)
-        self._ready.append(handle)
+        self._due_callbacks.append(handle)
         return True
 
     def call_soon_threadsafe(
@@ -372,14 +368,17 @@ class VirtualEventLoop(asyncio.BaseEventLoop, TrioHost):
     ) -> asyncio.Handle:
         """Call ``callback`` in the loop. Only threads of ``run_in_executor`` and of anyio may do
         this."""
-        if is_busy_worker(worker := threading.current_thread(), self):
+        if self._anyio_workers.is_busy(worker := threading.current_thread()):
             handle = asyncio.Handle(callback, args, self, context)
-            self._from_anyio.setdefault(worker, SimpleQueue()).put(handle)
+            self._from_anyio.setdefault(worker, SimpleQueue()).put(
+                (handle, awaited_future(callback))
+            )
             return handle
         thread = threading.get_ident()
-        is_known = self._thread_id in (thread, None) or thread in self._worker_threads
+        is_known = thread == self._own_thread or thread in self._worker_threads
         # The garbage collector finalizes async generators through create_task, from any thread.
-        if not is_known and getattr(callback, "__name__", "") != "create_task":
+        is_finalizer = getattr(callback, "__name__", "") == "create_task"
+        if self.is_running() and not (is_known or is_finalizer):
             self._fail(
                 Unimplemented(
                     f"the thread {threading.current_thread().name!r} called into the event loop, "

@@ -1,0 +1,417 @@
+"""Every use of the private parts of trio, asyncio and anyio, and the check that they still exist.
+
+These libraries have no public way to do what the functions here do, and any release may rename what
+they rely on. :data:`NEEDS` therefore lists the names for each feature, and a feature calls
+:func:`require` before it uses this module. A missing name then fails that feature alone, with an
+error that names the library's version. The check must come first, because many of these functions
+run in trio's instruments, whose exceptions are only logged.
+
+The table also lists the attributes of obstore's clients that the listing proxy copies.
+
+The check cannot notice a name whose meaning has changed. For that, ``.ci/versions`` runs the tests
+of these features with the lowest and the newest versions.
+"""
+
+from __future__ import annotations
+
+import _thread
+import asyncio
+import inspect
+import sys
+import threading
+import traceback
+from collections import deque
+from collections.abc import Callable, Iterator
+from concurrent import futures
+from contextlib import AbstractContextManager, contextmanager, suppress
+from contextvars import Context
+from functools import cache, partial
+from importlib import import_module
+from itertools import takewhile
+from operator import attrgetter, methodcaller
+from types import FrameType
+from typing import Any
+
+import trio
+
+from pyswarm.errors import Unimplemented
+
+# -- the check
+
+SIGNAL_HANDLERS = "a blocking call from a signal handler"
+FREEZEGUN = "running in a trio loop beside freezegun"
+GEVENT = "running under gevent"
+NO_SIGNALS = "running under gevent or mod_wsgi"
+FOREIGN_KEYS = "listing a backup among keys that obstore rejects"
+VIRTUAL_TIME = "virtual time"
+VIRTUAL_LOOP = "VirtualEventLoop"
+ANYIO_THREADS = "anyio.to_thread in a VirtualEventLoop"
+PAUSES = "pausing a node"
+ASYNCIO_PAUSES = "pausing asyncio tasks in real time"
+CRASHES = "crashing a node"
+ASYNCIO_CRASHES = "crashing a node with asyncio tasks"
+
+_TASKS = "Task._counter Task._cancel_status CancelStatus._scope CancelStatus.parent "
+_SYSTEM_TASKS = "Task._runner Runner.system_nursery "
+
+NEEDS: dict[str, dict[str, str]] = {
+    SIGNAL_HANDLERS: {"trio._core._entry_queue": "TrioToken._reentry_queue EntryQueue.lock"},
+    FREEZEGUN: {"trio._core._run": "Task._runner Runner.clock"},
+    GEVENT: {
+        "trio._core._entry_queue": "EntryQueue.lock",
+        "trio._core._io_epoll": "select",
+        "trio._core._thread_cache": "Lock",
+    },
+    NO_SIGNALS: {
+        "trio._core._ki": "is_main_thread",
+        "trio._core._wakeup_socketpair": "is_main_thread",
+    },
+    FOREIGN_KEYS: {
+        "obstore.store": "S3Store.prefix S3Store.config S3Store.client_options "
+        "S3Store.retry_config S3Store.credential_provider"
+    },
+    VIRTUAL_TIME: {
+        "trio._core._entry_queue": "EntryQueue.size",
+        "trio._core._run": _TASKS + _SYSTEM_TASKS + "_r _ALLOW_DETERMINISTIC_SCHEDULING "
+        "Runner.clock Runner.clock_autojump_threshold Runner.deadlines Runner.entry_queue "
+        "Runner.runq Runner.waiting_for_idle Deadlines._heap Deadlines.next_deadline "
+        "CancelScope._registered_deadline",
+    },
+    VIRTUAL_LOOP: {
+        "asyncio": "BaseEventLoop._ready BaseEventLoop._stopping BaseEventLoop._run_once "
+        "BaseEventLoop._write_to_self Handle._callback Handle._context Handle._run"
+    },
+    ANYIO_THREADS: {
+        "anyio._backends._asyncio": "WorkerThread.loop WorkerThread.idle_workers "
+        "WorkerThread.stopping"
+    },
+    PAUSES: {"trio._core._run": _TASKS + "Task._next_send_fn Task._runner Runner.runq"},
+    ASYNCIO_PAUSES: {"asyncio": "Task._fut_waiter Future._callbacks"},
+    CRASHES: {
+        "trio._core._run": _TASKS + _SYSTEM_TASKS + "Task._next_send Task._next_send_fn "
+        "CancelStatus.effectively_cancelled checkpoint_if_cancelled:current_task"
+    },
+    ASYNCIO_CRASHES: {"asyncio": "Task._fut_waiter"},
+}
+"""For each feature, the names that it needs in each module. ``f:g`` means ``f`` calls ``g``."""
+
+
+def require(feature: str, instance: object = None) -> None:
+    """Raise ``Unimplemented`` if a library lacks a name that ``feature`` needs. Attributes that a
+    class only sets in ``__init__`` are looked up on ``instance``."""
+    for module, names in NEEDS[feature].items():
+        for name in names.split():
+            if not _exists(module, name, instance):
+                raise _unsupported(feature, f"{module}.{name}")
+
+
+def _exists(module: str, name: str, instance: object) -> bool:
+    path, _, callee = name.partition(":")
+    first, _, attribute = path.partition(".")
+    try:
+        owner = getattr(import_module(module), first)
+    except (ImportError, AttributeError):
+        return False
+    if callee:
+        return callee in owner.__code__.co_names
+    return not attribute or hasattr(instance if isinstance(instance, owner) else owner, attribute)
+
+
+def _unsupported(feature: str, name: str) -> Unimplemented:
+    from importlib.metadata import version  # importing it is slow
+
+    library = name.partition(".")[0]
+    if library == "asyncio":
+        library, release = "Python", sys.version.split()[0]
+    else:
+        release = vars(import_module(library)).get("__version__") or version(library)
+    return Unimplemented(
+        f"{feature} does not work with {library} {release}, which lacks {name}",
+        hint=f"upgrade pyswarm, or use an earlier version of {library}",
+    )
+
+
+def _trio(module: str) -> Any:
+    return import_module(f"trio._core.{module}")
+
+
+# -- trio: signal handlers and freezegun
+
+
+@contextmanager
+def without_wake_lock(token: Any) -> Iterator[None]:
+    """Release the lock of ``token.run_sync_soon`` during the block, if the caller is a signal
+    handler that has interrupted that method. The loop needs the lock to answer the handler."""
+    depth = 0
+    try:
+        lock = token._reentry_queue.lock
+    except AttributeError:
+        waking = trio.lowlevel.TrioToken.run_sync_soon.__code__
+        if any(frame.f_code is waking for frame, _ in traceback.walk_stack(sys._getframe())):
+            require(SIGNAL_HANDLERS)  # all other callers work without the lock
+    else:
+        with suppress(RuntimeError):  # only the thread that holds the lock can release it
+            while True:
+                lock.release()
+                depth += 1
+    try:
+        yield
+    finally:
+        for _ in range(depth):
+            lock.acquire()
+
+
+def replace_clock(clock: trio.abc.Clock) -> None:
+    """Give the current trio loop another clock."""
+    _current_runner().clock = clock
+
+
+def _current_runner() -> Any:
+    root: Any = trio.lowlevel.current_root_task()
+    return root._runner
+
+
+# -- trio: gevent and mod_wsgi
+
+
+def leave_signals_alone() -> None:
+    """Keep trio from handling signals in any thread."""
+    require(NO_SIGNALS)
+    for module in ("_ki", "_wakeup_socketpair"):
+        _trio(module).is_main_thread = lambda: False
+
+
+def lock_of_worker_threads() -> object:
+    """Return ``threading.Lock`` as it was when trio was imported."""
+    return _trio("_thread_cache").Lock
+
+
+def replace_select(module: object) -> None:
+    """Let new trio loops take ``epoll`` from ``module``."""
+    _trio("_io_epoll").select = module
+
+
+@cache
+def give_entry_queues_a_native_lock() -> None:
+    """Satisfy trio's requirement of a native lock. trio never waits while it holds that lock, so
+    greenlets cannot block."""
+    queue, native = _trio("_entry_queue").EntryQueue, _thread.RLock
+    initialize = queue.__init__
+
+    def with_native_lock(self: Any) -> None:
+        initialize(self)
+        self.lock = native()
+
+    queue.__init__ = with_native_lock
+
+
+# -- trio: virtual time
+
+
+class TrioRunner:
+    """The scheduler of the current trio loop. ``current_statistics`` has some of this information,
+    but is too slow to be called for every simulated event."""
+
+    def __init__(self) -> None:
+        runner = self._runner = _current_runner()
+        self.runnable_tasks: deque[trio.lowlevel.Task] = runner.runq
+        self.count_callbacks: Callable[[], int] = runner.entry_queue.size
+        """Returns how many callbacks of ``run_sync_soon`` wait."""
+        self.next_deadline: Callable[[], float] = runner.deadlines.next_deadline
+
+    @property
+    def clock(self) -> Any:
+        """The loop's clock, which can also be read outside the loop's steps."""
+        return self._runner.clock
+
+    def has_idle_waiters(self) -> bool:
+        """Return whether a task is in ``wait_all_tasks_blocked``."""
+        return bool(self._runner.waiting_for_idle)
+
+    def timed_scopes(self) -> list[trio.CancelScope]:
+        """Return the cancel scopes whose deadlines are pending."""
+        heap = self._runner.deadlines._heap
+        return [scope for deadline, _, scope in heap if scope._registered_deadline == deadline]
+
+    def swap_clock(self, clock: trio.abc.Clock, autojump_threshold: float) -> float:
+        """Install a clock with its autojump threshold, and return the previous threshold."""
+        previous: float = self._runner.clock_autojump_threshold
+        self._runner.clock, self._runner.clock_autojump_threshold = clock, autojump_threshold
+        return previous
+
+
+class _SchedulerPatch:
+    """Replaces global names of trio's scheduler for as long as any thread is in the block."""
+
+    def __init__(self, **values: object) -> None:
+        self._values = values
+        self._previous: list[dict[str, object]] = []
+        self._lock = threading.Lock()
+
+    def __enter__(self) -> None:
+        names = vars(_trio("_run"))
+        with self._lock:
+            self._previous.append({name: names[name] for name in self._values})
+            names.update(self._values)
+
+    def __exit__(self, *_: object) -> None:
+        with self._lock:
+            vars(_trio("_run")).update(self._previous.pop())
+
+
+def task_order_patch(generator: object) -> AbstractContextManager[None]:
+    """Return a reusable block in which all trio loops sort the tasks of a pass by age, and call
+    ``generator.shuffle``. trio has this hook for Hypothesis and pytest-trio."""
+    return _SchedulerPatch(_r=generator, _ALLOW_DETERMINISTIC_SCHEDULING=True)
+
+
+# -- trio: pauses and crashes
+
+creation_number: Callable[[trio.lowlevel.Task], int] = attrgetter("_counter")
+
+
+def scopes_around(task: Any) -> Iterator[trio.CancelScope]:
+    """Yield the cancel scopes around a task, innermost first."""
+    status = task._cancel_status
+    while status is not None:
+        yield status._scope
+        status = status.parent
+
+
+def is_system_task(task: Any) -> bool:
+    return task.parent_nursery is task._runner.system_nursery
+
+
+def is_cancelled(task: Any) -> bool:
+    return bool(task._cancel_status.effectively_cancelled)
+
+
+def is_waiting(task: Any) -> bool:
+    return task._next_send_fn is None
+
+
+def unschedule(task: Any) -> Callable[[], object]:
+    """Take a task out of the run queue, and return a function that puts it back."""
+    queue = task._runner.runq
+    queue.remove(task)
+    return partial(queue.append, task)
+
+
+def gets_result_of_thread(task: Any) -> bool:
+    """Return whether the next step of a task ends a ``to_thread.run_sync``. Nothing else is woken
+    with an outcome inside an outcome."""
+    return hasattr(getattr(task._next_send, "value", None), "unwrap")
+
+
+def skip_next_step(task: Any) -> None:
+    """Let a task that is about to run wait for its cancellation instead."""
+
+    async def wait() -> None:
+        await trio.lowlevel.wait_task_rescheduled(lambda _: trio.lowlevel.Abort.SUCCEEDED)
+
+    task._next_send_fn = lambda _: wait().send(None)
+
+
+def intercept_cancellation_checks(task: Any, hook: Callable[[list[FrameType]], object]) -> None:
+    """During the step that a task is about to take, call ``hook`` with the task's stack at the
+    beginning of each ``checkpoint_if_cancelled``.
+
+    That function does not suspend the task, so no instrument sees it. A profile or trace function
+    would, but would displace the user's profiler, coverage tool or debugger.
+    """
+    step = task._next_send_fn
+
+    def step_with_hook(sent: object) -> object:
+        _this_step.hook = hook
+        try:
+            with _current_task_patch:
+                return step(sent)
+        finally:
+            _this_step.hook = None
+
+    task._next_send_fn = step_with_hook
+
+
+class _ThisStep(threading.local):
+    hook: Callable[[list[FrameType]], object] | None = None
+
+
+def _current_task_with_hook() -> trio.lowlevel.Task:
+    caller, hook = sys._getframe(1), _this_step.hook
+    if hook is not None and caller.f_code is trio.lowlevel.checkpoint_if_cancelled.__code__:
+        stack = (frame for frame, _ in traceback.walk_stack(caller))
+        hook(list(takewhile(lambda frame: frame.f_code.co_name != "step_with_hook", stack)))
+    return trio.lowlevel.current_task()
+
+
+_this_step = _ThisStep()
+_current_task_patch = _SchedulerPatch(current_task=_current_task_with_hook)
+
+
+# -- asyncio
+
+awaited_future: Callable[[asyncio.Task[Any]], asyncio.Future[Any] | None]
+awaited_future = attrgetter("_fut_waiter")
+callback_of: Callable[[asyncio.Handle], object] = attrgetter("_callback")
+context_of: Callable[[asyncio.Handle], Context] = attrgetter("_context")  # public from Python 3.12
+run_handle: Callable[[asyncio.Handle], None] = methodcaller("_run")
+
+
+def done_callbacks(future: Any) -> list[tuple[Callable[..., object], Context]]:
+    """Return the callbacks of a future, each with its context."""
+    return list(future._callbacks or ())
+
+
+def future_of_threadsafe_call(callback: Callable[..., object]) -> futures.Future[object]:
+    """Return the future that ``run_coroutine_threadsafe`` has created together with a callback."""
+    variables = inspect.getclosurevars(callback).nonlocals if inspect.isfunction(callback) else {}
+    for value in variables.values():
+        if isinstance(value, futures.Future):
+            return value
+    raise _unsupported(ANYIO_THREADS, "asyncio.run_coroutine_threadsafe.<locals>.future")
+
+
+class RoundBasedLoop(asyncio.BaseEventLoop):
+    """An asyncio loop without a selector, whose subclass runs each round of callbacks itself."""
+
+    _ready: deque[asyncio.Handle]
+    _stopping: bool
+
+    def __init__(self) -> None:
+        super().__init__()
+        try:
+            require(VIRTUAL_LOOP, self)
+        except Unimplemented:
+            super().close()
+            raise
+        self._due_callbacks = self._ready
+
+    def _run_round(self, *, is_last: bool) -> None:
+        """Wait for callbacks, unless ``stop()`` was called, and run them."""
+        raise NotImplementedError
+
+    def _wake(self) -> None:
+        """End the wait of :meth:`_run_round`. Any thread may call this."""
+        raise NotImplementedError
+
+    def _run_once(self) -> None:
+        self._run_round(is_last=self._stopping)
+
+    def _write_to_self(self) -> None:
+        self._wake()
+
+
+# -- anyio
+
+
+def is_busy_anyio_worker(thread: Any, loop: asyncio.AbstractEventLoop) -> bool:
+    """Return whether ``thread`` is one of anyio's workers for ``loop``, and is not idle."""
+    if not type(thread).__module__.startswith("anyio."):
+        return False
+    require(ANYIO_THREADS, thread)
+    return thread.loop is loop and thread not in thread.idle_workers
+
+
+def is_stopping_anyio_worker(thread: Any) -> bool:
+    """Return whether nobody wants the result of a busy worker any more."""
+    return bool(thread.stopping)
