@@ -46,6 +46,7 @@ FOREIGN_KEYS = "listing a backup among keys that obstore rejects"
 VIRTUAL_TIME = "virtual time"
 VIRTUAL_LOOP = "VirtualEventLoop"
 ANYIO_THREADS = "anyio.to_thread in a VirtualEventLoop"
+ANYIO_POOL = "anyio's shared thread pool in a VirtualEventLoop"
 PAUSES = "pausing a node"
 ASYNCIO_PAUSES = "pausing asyncio tasks in real time"
 CRASHES = "crashing a node"
@@ -53,6 +54,7 @@ ASYNCIO_CRASHES = "crashing a node with asyncio tasks"
 
 _TASKS = "Task._counter Task._cancel_status CancelStatus._scope CancelStatus.parent "
 _SYSTEM_TASKS = "Task._runner Runner.system_nursery "
+_ANYIO = "anyio._backends._asyncio"
 
 NEEDS: dict[str, dict[str, str]] = {
     SIGNAL_HANDLERS: {"trio._core._entry_queue": "TrioToken._reentry_queue EntryQueue.lock"},
@@ -81,10 +83,8 @@ NEEDS: dict[str, dict[str, str]] = {
         "asyncio": "BaseEventLoop._ready BaseEventLoop._stopping BaseEventLoop._run_once "
         "BaseEventLoop._write_to_self Handle._callback Handle._context Handle._run"
     },
-    ANYIO_THREADS: {
-        "anyio._backends._asyncio": "WorkerThread.loop WorkerThread.idle_workers "
-        "WorkerThread.stopping"
-    },
+    ANYIO_THREADS: {_ANYIO: "WorkerThread.loop WorkerThread.idle_workers WorkerThread.stopping"},
+    ANYIO_POOL: {_ANYIO: "WorkerThreadPool.submit"},
     PAUSES: {"trio._core._run": _TASKS + "Task._next_send_fn Task._runner Runner.runq"},
     ASYNCIO_PAUSES: {"asyncio": "Task._fut_waiter Future._callbacks"},
     CRASHES: {
@@ -401,13 +401,31 @@ class RoundBasedLoop(asyncio.BaseEventLoop):
         self._wake()
 
 
-# -- anyio
+# -- anyio: up to 4.16, each loop has its own worker threads. Later versions share one pool.
+
+
+def has_anyio_pool() -> bool:
+    """Return whether an asyncio loop has used anyio, and that has a shared pool."""
+    needs = NEEDS[ANYIO_POOL].items()
+    return _ANYIO in sys.modules and all(_exists(module, name, None) for module, name in needs)
+
+
+@cache
+def wrap_anyio_pool(wrapper: Callable[..., asyncio.Future[Any]]) -> None:
+    """Have ``wrapper(submit, function)`` start each job of the pool, whose threads do not know
+    their loop. ``submit(function)`` returns the future that the thread will pass to
+    ``call_soon_threadsafe`` together with the result."""
+    pool = import_module(_ANYIO).WorkerThreadPool
+    original = pool.submit
+
+    def submit(self: object, context: Context, function: object, *rest: object) -> object:
+        return wrapper(lambda function: original(self, context, function, *rest), function)
+
+    pool.submit = submit
 
 
 def is_busy_anyio_worker(thread: Any, loop: asyncio.AbstractEventLoop) -> bool:
-    """Return whether ``thread`` is one of anyio's workers for ``loop``, and is not idle."""
-    if not type(thread).__module__.startswith("anyio."):
-        return False
+    """Return whether a thread of an anyio without a pool works for ``loop``, and is not idle."""
     require(ANYIO_THREADS, thread)
     return thread.loop is loop and thread not in thread.idle_workers
 

@@ -1,6 +1,7 @@
 """Virtual time passes although a task never waits, and under anyio's repeated cancellation."""
 
 import asyncio
+import threading
 import time
 
 import pytest
@@ -80,6 +81,39 @@ def test_the_clock_waits_for_anyio_threads_whose_results_keep_their_order():
             assert finished == [began] * 3
 
     run_in_virtual_loop(test)
+
+
+def test_the_clock_waits_for_an_abandoned_anyio_thread_but_not_for_one_of_another_loop():
+    anyio = pytest.importorskip("anyio")
+    began, released, steps = threading.Event(), threading.Event(), []
+
+    def wait_for_release():
+        began.set()
+        released.wait()
+
+    def abandoned():
+        anyio.from_thread.run_sync(scope.cancel)
+        time.sleep(0.02)
+        steps.append("thread")
+
+    async def test():
+        nonlocal scope
+        async with LocalSwarm(1, 0):
+            with anyio.CancelScope() as scope:
+                await anyio.to_thread.run_sync(abandoned, abandon_on_cancel=True)
+            await asyncio.sleep(1)
+            steps.append("test")
+
+    scope = None
+    other = threading.Thread(target=anyio.run, args=(anyio.to_thread.run_sync, wait_for_release))
+    other.start()
+    try:
+        began.wait()
+        run_in_virtual_loop(test)
+    finally:
+        released.set()
+        other.join()
+    assert steps == ["thread", "test"]
 
 
 def test_time_passes_while_an_anyio_thread_waits_for_a_call():

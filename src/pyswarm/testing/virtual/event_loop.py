@@ -20,7 +20,7 @@ from contextlib import asynccontextmanager
 from contextvars import Context
 from functools import partial
 from itertools import count
-from queue import Empty, SimpleQueue
+from queue import Empty
 from typing import Any, NoReturn, Self, TypeVar, TypeVarTuple
 
 from pyswarm._util.exports import exported_by
@@ -36,12 +36,10 @@ from pyswarm.ioutil.internals import RoundBasedLoop, context_of, run_handle
 from pyswarm.ioutil.loops import BackgroundLoop, TrioHost, TrioLoop, current_loop, trio_loop
 from pyswarm.ioutil.virtual_clock import START_S, VirtualGuest, spin_step
 from pyswarm.ioutil.virtual_process import current_process
-from pyswarm.testing.virtual.anyio_support import Workers, awaited_future, is_repeated_cancellation
+from pyswarm.testing.virtual.anyio_support import Workers, is_repeated_cancellation
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
-_AnyioCallback = tuple[asyncio.Handle, futures.Future[object] | None]
-"""A callback from one of anyio's threads, and the future for which that thread then waits."""
 
 RESOLUTION_S = 2.0**-20
 """Absolute deadlines are rounded up to this, about a microsecond. Their rounding errors would
@@ -112,10 +110,6 @@ class VirtualEventLoop(RoundBasedLoop, TrioHost):
         self._busy_rounds = 0  # since all tasks last waited
         self._only_anyio_ran = False
         self._anyio_workers = Workers(self, self._fail)
-        self._from_anyio: dict[threading.Thread, SimpleQueue[_AnyioCallback]] = {}
-        """The callbacks of anyio's threads, which are held back like the results of ``_jobs``."""
-        self._awaited: dict[threading.Thread, futures.Future[object] | None] = {}
-        """The task for which each of these threads last waited. The clock runs meanwhile."""
         self._own_thread = 0
         self._worker_threads: set[int] = set()
         self.set_task_factory(lambda loop, coro, **options: Task(coro, loop=loop, **options))
@@ -178,6 +172,7 @@ class VirtualEventLoop(RoundBasedLoop, TrioHost):
             super().run_forever()
 
     def _run_round(self, *, is_last: bool) -> None:
+        self._anyio_workers.begin_round()
         if self._guest is not None:
             self._guest.run_until_idle()
         if not is_last:
@@ -223,7 +218,7 @@ class VirtualEventLoop(RoundBasedLoop, TrioHost):
         if self._jobs:
             self._finish_job()
             return
-        if any(map(self._hear_from, self._anyio_workers.awaited())):
+        if self._hear_from_anyio():
             return
         if self._guest is not None and self._guest.advance(limit):
             self._now = self._guest.now
@@ -350,29 +345,23 @@ class VirtualEventLoop(RoundBasedLoop, TrioHost):
         else:
             result.set_result(job.result())
 
-    def _hear_from(self, worker: threading.Thread) -> bool:
+    def _hear_from_anyio(self) -> bool:
         """Wait for the next callback of one of anyio's threads; return whether it came."""
-        if (awaited := self._awaited.get(worker)) is not None and not awaited.done():
-            return False
-        callbacks = self._from_anyio.setdefault(worker, SimpleQueue())
         try:
-            handle, self._awaited[worker] = callbacks.get(timeout=THREAD_WAIT_S)
+            handle = self._anyio_workers.receive(THREAD_WAIT_S)
         except Empty:
             self._fail(_slow_thread_error())
             return False
-        self._due_callbacks.append(handle)
-        return True
+        if handle is not None:
+            self._due_callbacks.append(handle)
+        return handle is not None
 
     def call_soon_threadsafe(
         self, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
     ) -> asyncio.Handle:
         """Call ``callback`` in the loop. Only threads of ``run_in_executor`` and of anyio may do
         this."""
-        if self._anyio_workers.is_busy(worker := threading.current_thread()):
-            handle = asyncio.Handle(callback, args, self, context)
-            self._from_anyio.setdefault(worker, SimpleQueue()).put(
-                (handle, awaited_future(callback))
-            )
+        if (handle := self._anyio_workers.hold(callback, args, context)) is not None:
             return handle
         thread = threading.get_ident()
         is_known = thread == self._own_thread or thread in self._worker_threads
