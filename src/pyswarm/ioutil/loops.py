@@ -20,8 +20,8 @@ import sys
 import threading
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
-from contextlib import closing, contextmanager, suppress
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import AbstractContextManager, closing, nullcontext, suppress
 from contextvars import Context, ContextVar
 from functools import partial
 from queue import Empty, SimpleQueue
@@ -30,7 +30,7 @@ from typing import Any, TypeVar, cast
 import trio
 
 from pyswarm.errors import Cancelled, SwarmError, Unavailable
-from pyswarm.ioutil import fork, greenlets
+from pyswarm.ioutil import fork, greenlets, internals
 from pyswarm.ioutil.calls import STOPPED as STOPPED, Call, DirectCall, Workers, deliver, nothing
 from pyswarm.ioutil.fork import check_not_forked
 from pyswarm.ioutil.trio_clock import RealTrioClock, keep_clock_running
@@ -222,26 +222,25 @@ class Loop(ABC):
         done.acquire()
         call.notify = done.release
         is_main = threading.get_ident() == threading.main_thread().ident
+        # A signal that the kernel gives to another thread does not wake the main thread, which
+        # alone runs its handler.
+        must_wake = poll is not None or is_main
         try:
-            send()
-            if is_main:  # this may be a signal handler, which has interrupted a wake-up
-                self._is_woken = False
-            self._flush()
-            # A signal that the kernel gives to another thread does not wake the main thread, which
-            # alone runs its handler.
-            must_wake = poll is not None or is_main
             with self._without_wake_lock():
+                send()
+                if is_main:  # this may be a signal handler, which has interrupted a wake-up
+                    self._is_woken = False
+                self._flush()
                 while not done.acquire(timeout=ALIVE_CHECK_S if must_wake else -1):
                     (poll or nothing)()
         except BaseException:
             self.soon(call.cancel)
             raise
 
-    @contextmanager
-    def _without_wake_lock(self) -> Iterator[None]:
+    def _without_wake_lock(self) -> AbstractContextManager[None]:
         """Release the lock that :meth:`_wake` takes, if the caller is a signal handler that has
         interrupted that method. The loop needs the lock in order to answer the handler."""
-        yield
+        return nullcontext()
 
     def ask(self, function: Callable[[], T]) -> T:
         """Call ``function()`` in this loop, and return its result. Any thread may call this,
@@ -332,8 +331,8 @@ class TrioLoop(Loop):
         """Bind this handle to the running trio loop."""
         self._token = trio.lowlevel.current_trio_token()
         self._thread_id = threading.get_ident()
-        _trio_loop.set(self)
         keep_clock_running()
+        _trio_loop.set(self)
 
     @property
     def is_running(self) -> bool:
@@ -413,20 +412,8 @@ class TrioLoop(Loop):
                 raise
             raise RuntimeError("a signal handler has stopped the loop meanwhile") from error
 
-    @contextmanager
-    def _without_wake_lock(self) -> Iterator[None]:
-        token: Any = self._token
-        depth = 0
-        # trio's lock is private. It is reentrant, so only the thread that holds it can release it.
-        with suppress(AttributeError, RuntimeError):
-            while True:
-                token._reentry_queue.lock.release()
-                depth += 1
-        try:
-            yield
-        finally:
-            for _ in range(depth):
-                token._reentry_queue.lock.acquire()
+    def _without_wake_lock(self) -> AbstractContextManager[None]:
+        return internals.without_wake_lock(self._token)
 
     def _is_own_thread(self) -> bool:
         return super()._is_own_thread() and trio.lowlevel.in_trio_run()

@@ -15,7 +15,7 @@ import pytest
 import trio
 import trio.testing
 
-from pyswarm.errors import Cancelled, NotFound
+from pyswarm.errors import Cancelled, NotFound, Unimplemented
 from pyswarm.ioutil.loops import LoopThread, current_loop, trio_loop
 from pyswarm.sdk.streams import Stream
 
@@ -240,6 +240,26 @@ def test_a_signal_handler_may_interrupt_the_wake_up_of_a_loop(function: str, act
         call_with_handler(loop, function, handler)
     loop.stop()
     assert answers == ([] if action == "raise" else [0])
+
+
+def test_only_an_interrupted_wake_up_needs_trios_lock(monkeypatch: pytest.MonkeyPatch) -> None:
+    loop, token_class, calls = LoopThread("pyswarm"), trio.lowlevel.TrioToken, []
+    queue_of = token_class._reentry_queue.__get__
+
+    def run_sync_soon(self, *args, **options):
+        queue_of(self).run_sync_soon(*args, **options)
+
+    def handler() -> None:
+        with pytest.raises(Unimplemented, match=f"trio {trio.__version__}, .*_reentry_queue"):
+            loop.call(trio.to_thread.run_sync, calls.append, "refused")
+
+    loop.start()
+    monkeypatch.setattr(token_class, "run_sync_soon", run_sync_soon)  # as after a renaming
+    monkeypatch.delattr(token_class, "_reentry_queue")
+    call_with_handler(loop, "wakeup_thread_and_signal_safe", handler)
+    loop.call(trio.to_thread.run_sync, calls.append, "ordinary")
+    loop.stop()
+    assert calls == ["ordinary"]
 
 
 def test_a_script_whose_loop_was_stopped_is_not_resumed(monkeypatch: pytest.MonkeyPatch) -> None:
