@@ -318,7 +318,8 @@ class Locks(SyncProxy):
 
         This is for operators. The swarm refuses the former holders' fenced writes at once. Their
         blocks are cancelled with ``LeaseLost`` at their next renewal, within a quarter of their
-        ``ttl``, and keep running until then. Raises ``NotFound`` if nobody holds the lock.
+        ``ttl``, and keep running until then. It also clears the health problems of a singleton that
+        is no longer needed. Raises ``NotFound`` if nobody holds the lock and it has none.
         """
 
 class Lease(SyncProxy):
@@ -841,10 +842,11 @@ class Cluster(Block[Cluster]):
         becomes false. A worker stands by until it is promoted.
 
         In place of a function, ``command`` runs as a child process, with this process's streams and
-        with the token in ``PYSWARM_LOCK_TOKEN``. An exit status other than 0 counts as raising
-        ``subprocess.CalledProcessError``. At the end of the block, the command gets SIGTERM and
-        ``ttl`` seconds to exit. If the lease expires, the command and its descendants are killed
-        before anyone else gets the lock, even if this process was killed or stopped.
+        descriptors, and with the token in ``PYSWARM_LOCK_TOKEN``. An exit status other than 0
+        counts as raising ``subprocess.CalledProcessError``. At the end of the block, the command
+        and its descendants get SIGTERM and ``ttl`` seconds to exit, and the lock is kept until all
+        have ended. If the lease expires, they are killed before anyone else gets the lock, even if
+        this process was killed or stopped.
         """
     def partitions(
         self,
@@ -1004,7 +1006,10 @@ class Cluster(Block[Cluster]):
         """
 
 class Controller(Singleton):
-    """The state of a controller in this process, as :meth:`Cluster.controller` returns it."""
+    """The state of a controller in this process, as :meth:`Cluster.controller` returns it. Its
+    ``last_error`` covers the calls for all objects, which :attr:`metrics` count. Its ``failures``
+    count only restarts of the whole controller.
+    """
     @property
     def is_active(self) -> bool:
         """Whether this process currently holds the lock and reconciles the objects."""
@@ -1243,7 +1248,9 @@ class Objects(SyncProxy, Generic[S]):
         """
 
 class Partitions(Singleton):
-    """The partitions of this process, as :meth:`Cluster.partitions` returns them."""
+    """The partitions of this process, as :meth:`Cluster.partitions` returns them. Its ``failures``
+    and ``last_error`` cover the functions of all partitions.
+    """
     @property
     def held(self) -> frozenset[int]:
         """The partitions that this process owns now. Any thread may read this."""

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple, Unpack, overload
 import trio
 
 from pyswarm import sdk
+from pyswarm._util.arguments import check_function
 from pyswarm._util.exports import exported_by
 from pyswarm._util.keywords import checks_keywords
 from pyswarm.errors import InvalidArgument
@@ -635,10 +636,11 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         becomes false. A worker stands by until it is promoted.
 
         In place of a function, ``command`` runs as a child process, with this process's streams and
-        with the token in ``PYSWARM_LOCK_TOKEN``. An exit status other than 0 counts as raising
-        ``subprocess.CalledProcessError``. At the end of the block, the command gets SIGTERM and
-        ``ttl`` seconds to exit. If the lease expires, the command and its descendants are killed
-        before anyone else gets the lock, even if this process was killed or stopped.
+        descriptors, and with the token in ``PYSWARM_LOCK_TOKEN``. An exit status other than 0
+        counts as raising ``subprocess.CalledProcessError``. At the end of the block, the command
+        and its descendants get SIGTERM and ``ttl`` seconds to exit, and the lock is kept until all
+        have ended. If the lease expires, they are killed before anyone else gets the lock, even if
+        this process was killed or stopped.
         """
         work = sdk.singletons.work_of(function, command)
         seconds = sdk.locks.checked_ttl(self, name, ttl)
@@ -665,8 +667,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         If processes pass different counts, the count that most of them pass is used, and the others
         stand by. All partitions of one count end before any of another count starts.
         """
-        need = "partitions need a function that takes the partition and the lease"
-        sdk.singletons.check_arguments(function, 2, need)
+        check_function("the function of partitions", function, "partition", "lease")
         seconds = sdk.locks.checked_ttl(self, name, ttl)
         sdk.partitions.check_count(self, count)
         block = sdk.partitions.partitions(self, name, count, function, seconds)

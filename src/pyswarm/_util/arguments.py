@@ -5,6 +5,7 @@ The errors name the value's class and never the value, which may be a secret in 
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Iterable
 from types import UnionType
 from typing import Any
@@ -17,6 +18,30 @@ def check_type(name: str, value: object, accepted: type | UnionType, expected: s
     the message describes as ``expected``."""
     if not isinstance(value, accepted):
         raise InvalidArgument(f"{name} must be {expected}, not {type(value).__name__}")
+
+
+def check_function(name: str, function: object, *parameters: str, may_yield: bool = False) -> None:
+    """Raise ``InvalidArgument`` unless calling ``function`` with one argument for each of the
+    ``parameters`` would run it. The error calls it ``name``."""
+    expected = f"{name} must be a function that takes ({', '.join(parameters)})"
+    if not callable(function):
+        raise InvalidArgument(
+            f"{expected}, not {type(function).__name__}",
+            hint="pass the function itself, without calling it",
+        )
+    is_generator = inspect.isgeneratorfunction(function) and not may_yield
+    if is_generator or inspect.isasyncgenfunction(function):
+        raise InvalidArgument(
+            f"{expected}, not a generator, whose body would never run", hint="remove its `yield`"
+        )
+    try:
+        signature = inspect.signature(function, follow_wrapped=False)
+    except (TypeError, ValueError):  # some built-in functions have no signature
+        return
+    try:
+        signature.bind(*parameters)
+    except TypeError as error:
+        raise InvalidArgument(f"{expected}: {error}", hint="change its parameters") from None
 
 
 def as_strings(name: str, value: str | Iterable[str]) -> tuple[str, ...]:

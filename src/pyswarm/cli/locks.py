@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -15,6 +15,9 @@ from pyswarm.cli.output import JSON, print_failure, print_result, print_rows, wa
 from pyswarm.cli.payloads import created
 from pyswarm.cli.waiting import waiting_for
 from pyswarm.errors import FailedPrecondition, PermissionDenied
+
+if TYPE_CHECKING:
+    from pyswarm.sdk.core import LockRow
 
 CANNOT_RUN, NOT_FOUND = 126, 127  # the exit statuses that shells use
 
@@ -32,26 +35,49 @@ def lock() -> None:
 @CONTROL
 @JSON
 def ls(name: str | None, stale: bool, control: str, as_json: bool) -> None:
-    """List the holders and waiters of all locks, or of the lock NAME."""
+    """List the holders and waiters of all locks, or of the lock NAME.
+
+    Singletons, partitions and controllers get further rows: `failed` for a recent exception, and
+    `unowned` if nobody runs them.
+    """
     with connected(control) as cluster:
-        locks = cluster.locks.list(name, stale=stale)
+        found: list[LockRow] = cluster.locks._rows(name, stale)  # type: ignore[attr-defined]
         hostnames = {}
         with suppress(PermissionDenied):  # a credential may be granted locks, but not monitoring
             hostnames = {node.id: node.hostname for node in cluster.nodes.list(stale=stale)}
     rows = [
         {
-            **lock.to_dict(),
-            "state": "held" if lock.is_held else "waiting",
-            "node": hostnames.get(lock.node_id, lock.node_id),
+            **row.lock.to_dict(),
+            "state": row.state,
+            "node": hostnames.get(row.lock.node_id, row.lock.node_id),
+            "share": row.partitions,
+            "problem": row.problem,
         }
-        for lock in locks
+        for row in found
     ]
-    print_rows(rows, "name", "state", "node", "pid", "limit", ttl, created)
+    shares = [partitions] if any(row.partitions for row in found) else []
+    problems = ["problem"] if any(row.problem for row in found) else []
+    print_rows(rows, "name", "state", *shares, "node", pid, limit, ttl, created, *problems)
+
+
+def partitions(row: dict[str, Any]) -> str:
+    """Return the cell of the column PARTITIONS."""
+    return str(row["share"])
+
+
+def pid(row: dict[str, Any]) -> str:
+    """Return the cell of the column PID. A row without an id stands for no process."""
+    return str(row["pid"]) if row["id"] else ""
+
+
+def limit(row: dict[str, Any]) -> str:
+    """Return the cell of the column LIMIT. Any number of processes may share partitions."""
+    return str(row["limit"]) if row["id"] and not row["partitions"] else ""
 
 
 def ttl(row: dict[str, Any]) -> str:
     """Return the cell of the column TTL."""
-    return f"{row['ttl']:g}s"
+    return f"{row['ttl']:g}s" if row["id"] else ""
 
 
 @lock.command()
@@ -62,7 +88,8 @@ def release(name: str, control: str, as_json: bool) -> None:
     """Take the lock NAME from its holders, and grant it to the next in its queue.
 
     The swarm refuses the former holders' fenced writes at once. They get LeaseLost when they next
-    renew their leases, within a quarter of the lock's TTL, and keep running until then.
+    renew their leases, within a quarter of the lock's TTL, and keep running until then. This
+    also retires a singleton that `pyswarm status` reports because nobody runs it.
     """
     with connected(control, write=True) as cluster:
         cluster.locks.release(name)

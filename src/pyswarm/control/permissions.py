@@ -16,6 +16,7 @@ from pyswarm.errors import InvalidArgument, shown
 from pyswarm.model import Config, Lock, Resource, Service, ServiceSpec, Task, TaskSpec, replace
 from pyswarm.model.limits import OBJECT_BYTES, PARTITIONS
 from pyswarm.model.object_codec import check_payload
+from pyswarm.model.work import WorkRecord
 from pyswarm.node.access import LEASE_SECONDS, STEPS, Access
 from pyswarm.node.locks import queue_of
 from pyswarm.sdk.events import Event
@@ -211,6 +212,10 @@ def _seen_locks(access: Access, locks: Sequence[Lock]) -> list[Lock]:
     return [lock for lock in locks if _sees_lock(access, lock)]
 
 
+def _seen_records(access: Access, records: Sequence[WorkRecord]) -> list[WorkRecord]:
+    return [record for record in records if access.may_lock(record.name)]
+
+
 def _sees_lock(access: Access, lock: Lock) -> bool:
     is_session = lock.name.startswith("held/")  # it owns objects that the caller may not see
     return lock.credential == access.id if is_session else access.may_lock(lock.name)
@@ -237,11 +242,20 @@ def _seen_events(access: Access, events: Sequence[Event]) -> list[Event]:
     return [attrs.evolve(event, is_last=last[event.version] is event) for event in kept]
 
 
+_HIDDEN_PROBLEMS = {
+    "object-stuck": "an object is stuck",
+    "work-failing": "a singleton, partition or controller keeps failing",
+    "work-stuck": "a singleton, partition or controller still runs after its cancellation",
+    "work-unowned": "nobody runs a singleton, partition or controller",
+}
+
+
 def _health(access: Access, health: Health) -> Health:
-    """Hide the names and errors of stuck objects."""
-    message = "an object is stuck; a connection with full rights shows which"
+    """Hide the names and errors of objects and locks."""
     problems = [
-        attrs.evolve(problem, message=message) if problem.code == "object-stuck" else problem
+        attrs.evolve(problem, message=f"{hidden}; a connection with full rights shows which")
+        if (hidden := _HIDDEN_PROBLEMS.get(problem.code))
+        else problem
         for problem in health.problems
     ]
     return attrs.evolve(health, problems=tuple(problems))
@@ -287,6 +301,7 @@ METHODS: Mapping[str, Permission] = {
     "transactions._commit": Permission(_transaction),
     # Locks.
     "locks.list": Permission(_lock_list, _seen_locks, scans=_count("lock")),
+    "locks._records": Permission(_lock_list, _seen_records, scans=_count("resource")),
     "locks._check_grant": Permission(_planned_lease),
     "locks._acquire": Permission(_new_lease, scans=_acquire_work),
     "locks._renew": Permission(_own_lease, scans=_renew_work),
@@ -296,7 +311,7 @@ METHODS: Mapping[str, Permission] = {
     "locks._wait_share": Permission(_own_lease, is_by_id=True),
     # Monitoring.
     "cluster._health": Permission(
-        show=_health, needs_monitor=True, scans=_count(*_SWARM, "resource")
+        show=_health, needs_monitor=True, scans=_count(*_SWARM, "resource", "lock")
     ),
     **dict.fromkeys(("node.refresh", "service.refresh", "task.refresh", "task.logs"), _MONITOR),
     **dict.fromkeys(("nodes.get", "services.get"), _MONITOR),

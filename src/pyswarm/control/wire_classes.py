@@ -13,7 +13,7 @@ from importlib import import_module
 
 import attrs
 
-from pyswarm.model import container, objects, resources, specs, states, trust
+from pyswarm.model import container, objects, resources, specs, states, trust, work
 
 _VALUES_BY_MODULE = {
     "pyswarm.compose.stack": "ExportedStack External Stack",
@@ -53,7 +53,7 @@ _VALUES = {_RENAMED.get(name, name): name for name in _MODULES}
 
 MODEL: dict[str, type] = {
     cls.__name__: cls
-    for module in (container, objects, resources, specs, states, trust)
+    for module in (container, objects, resources, specs, states, trust, work)
     for cls in vars(module).values()
     if isinstance(cls, type) and (issubclass(cls, Enum) or attrs.has(cls))
     if cls.__name__ not in _MODULES

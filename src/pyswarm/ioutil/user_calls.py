@@ -106,6 +106,15 @@ async def resolve(function: Callable[..., Any], *args: Any) -> Any:
         raise
 
 
+def failure_in(error: BaseException | None) -> BaseException | None:
+    """Return what is left of a function's exception without cancellations and requests to exit."""
+    if isinstance(error, BaseExceptionGroup) and not isinstance(error, Exception):
+        error = error.split(_ENDINGS)[1]
+        while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
+            error = error.exceptions[0]
+    return None if isinstance(error, _ENDINGS) else error
+
+
 def _as_exception(error: BaseException) -> Exception:
     if isinstance(error, Exception):
         return error
@@ -138,7 +147,7 @@ class SupervisedCall:
         self._name = name
         self._grace = grace
         self._slow = slow
-        self._unprotected = unprotected or trio.Event()
+        self._unprotected = trio.Event() if unprotected is None else unprotected
         self._cancel_again: Callable[[], None] = nothing
         self._error: BaseException | None = None  # the function's, until it has been passed on
         self._uses_thread = self._thread_runs = False
@@ -222,12 +231,8 @@ class SupervisedCall:
 
     def _report_error(self) -> None:
         error, self._error = self._error, None
-        if isinstance(error, BaseExceptionGroup):
-            error = error.split(_ENDINGS)[1]
-            while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
-                error = error.exceptions[0]
-        if error is not None and not isinstance(error, _ENDINGS):
-            self.on_late_error(_as_exception(error))
+        if (failure := failure_in(error)) is not None:
+            self.on_late_error(_as_exception(failure))
 
     async def _supervise(self) -> None:
         try:

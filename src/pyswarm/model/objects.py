@@ -844,6 +844,11 @@ class Lock(Serializable):
     """The partitions that it does not accept for now, because their function has failed."""
     credential: str = attrs.field(default="", metadata=since(6))
     """The id of the credential or task that requested it; "" for a caller with full rights."""
+    is_singleton: bool = attrs.field(default=False, metadata=since(7))
+    """Whether it belongs to a singleton, to partitions or to a controller."""
+    overdue: tuple[int, ...] = attrs.field(default=(), metadata=since(7))
+    """The partitions whose functions still run in this process one ``ttl`` after they were
+    cancelled. For a singleton or a controller, -1 stands for any function."""
 
     @property
     def is_held(self) -> bool:

@@ -433,14 +433,18 @@ class AcquireLock:
     limit: int = attrs.field(default=1, metadata=since(4))
     rank: int = attrs.field(default=0, metadata=since(5))
     partitions: int = attrs.field(default=0, metadata=since(6))
+    is_singleton: bool = attrs.field(default=False, metadata=since(7))
 
 
 @value
 @attrs.frozen(weakref_slot=False)
 class RenewLock:
-    """Extend the lease of a lock's holder or waiter."""
+    """Extend the lease of a lock's holder or waiter, and update these two fields of its lock. A
+    singleton that began before the swarm moved to format 7 could not say what it is then."""
 
     id: str = attrs.field(default="", metadata=since(3))
+    is_singleton: bool = attrs.field(default=False, metadata=since(7))
+    overdue: tuple[int, ...] = attrs.field(default=(), metadata=since(7))
 
 
 @value
@@ -460,12 +464,14 @@ class ReleaseLock:
 @attrs.frozen(weakref_slot=False)
 class ReleasePartitions:
     """Release some partitions of the holder ``id``, each given with its token, and replace the list
-    of those that it declines. ``error`` is an exception of their function."""
+    of those that it declines. ``failures`` has the exception of each partition whose function has
+    failed, and ``error`` is the last of them."""
 
     id: str = attrs.field(default="", metadata=since(6))
     released: tuple[tuple[int, int], ...] = attrs.field(default=(), metadata=since(6))
     declined: tuple[int, ...] = attrs.field(default=(), metadata=since(6))
     error: str = attrs.field(default="", metadata=since(6))
+    failures: tuple[tuple[int, str], ...] = attrs.field(default=(), metadata=since(7))
 
 
 @value

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar
 
 import attrs
 
+from pyswarm._util.arguments import check_function
 from pyswarm._util.exports import exported_by
 from pyswarm.errors import FailedPrecondition, InvalidArgument, SwarmError, UndecodableObject
 from pyswarm.machine import Caller
@@ -124,6 +125,9 @@ def admission_functions(given: Iterable[AdmissionFunction]) -> tuple[AdmissionFu
                 "but the leader cannot wait",
                 hint="fetch outside data in a background task, and only read it in the function",
             )
+        check_function(
+            f"the admission function {plugin_name(function)}", function, "spec", "request"
+        )
     return functions
 
 
@@ -188,11 +192,13 @@ class _ObjectAdmission(Generic[T]):
 @attrs.frozen
 class Admission:
     """The admission functions of one manager. ``caller`` overrides the transaction's caller, for
-    changes that do not come from a request."""
+    changes that do not come from a request. ``on_error`` gets the name of a function that has
+    failed, and its exception."""
 
     functions: tuple[AdmissionFunction, ...] = ()
     caller: Caller | None = None
     is_dry_run: bool = False
+    on_error: Callable[[str, Exception], None] | None = None
 
     def admit(
         self, tx: Transaction, spec: ServiceSpec, old: ServiceSpec | None, *, is_rollback: bool
@@ -203,7 +209,7 @@ class Admission:
             return spec
         request = self._request(tx, old, spec.name, spec.labels, is_rollback)
         for function in self.functions:
-            with _blaming(function, f"service {spec.name}"):
+            with self._blaming(function, f"service {spec.name}"):
                 result = _result(function(spec, request), ServiceSpec) or spec
                 if result.name != spec.name:
                     raise ValueError("it renamed the service")
@@ -218,7 +224,7 @@ class Admission:
         name = _object_name(spec)
         for function in self.functions:
             if isinstance(function, _ObjectAdmission) and function.kind == spec.kind:
-                with _blaming(function, f"{spec.kind} {name}"):
+                with self._blaming(function, f"{spec.kind} {name}"):
                     before = function.read_old(old, name)
                     spec = function.apply(spec, self._request(tx, before, name, spec.labels))
         return spec
@@ -228,6 +234,25 @@ class Admission:
     ) -> AdmissionRequest[T]:
         caller, view = self.caller or tx.caller or Caller(), SwarmView(tx)
         return AdmissionRequest(caller, old, view, is_rollback, self.is_dry_run, name, labels)
+
+    @contextmanager
+    def _blaming(self, function: AdmissionFunction, subject: str) -> Iterator[None]:
+        """Name ``function`` in the errors of this block, and turn unexpected ones into refusals."""
+        try:
+            yield
+        except SwarmError as refusal:
+            refusal.details = {**refusal.details, "admission": plugin_name(function)}
+            raise
+        except Exception as error:
+            name = plugin_name(function)
+            if self.on_error is not None:
+                self.on_error(name, error)
+            text = truncated(ascii(error), ERROR_CHARACTERS_MAX)
+            raise FailedPrecondition(
+                f"the admission function {name} failed on {subject}: {text}",
+                hint="fix the function; to refuse a spec, raise an error of pyswarm.errors",
+                details={"admission": name},
+            ) from error
 
     def _check_none_missing(self, view: Reader, kind: str) -> None:
         """Check the functions for the objects of ``kind``, or for services if it is empty."""
@@ -261,21 +286,3 @@ def _result(result: object, cls: type[T]) -> T | None:
     if result is not None and not isinstance(result, cls):
         raise TypeError(f"it returned a {type(result).__name__}, expected a spec or None")
     return result
-
-
-@contextmanager
-def _blaming(function: AdmissionFunction, subject: str) -> Iterator[None]:
-    """Name ``function`` in the errors of this block, and turn unexpected ones into refusals."""
-    try:
-        yield
-    except SwarmError as refusal:
-        refusal.details = {**refusal.details, "admission": plugin_name(function)}
-        raise
-    except Exception as error:
-        name = plugin_name(function)
-        text = truncated(ascii(error), ERROR_CHARACTERS_MAX)
-        raise FailedPrecondition(
-            f"the admission function {name} failed on {subject}: {text}",
-            hint="fix the function; to refuse a spec, it should raise an error of pyswarm.errors",
-            details={"admission": name},
-        ) from error

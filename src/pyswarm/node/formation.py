@@ -40,6 +40,7 @@ from pyswarm.errors import (
 from pyswarm.model.formats import FORMAT, release_of
 from pyswarm.model.replicas import is_replica
 from pyswarm.model.session import ManagerAddress
+from pyswarm.node import work_records
 from pyswarm.node.config import RecoveredLog
 from pyswarm.node.history import Position, Relation, compare, has_branched_off, has_replaced, rivals
 from pyswarm.node.inputs import PeersFound
@@ -355,7 +356,10 @@ def has_data(view: Reader) -> bool:
     end with their holders."""
     return (
         any(view.count(kind) for kind in DATA_KINDS if kind != "resource")
-        or any(view.get("lock", resource.owner) is None for resource in view.all("resource"))
+        or any(
+            resource.spec.kind != work_records.KIND and view.get("lock", resource.owner) is None
+            for resource in view.all("resource")
+        )
         or any(network.created_at > view.swarm.created_at for network in view.all("network"))
         or not all(map(is_replica, view.nodes()))
     )

@@ -23,7 +23,7 @@ import attrs
 
 from pyswarm.dispatch import Dispatcher
 from pyswarm.env import Rng
-from pyswarm.errors import FailedPrecondition, Internal, SwarmError, Unavailable
+from pyswarm.errors import FailedPrecondition, Internal, SwarmError, Unavailable, exception_text
 from pyswarm.machine import Reason
 from pyswarm.model import (
     Identity,
@@ -89,6 +89,7 @@ from pyswarm.orchestrator.schedules import Schedules, run_due
 from pyswarm.raft import Probe, PromoteMember, Replica
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.node import RECONNECTING, is_up
+from pyswarm.scheduler.plugins import PluginErrors
 from pyswarm.store import TURN_CHANGES_MAX, Change, Commit, Store, Transaction
 
 QUEUE_MAX = 10_000
@@ -160,7 +161,7 @@ class Leadership:
             rng.child("control"),
             Leases(),
             wall=self.clock.wall,
-            admission=Admission(config.admission),
+            admission=Admission(config.admission, on_error=partial(self._log_plugin, "admission")),
         )
         self._succession = Succession(config, replica, store, out)
         self._queue: deque[Work] = deque()
@@ -174,6 +175,8 @@ class Leadership:
         self._stalls = voters.StallDetector()
         self._demotions: deque[tuple[Request, Done, Probe]] = deque()
         """The requests that wait for the remaining voters to answer."""
+        self._plugin_errors: PluginErrors = {}  # those of the current scheduler
+        self._logged_errors: set[object] = set()  # their keys
         self._supervisor = ReconcilerSupervisor(
             store, RECONCILERS, self._make_scheduler, self._admit_rollback, rng, out
         )
@@ -211,7 +214,13 @@ class Leadership:
         return Mark(store.version, began_at, self._rng.child("mark").getrandbits(63))
 
     def _make_scheduler(self) -> Scheduler:
-        return scheduler_for(self._store, self._config.plugins, self._config.make_scheduler)()
+        scheduler = scheduler_for(self._store, self._config.plugins, self._config.make_scheduler)()
+        self._plugin_errors = scheduler._plugin_errors
+        return scheduler
+
+    def _log_plugin(self, kind: str, name: str, error: Exception) -> None:
+        text = exception_text(error)
+        self._out.observe("plugin.failed", "error", plugin=f"{kind}:{name}", error=text, exc=error)
 
     def _admit_rollback(self, tx: Transaction, service: Service) -> Service:
         return admit_automatic_rollback(tx, service, self._context)
@@ -527,6 +536,10 @@ class Leadership:
         return Turn(decided.tx, answers), decided.entry
 
     def _report_bugs(self, turn: Turn) -> None:
+        for key, error in self._plugin_errors.items():
+            if key not in self._logged_errors:  # a plug-in may fail for every node, in every turn
+                self._logged_errors.add(key)
+                self._log_plugin(key[0], key[1], error)
         for answer in turn.answers:
             if isinstance(answer.error, Internal) and answer.error.__cause__ is not None:
                 self._out.observe(

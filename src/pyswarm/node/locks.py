@@ -36,6 +36,8 @@ from pyswarm.model.requests import (
     RenewLock,
     RequestScope,
 )
+from pyswarm.model.work import WHOLE
+from pyswarm.node import work_records
 from pyswarm.node.partitions import share_out
 from pyswarm.orchestrator.reasons import because
 from pyswarm.store import Change, Reader, Transaction
@@ -103,6 +105,8 @@ def acquire_lock(tx: Transaction, request: AcquireLock, context: Context) -> Loc
     lock = replace(
         lock, rank=request.rank, partitions=request.partitions, credential=_credential(context)
     )
+    if request.is_singleton:
+        lock = replace(lock, is_singleton=True)
     must_wait = bool(queue) and not (queue[-1].is_held and _has_room(queue, lock))
     if must_wait and not request.wait:
         raise DeadlineExceeded(
@@ -117,6 +121,7 @@ def acquire_lock(tx: Transaction, request: AcquireLock, context: Context) -> Loc
     if lock.partitions:
         _share_out(tx, name)
         lock = tx.need("lock", lock.id)
+    work_records.review(tx, name)
     return lock
 
 
@@ -126,7 +131,11 @@ def renew_lock(tx: Transaction, request: RenewLock, context: Context) -> Lock:
     # Another caller may have taken the id of a lease that an operator has released.
     if lock is None or lock.credential != _credential(context):
         raise LeaseLost("the lease has expired")
-    return tx.update(replace(lock, renewals=lock.renewals + 1), _reason(tx, lock, RENEWED))
+    renewed = replace(lock, renewals=lock.renewals + 1)
+    if request.is_singleton:
+        overdue = request.overdue[: work_records.FAILURES_MAX]
+        renewed = replace(renewed, is_singleton=True, overdue=overdue)
+    return tx.update(renewed, _reason(tx, lock, RENEWED))
 
 
 def _credential(context: Context) -> str:
@@ -156,6 +165,9 @@ def release_partitions(tx: Transaction, request: ReleasePartitions, context: Con
     if (owned, declined) != (lock.owned, lock.declined):
         tx.update(replace(lock, owned=owned, declined=declined), reason)
         _share_out(tx, lock.name)
+    failures = request.failures[: work_records.FAILURES_MAX]
+    failures = tuple(failure for failure in failures if 0 <= failure[0] < lock.partitions)
+    work_records.review(tx, lock.name, failures=failures, node_id=lock.node_id)
 
 
 def _share_out(tx: Transaction, name: str) -> None:
@@ -180,15 +192,19 @@ def release_lock(tx: Transaction, request: ReleaseLock, context: Context) -> Non
         reason = because("lock-released" if lock.is_held else "lock-abandoned")
     _remove(tx, lock, reason)
     _grant_next(tx, lock)
+    failures = [(WHOLE, request.error)] if request.error and not lock.partitions else []
+    if lock.is_held:
+        work_records.review(tx, lock.name, failures=failures, node_id=lock.node_id)
 
 
 def _revoke(tx: Transaction, name: str) -> None:
     holders = [lock for lock in queue_of(tx, name) if lock.is_held]
-    if not holders:
+    if not work_records.forget(tx, name) and not holders:
         raise NotFound(f"nobody holds the lock {shown(name)}", hint="lock names are case-sensitive")
     for lock in holders:
         _remove(tx, lock, because("lock-revoked"))
-    _grant_next(tx, holders[-1])
+    if holders:
+        _grant_next(tx, holders[-1])
 
 
 def expire_lock(tx: Transaction, id: str, renewals: int) -> None:
@@ -197,6 +213,8 @@ def expire_lock(tx: Transaction, id: str, renewals: int) -> None:
     if lock is not None and lock.renewals == renewals:
         _remove(tx, lock, because("lock-expired", f"{lock.ttl:g}"))
         _grant_next(tx, lock)
+        if lock.is_held:
+            work_records.review(tx, lock.name, expired=lock)
 
 
 def _remove(tx: Transaction, lock: Lock, reason: Reason) -> None:

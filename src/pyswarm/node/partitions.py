@@ -6,7 +6,8 @@ one, it marks the partition as the owner's *surplus*, and grants it again once t
 released it or has lost its lease.
 
 A holder *declines* a partition for a while after its function has failed. Such partitions go to any
-other holder, and are left out of the balance, so that they do not push healthy ones around.
+other holder, and are left out of the balance, so that they do not push healthy ones around. A
+holder that declines all partitions, as one that is stopping does, takes no part in the balance.
 """
 
 from __future__ import annotations
@@ -37,26 +38,28 @@ def share_out(holders: Sequence[Lock], token: int, is_timed: bool = True) -> lis
     grant, so only those of this turn count as recent.
     """
     count = count_in_use(holders)
-    members = [holder for holder in holders if holder.partitions == count]
-    others = [holder for holder in holders if holder.partitions != count]
+
+    def takes_part(holder: Lock) -> bool:
+        return holder.partitions == count and len(holder.declined) < count
+
+    members = [holder for holder in holders if takes_part(holder)]
+    others = [holder for holder in holders if not takes_part(holder)]
     # Two counts divide the work differently, so their partitions must never run at the same time.
-    if not any(holder.owned for holder in others):
-        members = _with_grants(members, count, token)
+    if not any(holder.owned for holder in others if holder.partitions != count):
+        taken = {partition for holder in holders for partition, _ in holder.owned}
+        members = _with_grants(members, [one for one in range(count) if one not in taken], token)
     retiring = [replace(one, surplus=tuple(sorted(dict(one.owned)))) for one in others]
     settled = token - (SETTLED_US if is_timed else 1)
     return [*_with_surplus(members, settled), *retiring]
 
 
-def _with_grants(members: list[Lock], count: int, token: int) -> list[Lock]:
+def _with_grants(members: list[Lock], free: list[int], token: int) -> list[Lock]:
     """Grant each free partition to the member with the fewest, among those that accept it."""
-    taken = {partition for member in members for partition, _ in member.owned}
     declined = [frozenset(member.declined) for member in members]
     grants: list[list[tuple[int, int]]] = [[] for _ in members]
     loads = [(len(one.owned) + len(one.declined), index) for index, one in enumerate(members)]
     heapify(loads)
-    for partition in range(count):
-        if partition in taken:
-            continue
+    for partition in free:
         popped = []
         while loads:
             load, index = heappop(loads)

@@ -8,15 +8,16 @@ leader leaks a subnet.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 
 import trio
 
+from pyswarm._util.arguments import check_function
 from pyswarm._util.backoff import backoffs
 from pyswarm.errors import DeadlineExceeded, InvalidArgument, NotFound, SwarmError
 from pyswarm.ioutil.observe import log_event
-from pyswarm.ioutil.user_calls import call_user
+from pyswarm.ioutil.user_calls import call_driver
 from pyswarm.ipam.driver import IpamDriver, SubnetRequest, granted_subnets
 from pyswarm.model.limits import truncated
 from pyswarm.model.requests import AssignSubnets, SubnetsReleased
@@ -46,6 +47,8 @@ def checked_drivers(given: Mapping[str, IpamDriver]) -> dict[str, IpamDriver]:
             raise InvalidArgument(
                 f"not an IPAM driver: {driver!r}", hint="see pyswarm.ipam.IpamDriver"
             )
+        check_function(f"allocate of the IPAM driver {name}", driver.allocate, "request")
+        check_function(f"release of the IPAM driver {name}", driver.release, "network_id")
     return dict(given)
 
 
@@ -116,7 +119,7 @@ class IpamDrivers:
         options, wanted = spec.ipam.options, spec.ipam.configs
         request = SubnetRequest(network_id, spec.name, spec.labels, options, wanted, spec.ipv6)
         try:
-            configs = granted_subnets(await self._call(driver.allocate, request), request)
+            configs = granted_subnets(await self._call(name, driver.allocate, request), request)
             await self._node.request(AssignSubnets(network_id, configs))
         except SwarmError as error:
             text = truncated(f"IPAM driver {name}: {error.message}", ERROR_CHARACTERS_MAX)
@@ -126,19 +129,20 @@ class IpamDrivers:
                 # The network was removed. Another leader may have asked the driver to release its
                 # subnets before this allocation finished, so release them again.
                 with suppress(SwarmError):
-                    await self._call(driver.release, network_id)
+                    await self._call(name, driver.release, network_id)
             else:
                 raise
 
     async def _release(self, network_id: str, name: str) -> None:
-        await self._call(self._drivers[name].release, network_id)
+        await self._call(name, self._drivers[name].release, network_id)
         await self._node.request(SubnetsReleased(network_id))
 
-    async def _call(self, method: Callable[..., object | Awaitable[object]], arg: object) -> object:
+    async def _call(self, name: str, method: Callable[..., object], arg: object) -> object:
+        hostname = self._node.machine.config.description.hostname
         async with self._limit:
             with trio.move_on_after(CALL_SECONDS_MAX):
                 try:
-                    return await call_user(method, arg, may_block=True)
+                    return await call_driver(hostname, f"IPAM driver {name}", method, arg)
                 except SwarmError:
                     raise
                 except Exception as error:  # its text may contain the driver's credentials

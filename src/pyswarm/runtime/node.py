@@ -194,7 +194,9 @@ class RunningNode:
         self.message_completers: dict[type, Callable[[str, Any], None]] = {}
         """Functions that complete an outgoing message of the machine and send it, by message
         class."""
-        self.drivers: SecretDrivers = SecretDrivers(lambda: self.machine.store, self._send_now)
+        self.drivers: SecretDrivers = SecretDrivers(
+            lambda: self.machine.store, self._send_now, machine.config.description.hostname
+        )
         self.driver: Driver = driver_class()(
             machine,
             clock,

@@ -22,10 +22,11 @@ from typing import Any, TypeAlias
 import attrs
 import trio
 
+from pyswarm._util.arguments import check_function
 from pyswarm._util.exports import exported_by
 from pyswarm.agent import FileSource, TaskRejected
 from pyswarm.errors import NotFound, SwarmError
-from pyswarm.ioutil.user_calls import call_user
+from pyswarm.ioutil.user_calls import call_driver
 from pyswarm.model import Task, TaskSpec
 from pyswarm.model.session import (
     Assignments,
@@ -92,14 +93,16 @@ Send = Callable[[str, Any], None]
 class SecretDrivers:
     """The drivers of one node, and the messages that wait for them."""
 
-    def __init__(self, store: Callable[[], Reader], send: Send) -> None:
+    def __init__(self, store: Callable[[], Reader], send: Send, node_name: str = "") -> None:
+        self._node_name = node_name
         self._store = store
         self._send = send
         self._functions: dict[str, DriverFunction] = {}
         self._waiting: dict[str, deque[Any]] = {}
 
     def register(self, name: str, function: DriverFunction) -> None:
-        """Add or replace a driver."""
+        """Add or replace a driver. Raises ``InvalidArgument``."""
+        check_function(f"the driver {name}", function, "request")
         self._functions[name] = function
 
     def inherit(self, earlier: SecretDrivers) -> None:
@@ -190,7 +193,9 @@ class SecretDrivers:
         self.check(driven.driver.name)
         function = self._functions[driven.driver.name]
         request = _request(self._store(), dependency, driven)
-        result = await call_user(function, request, may_block=True)
+        result = await call_driver(
+            self._node_name, f"driver {driven.driver.name}", function, request
+        )
         data = result.encode() if isinstance(result, str) else bytes(memoryview(result))
         check_payload_size("secret" if dependency.kind == "secret" else "config", len(data))
         return data

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator
 from operator import attrgetter
 from typing import Protocol, cast
 
+from pyswarm._util.arguments import check_function
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.objects import OUTAGE_LABEL
 from pyswarm.model.policies import untolerated
@@ -337,6 +338,7 @@ def as_filter(plugin: Filter | FilterFunction) -> Filter:
     """Return a filter for an object or a function. Raises ``InvalidArgument``."""
     if callable(plugin) and not isinstance(plugin, type) and not hasattr(plugin, "check"):
         _check_synchronous(plugin, "filter")
+        check_function("a filter", plugin, "node", "group")
         return FunctionFilter(plugin)
     check_interface(plugin, "filter", ("check", "explain", "missing"))
     return cast("Filter", plugin)
@@ -356,6 +358,7 @@ def check_interface(plugin: object, what: str, methods: tuple[str, ...]) -> None
         )
     for name in methods:
         _check_synchronous(getattr(plugin, name), what)
+    check_function(f"{methods[0]} of a {what}", getattr(plugin, methods[0]), "node", "group")
 
 
 def _check_synchronous(function: object, what: str) -> None:

@@ -24,7 +24,7 @@ from pyswarm.scheduler.constraint import parse_all
 from pyswarm.scheduler.filters import FILTERS, Filter, FilterFunction, as_filter
 from pyswarm.scheduler.group import GroupKey, TaskGroup
 from pyswarm.scheduler.node import NodeInfo
-from pyswarm.scheduler.plugins import GuardedFilter, GuardedStrategy, Reads, Scope
+from pyswarm.scheduler.plugins import GuardedFilter, GuardedStrategy, PluginErrors, Reads, Scope
 from pyswarm.scheduler.rankings import Rankings, limit_levels, view_key
 from pyswarm.scheduler.shape import Shape
 from pyswarm.scheduler.state import ClusterState
@@ -103,12 +103,16 @@ class GroupPlacement(Rankings):
         self.strategy: Strategy = strategy_of(strategy)
         self.filters: tuple[Filter, ...] = tuple(map(as_filter, filters))
         self._filter_reads, self._strategy_reads = Reads(), Reads()
+        self._plugin_errors: PluginErrors = {}
         self.guarded_filters: tuple[Filter, ...] = tuple(
-            GuardedFilter(plugin, self._filter_reads) for plugin in self.filters
+            GuardedFilter(plugin, self._filter_reads, self._plugin_errors)
+            for plugin in self.filters
         )
         self.guarded_strategy: Strategy = self.strategy
         if type(self.strategy) not in (Spread, BinPack, LeastFragmentation):
-            self.guarded_strategy = GuardedStrategy(self.strategy, self._strategy_reads)
+            self.guarded_strategy = GuardedStrategy(
+                self.strategy, self._strategy_reads, self._plugin_errors
+            )
         self.spreads: bool = type(self.strategy) is Spread
         self._follows_demand = type(self.strategy) is LeastFragmentation
         self.by_shape: bool = self.guarded_strategy.by_shape or self._follows_demand

@@ -7,7 +7,8 @@ asked for every task. The scope only ever widens, and a wider scope gives the sa
 slowly.
 
 A filter that raises or returns no answer rejects that node. If a strategy raises or returns no
-score, that node ranks last. Explanations call the plug-in again to report the error.
+score, that node ranks last. Explanations call the plug-in again to report the error. The guards
+also keep the exceptions in :data:`PluginErrors`, for a leader to log and for a test to raise.
 """
 
 from __future__ import annotations
@@ -26,6 +27,9 @@ from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.strategy import Score, Strategy, as_score
 
 ERROR_CHARACTERS_MAX = 300
+
+PluginErrors = dict[tuple[str, str, type], Exception]
+"""The first exception of each class, by the kind of plug-in, its name and that class."""
 
 
 class Scope(IntEnum):
@@ -105,15 +109,19 @@ class _Proxy:
 class GuardedFilter:
     """A custom filter whose reads are recorded and whose methods never raise."""
 
-    def __init__(self, plugin: Filter, reads: Reads) -> None:
+    def __init__(self, plugin: Filter, reads: Reads, errors: PluginErrors) -> None:
         self.name: str = plugin.name
-        self._plugin, self._reads = plugin, reads
+        self._plugin, self._reads, self._errors = plugin, reads, errors
 
     def check(self, node: NodeInfo, group: TaskGroup) -> bool:
         try:
             return self._answer(node, group)
-        except Exception:
+        except Exception as error:
+            self._keep(error)
             return False
+
+    def _keep(self, error: Exception) -> None:
+        self._errors.setdefault(("filter", self.name, type(error)), error)
 
     def _answer(self, node: NodeInfo, group: TaskGroup) -> bool:
         answer: object = self._plugin.check(self._reads.node(node), self._reads.group(group))
@@ -124,7 +132,8 @@ class GuardedFilter:
     def explain(self, nodes: int) -> str:
         try:
             return str(self._plugin.explain(nodes))
-        except Exception:
+        except Exception as error:
+            self._keep(error)
             return f"rejected by filter {self.name} on {counted('{}', nodes)}"
 
     def missing(self, node: NodeInfo, group: TaskGroup) -> str:
@@ -138,15 +147,16 @@ class GuardedFilter:
 class GuardedStrategy:
     """A custom strategy whose reads are recorded and whose scores can always be compared."""
 
-    def __init__(self, plugin: Strategy, reads: Reads) -> None:
+    def __init__(self, plugin: Strategy, reads: Reads, errors: PluginErrors) -> None:
         self.name: str = plugin.name
         self.by_shape: bool = getattr(plugin, "by_shape", False)
-        self._plugin, self._reads = plugin, reads
+        self._plugin, self._reads, self._errors = plugin, reads, errors
 
     def score(self, node: NodeInfo, group: TaskGroup) -> Score:
         try:
             return self._score(node, group)
-        except Exception:
+        except Exception as error:
+            self._errors.setdefault(("strategy", self.name, type(error)), error)
             return (2,)  # ranks after numeric scores (0, …) and scores with strings (1, …)
 
     def _score(self, node: NodeInfo, group: TaskGroup) -> Score:

@@ -1,67 +1,94 @@
-"""Runs the application's function for a singleton or a controller, and stops it on cancellation."""
+"""Runs the function of a singleton, a partition or a controller under its lease."""
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import trio
 
 from pyswarm.ioutil.loops import trio_loop, user_loop
 from pyswarm.ioutil.stop_signal import StopSignal
-from pyswarm.ioutil.user_calls import call_user, is_async
+from pyswarm.ioutil.user_calls import SupervisedCall, is_async
+from pyswarm.ioutil.waiter import RepeatingEvent
+from pyswarm.model.work import WHOLE
+from pyswarm.sdk import core
 from pyswarm.sdk.sync import to_blocking
 
-
-def needs_thread(function: Callable[..., object]) -> bool:
-    """Return whether ``function`` is blocking code, which gets a thread and blocking objects."""
-    return user_loop() is None and not is_async(function)
+if TYPE_CHECKING:
+    from pyswarm.sdk.locks import Lease
 
 
-class Callback:
-    """One call of a singleton's or a controller's function.
+def arguments_for(function: Callable[..., object], *arguments: object) -> tuple[Any, ...]:
+    """Return the arguments as ``function`` expects them: blocking code gets blocking objects."""
+    if user_loop() is None and not is_async(function):
+        return tuple(to_blocking(trio_loop(), argument) for argument in arguments)
+    return arguments
 
-    A thread cannot be cancelled. Instead, ``stop`` is set, and the cancellation waits up to
-    ``grace`` seconds for the thread, so that the lock is kept meanwhile.
+
+class RunningCallbacks:
+    """The calls of one block that have not ended, including those of leases that it has lost."""
+
+    def __init__(self) -> None:
+        self.calls: dict[Callback, None] = {}
+        self.changed = RepeatingEvent()
+
+    def overdue(self) -> tuple[int, ...]:
+        """Return the value of ``Lock.overdue``."""
+        keys = {call.key for call in self.calls if call.is_overdue}
+        partitions = {key if isinstance(key, int) else WHOLE for key in keys}
+        return tuple(sorted(partitions)[: core.FAILURES_MAX]) if partitions else ()
+
+
+class Callback(SupervisedCall):
+    """One call under ``lease``, for the partition or the object's name ``key``.
+
+    While the lease is held, the function is cancelled only once, and may finish its clean-up. A
+    thread cannot be cancelled. Instead, ``stop`` is set, and the cancellation waits up to a ``ttl``
+    for the thread, so that the lock is kept meanwhile.
     """
 
-    def __init__(self, stop: StopSignal, grace: float) -> None:
-        self._stop = stop
-        self._grace = grace
-        self._abandoned: trio.Event | None = None
+    waits_for_thread = True
 
-    async def run(self, function: Callable[..., Any], *arguments: object) -> Any:
+    def __init__(
+        self,
+        running: RunningCallbacks,
+        lease: Lease,
+        name: str,
+        *,
+        key: int | str = WHOLE,
+        stop: StopSignal,
+        on_late_error: Callable[[Exception], object],
+    ) -> None:
+        super().__init__(lease._backend.log_name, name, grace=lease.ttl, unprotected=lease._lost)
+        self.lease = lease
+        self.key = key
+        self._running = running
+        self._stop = stop
+        self._on_late_error = on_late_error
+
+    async def call(self, function: Callable[..., Any], *arguments: object) -> Any:
         """Return ``function(*arguments)``."""
+        await trio.lowlevel.checkpoint_if_cancelled()
+        arguments = arguments_for(function, *arguments)
+        self._running.calls[self] = None
         try:
-            if needs_thread(function):
-                return await self._run_in_thread(function, arguments)
-            return await call_user(function, *arguments)
+            return await self.run(function, *arguments)
         except trio.Cancelled:
             self._stop.set()
             raise
 
     async def wait_ended(self) -> None:
-        """Wait for the end of a thread that has outlasted its cancellation."""
-        if self._abandoned is not None:
-            await self._abandoned.wait()
+        """Wait for the end of a function that has outlasted its cancellation."""
+        if self in self._running.calls:
+            await self.ended.wait()
 
-    async def _run_in_thread(self, function: Callable[..., Any], arguments: object) -> Any:
-        loop, began, ended = trio_loop(), threading.Event(), trio.Event()
+    def on_late_error(self, error: Exception) -> None:
+        self._on_late_error(error)
 
-        def run() -> object:
-            began.set()
-            try:
-                return None if self._stop.is_set else function(*to_blocking(loop, arguments))
-            finally:
-                loop.soon(ended.set)
+    def on_cancel_thread(self) -> None:
+        self._stop.set()
 
-        try:
-            return await call_user(run)
-        except trio.Cancelled:
-            self._stop.set()
-            if began.is_set():
-                self._abandoned = ended
-                with trio.move_on_after(self._grace, shield=True):
-                    await ended.wait()
-            raise
+    def on_end(self) -> None:
+        del self._running.calls[self]
+        self._running.changed.set()

@@ -14,18 +14,19 @@ from typing import TYPE_CHECKING, Any
 import attrs
 import trio
 
+from pyswarm._util.arguments import check_function
 from pyswarm.errors import InvalidArgument, exception_text, shown
 from pyswarm.ioutil.observe import log_event
-from pyswarm.ioutil.user_calls import call_user
+from pyswarm.ioutil.user_calls import SLOW_S, SupervisedCall
 from pyswarm.model import replace
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import Backend
-from pyswarm.sdk.callbacks import needs_thread
+from pyswarm.sdk.callbacks import arguments_for
 from pyswarm.sdk.nodes import NodeHandle
 from pyswarm.sdk.object_requests import ObjectUpdates
 from pyswarm.sdk.objects import Objects
 from pyswarm.sdk.services import ServiceHandle
-from pyswarm.sdk.sync import to_async, to_blocking
+from pyswarm.sdk.sync import to_async
 
 if TYPE_CHECKING:
     from pyswarm import Cluster
@@ -74,10 +75,10 @@ class ControllerWatch:
         selected: list[str] = []
         try:
             for value in changed:
-                handle = self.to_handle(value)
-                if needs_thread(self.selector):
-                    handle = to_blocking(self.backend.loop, handle)
-                if (names := await call_user(self.selector, handle)) is None:
+                name = f"the selector of a watch on {self.kind}"
+                call = SupervisedCall(self.backend.log_name, name, slow=SLOW_S)
+                arguments = arguments_for(self.selector, self.to_handle(value))
+                if (names := await call.run(self.selector, *arguments)) is None:
                     return None
                 selected += _checked_names(names)
         except Exception as error:  # reconcile all objects: that is harmless, unlike a missed call
@@ -117,11 +118,8 @@ def parse_watches(cluster: Cluster, watches: Watches | None) -> list[ControllerW
 
 def _parse(cluster: Cluster, key: Any, selector: Selector | None) -> ControllerWatch:
     backend = cluster._backend
-    if selector is not None and not callable(selector):
-        raise InvalidArgument(
-            f"the watch on {shown(key)} needs a function or None, not {shown(selector)}",
-            hint="the function takes the changed thing, and returns the names of objects",
-        )
+    if selector is not None:
+        check_function(f"the selector of {shown(key)}", selector, "handle", may_yield=True)
     objects = cluster.objects(key) if isinstance(key, type) else to_async(key)
     if isinstance(objects, Objects):
         return ControllerWatch(backend, objects.kind, False, objects._wrap, selector)

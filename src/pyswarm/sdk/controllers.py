@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Any, Generic
 import attrs
 import trio
 
+from pyswarm._util.arguments import check_function
 from pyswarm._util.durations import LONG, Durations, Histogram
 from pyswarm._util.exports import exported_by
 from pyswarm.errors import (
@@ -39,6 +40,7 @@ from pyswarm.errors import (
 from pyswarm.ioutil.errorgroups import plain_errors, run_alongside
 from pyswarm.ioutil.observe import log_event
 from pyswarm.ioutil.stop_signal import StopSignal
+from pyswarm.ioutil.user_calls import SLOW_S
 from pyswarm.model import Resource, replace
 from pyswarm.model.limits import MIB, STATUS_BYTES, truncated
 from pyswarm.model.object_codec import encode_status
@@ -65,9 +67,6 @@ BATCH_OUTCOMES_MAX, BATCH_BYTES_MAX = 1000, MIB
 BATCH_S = 0.02  # how long an outcome waits for further outcomes, so that they share a commit
 REQUEUE_MIN_S = 0.01  # without a pause, a loop of calls would fill a core and stop virtual time
 RETRY_S = 0.5  # the pause after a request that found no leader
-
-SLOW_S = 30.0
-"""A call that has run for this long is reported in the log and on its object."""
 
 FINALIZER_WAIT_S = 2.0
 """How long entering the block waits for a leader to register the finalizer."""
@@ -137,10 +136,9 @@ class ControllerOptions(Generic[S]):
         return self.objects._codec.kind.version
 
     def __attrs_post_init__(self) -> None:
-        if not callable(self.reconcile):
-            raise InvalidArgument(f"reconcile must be a function, not {self.reconcile!r}")
-        if self.finalize is not None and not callable(self.finalize):
-            raise InvalidArgument(f"finalize must be a function, not {self.finalize!r}")
+        check_function("reconcile", self.reconcile, "obj", "cluster")
+        if self.finalize is not None:
+            check_function("finalize", self.finalize, "obj", "cluster")
         if type(self.concurrency) is not int or self.concurrency < 1:
             raise InvalidArgument(f"concurrency must be 1 or more, not {self.concurrency!r}")
 
@@ -180,12 +178,19 @@ def _outcome_of(result: object, resource: Resource, observed_generation: int) ->
 class _Call:
     """One call of ``reconcile`` or ``finalize``."""
 
-    def __init__(self, resource: Resource, lease: Lease, timeout: float) -> None:
+    def __init__(self, resource: Resource, lease: Lease, owner: Controller) -> None:
         self.resource = resource
         self.began_at = trio.current_time()
-        self.scope = trio.CancelScope(deadline=self.began_at + timeout)
+        self.scope = trio.CancelScope(deadline=self.began_at + owner._options.timeout)
         self.stop = StopSignal(lease._backend.loop)
-        self.callback = Callback(self.stop, lease.ttl)
+        self.callback = Callback(
+            owner._running,
+            lease,
+            f"the controller of {resource.spec.kind} {core.object_name(resource)}",
+            key=_name_of(resource),
+            stop=self.stop,
+            on_late_error=partial(owner._note_call_failure, resource),
+        )
         self.is_slow = self.is_obsolete = False
 
     def cancel(self) -> None:
@@ -275,6 +280,7 @@ class _ActiveController(Generic[S]):
         self._recorder = _Recorder(self._requests, lambda: bool(self.calls or self.queue))
         self._recorded: dict[str, _Outcome] = {}
         """Outcomes that were stored but that the watch has not delivered yet."""
+        self._logged: set[str] = set()  # the ids of the objects whose `error` was logged here
 
     async def run(self) -> None:
         kind, has_met_finalizer = self._options.objects.kind, self._owner._has_met_finalizer
@@ -282,6 +288,9 @@ class _ActiveController(Generic[S]):
             await _set_finalizer(self._requests, self._options)
         with plain_errors():
             async with trio.open_nursery() as nursery:
+                for callback in self._owner._running.calls:
+                    self._waiting_for_name[name := str(callback.key)] = []
+                    nursery.start_soon(self._wait_for_earlier_call, name, callback)
                 if has_met_finalizer:
                     nursery.start_soon(self._drop_finalizer_later)
                 for watch in self._options.watches:
@@ -290,6 +299,11 @@ class _ActiveController(Generic[S]):
                 nursery.start_soon(self._recorder.run)
                 await self._follow(kind)
                 nursery.cancel_scope.cancel()
+
+    async def _wait_for_earlier_call(self, name: str, callback: Callback) -> None:
+        """Keep an object waiting until its call under an earlier lease has ended."""
+        await callback.wait_ended()
+        self._free_name(name)
 
     async def _drop_finalizer_later(self) -> None:
         await trio.sleep(FINALIZER_GRACE_S)
@@ -340,6 +354,7 @@ class _ActiveController(Generic[S]):
             del self._recorded[id]
         if action == "remove":
             self.queue.forget(id)
+            self._logged.discard(id)
             if self._ids.get(name) == id:
                 del self._ids[name]
             if call is not None:
@@ -371,7 +386,7 @@ class _ActiveController(Generic[S]):
                 self._waiting_for_name[name] = []
                 if (recorded := self._recorded.get(id)) is not None:
                     resource = recorded.applied_to(resource)
-                self.calls[id] = _Call(resource, self._lease, self._options.timeout)
+                self.calls[id] = _Call(resource, self._lease, self._owner)
                 nursery.start_soon(self._run_call, self.calls[id])
             due = self.queue.wake_at()
             with trio.move_on_at(min(self._report_slow(now), math.inf if due is None else due)):
@@ -385,7 +400,8 @@ class _ActiveController(Generic[S]):
                 return call.began_at + SLOW_S
             if not call.is_slow:
                 call.is_slow = True
-                self._log("controller.slow", call.resource, running_s=round(now - call.began_at))
+                running_s = round(now - call.began_at)
+                self._owner._log_call("controller.slow", call.resource, running_s=running_s)
                 self._recorder.note_slow(call)
         return math.inf
 
@@ -396,15 +412,19 @@ class _ActiveController(Generic[S]):
         except Exception as exception:
             error = truncated(exception_text(exception), ERROR_CHARACTERS_MAX)
             outcome = _Outcome(resource, resource.observed_generation, resource.status, error)
-            if error != resource.error:
-                self._log("controller.failed", resource, error=error, exc=exception)
+            is_repeat = error == resource.error and resource.id in self._logged
+            self._logged.add(resource.id)
+            self._owner._note_call_failure(resource, exception, is_repeat=is_repeat)
         self._finish_call(call, outcome)
         if outcome is not None:  # a removed object stays busy until the watch shows its removal
             if call.is_slow or outcome.applied_to(resource) != resource:
                 await self._store(outcome)
             await call.callback.wait_ended()  # two calls for one name must never overlap
             self._release(outcome)
-        for id in self._waiting_for_name.pop(_name_of(resource)):
+        self._free_name(_name_of(resource))
+
+    def _free_name(self, name: str) -> None:
+        for id in self._waiting_for_name.pop(name):
             self.queue.put_back(id, trio.current_time())
         self._has_work.set()
 
@@ -433,8 +453,7 @@ class _ActiveController(Generic[S]):
         handle = ObjectHandle(cluster._backend, self._options.objects._codec, call.resource)
         handle._stop = call.stop
         with call.scope:
-            await trio.lowlevel.checkpoint_if_cancelled()
-            return await call.callback.run(function, handle, cluster)
+            return await call.callback.call(function, handle, cluster)
         if call.is_obsolete:
             return None
         raise DeadlineExceeded(f"the call did not end within {self._options.timeout:g} s")
@@ -462,10 +481,6 @@ class _ActiveController(Generic[S]):
         else:
             self.queue.succeeded(id, now, outcome.again_at)
 
-    def _log(self, event: str, resource: Resource, **fields: object) -> None:
-        object_fields = {"kind": resource.spec.kind, "object": core.object_name(resource)}
-        log_event(self._backend.log_name, event, "warning", {**object_fields, **fields})
-
 
 def _name_of(resource: Resource) -> str:
     return core.object_name(resource).lower()
@@ -473,7 +488,11 @@ def _name_of(resource: Resource) -> str:
 
 @exported_by("pyswarm")
 class Controller(Singleton):
-    """The state of a controller in this process, as :meth:`Cluster.controller` returns it."""
+    """The state of a controller in this process, as :meth:`Cluster.controller` returns it. Its
+    ``last_error`` covers the calls for all objects, which :attr:`metrics` count. Its ``failures``
+    count only restarts of the whole controller."""
+
+    _has_many_calls = True
 
     def __init__(self, cluster: Cluster, control: ControllerOptions[Any], ttl: float) -> None:
         super().__init__(cluster, control.lock, self._run_active, ttl)
@@ -513,6 +532,18 @@ class Controller(Singleton):
             durations=durations,
         )
 
+    def _note_call_failure(
+        self, resource: Resource, error: Exception, *, is_repeat: bool = False
+    ) -> None:
+        self.last_error = error
+        if not is_repeat:
+            text = truncated(exception_text(error), ERROR_CHARACTERS_MAX)
+            self._log_call("controller.failed", resource, error=text, exc=error)
+
+    def _log_call(self, event: str, resource: Resource, **fields: object) -> None:
+        object_fields = {"kind": resource.spec.kind, "object": core.object_name(resource)}
+        log_event(self._backend.log_name, event, "warning", {**object_fields, **fields})
+
     async def _run_active(self, lease: Lease) -> None:
         """Run the controller until a newer one waits for the lock."""
         locks = unfenced_locks(self._cluster)
@@ -527,16 +558,17 @@ class Controller(Singleton):
         if any(lock.rank > self._rank for lock in await locks.list(self.name)):
             self._has_met_finalizer = self._options.finalize is None
             return
-        self._active = _ActiveController(self._options, lease, self)
+        active = self._active = _ActiveController(self._options, lease, self)
         try:
             with trio.CancelScope() as scope:
                 async with run_alongside(
                     yield_when_outranked if knows_ranks else trio.sleep_forever
                 ):
-                    await self._active.run()
+                    await active.run()
                     await trio.sleep_forever()  # the node has stopped
         finally:
-            self._active = None
+            if self._active is active:  # a later lease may have begun meanwhile
+                self._active = None
 
     async def _register(self) -> None:
         """Register this controller's finalizer, or find out whether another instance has one."""

@@ -152,6 +152,16 @@ if TYPE_CHECKING:
         Prediction as Prediction,
         WhatIf as WhatIf,
     )
+    from pyswarm.node.work_records import (
+        FAILURES_MAX as FAILURES_MAX,
+        RECORDED as RECORDED,
+        all_records as all_records,
+    )
+    from pyswarm.node.work_report import (
+        LockRow as LockRow,
+        lock_rows as lock_rows,
+        work_problems as work_problems,
+    )
     from pyswarm.orchestrator.address_usage import awaits_subnets as awaits_subnets
     from pyswarm.orchestrator.autoscale import (
         Load as Load,
@@ -270,6 +280,8 @@ else:
             "pyswarm.node.explain": "explain_service explain_task",
             "pyswarm.node.credentials": "all_credentials check_credential_name credential_of",
             "pyswarm.secretstore.credential_keys": "new_credential_keys",
+            "pyswarm.node.work_records": "FAILURES_MAX RECORDED all_records",
+            "pyswarm.node.work_report": "LockRow lock_rows work_problems",
             "pyswarm.node.locks": """
                 ERROR_CHARACTERS_MAX HOLD_FRACTION RENEWED RENEW_FRACTION check_lock
                 check_partitions

@@ -194,7 +194,7 @@ def events_of(commit: Commit, epoch: int = 0) -> list[Event]:
     changes = [
         change
         for change in commit.changes
-        if change.kind != "request" and change.because.code != core.RENEWED
+        if change.kind != "request" and change.because.code not in (core.RENEWED, core.RECORDED)
     ]
     last = len(changes) - 1
     return [_event(commit, change, index == last, epoch) for index, change in enumerate(changes)]

@@ -16,7 +16,9 @@ import attrs
 from pyswarm.model import Node, NodeState, Role, Service, Task
 from pyswarm.model.faults import OUTAGE_CODE, REJOINING, reported_faults
 from pyswarm.model.replicas import has_stopped
+from pyswarm.model.work import WORK_FORMAT
 from pyswarm.node.voters import wanted_voters
+from pyswarm.node.work_report import work_problems
 from pyswarm.orchestrator.diagnosis import (
     UNHEALTHY_STATES,
     ServiceSummary,
@@ -26,8 +28,9 @@ from pyswarm.orchestrator.diagnosis import (
     service_state,
     summarize,
 )
-from pyswarm.sdk.backends.protocols import Backend, StoreBackend
+from pyswarm.sdk.backends.protocols import Backend, StoreBackend, supports
 from pyswarm.sdk.health import Health, Problem
+from pyswarm.sdk.locks import Locks
 from pyswarm.sdk.object_requests import object_problems, stuck_objects
 from pyswarm.sdk.status import Status
 
@@ -50,6 +53,8 @@ ADVICE: Mapping[str, str] = {
     "older-leader": "finish the upgrade, so that an upgraded manager leads",
     "service": "`pyswarm explain` shows the details",
     "object-stuck": "see its controller's log; `pyswarm object rm --force` skips a finalizer",
+    "work-failing": "the log of that process has the traceback",
+    "work-stuck": "make the function end when it is cancelled, or restart that process",
 }
 """What to do about each kind of problem. A fault that is not listed here has its advice in its own
 message."""
@@ -76,6 +81,7 @@ class Contents:
     tasks: Sequence[Task] = ()
     now: float = 0.0
     stuck_objects: Sequence[str] = ()
+    work_problems: Sequence[tuple[str, str]] = ()
 
     @cached_property
     def service_reports(self) -> list[ServiceReport]:
@@ -113,7 +119,8 @@ def stored_contents(backend: StoreBackend) -> Contents | None:
         return None
     store, now = backend.store, backend.cluster_time()
     stuck = stuck_objects(store.all("resource"), now)
-    return Contents(list(store.nodes()), list(store.services()), list(store.tasks()), now, stuck)
+    nodes, services, tasks = list(store.nodes()), list(store.services()), list(store.tasks())
+    return Contents(nodes, services, tasks, now, stuck, work_problems(store, now))
 
 
 async def listed_contents(cluster: Source, status: Status) -> Contents | None:
@@ -125,8 +132,11 @@ async def listed_contents(cluster: Source, status: Status) -> Contents | None:
         [handle.value for handle in await collection.list(stale=True)]
         for collection in (cluster.nodes, cluster.services, cluster.tasks)
     ]
-    stuck = await object_problems(cluster._backend, stale=True)
-    return Contents(nodes, services, tasks, cluster._backend.cluster_time(), stuck)
+    backend = cluster._backend
+    stuck = await object_problems(backend, stale=True)
+    has_records = supports(backend, "locks") and backend.peer_format >= WORK_FORMAT
+    work = await Locks(backend)._problems() if has_records else []
+    return Contents(nodes, services, tasks, backend.cluster_time(), stuck, work)
 
 
 def assess(status: Status, contents: Contents | None) -> Health:
@@ -149,6 +159,7 @@ def assess(status: Status, contents: Contents | None) -> Health:
         *_node_problems(status, contents.nodes),
         *_service_problems(contents),
         *(_problem("object-stuck", text) for text in contents.stuck_objects),
+        *(_problem(code, text) for code, text in contents.work_problems),
         *_voter_warnings(contents.nodes),
         *_option_warnings(status),
     ]

@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from functools import cached_property, partial
 from math import inf
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 from weakref import WeakSet
 
 import attrs
@@ -21,7 +21,7 @@ import trio
 
 from pyswarm._util.backoff import backoffs
 from pyswarm._util.exports import exported_by
-from pyswarm.errors import DeadlineExceeded, LeaseLost, SwarmError, Unavailable, exception_text
+from pyswarm.errors import DeadlineExceeded, LeaseLost, SwarmError, Unavailable
 from pyswarm.ioutil.calls import nothing
 from pyswarm.ioutil.clock import lease_clock, simulated_clock
 from pyswarm.ioutil.errorgroups import plain_errors, prevailing_error, run_alongside
@@ -29,7 +29,6 @@ from pyswarm.ioutil.observe import log_event
 from pyswarm.ioutil.stop_signal import StopSignal
 from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.model import Lock
-from pyswarm.model.limits import truncated
 from pyswarm.model.parse import parse_duration
 from pyswarm.model.requests import (
     AcquireLock,
@@ -39,10 +38,11 @@ from pyswarm.model.requests import (
     RenewLock,
     RequestScope,
 )
+from pyswarm.model.work import WORK_FORMAT, WorkRecord
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import Backend, require, with_timeout
 from pyswarm.sdk.object_requests import check_not_worker, has_format
-from pyswarm.sdk.operations import ApiObject, in_caller, reads, writes
+from pyswarm.sdk.operations import ApiObject, in_caller, local, reads, writes
 
 if TYPE_CHECKING:
     from pyswarm import Cluster
@@ -69,6 +69,9 @@ suspended."""
 GATHER_FRACTION, GATHER_MAX_S = 0.025, 0.25
 """For how long a node collects the renewals of processes that share partitions: a fraction of the
 ``ttl``, up to a limit."""
+
+Overdue = Callable[[], tuple[int, ...]]
+"""Returns the value of ``Lock.overdue`` for the renewal of a singleton's lease."""
 
 
 @exported_by("pyswarm")
@@ -100,12 +103,33 @@ class Locks(ApiObject, target="locks"):
 
         This is for operators. The swarm refuses the former holders' fenced writes at once. Their
         blocks are cancelled with ``LeaseLost`` at their next renewal, within a quarter of their
-        ``ttl``, and keep running until then. Raises ``NotFound`` if nobody holds the lock.
+        ``ttl``, and keep running until then. It also clears the health problems of a singleton that
+        is no longer needed. Raises ``NotFound`` if nobody holds the lock and it has none.
         """
         require(self._backend, "locks")
         check_not_worker(self._store_backend, "locks")
         core.check_lock(name)
         await self._store_backend.request(ReleaseLock(name=name))
+
+    @local(in_any_loop=True)
+    async def _rows(self, name: str | None, stale: bool) -> builtins.list[core.LockRow]:
+        """Return the table of :meth:`list` for operators, with failures and vacancies."""
+        locks = await self.list(name, stale=stale)
+        has_records = self._backend.peer_format >= WORK_FORMAT
+        records = await self._records(name, stale) if has_records else []
+        return core.lock_rows(locks, records, self._backend.cluster_time())
+
+    @reads(in_any_loop=True)
+    async def _records(self, name: str | None, stale: bool) -> builtins.list[WorkRecord]:
+        records = await self._store_backend.read(core.all_records, stale=stale)
+        return [record for record in records if name in (None, record.name)]
+
+    @reads(in_any_loop=True)
+    async def _problems(self) -> builtins.list[tuple[str, str]]:
+        backend = self._store_backend
+        return await backend.read(
+            lambda store: core.work_problems(store, backend.cluster_time()), stale=True
+        )
 
     @reads
     async def _check_grant(self, name: str, ttl: float) -> None:
@@ -122,6 +146,7 @@ class Locks(ApiObject, target="locks"):
         limit: int = 1,
         rank: int = 0,
         partitions: int = 0,
+        is_singleton: bool = False,
     ) -> Lock | None:
         check_not_worker(self._store_backend, "locks")
         if rank:
@@ -129,23 +154,27 @@ class Locks(ApiObject, target="locks"):
                 self._store_backend.barrier()
             )  # a node that has just started may not know the format yet
             rank = rank if has_format(self._store_backend, core.RELEASES_FORMAT) else 0
-        body = AcquireLock(
-            id, name, ttl, self._store_backend.node_id, pid, wait, limit, rank, partitions
-        )
+        is_singleton = is_singleton and has_format(self._store_backend, WORK_FORMAT)
+        node_id = self._store_backend.node_id
+        body = AcquireLock(id, name, ttl, node_id, pid, wait, limit, rank, partitions, is_singleton)
         lock: Lock | None = await self._store_backend.request(body)
         return lock
 
     @writes
-    async def _renew(self, id: str) -> None:
+    async def _renew(self, id: str, overdue: tuple[int, ...] | None = None) -> None:
+        """Renew a lease. Only a singleton passes ``overdue``."""
         backend = self._store_backend
         lock: Lock | None = backend.store.get("lock", id) if backend.is_manager else None
         if lock is not None and lock.partitions:
             # These leases renew in step, but an idle leader would commit each one as it arrives.
             slot = min(lock.ttl * GATHER_FRACTION, GATHER_MAX_S)
             await trio.sleep(-backend.cluster_time() % slot)
+        body = RenewLock(id)
+        if overdue is not None and has_format(backend, WORK_FORMAT):
+            body = RenewLock(id, is_singleton=True, overdue=overdue)
         # For a retried request, the leader returns the lock's current state, or None if the lock is
         # gone.
-        if await backend.request(RenewLock(id)) is None:
+        if await backend.request(body) is None:
             raise LeaseLost("the lease has expired")
 
     @writes
@@ -154,9 +183,16 @@ class Locks(ApiObject, target="locks"):
 
     @writes
     async def _release_partitions(
-        self, id: str, released: tuple[tuple[int, int], ...], declined: tuple[int, ...], error: str
+        self,
+        id: str,
+        released: tuple[tuple[int, int], ...],
+        declined: tuple[int, ...],
+        error: str,
+        failures: tuple[tuple[int, str], ...] = (),
     ) -> None:
-        await self._store_backend.request(ReleasePartitions(id, released, declined, error))
+        failures = failures if has_format(self._store_backend, WORK_FORMAT) else ()
+        body = ReleasePartitions(id, released, declined, error, failures)
+        await self._store_backend.request(body)
 
     @reads
     async def _wait_share(self, id: str, known: Lock | None) -> tuple[Lock | None, int]:
@@ -225,6 +261,11 @@ class Lease(ApiObject):
         self._renews_in_step = False  # see `_renewal_at`
         self._suspend_check_s = SUSPEND_CHECK_S
         self._on_renewal: Callable[[], object] = nothing
+        self._on_loss: Callable[[], object] = nothing
+        self._overdue: Overdue | None = None
+        self._release_error = ""  # the failure that the release reports
+        self._block = trio.CancelScope()  # the code that the loss cancels
+        self._lost = trio.Event()  # set once the loss has been noticed
         self._ended = StopSignal(self._backend.loop)  # set when the lease is lost or released
 
     @property
@@ -345,6 +386,18 @@ class Lease(ApiObject):
         self._is_revoked = not self._has_expired()
         self._is_lost = True
 
+    def _announce_loss(self) -> None:
+        """Log the loss of the lease, and cancel everything that depends on it."""
+        self._is_lost = True
+        self._ended.set()
+        self._block.cancel()
+        if not self._lost.is_set():
+            self._lost.set()
+            self._on_loss()
+            if self._token:
+                fields = {"lock": self._name, "token": self._token}
+                log_event(self._backend.log_name, "lock.lost", "warning", fields)
+
     def _lost_error(self) -> LeaseLost:
         if self._is_revoked:
             reason = "an operator has released it, or its replica has joined again"
@@ -387,13 +440,12 @@ async def hold_lock(
     limit: int = 1,
     rank: int = 0,
     partitions: int = 0,
-    reports_errors: bool = False,
+    overdue: Overdue | None = None,
 ) -> AsyncIterator[Lease]:
-    """Hold a lock during this block; see :meth:`Cluster.lock`. With ``reports_errors``, the event
-    of the release names the exception that ended the block."""
+    """Hold a lock during this block; see :meth:`Cluster.lock`. A singleton passes ``overdue``."""
     locks = unfenced_locks(cluster)
-    lease = await _acquire(cluster, locks, name, ttl, limit, rank, partitions, timeout)
-    async with hold_lease(locks, lease, reports_errors=reports_errors):
+    lease = await _acquire(cluster, locks, name, ttl, limit, rank, partitions, timeout, overdue)
+    async with hold_lease(locks, lease):
         yield lease
 
 
@@ -405,12 +457,11 @@ def unfenced_locks(cluster: Cluster) -> Locks:
 
 @asynccontextmanager
 async def hold_lease(
-    locks: Locks, lease: Lease, *, reports_errors: bool = False, releases_later: bool = False
+    locks: Locks, lease: Lease, *, releases_later: bool = False
 ) -> AsyncIterator[None]:
     """Renew a granted lease during this block, and release it at the end. With ``releases_later``,
     a block that ends normally does not wait for the release."""
-    backend, name = locks._backend, lease.name
-    block, error, is_complete = trio.CancelScope(), "", False
+    block, is_complete = trio.CancelScope(), False
     async with _keep_renewed(locks, lease, block) as renewing:
         try:
             with plain_errors(), block:
@@ -422,8 +473,6 @@ async def hold_lease(
                 and prevailing_error(problem, lost := lease._lost_error()) is lost
             ):
                 raise lost from problem
-            if reports_errors:
-                error = truncated(exception_text(problem), core.ERROR_CHARACTERS_MAX)
             raise
         finally:
             renewing.cancel()  # lets the renewal task end while the release is being committed
@@ -432,13 +481,12 @@ async def hold_lease(
             if is_lost:
                 # The lock is not released, because a caller in another thread may still be in its
                 # block. The swarm frees the lock when the lease expires there.
-                fields = {"lock": name, "token": lease.token}
-                log_event(backend.log_name, "lock.lost", "warning", fields)
+                lease._announce_loss()
             elif is_complete and releases_later:
-                backend.clean_up_later(partial(release, locks, lease))
+                locks._backend.clean_up_later(partial(release, locks, lease))
             else:
                 is_interrupted = not isinstance(sys.exception(), Exception | None)
-                await release(locks, lease, error, waits_for_retries=not is_interrupted)
+                await release(locks, lease, waits_for_retries=not is_interrupted)
     if is_lost or lease._is_revoked:
         raise lease._lost_error()
 
@@ -452,6 +500,7 @@ async def _acquire(
     rank: int,
     partitions: int,
     timeout: float | None,
+    overdue: Overdue | None,
 ) -> Lease:
     """Wait for a lock. If the caller loses its place in the queue, as in a network partition, it
     joins the queue again."""
@@ -468,6 +517,7 @@ async def _acquire(
             if cluster._closed.is_set():
                 raise Unavailable(f"lock {name} was not acquired, because its cluster was closed")
             lease = Lease(cluster, name, ttl, limit)
+            lease._overdue = overdue
             try:
                 if await _join_queue(locks, lease, rank, partitions, wait=wait):
                     return lease
@@ -498,7 +548,11 @@ async def _join_queue(
     locks: Locks, lease: Lease, rank: int, partitions: int, *, wait: bool
 ) -> bool:
     """Join a lock's queue; return whether the lock was granted before the lease expired."""
-    options = {"limit": lease._limit} if lease._limit > 1 else {}  # older daemons lack these
+    options: dict[str, Any] = {}  # older daemons lack these
+    if lease._limit > 1:
+        options["limit"] = lease._limit
+    if _overdue_of(locks, lease) is not None:
+        options["is_singleton"] = True
     if rank and locks._backend.peer_format >= core.RELEASES_FORMAT:
         options["rank"] = rank
     if partitions:
@@ -518,7 +572,6 @@ async def _join_queue(
 async def release(
     locks: Locks,
     lease: Lease,
-    error: str = "",
     *,
     waits_for_retries: bool = False,
     timeout: float = RELEASE_TIMEOUT_S,
@@ -530,7 +583,7 @@ async def release(
     """
     with trio.move_on_after(min(lease.ttl, timeout), shield=True):
         try:
-            await locks._release(lease._id, error)
+            await locks._release(lease._id, lease._release_error)
             return
         except LeaseLost:
             lease._mark_lost()
@@ -540,13 +593,13 @@ async def release(
                 return  # the request to join the queue was refused for the same reason
         if waits_for_retries:
             lease._refuse_writes()
-            await _retry_release(locks, lease, error)
+            await _retry_release(locks, lease)
             return
     lease._refuse_writes()
-    locks._backend.loop.spawn(_retry_release, locks, lease, error, on_done=nothing)
+    locks._backend.loop.spawn(_retry_release, locks, lease, on_done=nothing)
 
 
-async def _retry_release(locks: Locks, lease: Lease, error: str) -> None:
+async def _retry_release(locks: Locks, lease: Lease) -> None:
     """Repeat a release until it is applied, the lease has expired, or the cluster has stopped."""
     pauses, expires_at = backoffs(RETRY_S, RETRY_MAX_S), lease._now() + lease.ttl
     while lease._now() < expires_at:
@@ -555,7 +608,7 @@ async def _retry_release(locks: Locks, lease: Lease, error: str) -> None:
             return
         try:
             with suppress(LeaseLost):  # it has expired, or an earlier attempt was applied
-                await locks._release(lease._id, error)
+                await locks._release(lease._id, lease._release_error)
             return
         except SwarmError as problem:
             if lease.token and isinstance(problem, Unavailable | DeadlineExceeded):
@@ -574,18 +627,15 @@ async def _keep_renewed(
     async def renew() -> None:
         with renewing:
             await _renew_until_lost(locks, lease, block)
-            lease._is_lost = True
-            lease._ended.set()
-            block.cancel()
+            lease._announce_loss()
 
     async def end_with_node(replaced: trio.Event) -> None:
         with watching:
             await replaced.wait()
             lease._mark_lost()
-            lease._ended.set()
-            block.cancel()
+            lease._announce_loss()
 
-    watching = trio.CancelScope()
+    lease._block, watching = block, trio.CancelScope()
     with plain_errors():
         async with trio.open_nursery() as nursery:
             block.deadline = lease._deadline
@@ -598,6 +648,12 @@ async def _keep_renewed(
                 renewing.cancel()
                 watching.cancel()
                 block.deadline = inf
+
+
+def _overdue_of(locks: Locks, lease: Lease) -> tuple[int, ...] | None:
+    """Return what a singleton reports; None for another lock, or for an older server."""
+    is_known = locks._backend.peer_format >= WORK_FORMAT
+    return lease._overdue() if lease._overdue is not None and is_known else None
 
 
 async def _renew_until_lost(locks: Locks, lease: Lease, block: trio.CancelScope) -> None:
@@ -615,7 +671,7 @@ async def _renew_until_lost(locks: Locks, lease: Lease, block: trio.CancelScope)
         try:
             with trio.CancelScope() as attempt:
                 async with run_alongside(partial(cancel_at, attempt, attempt_deadline)):
-                    await locks._renew(lease._id)
+                    await locks._renew(lease._id, _overdue_of(locks, lease))
                     if not lease._has_expired():
                         lease._renewed_at = sent_at
                         block.deadline = lease._deadline

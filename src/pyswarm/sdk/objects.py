@@ -30,6 +30,7 @@ from pyswarm.errors import (
 from pyswarm.ioutil.observe import log_event
 from pyswarm.ioutil.startable import Startable
 from pyswarm.ioutil.stop_signal import StopSignal
+from pyswarm.ioutil.user_calls import call_user
 from pyswarm.ioutil.waiter import optional_timeout
 from pyswarm.machine import Caller
 from pyswarm.model import Resource
@@ -41,7 +42,7 @@ from pyswarm.model.serializable import Json
 from pyswarm.model.strings import trimmed
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import Backend, with_timeout
-from pyswarm.sdk.callbacks import Callback
+from pyswarm.sdk.callbacks import arguments_for
 from pyswarm.sdk.handles import retry_on_conflict
 from pyswarm.sdk.holds import Claim, Holds
 from pyswarm.sdk.locks import RETRY_S
@@ -294,7 +295,7 @@ class ObjectHandle(ApiObject, Generic[S]):
                     raise NotFound(f"{self.kind} {self.name} not found", hint="it was removed")
                 latest, version = resource, resource.version
                 current = ObjectHandle(backend, self._codec, resource)
-                if await Callback(StopSignal(backend.loop), 0).run(condition, current):
+                if await call_user(condition, *arguments_for(condition, current)):
                     return
                 if seconds == 0:
                     raise timeout_error()

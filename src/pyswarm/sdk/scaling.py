@@ -14,11 +14,12 @@ from typing import Any
 import attrs
 import trio
 
+from pyswarm._util.arguments import check_function
 from pyswarm._util.exports import exported_by
 from pyswarm.errors import InvalidArgument, NotFound, Unimplemented, exception_text
 from pyswarm.ioutil.errorgroups import run_alongside
 from pyswarm.ioutil.observe import log_event
-from pyswarm.ioutil.user_calls import call_user
+from pyswarm.ioutil.user_calls import SLOW_S, SupervisedCall
 from pyswarm.model import Replicated
 from pyswarm.model.parse import parse_duration
 from pyswarm.sdk import core
@@ -75,11 +76,9 @@ class Autoscaler(ApiObject):
             await trio.sleep(self._every)
             try:
                 await self._apply_rule()
-                self._last_error = ""
             except NotFound as error:
                 self.last = str(error)
                 return
-            # This includes errors of the rule. The service stays unchanged.
             except Exception as error:
                 self._record_error(error)
 
@@ -98,15 +97,22 @@ class Autoscaler(ApiObject):
     async def _apply_rule(self) -> None:
         load = await self.measure()
         await self._mark_service()
-        answer = await call_user(self._rule, load)
-        chosen = self._limits.choose(load, answer, trio.current_time() - self._changed_at)
-        if chosen is None:
+        name = f"the scaling rule of {self.service.name}"
+        try:
+            answer = await SupervisedCall(self._backend.log_name, name, slow=SLOW_S).run(
+                self._rule, load
+            )
+        except Exception as error:  # even a NotFound does not mean that the service is gone
+            self._record_error(error)
             return
-        count, reason = chosen
-        async with self._scaling:
-            await self.service.scale(count, because=reason)
-            self._changed_at = trio.current_time()
-            self.last = f"scaled from {load.replicas} to {count} replicas: {reason}"
+        chosen = self._limits.choose(load, answer, trio.current_time() - self._changed_at)
+        if chosen is not None:
+            count, reason = chosen
+            async with self._scaling:
+                await self.service.scale(count, because=reason)
+                self._changed_at = trio.current_time()
+                self.last = f"scaled from {load.replicas} to {count} replicas: {reason}"
+        self._last_error = ""
 
     @local
     async def measure(self) -> core.Load:
@@ -147,8 +153,8 @@ class ScalingOptions:
 
     def scaler(self, service: Any) -> Autoscaler:
         """Check the arguments. Raises ``InvalidArgument``."""
-        if self.rule is not None and not callable(self.rule):
-            raise InvalidArgument(f"a scaling rule must be a function, not {self.rule!r}")
+        if self.rule is not None:
+            check_function("a scaling rule", self.rule, "load")
         limits = core.ScalingLimits(self.min, self.max, parse_duration(self.cooldown))
         if self.rule is None and not self.min:
             raise InvalidArgument(

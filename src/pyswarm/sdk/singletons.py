@@ -2,34 +2,39 @@
 
 Every process that enters the block waits for the lock, and the lock's holder calls the function.
 After an exception, the holder releases the lock and backs off, so that the function moves away from
-a faulty node.
+a faulty node. Each period as the holder is a task of its own, so that partitions and controllers
+can ask for the lock again while a call under their lost lease has yet to end.
 """
 
 from __future__ import annotations
 
-import inspect
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from subprocess import CalledProcessError
 from typing import TYPE_CHECKING, Any
 
 import trio
 
+from pyswarm._util.arguments import check_function
 from pyswarm._util.backoff import backoff
 from pyswarm._util.exports import exported_by
 from pyswarm.errors import (
     FailedPrecondition,
     InvalidArgument,
+    LeaseLost,
     PermissionDenied,
     SwarmError,
     Unavailable,
     exception_text,
-    shown,
 )
-from pyswarm.ioutil.errorgroups import run_alongside
+from pyswarm.ioutil.clock import virtual_clock
+from pyswarm.ioutil.errorgroups import plain_errors, run_alongside
 from pyswarm.ioutil.observe import log_event
-from pyswarm.sdk.callbacks import Callback
+from pyswarm.model.limits import truncated
+from pyswarm.sdk import core
+from pyswarm.sdk.callbacks import Callback, RunningCallbacks
 from pyswarm.sdk.leased_command import LeasedCommand, checked_command
 from pyswarm.sdk.locks import Lease, hold_lock, unfenced_locks
 from pyswarm.sdk.operations import ApiObject
@@ -50,6 +55,7 @@ class Singleton(ApiObject):
     """The state of a singleton in this process, as :meth:`Cluster.singleton` returns it."""
 
     _rank, _limit, _partitions = 0, 1, 0  # the options of its lock
+    _has_many_calls = False  # whether one call that does not end must not hold up the others
 
     def __init__(
         self, cluster: Cluster, name: str, run: Callable[[Lease], Any], ttl: float
@@ -59,11 +65,13 @@ class Singleton(ApiObject):
         self._run = run
         self._ttl = ttl
         self._lease: Lease | None = None
+        self._running = RunningCallbacks()
+        self._retries, self._standby_reason = 0, ""
         self.name = name
         self.failures: int = 0
         """How often the function has raised an exception in this process."""
         self.last_error: Exception | None = None
-        """The last exception of the function in this process."""
+        """The last exception of the function in this process, also from its clean-up."""
 
     @property
     def is_active(self) -> bool:
@@ -80,57 +88,76 @@ class Singleton(ApiObject):
     async def _serve(self) -> None:
         """Compete for the lock and run the function, until cancelled. Closing the cluster cancels
         the function before the node stops, so that it can clean up under its lease."""
-        with self._cluster._candidates.tracking():
-            await self._compete()
+        with self._cluster._candidates.tracking(), plain_errors():
+            async with trio.open_nursery() as nursery:
+                while True:
+                    nursery.start_soon(self._hold, may_retry := trio.Event())
+                    await may_retry.wait()
 
-    async def _compete(self) -> None:
-        retries, standby_reason = 0, ""
-        while True:
-            self._lease, began = None, 0.0
-            try:
-                block = hold_lock(
-                    self._cluster,
-                    self.name,
-                    self._ttl,
-                    None,
-                    limit=self._limit,
-                    rank=self._rank,
-                    partitions=self._partitions,
-                    reports_errors=True,
-                )
-                async with block as self._lease:
-                    began, standby_reason = trio.current_time(), ""
-                    self._log("singleton.started", "info", token=self._lease.token)
-                    await self._run(self._lease)  # a controller returns in order to yield the lock
-            except Exception as error:
-                if self._lease is None:
-                    standby_reason = await self._stand_by(error, standby_reason)
-                elif not self._lease._is_lost:
-                    retries = 0 if trio.current_time() - began >= BACKOFF_MAX_S else retries
-                    await self._back_off(error, backoff(BACKOFF_FIRST_S, BACKOFF_MAX_S, retries))
-                    retries += 1
+    async def _hold(self, may_retry: trio.Event) -> None:
+        """Wait for the lock, and run the function until it fails or the lock is lost."""
+        lease, pause = None, 0.0
+        block = hold_lock(
+            self._cluster,
+            self.name,
+            self._ttl,
+            None,
+            limit=self._limit,
+            rank=self._rank,
+            partitions=self._partitions,
+            overdue=self._running.overdue,
+        )
+        try:
+            async with block as lease:
+                self._lease, self._standby_reason, began = lease, "", trio.current_time()
+                if self._has_many_calls:
+                    lease._on_loss = may_retry.set
+                self._log("singleton.started", "info", token=lease.token)
+                try:
+                    await self._run(lease)  # a controller returns in order to yield the lock
+                except Exception as error:
+                    if not lease._has_expired():
+                        pause = self._next_pause(trio.current_time() - began)
+                        self._note_failure(error, lease, retry_s=pause)
+        except Exception as error:
+            if lease is None:
+                await self._stand_by(error)
+            elif not lease._is_lost:
+                raise
+        if lease is not None and not lease._is_lost:
+            await trio.sleep(pause)
+        may_retry.set()
 
-    async def _back_off(self, error: Exception, pause: float, **fields: object) -> None:
-        self.failures, self.last_error = self.failures + 1, error
-        text = exception_text(error)
-        self._log("singleton.failed", "error", **fields, error=text, retry_s=pause, exc=error)
-        await trio.sleep(pause)
+    def _next_pause(self, ran_s: float) -> float:
+        retries = 0 if ran_s >= BACKOFF_MAX_S else self._retries
+        self._retries = retries + 1
+        return backoff(BACKOFF_FIRST_S, BACKOFF_MAX_S, retries)
 
-    async def _stand_by(self, error: Exception, last_logged_reason: str) -> str:
-        """Log why the lock could not be requested, pause, and return that reason. Raises ``error``
-        if a later attempt cannot succeed either."""
+    def _note_failure(self, error: Exception, lease: Lease, **fields: object) -> str:
+        """Count and log an exception of the function, and return its text for the swarm."""
+        # A fenced write that is refused does not show that the function is faulty.
+        is_refusal = isinstance(error, LeaseLost) and error.details.get("lock") == self.name
+        self.failures, self.last_error = self.failures + (not is_refusal), error
+        text, level = exception_text(error), "warning" if is_refusal else "error"
+        self._log("singleton.failed", level, **fields, error=text, exc=error)
+        lease._release_error = truncated(text, core.ERROR_CHARACTERS_MAX)
+        return lease._release_error
+
+    async def _stand_by(self, error: Exception) -> None:
+        """Log why the lock could not be requested, and pause. Raises ``error`` if a later attempt
+        cannot succeed either."""
         if isinstance(error, InvalidArgument | PermissionDenied) or not isinstance(
             error, SwarmError
         ):
             raise error
         if self._backend.has_stopped or self._cluster._closed.is_set():
             await trio.sleep_forever()  # the application gets this error from its own calls
-        if error.message != last_logged_reason:
+        if error.message != self._standby_reason:
             is_worker = isinstance(error, FailedPrecondition) and "format" not in error.details
             level = "info" if is_worker else "warning"
             self._log("singleton.standby", level, reason=error.message)
+        self._standby_reason = error.message
         await trio.sleep(STANDBY_S)
-        return error.message
 
     def _log(self, event: str, level: str, **fields: object) -> None:
         log_event(self._backend.log_name, event, level, {"singleton": self.name, **fields})
@@ -139,54 +166,51 @@ class Singleton(ApiObject):
         return f"<{type(self).__name__} {self.name} {'active' if self.is_active else 'standby'}>"
 
 
-def check_function(function: object, need: str) -> None:
-    """Raise ``InvalidArgument`` unless ``function`` can be called."""
-    if not callable(function):
-        raise InvalidArgument(
-            f"{need}, not {shown(function)}", hint="pass the function itself, without calling it"
-        )
-
-
-def check_arguments(function: Callable[..., object], count: int, need: str) -> None:
-    """Raise ``InvalidArgument`` if ``function`` cannot be called with ``count`` arguments."""
-    check_function(function, need)
-    try:
-        signature = inspect.signature(function, follow_wrapped=False)
-    except (TypeError, ValueError):  # some built-in functions have no signature
-        return
-    try:
-        signature.bind(*[None] * count)
-    except TypeError as error:
-        raise InvalidArgument(f"{need}: {error}") from None
+Work = Callable[[Singleton, Lease], Awaitable[object]]
 
 
 def work_of(
     function: Callable[[Lease], Any] | None, command: Sequence[str | os.PathLike[str]] | None
-) -> Callable[[Lease], Awaitable[object]]:
+) -> Work:
     """Check the arguments of :meth:`Cluster.singleton`, and return what its holder runs."""
-    if command is None:
-        check_function(function, "a singleton needs a command, or a function that takes the lease")
-        assert function is not None
-        return lambda lease: Callback(lease._ended, lease.ttl).run(function, lease)
-    if function is not None:
+    if command is not None and function is not None:
         raise InvalidArgument("a singleton takes either a function or a command, not both")
-    arguments = checked_command(command)
+    if command is not None:
+        return partial(_run_command, checked_command(command))
+    if function is None:
+        raise InvalidArgument("a singleton needs a command, or a function that takes the lease")
+    check_function("a singleton's function", function, "lease")
+    return partial(_run_function, function)
 
-    async def run(lease: Lease) -> None:
-        if code := await LeasedCommand(lease, arguments).run():
-            raise CalledProcessError(code, arguments[0])  # the others may hold a secret
 
-    return run
+async def _run_function(function: Callable[[Lease], Any], owner: Singleton, lease: Lease) -> None:
+    note = partial(owner._note_failure, lease=lease)
+    name = f"singleton {owner.name}"
+    callback = Callback(owner._running, lease, name, stop=lease._ended, on_late_error=note)
+    try:
+        await callback.call(function, lease)
+    except Exception as error:
+        if lease._has_expired():  # nothing else reports it then
+            note(error)
+        raise
+
+
+async def _run_command(arguments: Sequence[str], owner: Singleton, lease: Lease) -> None:
+    if virtual_clock() is not None:
+        # A process cannot follow the virtual clock. The singleton holds its lock in its place.
+        owner._log("singleton.simulated", "warning", command=arguments[0])
+    elif code := await LeasedCommand(lease, arguments).run():
+        raise CalledProcessError(code, arguments[0])  # the others may hold a secret
 
 
 @asynccontextmanager
 async def singleton(
-    cluster: Cluster, name: str, work: Callable[[Lease], Awaitable[object]], ttl: float
+    cluster: Cluster, name: str, work: Work, ttl: float
 ) -> AsyncIterator[Singleton]:
     """Take part in a singleton during this block; see :meth:`Cluster.singleton`."""
 
     async def run(lease: Lease) -> None:
-        await work(lease)
+        await work(candidate, lease)
         await trio.sleep_forever()  # the work is done, and no other node repeats it
 
     candidate = Singleton(cluster, name, run, ttl)

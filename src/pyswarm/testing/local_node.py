@@ -19,7 +19,7 @@ from pyswarm.ioutil.clock import virtual_clock
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.ioutil.loops import trio_loop, user_loop
 from pyswarm.ioutil.stop_signal import StopSignal
-from pyswarm.ioutil.user_calls import call_user, can_use_threads, is_async
+from pyswarm.ioutil.user_calls import SupervisedCall, call_user, can_use_threads, is_async
 from pyswarm.ioutil.virtual_process import VirtualProcess, current_process
 from pyswarm.ioutil.virtual_threads import ProcessExit, VirtualThread, current_virtual_thread
 from pyswarm.runner.functions import load
@@ -102,7 +102,8 @@ class LocalNode:
             await trio.sleep(PROMOTION_POLL_S)
         try:
             if not (_may_block(application) and await self._run_in_thread(application)):
-                await call_user(self._run_in_loop, application)
+                name = self.cluster._backend.log_name
+                await SupervisedCall(name, "the application").run(self._run_in_loop, application)
         except Exception as error:
             # A real program would have died with its node.
             is_moot = isinstance(error, SwarmError) and self.cluster._store_backend.has_stopped

@@ -449,3 +449,20 @@ def test_ctrl_c_ends_background_jobs_and_the_calling_script(start):
         script.stdout.readline()
         keyboard.write(b"\x03")
         assert outcome(script) == (-signal.SIGINT, "cleaned\n", "")
+
+
+def test_ls_shows_partitions_with_their_owners_and_failures(address, cluster):
+    def consume(partition, lease):
+        if partition == 2:
+            raise OSError("no \x1b[31mbroker")
+        lease.wait_lost()
+
+    with cluster.partitions("orders", 8, consume) as mine:
+        while mine.failures < 2:
+            time.sleep(0.01)
+        command = [*lock_run(address)[:-1], "ls", "orders"]
+        head, held, failed, *_ = subprocess.check_output(command, text=True).splitlines()
+    assert head.split()[:3] == ["NAME", "STATE", "PARTITIONS"]
+    assert " of 8 " in held and f" {os.getpid()} " in held and "4096" not in held.split()
+    assert failed.split()[:5] == ["orders", "failed", "2", "of", "8"]
+    assert "OSError: no " in failed and "\x1b" not in failed

@@ -50,5 +50,5 @@ async def test_a_wait_with_a_timeout_of_zero_checks_the_current_state_once():
 
 async def test_partitions_refuse_a_function_that_takes_only_the_lease():
     async with LocalSwarm(1, 0, virtual_time=True) as swarm:
-        with pytest.raises(InvalidArgument, match="takes the partition and the lease: too many"):
+        with pytest.raises(InvalidArgument, match=r"takes \(partition, lease\): too many"):
             swarm.managers[0].partitions("orders", 3, lambda lease: None)

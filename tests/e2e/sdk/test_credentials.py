@@ -130,7 +130,7 @@ ANY_GRANT = """
     objects._create objects._find objects._is_permanent objects._last_change objects._list
     objects._list_all objects._remove objects._update objects._updates objects._wait_changed
     locks._acquire locks._release locks._release_partitions locks._renew locks._wait_granted
-    locks._wait_share locks._check_grant locks.list
+    locks._wait_share locks._check_grant locks._records locks.list
 """
 MONITOR = """
     cluster._health cluster.explain cluster.status node.refresh node.tasks nodes.get nodes.list

@@ -14,7 +14,7 @@ import attrs
 import pytest
 
 from pyswarm._util.exports import defining_module
-from pyswarm.model import container, identity, objects, requests, session, specs, trust
+from pyswarm.model import container, identity, objects, requests, session, specs, trust, work
 from pyswarm.model.objects import Certificate, Swarm
 from pyswarm.model.states import Role
 from pyswarm.model.wire import decode_trusted, encode, field_number
@@ -22,7 +22,7 @@ from released.releases import FORMATS
 
 TESTS = Path(__file__).parents[2]
 GOLDEN = TESTS / "golden" / "field_numbers.json"
-MODULES = (container, identity, objects, requests, session, specs, trust)
+MODULES = (container, identity, objects, requests, session, specs, trust, work)
 
 Numbers = dict[str, dict[str, str]]
 

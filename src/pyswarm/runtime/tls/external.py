@@ -24,7 +24,7 @@ from pyswarm.errors import (
     SwarmError,
     Unavailable,
 )
-from pyswarm.ioutil.user_calls import call_user
+from pyswarm.ioutil.user_calls import call_driver
 from pyswarm.model import Identity, Role, RootCAState
 
 SIGN_TIMEOUT_S = 5.0  # the timeout of an external CA, the same as Docker Swarm's
@@ -96,7 +96,7 @@ async def request_certificate(
     chain = b""
     try:
         with trio.fail_after(SIGN_TIMEOUT_S):
-            chain = await call_user(external, request, may_block=True)
+            chain = await call_driver("", "the external CA", external, request)
         return root.accept(chain, csr, identity, now)
     except trio.TooSlowError:
         raise ExternalCAFailed(

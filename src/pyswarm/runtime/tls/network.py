@@ -13,6 +13,7 @@ from contextlib import ExitStack
 
 import attrs
 
+from pyswarm._util.arguments import check_function
 from pyswarm._util.exports import exported_by
 from pyswarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument
 from pyswarm.ioutil import addresses, fork
@@ -37,6 +38,8 @@ class TlsNetwork:
     """
 
     def __init__(self, *, external_ca: SigningFunction | None = None) -> None:
+        if external_ca is not None:
+            check_function("external_ca", external_ca, "request")
         self.external_ca = external_ca
 
     def attach(

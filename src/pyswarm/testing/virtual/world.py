@@ -16,11 +16,12 @@ from pyswarm.errors import TaskFailed, TaskRejected
 from pyswarm.invariants.state import Violation, check_view
 from pyswarm.invariants.watch import checkers_by_effect
 from pyswarm.ioutil.virtual_clock import START_S, VirtualClock, open_virtual_clock
-from pyswarm.machine import Effect
+from pyswarm.machine import Effect, Reason
 from pyswarm.model import Lock, NodeState, Task, TaskState
 from pyswarm.model.formats import FORMAT
 from pyswarm.node import FromExecutor, NodeMachine, Observed, PersistLog, Published, SendTo
 from pyswarm.node.messages import RaftPacket
+from pyswarm.node.work_report import as_ranges
 from pyswarm.orchestrator.moves import is_updating
 from pyswarm.sim.faults import Faults
 from pyswarm.sim.logdisk import DiskFaults, LogDisk
@@ -222,14 +223,25 @@ class VirtualWorld:
                         self.note(f"{self._name(change.id)} is {states[1]}")
 
     def _note_lock(self, change: Change[Lock | None]) -> None:
-        new = change.new
+        old, new = self._held_locks.pop(change.id, None), change.new
         if new is not None and new.is_held:
-            if new.id not in self._held_locks:
-                self._held_locks[new.id] = new
-                self.note(f"{self._name(new.node_id)} holds lock {new.name}, token {new.token}")
-        elif (old := self._held_locks.pop(change.id, None)) is not None:
+            self._held_locks[new.id], node = new, self._name(new.node_id)
+            if new.partitions:
+                self._note_partitions(node, old, new, change.because)
+            elif old is None:
+                self.note(f"{node} holds lock {new.name}, token {new.token}")
+        elif old is not None:
+            held = f"partitions of {old.name}" if old.partitions else f"lock {old.name}"
+            self.note(f"{self._name(old.node_id)} no longer holds {held}: {change.because}")
+
+    def _note_partitions(self, node: str, old: Lock | None, new: Lock, because: Reason) -> None:
+        if because.code == "partition-failed":
+            failed = as_ranges(set(new.declined).difference(old.declined if old else ()))
+            subject = f"partition {failed}" if failed else "a partition"
+            self.note(f"{subject} of {new.name} fails on {node}: {because.args[0]}")
+        if old is None or old.owned != new.owned:
             self.note(
-                f"{self._name(old.node_id)} no longer holds lock {old.name}: {change.because}"
+                f"{node} holds partitions {as_ranges(dict(new.owned)) or 'none'} of {new.name}"
             )
 
     def _name(self, node_id: str) -> str:
