@@ -22,7 +22,7 @@ BY_NAME = ("attr", "attrgetter", "methodcaller")
 
 DOCUMENTED = {"_exit", "_getframe", "_current_frames", "_xoptions", "_fields", "_make", "_MEIPASS"}
 """These begin with an underscore, but are in the manuals of Python or PyInstaller."""
-DOCUMENTED |= {"_get_running_loop", "_Hash"}  # in asyncio's `__all__`; only in hashlib's stubs
+DOCUMENTED |= {"_Hash"}  # only in hashlib's stubs
 
 CHECKED = {
     name

@@ -14,7 +14,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, nullcontext
+from contextlib import (
+    AbstractAsyncContextManager,
+    asynccontextmanager,
+    contextmanager,
+    nullcontext,
+    suppress,
+)
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, TypeAlias, Unpack
@@ -39,6 +45,7 @@ from pyswarm.errors import (
     shown,
 )
 from pyswarm.executors import CallableExecutor
+from pyswarm.ioutil import internals
 from pyswarm.ioutil.clock import simulated_clock
 from pyswarm.ioutil.errorgroups import first_error, plain_errors
 from pyswarm.ioutil.loops import (
@@ -51,7 +58,7 @@ from pyswarm.ioutil.loops import (
 )
 from pyswarm.ioutil.paths import checked_path
 from pyswarm.ioutil.startable import Closeable, HostedBlock, Startable
-from pyswarm.ioutil.virtual_process import adopting_tasks
+from pyswarm.ioutil.virtual_process import adopting_tasks, current_process
 from pyswarm.ioutil.virtual_threads import VirtualBlock
 from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.model import Node
@@ -65,6 +72,7 @@ from pyswarm.sdk.node_options import SharedOptions
 from pyswarm.sdk.operations import ApiObject, InProcess, local
 from pyswarm.sdk.sync import to_async
 from pyswarm.storage import MemoryDirectory
+from pyswarm.testing.failed_assertions import listening, raise_assertion
 from pyswarm.testing.local_node import Application, LocalExecutor, LocalNode
 from pyswarm.testing.virtual.event_loop import VirtualEventLoop
 from pyswarm.testing.virtual.network import SwarmNetwork, VirtualNetwork
@@ -94,6 +102,8 @@ class SeededRun:
     """One run of a test with the ``swarm_faults`` marker."""
 
     seed: int
+    without: frozenset[str] = frozenset()
+    """The faults that the test leaves out."""
     had_faults: bool = False
 
 
@@ -144,6 +154,9 @@ class LocalSwarm(ApiObject, Closeable):
     ``Cluster.init`` (``default_addr_pools``, ``subnet_size``) or to every node (``own_thread``,
     ``observer``, ``raft``).
 
+    A failed assertion in any callback, such as a singleton, a controller, a plug-in or a function
+    task, ends the block with that ``AssertionError``. Other exceptions have their usual effect.
+
     With ``virtual_time``, the whole event loop runs in virtual time inside the ``async with``
     block, and the same ``seed`` (0 by default) gives the same :attr:`history`. A broken invariant
     ends the block with an ``AssertionError``. Using a real socket, a subprocess or a primitive of
@@ -189,6 +202,7 @@ class LocalSwarm(ApiObject, Closeable):
         self._uses_processes = executor == "process"
         self._applications: list[Application] = []
         self._failure: Exception | None = None  # the first error of an application
+        self._assertion: BaseException | None = None  # the first that has failed in a callback
         self.network: MemoryNetwork = (
             self._world.network if self._world else SwarmNetwork(self._name, self._note)
         )
@@ -339,6 +353,7 @@ class LocalSwarm(ApiObject, Closeable):
         Its applications and tasks die with it. Their ``finally`` blocks run, but each ``await``
         raises a cancellation instead of waiting, even behind a shield.
         """
+        internals.require(internals.CRASHES)
         name = self._running_name(node, "crash {}")
         await self._end(name, is_crash=True)
         return name
@@ -467,6 +482,33 @@ class LocalSwarm(ApiObject, Closeable):
         self._failure = error
         return True
 
+    def _own_name(self, logged: str) -> str | None:
+        """Return the name of the node whose task calls this, or that logs as ``logged``."""
+        process = current_process.get()
+        for name, node in [*self._running.items(), *self._stopping.items()]:
+            if node.process is process:
+                return name
+        return logged if logged in self._states else None
+
+    def _fail(self, name: str, assertion: BaseException) -> None:
+        """End the block because an assertion has failed in a callback, in any thread."""
+        if self._assertion is None and self._loop is not None and self._nursery is not None:
+            self._assertion = assertion
+            assertion.add_note(f"This assertion failed in a callback on {name}.")
+            if self._world is not None:
+                self._world.note(f"an assertion fails in a callback on {name}")
+            self._loop.soon(self._nursery.cancel_scope.cancel)
+
+    @contextmanager
+    def _raising_assertions(self) -> Iterator[None]:
+        self._assertion = None
+        try:
+            with listening(self._own_name, self._fail):
+                yield
+        finally:
+            if self._assertion is not None:
+                raise_assertion(self._assertion)
+
     # -- virtual time
 
     @local
@@ -492,7 +534,8 @@ class LocalSwarm(ApiObject, Closeable):
 
         if self._seeded is not None:
             self._seeded.had_faults = True
-        self._faults = self._faults or FaultInjector(world, self)
+        without = frozenset[str]() if self._seeded is None else self._seeded.without
+        self._faults = self._faults or FaultInjector(world, self, without)
         with plain_errors():
             await self._faults.run(seconds)
         with trio.move_on_after(READY_S):  # the test itself may have cut off a node for good
@@ -583,7 +626,7 @@ class LocalSwarm(ApiObject, Closeable):
         adopting = (
             adopting_tasks(caller._loop) if isinstance(caller, AsyncioLoop) else nullcontext()
         )
-        with plain_errors(), adopting:
+        with self._raising_assertions(), plain_errors(), adopting:
             async with (
                 self._world.running() if self._world else nullcontext(),
                 trio.open_nursery() as nursery,
@@ -728,7 +771,9 @@ def _seconds(duration: float | str) -> float:
 
 def _virtual_event_loop() -> VirtualEventLoop | None:
     """Return the event loop of the calling task, if that is a ``VirtualEventLoop``."""
-    loop = None if trio.lowlevel.in_trio_task() else asyncio._get_running_loop()
+    loop = None
+    with suppress(RuntimeError):  # no asyncio loop runs
+        loop = None if trio.lowlevel.in_trio_task() else asyncio.get_running_loop()
     return loop if isinstance(loop, VirtualEventLoop) else None
 
 

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, cast
 import pytest
 
 from pyswarm.testing.seeds import (
+    FIXTURE_SWARMS,
     creating_swarms,
     pytest_addoption,
     pytest_configure,
@@ -105,10 +106,13 @@ def blocking_swarm(request: pytest.FixtureRequest) -> Iterator[Callable[..., Blo
     from pyswarm.testing.local import LocalSwarm
 
     with ExitStack() as stack:
+        started = request.node.stash.setdefault(FIXTURE_SWARMS, [])
+        stack.callback(started.clear)  # pytest keeps its items until the end
 
         def make(*args: Any, **options: Any) -> Any:
             with creating_swarms(request.node):
                 swarm = LocalSwarm(*args, **options)
+            started.append((swarm, stack.close))
             return stack.enter_context(Block(swarm))
 
         yield make

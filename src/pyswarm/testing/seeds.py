@@ -12,26 +12,30 @@ import asyncio
 import inspect
 import os
 import shlex
-from collections.abc import Callable, Coroutine, Generator, Iterator
+from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from pyswarm._util.arguments import as_tuple
 from pyswarm.testing.virtual.history import History, collecting
 
 if TYPE_CHECKING:
-    from pyswarm.testing.local import SeededRun
+    from pyswarm.testing.local import LocalSwarm, SeededRun
 
 MARKER = "swarm_faults"
 SEED = "swarm_seed"  # the name of the parameter, which a test may take as an argument
 SEEDS = 10
+FAULTS = ("crash", "restart", "pause", "partition", "network", "disk", "task", "join")
 
 _AsyncTest = Callable[..., Coroutine[Any, Any, object]]
 _ASYNC_TEST = pytest.StashKey[_AsyncTest]()
 _RUN: pytest.StashKey[SeededRun] = pytest.StashKey()
 _HISTORIES = pytest.StashKey[list[History]]()
+FIXTURE_SWARMS: pytest.StashKey[list[tuple[LocalSwarm, Callable[[], object]]]] = pytest.StashKey()
+"""The swarms of the fixture ``blocking_swarm``, each with the function that stops it."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -45,15 +49,23 @@ def pytest_configure(config: pytest.Config) -> None:
     """Register the marker."""
     config.addinivalue_line(
         "markers",
-        f"{MARKER}(seeds={SEEDS}, loop=None): run the test once for each seed, with its LocalSwarm "
-        'in virtual time and under random faults; loop is "asyncio" or "trio"',
+        f"{MARKER}(seeds={SEEDS}, loop=None, without=()): run the test once for each seed, with "
+        'its LocalSwarm in virtual time and under random faults; loop is "asyncio" or "trio", and '
+        f"without leaves out any of the faults {', '.join(FAULTS)}",
     )
 
 
-def _marker_arguments(seeds: int = SEEDS, loop: str | None = None) -> tuple[int, str | None]:
+def _marker_arguments(
+    seeds: int = SEEDS, loop: str | None = None, *, without: str | Iterable[str] = ()
+) -> tuple[int, str | None, frozenset[str]]:
     if loop not in (None, "asyncio", "trio"):
         raise TypeError(f'loop must be "asyncio" or "trio", not {loop!r}')
-    return _number_of_seeds(seeds), loop
+    names = as_tuple(without)
+    if unknown := [name for name in names if name not in FAULTS]:
+        raise TypeError(f"without names {unknown[0]!r}, but the faults are {', '.join(FAULTS)}")
+    if len(set(names)) == len(FAULTS):
+        raise TypeError("without leaves no fault; use LocalSwarm(virtual_time=True) instead")
+    return _number_of_seeds(seeds), loop, frozenset(names)
 
 
 def _number_of_seeds(seeds: int) -> int:
@@ -69,13 +81,14 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         return
     only_seed, count = (metafunc.config.getoption(name) for name in ("swarm_seed", "swarm_seeds"))
     try:
-        default_count, loop = _marker_arguments(*marker.args, **marker.kwargs)
+        default_count, loop, _ = _marker_arguments(*marker.args, **marker.kwargs)
         if loop is not None and not inspect.iscoroutinefunction(metafunc.function):
             raise TypeError("loop applies only to an `async def` test")
         seeds = range(default_count if count is None else _number_of_seeds(count))
     except TypeError as error:
         pytest.fail(
-            f"{MARKER}(seeds=N, loop=…) on {metafunc.definition.name}: {error}", pytrace=False
+            f"{MARKER}(seeds=N, loop=…, without=…) on {metafunc.definition.name}: {error}",
+            pytrace=False,
         )
     if SEED not in metafunc.fixturenames:
         metafunc.fixturenames.append(SEED)
@@ -96,7 +109,10 @@ def creating_swarms(item: pytest.Item) -> Iterator[None]:
     if (seed := _seed_of(item)) is not None:
         from pyswarm.testing.local import SeededRun, seeded_run
 
-        seeded = seeded_run(item.stash.setdefault(_RUN, SeededRun(seed)))
+        marker = item.get_closest_marker(MARKER)
+        assert marker is not None
+        *_, without = _marker_arguments(*marker.args, **marker.kwargs)
+        seeded = seeded_run(item.stash.setdefault(_RUN, SeededRun(seed, without)))
     with seeded, collecting(item.stash.setdefault(_HISTORIES, [])):
         yield
 
@@ -107,8 +123,13 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
     is_marked = _seed_of(item) is not None
     if is_marked and isinstance(item, pytest.Function) and inspect.iscoroutinefunction(item.obj):
         item.stash[_ASYNC_TEST] = item.obj  # before pytest-asyncio wraps it
-    with creating_swarms(item):
-        yield
+    try:
+        with creating_swarms(item):
+            yield
+    finally:
+        for swarm, close in item.stash.get(FIXTURE_SWARMS, []):
+            if swarm._assertion is not None:
+                close()  # raises it as a failure of the test, and not as an error of its teardown
     if is_marked and not item.stash[_RUN].had_faults:
         pytest.fail(
             f"this test is marked {MARKER} but had no faults: they happen only during "
@@ -123,7 +144,7 @@ def _chosen_loop(item: pytest.Function, test: _AsyncTest) -> str | None:
 
     marker = item.get_closest_marker(MARKER)
     assert marker is not None
-    _, loop = _marker_arguments(*marker.args, **marker.kwargs)
+    _, loop, _ = _marker_arguments(*marker.args, **marker.kwargs)
     backend = item.funcargs.get("anyio_backend")
     if isinstance(backend, tuple):  # a name with options
         backend = backend[0]

@@ -21,6 +21,7 @@ from pyswarm.testing.placement.bounds import Bounds
 from pyswarm.testing.placement.builders import Where, describe, select
 from pyswarm.testing.placement.fleets import Fleet
 from pyswarm.testing.placement.history import PlanOfSteps
+from pyswarm.testing.placement.plugin_errors import raise_plugin_errors
 
 
 class HasPlacement(Protocol):
@@ -40,6 +41,8 @@ def _in_every_order(
     """Call ``check``. For a fleet, also call it after every other order of events, unless
     ``is_proved`` finds that the bounds imply the assertion."""
     __tracebackhide__ = True
+    if type(subject) is Plan:  # a fleet checks this by itself
+        raise_plugin_errors(subject.scheduler)
     check(subject)
     if isinstance(subject, Fleet | PlanOfSteps) and not subject._ignores_timing:
         step = subject._step if isinstance(subject, Fleet) else subject._last

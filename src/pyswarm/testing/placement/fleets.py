@@ -58,6 +58,7 @@ from pyswarm.testing.placement.bounds import Bounds, bounds_of, paced_limit
 from pyswarm.testing.placement.builders import LabelValues, select
 from pyswarm.testing.placement.drains import RollingSearch, drains_from_any_placement
 from pyswarm.testing.placement.history import PlanOfSteps, Step, Wanted
+from pyswarm.testing.placement.plugin_errors import CheckedPreview
 from pyswarm.testing.placement.survival import Losses, failure_domains
 from pyswarm.testing.placement.timing import (
     NodeChanges,
@@ -690,7 +691,7 @@ def _preview_of(
     make_scheduler: MakeScheduler, admission: Sequence[AdmissionFunction], store: Store
 ) -> Preview:
     now, rng = store.stamp + TURN_S, Rng(store.version)
-    return Preview(store, now, rng, make_scheduler, Admission(tuple(admission)))
+    return CheckedPreview(store, now, rng, make_scheduler, Admission(tuple(admission)))
 
 
 def _replicas_if_ordinary(spec: ServiceSpec) -> int:

@@ -7,11 +7,12 @@ during an outage. The rates of all other faults are the simulator's mixture for 
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from itertools import count
 from typing import Protocol
 
+import attrs
 import trio
 
 from pyswarm.cluster import Cluster
@@ -65,14 +66,36 @@ class FaultTarget(Protocol):
     async def _join(self, name: str, role: str) -> Cluster: ...
 
 
-class FaultInjector:
-    """Each seed has its own mixture of faults, which always includes all kinds of outages."""
+def _rates_without(faults: Faults, without: Collection[str]) -> Faults:
+    calm = Faults.none()
+    if "network" in without:
+        faults = attrs.evolve(faults, network=calm.network)
+    if "disk" in without:
+        faults = attrs.evolve(faults, disk=calm.disk, disk_full_every_s=0.0)
+    if "task" in without:
+        faults = attrs.evolve(faults, executor=calm.executor, kill_every_s=0.0)
+    return faults
 
-    def __init__(self, world: VirtualWorld, swarm: FaultTarget) -> None:
+
+class FaultInjector:
+    """Each seed has its own mixture of faults. It includes all kinds of outages, except for the
+    faults that are named in ``without``."""
+
+    def __init__(
+        self, world: VirtualWorld, swarm: FaultTarget, without: Collection[str] = ()
+    ) -> None:
         self._world = world
         self._swarm = swarm
         self._rng = world.rng.child("faults")
-        self._faults = Faults.drawn(self._rng)
+        self._faults = _rates_without(Faults.drawn(self._rng), without)
+        outages: list[tuple[str, Fault]] = [
+            ("crash", self._crash),
+            ("partition", self._partition),
+            *[("pause", self._pause)] * 2,
+            ("restart", self._restart),
+        ]
+        self._outages = [fault for name, fault in outages if name not in without]
+        self._has_guests = "join" not in without and not swarm._has_own_executors
         self._deck: list[Fault] = []
         self._guest_names = map("guest-{}".format, count(1))
         self._departures: list[trio.Event] = []
@@ -85,11 +108,12 @@ class FaultInjector:
         self._world.set_rates(faults)
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._deal_outages, nursery, self._new_rng())
+                if self._outages:
+                    nursery.start_soon(self._deal_outages, nursery, self._new_rng())
                 for mean_s, fault in (
                     (faults.disk_full_every_s, self._fill_disk),
                     (self._kill_every_s, self._kill_task),
-                    (0 if self._swarm._has_own_executors else JOIN_EVERY_S, self._add_guest),
+                    (JOIN_EVERY_S if self._has_guests else 0, self._add_guest),
                 ):
                     if mean_s:
                         nursery.start_soon(self._repeat, nursery, mean_s, fault, self._new_rng())
@@ -125,7 +149,7 @@ class FaultInjector:
         while True:
             await self._wait(rng.uniform(0, CALM_MAX_S))
             if not self._deck:
-                self._deck = [self._crash, self._partition, self._pause, self._pause, self._restart]
+                self._deck = self._outages.copy()
                 rng.shuffle(self._deck)
             # A pause does the most harm before a write, and the other outages during one.
             if self._deck[-1] != self._pause and rng.chance(AIM_AT_WRITE):
