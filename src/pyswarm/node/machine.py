@@ -414,7 +414,9 @@ class NodeMachine:
         """Handle a message of an agent's session. Only the leader holds sessions."""
         leadership = self.manager.leadership if self.manager is not None else None
         if leadership is None or leadership.dispatcher is None:
-            leader = self.manager.leader if self.manager is not None else None
+            # A former manager names the leader too, since it may be all that the sender knows.
+            own_leader = self.agent.manager if self.agent.session_id else None
+            leader = self.manager.leader if self.manager is not None else own_leader
             leader_addr = leader.addr if leader and leader.node_id != self.node_id else ""
             refusal = SessionRefused(
                 message.session_id, "unavailable", "this manager is not the leader", leader_addr
