@@ -13,6 +13,7 @@ from planted.raft_groups import Group, scenario
 from planted.table import Histories, Patch, Report, planted
 from pyswarm.model.requests import CreateObject
 from pyswarm.node import held_replies
+from pyswarm.node.manager import Manager
 from pyswarm.raft import AddMember, Replica, Role, early_commit, reads
 from pyswarm.raft.follower import follow_commit
 from pyswarm.raft.message import AppendEntries, AppendReply, LeaderSynced, VoteRequest
@@ -240,6 +241,22 @@ def calls_over_a_slow_network(seed: int, patch: Patch, report: Report) -> None:
 def a_swarm_reads_past_an_early_commit(patch: Patch) -> None:
     """As above, in a whole swarm."""
     reads_at_the_commit_index(patch)
+
+
+def one_or_two_voters(seed: int, patch: Patch, report: Report) -> None:
+    history = Simulation(seed, managers=2, workers=0, workload="reads", faults=Faults.none())
+    patch.setattr(history, "_violated", report)
+    history.run(60)
+
+
+@planted(Histories(one_or_two_voters), finds="acknowledged writes")
+def a_demoted_leader_reads_its_own_store(patch: Patch) -> None:
+    """A leader needs no read index while there is one voter, even if that is another manager."""
+
+    def is_store_current(self: Manager) -> bool:
+        return self.leadership is not None and len(self.replica.configuration.voters) == 1
+
+    patch.setattr(Manager, "is_store_current", property(is_store_current))
 
 
 @swarms.scenario("mixed", managers=3, format=5)

@@ -644,9 +644,11 @@ class Manager:
     # -- reads ------------------------------------------------------------------------------
 
     @property
-    def is_sole_voting_leader(self) -> bool:
-        """Whether this store is certainly up to date: this member leads, and is the only voter."""
-        return self.leadership is not None and len(self.replica.configuration.voters) == 1
+    def is_store_current(self) -> bool:
+        """Whether a read of the store is linearizable without a read index: this member leads, and
+        the only vote is its own. A leader that is removing itself has no vote."""
+        replica = self.replica
+        return self.leadership is not None and replica.configuration.voters == (replica.id,)
 
     def is_catching_up(self, now: float) -> bool:
         """Return whether this member has found a leader, but may still lack what was committed

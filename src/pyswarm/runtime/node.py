@@ -346,8 +346,14 @@ class RunningNode:
 
     async def _read_current(self, question: Callable[[Store], T], timeout_s: float) -> T:
         manager = self.machine.manager
-        if manager is not None and manager.is_sole_voting_leader and self.halted is None:
-            return await self._loop.evaluate(lambda: question(manager.store))
+        if manager is not None and manager.is_store_current and self.halted is None:
+            if self._loop.is_current:
+                return question(manager.store)
+            # Another thread may have seen the manager in the middle of a step, so ask again.
+            if answers := await self._loop.evaluate(
+                lambda: [question(manager.store)] if manager.is_store_current else []
+            ):
+                return answers[0]
         started = self.clock.monotonic()
 
         def ask(_: None) -> tuple[Any, Exception | None]:

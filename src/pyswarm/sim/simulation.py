@@ -47,6 +47,7 @@ from pyswarm.sim.workloads.placement import PlacementWorkload
 from pyswarm.sim.workloads.planned import PlannedWorkload
 from pyswarm.sim.workloads.policies import PolicyWorkload
 from pyswarm.sim.workloads.production import Production, ProductionWorkload
+from pyswarm.sim.workloads.reads import ReadWorkload
 from pyswarm.sim.workloads.replicas import ReplicaWorkload
 from pyswarm.sim.workloads.services import Setting, Workload
 from pyswarm.sim.workloads.stacks import StackWorkload
@@ -103,6 +104,7 @@ WORKLOADS: dict[str, type[Workload]] = {
     "large": LargeWorkload,
     "locks": LocksWorkload,
     "objects": ObjectWorkload,
+    "reads": ReadWorkload,
     "replicas": ReplicaWorkload,
 }
 """The workloads by name. Each workload simulates one kind of use, and is described in its

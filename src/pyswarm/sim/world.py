@@ -491,8 +491,12 @@ class World:
         self.call(host, Request(name, body, host.identity), done)
 
     def barrier(self, host: SimulatedHost, done: Done) -> None:
-        """Ask for a linearizable read."""
-        self.call(host, Barrier(), done)
+        """Ask for a linearizable read, as ``RunningNode.read`` does."""
+        manager = host.machine.manager if host.machine is not None else None
+        if manager is not None and manager.is_store_current:
+            done(None, None)
+        else:
+            self.call(host, Barrier(), done)
 
     # -- views ------------------------------------------------------------------------------
 

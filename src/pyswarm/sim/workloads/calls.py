@@ -50,15 +50,18 @@ class CallWorkload(Workload):
         return (self._call, self._call, self._consume, self._read)
 
     def _call(self, store: Store) -> None:
+        self._call_through(None)
+
+    def _call_through(self, host: SimulatedHost | None) -> None:
         self._name_count += 1
         name = f"job-{self._name_count}"
         self._open[name] = None
-        self._attempt(name, self._rng)
+        self._attempt(name, self._rng, host)
 
-    def _attempt(self, name: str, rng: Rng) -> None:
+    def _attempt(self, name: str, rng: Rng, host: SimulatedHost | None = None) -> None:
         if name not in self._open:
             return
-        if hosts := list(self._world.managers()):
+        if hosts := [host] if host is not None else list(self._world.managers()):
             self.asked: int = self.asked + 1
             done = partial(self._on_result, name, rng.chance(LOST_ANSWERS) and not self._stopped)
             self._world.request(rng.choice(hosts), CreateObject(KIND, name, b"{}"), done, name)
@@ -92,8 +95,10 @@ class CallWorkload(Workload):
 
     def _read_anywhere(self) -> None:
         if hosts := list(self._world.managers()):
-            host = self._rng.choice(hosts)
-            self._world.barrier(host, partial(self._on_read, host, list(self._created)))
+            self._read_at(self._rng.choice(hosts))
+
+    def _read_at(self, host: SimulatedHost) -> None:
+        self._world.barrier(host, partial(self._on_read, host, list(self._created)))
 
     def _on_read(
         self, host: SimulatedHost, names: list[str], _: object, error: SwarmError | None
