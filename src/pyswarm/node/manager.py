@@ -63,6 +63,10 @@ from pyswarm.store import Commit, Store
 
 READ_TIMEOUT_S = 5.0  # a read fails if its read index is not confirmed within this time
 
+STALL_CHECKS = 4
+"""The log is stalled after this many checks, a second apart, between which entries have waited and
+none was committed. Checks are counted instead of seconds, because a pause is no stall."""
+
 SLEEP_TICKS_MAX = 20
 """A member wakes at least once in this number of ticks (one second), even if its replica needs no
 tick. There are two reasons: the member may become leader at any time and then needs a recent
@@ -147,8 +151,12 @@ class Manager:
         """The wall-clock time of the last message from the leader, or from any member if this
         member leads."""
         self._started_at = self._leader_heard_at = now
-        self._is_current = False  # whether a read has succeeded since it was paused or leaderless
-        self._is_checking = False  # whether such a read is in progress
+        self._is_current = False
+        """Whether a read has succeeded since this member was paused, had no leader, or had a read
+        time out."""
+        self._is_checking = False  # whether a read that tests this is in progress
+        self._stall_check_at = now
+        self._stalled_index = self._stalled_checks = 0
         self.store: Store = restore(log.snapshot.chunks) if log.snapshot else Store()
         self.applied_term: int = log.snapshot.term if log.snapshot else 0
         """The term of the last entry in the store."""
@@ -286,6 +294,8 @@ class Manager:
             self.replica.tick()
         if self._reads:
             self._expire_reads(now)
+        if now >= self._stall_check_at:
+            self._check_for_stall(now)
         if self._pipeline.retry_at is not None:
             self._write(self._pipeline.due(now))
         if self.leadership is not None:
@@ -584,9 +594,8 @@ class Manager:
         """Begin new reads; run the leader's next turn, or the next slice of catching up; and run
         the next slice of a snapshot."""
         self._now = now
-        if not (self._is_current or self._is_checking) and self._has_other_leader():
-            self._is_checking = True
-            self.read(self._end_check, now)
+        if not self._is_current:
+            self._check_reads(now)
         if self._new_read is not None:
             self._begin_read(self._new_read)
         if now >= self.checks.due_at:
@@ -651,17 +660,41 @@ class Manager:
         return self.leadership is not None and replica.configuration.voters == (replica.id,)
 
     def is_catching_up(self, now: float) -> bool:
-        """Return whether this member has found a leader, but may still lack what was committed
-        while it had none or was paused. Heartbeats do not tell, so it makes one linearizable read.
-        A health check can come before the first step after a pause."""
+        """Return whether this member knows a leader, but may lack something that is committed.
+        Heartbeats do not tell, so it tries linearizable reads until one succeeds. A health check
+        can come before the first step after a pause."""
         is_behind = not self._is_current or self._is_pause(now - self._next_tick)
-        return is_behind and self._has_other_leader()
+        return is_behind and self.replica.leader is not None and not self.is_store_current
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether this member knows a leader, but has waited for seconds for the next commit."""
+        return self._stalled_checks >= STALL_CHECKS and self._awaited_index == self._stalled_index
+
+    @property
+    def _awaited_index(self) -> int:
+        """The first entry that a leader has yet to commit; 0 without such an entry or a leader."""
+        replica = self.replica
+        is_waiting = replica.leader is not None and replica.commit_index < replica.last_index
+        return replica.commit_index + 1 if is_waiting else 0
+
+    def _check_for_stall(self, now: float) -> None:
+        """Note whether the same entry still waits for its commit. Reads then wait too, if a
+        follower may have committed it (:mod:`~pyswarm.raft.early_commit`)."""
+        self._stall_check_at = now + 1.0
+        if (index := self._awaited_index) and index == self._stalled_index:
+            self._stalled_checks += 1
+            self._check_reads(now)
+        else:
+            self._stalled_index, self._stalled_checks = index, 0
 
     def _is_pause(self, late_s: float) -> bool:
         return late_s > 3 * self._raft_config.election_timeout_ticks * self.config.tick_s
 
-    def _has_other_leader(self) -> bool:
-        return self.replica.leader not in (None, self.replica.id)
+    def _check_reads(self, now: float) -> None:
+        if not self._is_checking and self.replica.leader is not None:
+            self._is_checking = True
+            self.read(self._end_check, now)
 
     def _end_check(self, error: SwarmError | None) -> None:
         self._is_checking = False
@@ -695,6 +728,7 @@ class Manager:
             number, oldest = next(iter(self._reads.items()))
             if now < oldest.deadline:
                 return
+            self._is_current = False
             self._end_read(number, self.no_leader_error())
 
     def no_leader_error(self) -> Unavailable:

@@ -66,7 +66,7 @@ class RaftConfig:
     """The maximum number of unanswered snapshot chunks to one follower."""
     max_pending_reads: int = _number(65_536)
     """The maximum number of reads that wait for their index; beyond that ``read_index`` raises
-    ``ResourceExhausted``."""
+    ``ResourceExhausted``. As many may wait until it is applied; then the oldest is aborted."""
     pre_vote: bool = True
     """Before raising the term, ask whether the election could be won (PreVote, 9.6)."""
     check_quorum: bool = True

@@ -35,6 +35,8 @@ def read_index(s: State, ctx: Any) -> None:
         raise Unavailable("raft: no elected cluster leader", hint="retry after the election")
     if len(s.unproved_reads) + len(s.forwarded_reads) >= s.config.max_pending_reads:
         raise ResourceExhausted(f"raft: {s.config.max_pending_reads} reads are waiting already")
+    if len(s.proved_reads) >= s.config.max_pending_reads:  # their index may never be applied
+        s.aborted_reads.append(s.proved_reads.pop(0)[0])
     if s.role is LEADER:
         register(s, PendingRead(ctx, None))
         return

@@ -36,7 +36,7 @@ class Health(Serializable):
     is_ready: bool
     """Whether this node can serve reads and writes now. Use it for a readiness probe: it does not
     depend on other nodes' problems, as long as there is a leader. It is false on a worker, and
-    while a manager catches up with the changes that it has missed."""
+    while a manager catches up with the changes that it has missed, or its reads time out."""
     problems: tuple[Problem, ...] = ()
     """Everything that is wrong, errors first; empty if all is well."""
 

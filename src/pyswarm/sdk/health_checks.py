@@ -49,6 +49,7 @@ ADVICE: Mapping[str, str] = {
     "executor": "repair or restart the engine that runs its tasks",
     "network": "check that host's ports and firewall",
     "disk": "free some space, or replace the disk",
+    "stalled": "check the managers' disks and links, since a majority must store each write",
     "few-voters": "start more replicas, or lower `managers`",
     "older-leader": "finish the upgrade, so that an upgraded manager leads",
     "service": "`pyswarm explain` shows the details",

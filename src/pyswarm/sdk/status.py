@@ -95,7 +95,7 @@ class Status(Serializable):
     backup_failures: int | None = attrs.field(default=None, metadata=since(5))
     """On a node with ``backup``, how often writing it has failed since the node started."""
     is_catching_up: bool = attrs.field(default=False, metadata=since(6))
-    """Whether this manager has found a leader, but may still lack changes that it has missed."""
+    """Whether this manager knows a leader, but may lack changes, so that its reads wait."""
     format: int = attrs.field(default=0, metadata=since(6))
     """The storage format that the swarm writes; 0 on a worker, and from a release before 0.6.0."""
     format_delay: str = attrs.field(default="", metadata=since(6))

@@ -37,6 +37,17 @@ def test_a_leader_that_is_cut_off_answers_no_read() -> None:
     assert cluster.nodes[1].aborted_reads == ["stale"]
 
 
+def test_reads_whose_index_is_never_applied_do_not_pile_up() -> None:
+    cluster = LocalRaft(3, max_pending_reads=2)
+    cluster.elect(1)
+    for number in range(5):
+        cluster[2].read_index(number)
+        (request,) = (one for one in cluster[2]._s.messages if type(one) is ReadRequest)
+        cluster[2].step(ReadReply(2, 1, cluster[2].term, EPOCH, request.request, 1000))
+        cluster.settle(2)
+    assert cluster.nodes[2].aborted_reads == [0, 1, 2]
+
+
 def test_no_read_before_the_noop_is_committed() -> None:
     """6.4, step 1: a new leader does not know the true commit index yet."""
     cluster = LocalRaft(3)

@@ -41,6 +41,10 @@ def status_of(node: RunningNode) -> Status:
         stale_since = None if leader_id else max(manager.confirmed_at, store.stamp)
         format = store.swarm.format if store.has_swarm else 0
         format_delay = manager.undo_window.describe(manager.clock.at(node.clock.monotonic()))
+    faults = own_faults(node)
+    if manager is not None and manager.is_stalled and not manager.disk_error:
+        # Unlike other faults, this one is not reported to the leader, which could not store it.
+        faults["stalled"] = "it has a leader, but a write has waited seconds for its commit"
     progress = node.backup.progress() if node.backup is not None else None
     return Status(
         node_id=machine.node_id,
@@ -66,7 +70,7 @@ def status_of(node: RunningNode) -> Status:
         times=times,
         stale_since=stale_since,
         problem=own_problem(node),
-        faults=own_faults(node),
+        faults=faults,
         backup_lag_s=progress.lag_s if progress is not None else None,
         backup_failures=node.backup.failures if node.backup is not None else None,
         is_catching_up=manager is not None and manager.is_catching_up(node.clock.monotonic()),
