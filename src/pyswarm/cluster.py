@@ -329,18 +329,32 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """Return this node's view of itself and the swarm, without waiting. Works on workers."""
         return await self._store_backend.status()
 
-    @local(in_any_loop=True)
+    @local(in_any_loop=True, skips_cleanups=True)
     async def health(self) -> sdk.Health:
         """Return whether this node is ready, and what is wrong with it or the swarm.
 
         The answer comes from the node's own state, so it never waits for a leader. A worker knows
-        only its own problems. See docs/reference/health.md.
+        only its own problems. A node in another process that does not answer within seconds is
+        ``unresponsive``. See docs/reference/health.md.
         """
-        if self._backend.peer_format >= HEALTH_FORMAT:
+        if (timeout_s := self._backend.health_timeout_s) is None:
             return await self._health()
-        status = await self.status()
-        contents = await sdk.health_checks.listed_contents(self, status)
-        return sdk.health_checks.assess(status, contents)
+        return await self._backend.loop.run(self._health_within, timeout_s)
+
+    async def _health_within(self, timeout_s: float) -> sdk.Health:
+        with trio.move_on_after(timeout_s):
+            if self._backend.peer_format >= HEALTH_FORMAT:
+                return await self._health()
+            status = await self.status()
+            contents = await sdk.health_checks.listed_contents(self, status)
+            return sdk.health_checks.assess(status, contents)
+        message = (
+            f"the node has not answered within {timeout_s:g} s; check whether its process is "
+            "paused, overloaded or cut off"
+        )
+        if not self._backend.forwards:
+            message += ", and whether the engine's swarm has a leader"
+        return sdk.Health(False, (sdk.Problem("unresponsive", "error", message),))
 
     @reads(on_workers=True, in_any_loop=True)
     async def _health(self) -> sdk.Health:

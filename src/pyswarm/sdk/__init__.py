@@ -111,7 +111,7 @@ if TYPE_CHECKING:
         EventKind as EventKind,
         Position as Position,
     )
-    from pyswarm.sdk.health import Health as Health
+    from pyswarm.sdk.health import Health as Health, Problem as Problem
     from pyswarm.sdk.jobs import CompletedRun as CompletedRun, FunctionCaller as FunctionCaller
     from pyswarm.sdk.locks import Lease as Lease, Locks as Locks
     from pyswarm.sdk.logs import TaskLine as TaskLine
@@ -204,7 +204,7 @@ else:
             "pyswarm.sdk.credentials": "Credentials",
             "pyswarm.sdk.dashboard": "Dashboard",
             "pyswarm.sdk.events": "After Event EventKind Position",
-            "pyswarm.sdk.health": "Health",
+            "pyswarm.sdk.health": "Health Problem",
             "pyswarm.sdk.jobs": "CompletedRun FunctionCaller",
             "pyswarm.sdk.locks": "Lease Locks",
             "pyswarm.sdk.logs": "TaskLine",

@@ -167,7 +167,7 @@ def writes(function: Any = None, /, **properties: Any) -> Any:
 @overload
 def local(function: A, /) -> A: ...
 @overload
-def local(*, in_any_loop: bool) -> Callable[[A], A]: ...
+def local(*, in_any_loop: bool, skips_cleanups: bool = False) -> Callable[[A], A]: ...
 def local(function: Any = None, /, **properties: Any) -> Any:
     """Declare an async method that is never sent to a daemon, but may call methods that are."""
     if function is None:
@@ -230,13 +230,13 @@ def _dispatching(operation: Operation) -> Callable[..., Any]:
     function, is_local = operation.function, operation.kind == "local"
     is_write = operation.kind == "writes"
     # Private methods are steps of other calls, such as a lease's renewal or the clean-up itself.
-    is_public = not operation.name.startswith("_")
+    awaits_cleanups = not (operation.name.startswith("_") or operation.skips_cleanups)
 
     @functools.wraps(function)
     async def method(self: ApiObject, /, *args: Any, **kwargs: Any) -> Any:
         _check(self, operation, kwargs)
         backend = self._backend
-        if is_public and backend.cleanups:
+        if awaits_cleanups and backend.cleanups:
             await backend.loop.run(backend.wait_cleaned_up)
         if forwards(backend) and not is_local:
             return await backend.loop.run(backend.call, operation, self, args, kwargs)

@@ -1,12 +1,20 @@
 """``cluster.health()`` names each kind of problem, and agrees with the metrics."""
 
+import signal
+import sys
+from contextlib import AsyncExitStack
+
 import psutil
 import pytest
 import trio
 from prometheus_client import CollectorRegistry
 
-from pyswarm import Cluster, Health
+from pyswarm import Cluster, Daemon, Health
+from pyswarm.model import Grants
+from pyswarm.sdk.backends.docker.backend import DockerBackend
+from pyswarm.sdk.backends.remote import RemoteBackend
 from pyswarm.testing import LocalSwarm
+from swarms import free_ports, until
 
 
 async def health_with(cluster: Cluster, code: str) -> Health:
@@ -94,6 +102,33 @@ async def test_health_answers_while_the_process_of_the_node_is_frozen(tmp_path) 
         assert [problem.code for problem in health.problems] == ["unresponsive"]
 
 
+@pytest.mark.parametrize("managers", [2, 3])
+@pytest.mark.parametrize("is_announced", [True, False])
+async def test_a_write_that_no_follower_can_store_is_a_problem(managers, is_announced) -> None:
+    """Reads wait for the write only if its caller's follower was allowed to commit it."""
+    async with LocalSwarm(managers=managers, workers=0, virtual_time=True) as swarm:
+        leader = await swarm.leader()
+        follower, *others = [manager for manager in swarm.managers if manager is not leader]
+        for other in others:
+            await other.crash()
+        await trio.sleep(60)
+        disk = swarm._states[swarm.name_of(follower)].disk
+        disk.is_full = True
+        with trio.move_on_after(1):
+            await (follower if is_announced else leader).configs.create("unstored", b"data")
+        await trio.sleep(8)
+        health = await leader.health()
+        assert "stalled" in [problem.code for problem in health.problems]
+        assert health.is_ready is not is_announced
+        with trio.move_on_after(1) as read:
+            await leader.configs.list()
+        assert read.cancelled_caught is is_announced
+        disk.is_full = False
+        await trio.sleep(2)
+        health = await leader.health()
+        assert health.is_ready and "stalled" not in [problem.code for problem in health.problems]
+
+
 @pytest.mark.virtual_time
 async def test_a_lost_manager_is_a_problem_and_a_lost_quorum_ends_readiness() -> None:
     async with LocalSwarm(managers=3) as swarm:
@@ -121,3 +156,32 @@ async def test_the_metrics_count_the_problems_of_health() -> None:
         value = registry.get_sample_value
         assert value("pyswarm_problems", {"code": "service", "severity": "error"}) == 1
         assert (value("pyswarm_swarm_healthy"), value("pyswarm_node_ready")) == (0, 1)
+
+
+@pytest.mark.long
+async def test_health_answers_through_every_connection_to_a_frozen_daemon(tmp_path, monkeypatch):
+    control, engine = f"unix://{tmp_path}/control.sock", f"unix://{tmp_path}/engine.sock"
+    command = [sys.executable, "-m", "pyswarm", "daemon", "--state-dir", tmp_path, "-H", engine]
+    addr = f"127.0.0.1:{free_ports(1)[0]}"
+    async with trio.open_nursery() as nursery, AsyncExitStack() as stack:
+        process = await nursery.start(trio.run_process, command)
+        await until(lambda: (tmp_path / "control.sock").exists())
+        async with Daemon.connect(control) as daemon:
+            await daemon.init(listen_addr=addr)
+        clients = [await stack.enter_async_context(Cluster.connect(control))]
+        secret = await clients[0].credentials.create("probe", Grants())
+        for url, key in ((engine, None), (f"pyswarm://{addr}", secret)):
+            clients.append(await stack.enter_async_context(Cluster.connect(url, secret=key)))
+        for backend in (RemoteBackend, DockerBackend):
+            monkeypatch.setattr(backend, "health_timeout_s", 0.1)
+        process.send_signal(signal.SIGSTOP)
+        try:
+            await until(lambda: psutil.Process(process.pid).status() == psutil.STATUS_STOPPED)
+            for client in clients:
+                health = await client.health()
+                assert not health.is_ready
+                assert [problem.code for problem in health.problems] == ["unresponsive"]
+        finally:
+            process.send_signal(signal.SIGCONT)
+        await stack.aclose()
+        nursery.cancel_scope.cancel()

@@ -68,6 +68,8 @@ class Operation:
     in_any_loop: bool = False
     """Whether the body stays in its caller's loop or thread, and needs no task in the node's. It
     may then await only other declared methods, and the backend's methods that work in any loop."""
+    skips_cleanups: bool = False
+    """Whether a call begins without waiting for :meth:`Backend.clean_up_later`."""
 
     @property
     def name(self) -> str:
@@ -91,6 +93,8 @@ class Backend(Protocol):
     ends_streams: ClassVar[bool] = True
     """Whether streams end when the backend stops. Otherwise they raise ``Unavailable``, because the
     swarm goes on and the reader would miss its changes."""
+    health_timeout_s: ClassVar[float | None] = None
+    """How long ``health()`` waits for another process; None if the node is in this one."""
     loop: TrioLoop
     replaced: trio.Event | None = None
     """Set once a new node has replaced the current one. This applies only to a replica in this

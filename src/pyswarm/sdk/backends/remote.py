@@ -36,6 +36,7 @@ class RemoteBackend(ForwardingBackend):
 
     unsupported: ClassVar[Unsupported] = REMOTE
     ends_streams: ClassVar[bool] = False
+    health_timeout_s: ClassVar[float | None] = 5.0  # enough to fail over to another replica
 
     def __init__(self, connection: Connection, *, write: bool = True) -> None:
         self.connection = connection

@@ -45,7 +45,6 @@ from pyswarm.sdk.backends.child.launch import ChildProcess, ends_container, serv
 from pyswarm.sdk.backends.child.methods import SOCKET, ProcessMethods, Report, Updates
 from pyswarm.sdk.backends.protocols import Operation, Target
 from pyswarm.sdk.backends.remote import RemoteBackend
-from pyswarm.sdk.health import Health, Problem
 
 SUCCESSOR_WAIT_S = 3.0
 """How long the last worker in a container waits for a new one before it stops the node. It cannot
@@ -54,18 +53,13 @@ leave that to the node's process, which would be killed together with the server
 STOP_S = 300.0  # how long a block's end waits for the node, whose tasks have grace periods
 STABLE_S = 30.0  # a process that has run for this long is restarted without a pause
 
-HEALTH_S = 1.5  # how long `health()` waits for the node's process, since a probe needs an answer
-UNRESPONSIVE = (
-    f"the node's process has not answered within {HEALTH_S:g} s; check whether it is paused or "
-    "overloaded"
-)
-
 
 class ChildBackend(RemoteBackend):
     """A remote backend whose node runs in a process that the application has started."""
 
     unsupported: ClassVar[support.Unsupported] = support.CHILD
     ends_streams: ClassVar[bool] = True
+    health_timeout_s: ClassVar[float | None] = 1.5  # a readiness probe needs a quick answer
 
     def __init__(self, connection: Connection, refresh: Callable[[], Awaitable[None]]) -> None:
         super().__init__(connection)
@@ -74,10 +68,6 @@ class ChildBackend(RemoteBackend):
     async def call(
         self, operation: Operation, target: Target, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> Any:
-        if (target._target, operation.name) == ("cluster", "_health"):
-            with trio.move_on_after(HEALTH_S):
-                return await super().call(operation, target, args, kwargs)
-            return Health(False, (Problem("unresponsive", "error", UNRESPONSIVE),))
         result = await super().call(operation, target, args, kwargs)
         if target._target == "cluster" and operation.kind == "writes":
             await self._refresh()  # it may have changed the unlock key, which a restart needs

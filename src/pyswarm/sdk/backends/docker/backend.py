@@ -88,6 +88,7 @@ class DockerBackend(StoreBackend):
     """One manager of a Docker swarm."""
 
     unsupported = DOCKER
+    health_timeout_s = 8.0  # enough to list the tasks of a large swarm
 
     def __init__(
         self, engine: SwarmEngine, info: Mapping[str, Any], nursery: trio.Nursery, *, write: bool
