@@ -509,6 +509,10 @@ class NodeMachine:
                 self._forwarder.forward(leader, call.body.body, done, self._now, call.deadline)
             else:
                 self._out.reply(token, error=FailedPrecondition(NOT_A_MANAGER))
+        elif self.manager.disk_error and (
+            rejection := self.manager.disk_rejection(call.body, self._now)
+        ):
+            self._out.reply(token, error=rejection)
         elif isinstance(call.body, Barrier):
             self.manager.read(lambda error: self._out.reply(token, None, error), self._now)
         elif isinstance(call.body, Request):

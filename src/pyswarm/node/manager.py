@@ -28,6 +28,7 @@ from pyswarm.model.formats import check_within
 from pyswarm.model.replicas import replica_policy
 from pyswarm.model.requests import UpdateNode
 from pyswarm.model.session import ManagerAddress
+from pyswarm.node.calls import Barrier
 from pyswarm.node.checks import CHECKS_FORMAT, ManagerChecks
 from pyswarm.node.clock import ClusterClock, Timings
 from pyswarm.node.config import NodeConfig, RecoveredLog
@@ -63,6 +64,10 @@ from pyswarm.store import Commit, Store
 
 READ_TIMEOUT_S = 5.0  # a read fails if its read index is not confirmed within this time
 
+DISK_GRACE_S = 3.0
+"""How long callers wait for a disk that fails, before they are rejected. A brief shortage of space
+or file descriptors, and the election of another leader, end within this time."""
+
 STALL_CHECKS = 4
 """The log is stalled after this many checks, a second apart, between which entries have waited and
 none was committed. Checks are counted instead of seconds, because a pause is no stall."""
@@ -93,6 +98,7 @@ REJOIN_HINT = "start it from its original directory, or remove the node and join
 MANAGER_COUNT_KEY = "managers"
 """The key in an error's details for the number of managers, if too few can be reached. A caller
 that finds this key need not retry soon, because the situation rarely changes quickly."""
+DISK_KEY = "disk_error"  # the same for the cause, if this manager's disk fails
 
 
 @attrs.define
@@ -129,6 +135,7 @@ class Manager:
         self.disk_error: str = ""
         """The error that currently prevents writes. While it is set, this member neither leads nor
         votes."""
+        self._disk_failed_at = now
         self._unapplied: deque[Ready] = deque()
         self._restorer: SnapshotRestorer | None = None
         self._wrapped_for: tuple[bytes, int] | None = None
@@ -353,9 +360,23 @@ class Manager:
 
     def _on_write_failed(self, error: str, is_final: bool) -> None:
         if not self.disk_error:
+            self._disk_failed_at = self._now
             self.out.observe("disk.failed", "error", error=error, final=is_final)
         self.disk_error = error
         self._pipeline.refused(self._now, is_final=is_final)
+
+    def disk_rejection(self, body: object, now: float) -> Unavailable | None:
+        """Return the error for a local call while the disk fails. Reads go on for as long as the
+        entries in memory suffice."""
+        is_served = isinstance(body, Barrier) and self._is_current
+        if is_served or not self.disk_error or now - self._disk_failed_at < DISK_GRACE_S:
+            return None
+        error = self.no_leader_error()
+        if self.leader is not None:
+            message = f"this manager cannot write its log: {self.disk_error}"
+            error = Unavailable(message, hint="use another manager, or repair this one's disk")
+        error.details[DISK_KEY] = self.disk_error
+        return error
 
     def _on_persisted(self, number: int) -> None:
         if self._pipeline.is_refused:

@@ -82,7 +82,7 @@ from pyswarm.node import (
 )
 from pyswarm.node.calls import HandOver
 from pyswarm.node.inputs import take_next_input
-from pyswarm.node.manager import MANAGER_COUNT_KEY
+from pyswarm.node.manager import DISK_KEY, MANAGER_COUNT_KEY
 from pyswarm.node.messages import ForwardRequest, RaftPacket
 from pyswarm.node.turn import APPLIED_KEY, Answer, recorded_answer
 from pyswarm.raft import RaftConfig, Snapshot
@@ -774,9 +774,9 @@ class RunningNode:
 
 
 def _is_permanent(error: Unavailable) -> bool:
-    """Return whether retries are useless: too few managers answer to elect a leader, or the request
-    was applied."""
-    if APPLIED_KEY in error.details:
+    """Return whether retries are useless: too few managers answer to elect a leader, this
+    manager's disk fails, or the request was applied."""
+    if APPLIED_KEY in error.details or DISK_KEY in error.details:
         return True
     managers = error.details.get(MANAGER_COUNT_KEY)
     reachable = error.details.get("reachable")

@@ -2,14 +2,14 @@
 
 import signal
 import sys
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 
 import psutil
 import pytest
 import trio
 from prometheus_client import CollectorRegistry
 
-from pyswarm import Cluster, Daemon, Health
+from pyswarm import Cluster, Daemon, Health, Unavailable
 from pyswarm.model import Grants
 from pyswarm.sdk.backends.docker.backend import DockerBackend
 from pyswarm.sdk.backends.remote import RemoteBackend
@@ -156,6 +156,24 @@ async def test_the_metrics_count_the_problems_of_health() -> None:
         value = registry.get_sample_value
         assert value("pyswarm_problems", {"code": "service", "severity": "error"}) == 1
         assert (value("pyswarm_swarm_healthy"), value("pyswarm_node_ready")) == (0, 1)
+
+
+@pytest.mark.parametrize("managers", [1, 2, 3])
+async def test_a_manager_with_a_full_disk_rejects_writes_at_once(managers) -> None:
+    async with LocalSwarm(managers=managers, workers=0, virtual_time=True) as swarm:
+        leader = await swarm.leader()
+        full = next((manager for manager in swarm.managers if manager is not leader), leader)
+        disk = swarm._states[swarm.name_of(full)].disk
+        disk.is_full = True
+        with trio.fail_after(15), suppress(Unavailable):
+            await full.configs.create("first", b"data")
+        await trio.sleep(4)
+        with trio.fail_after(0.5), pytest.raises(Unavailable, match="no space left") as raised:
+            await full.configs.create("second", b"data")
+        assert raised.value.outcome == "not_applied"
+        disk.is_full = False
+        await trio.sleep(5)
+        await full.configs.create("second", b"data")
 
 
 @pytest.mark.long
