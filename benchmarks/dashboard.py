@@ -31,6 +31,7 @@ from harness import Row, row
 from harness.engine import Client, running
 from harness.processes import cpu_seconds
 
+from pyswarm import Health
 from pyswarm.machine import Reason
 from pyswarm.model import Node, NodeState, Replicated, ServiceSpec, TaskSpec, TaskState
 from pyswarm.model.objects import NodeDescription, Service, Task
@@ -103,12 +104,16 @@ def swarm() -> Any:
             version=1, swarm_id="", node_id="", leader_id="n0", managers=(), stale_since=None
         )
 
+    async def health() -> Health:
+        return Health(True)
+
     changing = Changing(tasks)
     return SimpleNamespace(
         nodes=Listed(nodes),
         services=Listed(services),
         tasks=Listed(tasks),
         status=status,
+        health=health,
         events=lambda after, kinds: changing,
     )
 
