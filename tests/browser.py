@@ -19,6 +19,21 @@ from trio_websocket import open_websocket_url
 CHROMIUM = shutil.which("chromium") or shutil.which("google-chrome") or ""
 SECONDS_MAX = 60
 REPLACED = ("navigated or closed", "context was destroyed", "Cannot find default execution context")
+MODIFIERS = {"Alt": 1, "Control": 2, "Meta": 4, "Shift": 8}
+KEY_CODES = {
+    "Backspace": 8,
+    "Tab": 9,
+    "Enter": 13,
+    "Escape": 27,
+    "PageUp": 33,
+    "PageDown": 34,
+    "End": 35,
+    "Home": 36,
+    "ArrowLeft": 37,
+    "ArrowUp": 38,
+    "ArrowRight": 39,
+    "ArrowDown": 40,
+}
 
 
 class Navigated(AssertionError):
@@ -60,6 +75,19 @@ class Browser:
                     if value := await self.run(script):
                         return value
                 await trio.sleep(0.05)
+
+    async def press(self, *keys: str) -> None:
+        """Press and release each key, such as ``Tab``, ``Shift+Tab`` or ``a``, as a user does."""
+        for key in keys:
+            *held, name = key.split("+")
+            event = {
+                "key": name,
+                "windowsVirtualKeyCode": KEY_CODES.get(name, 0),
+                "modifiers": sum(MODIFIERS[modifier] for modifier in held),
+            }
+            text = "\r" if name == "Enter" else name * (len(name) == 1)
+            await self.do("Input.dispatchKeyEvent", type="keyDown", text=text, **event)
+            await self.do("Input.dispatchKeyEvent", type="keyUp", **event)
 
     async def screenshot(self, path: Path) -> None:
         """Save the visible part of the page as PNG."""

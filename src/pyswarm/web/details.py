@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Limits, Node, NodeState, Resources, Service, Task, TaskState
+from pyswarm.model.budgets import BUDGETS_FORMAT, MAX_UNAVAILABLE
+from pyswarm.model.grants import GRANTS_FORMAT
 from pyswarm.model.shares import show_amount
 from pyswarm.model.specs import MODE_WORDS
 from pyswarm.node.whatif import Drain, Hypothesis, Lose, Scale
@@ -26,6 +28,7 @@ from pyswarm.orchestrator.event_messages import (
 from pyswarm.orchestrator.task import is_unplaced
 from pyswarm.scheduler.explain import Candidate, Explanation, together
 from pyswarm.scheduler.filters import show_bytes, show_cpus
+from pyswarm.sdk.backends.protocols import Backend, supports
 from pyswarm.sdk.events import Event
 from pyswarm.web.feed import DashboardSource
 from pyswarm.web.overview import is_current
@@ -99,7 +102,7 @@ async def service_details(
     return {
         "id": service.id,
         "name": service.spec.name,
-        "settings": _settings(service),
+        "settings": [*_settings(service), *_enforced_settings(service, cluster._backend)],
         "failed": None
         if failed is None
         else {"id": failed.id, "name": short_task_name(failed, node_names)},
@@ -137,6 +140,17 @@ def _settings(service: Service) -> list[tuple[str, list[str]]]:
         ("Reservations", [*_cpus_and_memory(reserved), *generic]),
         ("Constraints", list(task.placement.constraints)),
     ]
+
+
+def _enforced_settings(service: Service, backend: Backend) -> Iterator[tuple[str, list[str]]]:
+    """Yield the grants and the budget, unless this kind of swarm would ignore their labels."""
+    format = backend.peer_format if supports(backend, "own_store") else 0
+    if format >= GRANTS_FORMAT:
+        grants = str(service.spec.task.grants or "")
+        yield "Grants", grants.split(", ") if grants else []  # commas in names are escaped
+    if format >= BUDGETS_FORMAT:
+        budget = service.spec.labels.get(MAX_UNAVAILABLE)
+        yield "Disruption budget", [f"max_unavailable={budget}"] if budget else []
 
 
 def _cpus_and_memory(amounts: Limits | Resources) -> list[str]:

@@ -66,6 +66,9 @@ class DashboardSource(Protocol):
     @property
     def locks(self) -> Any: ...
 
+    @property
+    def credentials(self) -> Any: ...
+
     async def status(self) -> Status: ...
 
     async def health(self) -> Health: ...
@@ -95,6 +98,8 @@ KEEPALIVE_S = 15.0
 HEARTBEAT = b"retry: 1000\n\n"  # it also tells browsers to reconnect after a second
 VIEWERS_MAX = 64
 PROBLEMS_MAX = 100  # a swarm in which everything fails must not flood the viewers
+SHOWN_ELSEWHERE = ("no-leader", "node-down", "service")
+"""The problems that the banner, a node or a service shows. They must not crowd out the others."""
 QUEUED_MAX = 100
 """The number of messages that may be queued for a slow viewer (10 s of changes). Beyond that, the
 viewer is disconnected, and its browser reconnects."""
@@ -329,6 +334,7 @@ async def _oldest_version(cluster: DashboardSource) -> int:
 def status_row(status: Status, health: Health, now: float) -> dict[str, Any]:
     """Return the part of the dashboard's content that must be polled, because no events report
     it."""
+    problems = [problem for problem in health.problems if problem.code not in SHOWN_ELSEWHERE]
     return {
         "at": now,
         "stale_since": status.stale_since,
@@ -336,5 +342,6 @@ def status_row(status: Status, health: Health, now: float) -> dict[str, Any]:
         "node": status.node_id,
         "leader": status.leader_id,
         "reach": {manager.node_id: manager.reachability for manager in status.managers},
-        "problems": [problem.to_dict() for problem in health.problems[:PROBLEMS_MAX]],
+        "problems": [problem.to_dict() for problem in problems[:PROBLEMS_MAX]],
+        "more_problems": len(problems[PROBLEMS_MAX:]),
     }

@@ -1,18 +1,21 @@
-"""The dashboard's tables of networks, secrets, configs, custom objects and locks.
+"""The dashboard's tables of networks, secrets, configs, custom objects, locks and credentials.
 
 A browser asks for a table while it shows it. The tables never contain the payload of a secret or
-config, or the spec of a custom object.
+config, the spec of a custom object, or the keys of a credential.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from typing import Any
 
-from pyswarm.errors import NotFound
+from pyswarm.errors import NotFound, PermissionDenied
 from pyswarm.model import Resource, TaskSpec
 from pyswarm.model.references import reference_parts, references
 from pyswarm.node.objects import object_name
+from pyswarm.node.work_report import LockRow
+from pyswarm.sdk.backends.protocols import supports
 from pyswarm.sdk.object_requests import ObjectRequests
 from pyswarm.web.feed import DashboardSource
 
@@ -24,7 +27,8 @@ Row = list[str | float]
 
 
 async def table(cluster: DashboardSource, kind: str, search: str, *, stale: bool) -> dict[str, Any]:
-    """Return the rows of a table that contain every word of ``search``. Raises ``NotFound``."""
+    """Return the rows of a table that contain every word of ``search``. With ``stale``, the swarm
+    has no leader, so the rows may be outdated. Raises ``NotFound``."""
     if kind not in TABLES:
         raise NotFound(f"there is no list of {kind!r}", hint=f"expected {', '.join(TABLES)}")
     columns, read = TABLES[kind]
@@ -38,10 +42,16 @@ async def table(cluster: DashboardSource, kind: str, search: str, *, stale: bool
     return {"columns": columns, "rows": rows[:ROWS_MAX], "total": len(rows)}
 
 
+async def _list(cluster: DashboardSource, collection: Any) -> Any:
+    """List from the manager's own copy of the state, so that a request never waits for a leader.
+    The mirror of a Docker swarm is refreshed only by reads that are not stale."""
+    return await collection.list(stale=supports(cluster._backend, "own_store"))
+
+
 async def _networks(cluster: DashboardSource, stale: bool) -> list[Row]:
-    users = await _users(cluster, stale, lambda spec: (network.target for network in spec.networks))
+    users = await _users(cluster, lambda spec: (network.target for network in spec.networks))
     rows: list[Row] = []
-    for handle in await cluster.networks.list(stale=stale):
+    for handle in await _list(cluster, cluster.networks):
         network, spec = handle.value, handle.spec
         flags = {
             "ingress": spec.ingress,
@@ -56,28 +66,26 @@ async def _networks(cluster: DashboardSource, stale: bool) -> list[Row]:
 
 
 async def _secrets(cluster: DashboardSource, stale: bool) -> list[Row]:
-    return await _payload_rows(cluster, await cluster.secrets.list(stale=stale), stale)
+    return await _payload_rows(cluster, await _list(cluster, cluster.secrets))
 
 
 async def _configs(cluster: DashboardSource, stale: bool) -> list[Row]:
-    return await _payload_rows(cluster, await cluster.configs.list(stale=stale), stale)
+    return await _payload_rows(cluster, await _list(cluster, cluster.configs))
 
 
-async def _payload_rows(cluster: DashboardSource, handles: Iterable[Any], stale: bool) -> list[Row]:
+async def _payload_rows(cluster: DashboardSource, handles: Iterable[Any]) -> list[Row]:
     users = await _users(
-        cluster,
-        stale,
-        lambda spec: (reference_parts(reference).id for reference in references(spec)),
+        cluster, lambda spec: (reference_parts(reference).id for reference in references(spec))
     )
     return [[handle.name, users.get(handle.id, ""), handle.created_at] for handle in handles]
 
 
 async def _users(
-    cluster: DashboardSource, stale: bool, uses: Callable[[TaskSpec], Iterable[str]]
+    cluster: DashboardSource, uses: Callable[[TaskSpec], Iterable[str]]
 ) -> dict[str, str]:
     """Return the names of the services that use each object, by the object's id."""
     users: dict[str, list[str]] = {}
-    for service in await cluster.services.list(stale=stale):
+    for service in await _list(cluster, cluster.services):
         for id in dict.fromkeys(uses(service.spec.task)):
             users.setdefault(id, []).append(service.name)
     return {
@@ -96,7 +104,7 @@ async def _objects(cluster: DashboardSource, stale: bool) -> list[Row]:
             ", ".join(f"{key}={value}" for key, value in resource.spec.labels.items()),
             resource.updated_at,
         ]
-        for resource in await ObjectRequests(cluster._backend)._list_all(stale)
+        for resource in await ObjectRequests(cluster._backend)._list_all(stale=True)
     ]
 
 
@@ -113,17 +121,27 @@ def _object_state(resource: Resource) -> str:
 
 
 async def _locks(cluster: DashboardSource, stale: bool) -> list[Row]:
-    nodes = {handle.id: handle.hostname for handle in await cluster.nodes.list(stale=stale)}
+    rows: list[LockRow] = await cluster.locks._rows(None, stale=True)
+    hostnames = {}
+    with suppress(PermissionDenied):  # a credential may be granted locks, but not monitoring
+        hostnames = {node.id: node.hostname for node in await _list(cluster, cluster.nodes)}
+    return [_lock_row(row, hostnames.get(row.lock.node_id), stale) for row in rows]
+
+
+def _lock_row(row: LockRow, hostname: str | None, stale: bool) -> Row:
+    lock, node = row.lock, hostname or row.lock.node_id
+    state = f"was {row.state}" if stale and row.state != "failed" else row.state
+    if lock.is_held and not row.partitions:  # each partition has a token of its own
+        state += f", token {lock.token}"
+    # A row without an id stands for no process.
+    process, lease = (f"{lock.pid} on {node}", f"{lock.ttl:g} s") if lock.id else (node, "")
+    return [lock.name, state, row.partitions, process, lease, lock.created_at, row.problem]
+
+
+async def _credentials(cluster: DashboardSource, stale: bool) -> list[Row]:
     return [
-        [
-            lock.name,
-            ("was " if stale else "")
-            + (f"held, token {lock.token}" if lock.is_held else "waiting"),
-            f"{lock.pid} on {nodes.get(lock.node_id, lock.node_id)}",
-            f"{lock.ttl:g} s",
-            lock.created_at,
-        ]
-        for lock in await cluster.locks.list(stale=stale)
+        [credential.name, str(credential.grants) or "none", credential.created_at]
+        for credential in await _list(cluster, cluster.credentials)
     ]
 
 
@@ -134,5 +152,6 @@ TABLES: dict[
     "secrets": (("Name", "Used by", "Created"), _secrets),
     "configs": (("Name", "Used by", "Created"), _configs),
     "objects": (("Name", "Kind", "State", "Labels", "Changed"), _objects),
-    "locks": (("Name", "State", "Process", "Lease", "Requested"), _locks),
+    "locks": (("Name", "State", "Partitions", "Process", "Lease", "Since", "Problem"), _locks),
+    "credentials": (("Name", "Grants", "Created"), _credentials),
 }

@@ -95,14 +95,30 @@ def collector(cluster: DashboardSource) -> StatusCollector:
         read = partial(backend.loop.ask, partial(stored_contents, backend))
         return StatusCollector(get_status, read, controllers)
 
-    async def fetch_contents() -> Contents | None:
-        return await listed_contents(cluster, await cluster.status())
+    async def fetch() -> Contents | None:
+        return await fetch_contents(cluster, await cluster.status())
 
     return StatusCollector(
         lambda: backend.loop.call(with_timeout, cluster.status, ASK_TIMEOUT_S),
-        lambda: backend.loop.call(with_timeout, fetch_contents, ASK_TIMEOUT_S),
+        lambda: backend.loop.call(with_timeout, fetch, ASK_TIMEOUT_S),
         controllers,
     )
+
+
+async def fetch_contents(cluster: DashboardSource, status: Status) -> Contents | None:
+    """Return the contents for the metrics over any kind of connection; None on a worker."""
+    if not cluster._backend.is_limited:
+        return await listed_contents(cluster, status)
+    nodes, services, tasks = [
+        [handle.value for handle in await collection.list(stale=True)]
+        for collection in (cluster.nodes, cluster.services, cluster.tasks)
+    ]
+    # Only health() tells a credential about all objects and locks. It hides their names, so a
+    # number keeps the problems apart.
+    codes = [problem.code for problem in (await cluster.health()).problems]
+    stuck = [str(number) for number in range(codes.count("object-stuck"))]
+    work = [(code, str(number)) for number, code in enumerate(codes) if code.startswith("work-")]
+    return Contents(nodes, services, tasks, cluster._backend.cluster_time(), stuck, work)
 
 
 def exposition(

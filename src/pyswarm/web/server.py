@@ -37,7 +37,6 @@ from pyswarm.ioutil.listener import ListenAddress, SocketStream, accept_all, lis
 from pyswarm.ioutil.paths import absolute_path
 from pyswarm.ioutil.tls_server import TlsAcceptor
 from pyswarm.sdk.dashboard import Dashboard as Dashboard
-from pyswarm.sdk.health_checks import listed_contents
 from pyswarm.sdk.logs import TaskLine
 from pyswarm.web.certificate import server_context
 from pyswarm.web.details import service_details, task_details, what_if
@@ -151,13 +150,13 @@ class WebServer:
 
     async def _metrics(self) -> Response:
         try:
-            from pyswarm.web.metrics import CONTENT_TYPE, exposition
+            from pyswarm.web.metrics import CONTENT_TYPE, exposition, fetch_contents
         except ModuleNotFoundError:
             text = "metrics need another package: pip install prometheus-client"
             raise Unimplemented(text) from None
         cluster = self._find_cluster()
         status = await cluster.status()
-        contents = await listed_contents(cluster, status)
+        contents = await fetch_contents(cluster, status)
         return Response(200, exposition(status, contents, cluster._controllers), CONTENT_TYPE)
 
     async def _log(self, id: str, *, of_service: bool) -> AsyncIterator[bytes]:

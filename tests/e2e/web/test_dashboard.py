@@ -14,7 +14,7 @@ import pytest
 import trio
 
 from browser import CHROMIUM, browser
-from pyswarm import Cluster
+from pyswarm import Cluster, Grants
 from pyswarm.errors import InvalidArgument
 from pyswarm.testing import LocalSwarm
 from pyswarm.web import feed
@@ -81,6 +81,7 @@ async def test_dashboard_views_follow_the_swarm_in_a_browser() -> None:
         await create(
             "shop_web", image="web", replicas=6, labels=shop, secrets=["db_password"], ports=["80"],
             reserve_memory="128MiB", limit_memory="256MiB", constraints=["node.role==manager"],
+            max_unavailable="50%", grants=Grants(read=[Tenant], locks=[HOSTILE]),
         )  # fmt: skip
         await create("shop_worker", image="worker", labels=shop, restart_condition="none")
         await create("shop_migrate", image="migrate", labels=shop, mode="replicated-job")
@@ -109,6 +110,8 @@ async def check_details(tab) -> None:
     await tab.run("[...document.querySelectorAll('#services button')].at(-1).click()")
     settings = ("Imageweb", "80/tcp", "256 MiB memory", "node.role==manager")
     await shows(tab, "#details", *settings, f"shop_web.1 {HOSTILE}", f"shop_web.6 {HOSTILE}")
+    budget = "0 of 6 replicas are unavailable, and at most 3 may be"
+    await shows(tab, "#details", f"Grantsread=Tenantlock={HOSTILE}", "max_unavailable=50%", budget)
     await tab.run(f"{CARD % 'node-1'}.querySelector('h3 button').click()")
     await shows(tab, "#details", "Addressnode-1", "rack=1", "256 MiB reserved of 1 GiB", "2 tasks")
     await tab.run("document.querySelector('#close').click()")
@@ -141,6 +144,7 @@ async def check_phone(tab) -> None:
 
 async def check_lists(tab, cluster) -> None:
     await cluster.objects(Tenant).create("acme", Tenant("hunter2"), labels={"note": HOSTILE})
+    await cluster.credentials.create("reports", Grants(locks=[HOSTILE], monitor=True))
     async with cluster.lock("report"):
         for name, *texts in (
             ("networks", "ingress"),
@@ -148,6 +152,7 @@ async def check_lists(tab, cluster) -> None:
             ("configs", "There are no configs"),
             ("objects", "acme", "Tenant", HOSTILE),
             ("locks", "report", "held", "on node-3"),
+            ("credentials", "reports", f"lock={HOSTILE}, monitor"),
         ):
             await tab.run(f"location.hash = {name!r}")
             await shows(tab, "#list", *texts)

@@ -36,11 +36,11 @@ export function drawBanner(swarm) {
 
 /** Lists the problems of cluster.health(), except those that the banner, a node or a service shows. */
 export function drawProblems(swarm) {
-  const shownElsewhere = ["no-leader", "node-down", "service"];
-  const problems = (swarm.status?.problems ?? []).filter((one) => !shownElsewhere.includes(one.code));
+  const { problems = [], more_problems: more = 0 } = swarm.status ?? {};
   $("problems").hidden = !problems.length;
   update($("problems"), ...problems.map((one) =>
-    make("li", { className: one.severity === "error" ? "failed" : "waiting" }, one.message)));
+    make("li", { className: one.severity === "error" ? "failed" : "waiting" }, one.message)),
+  more ? make("li", {}, `and ${more} more, which \`pyswarm status\` lists`) : null);
 }
 
 export function drawSummary(swarm) {
@@ -66,5 +66,7 @@ export function drawSummary(swarm) {
       running < wanted ? "waiting" : "running"),
     tile(String(broken), [`${noun} with a problem`, `${noun} had a problem`],
       broken ? "failed" : "running"));
-  document.title = `${stale ? "(outdated) " : broken ? `(${broken}) ` : ""}pyswarm`;
+  const { problems, more_problems: more } = swarm.status;
+  const errors = broken + problems.filter((one) => one.severity === "error").length + more;
+  document.title = `${stale ? "(outdated) " : errors ? `(${errors}) ` : ""}pyswarm`;
 }

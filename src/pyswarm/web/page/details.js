@@ -2,6 +2,7 @@
 
 import { warning } from "./banner.js";
 import { $, ask, badge, bar, byName, counted, make, moment } from "./elements.js";
+import { ArrowList, rememberFocus } from "./focus.js";
 import { Log } from "./log.js";
 import { nodeBadges } from "./nodes.js";
 import { progress, stateBadge } from "./services.js";
@@ -16,6 +17,7 @@ export class Details {
     this.highlight = highlight;
     this.panel = $("details");
     this.content = $("content");
+    this.keys = new ArrowList(this.content, ".rows li"); // no object has more than one list
     this.shown = null;
     this.logs = new Map();
     $("close").addEventListener("click", () => this.close());
@@ -28,8 +30,13 @@ export class Details {
     });
   }
 
+  /** Whether the focus is in the panel, or nowhere. */
+  get hasFocus() {
+    return this.panel.contains(document.activeElement) || document.activeElement === document.body;
+  }
+
   open(kind, id) {
-    if (!this.shown) this.origin = document.activeElement;
+    if (!this.shown || !this.hasFocus) this.returnFocus = rememberFocus();
     this.closeLogs();
     this.shown = { kind, id, path: `${kind}/${encodeURIComponent(id)}` };
     history.replaceState(null, "", `#${this.shown.path}`);
@@ -46,8 +53,9 @@ export class Details {
     this.closeLogs();
     if (location.hash === `#${this.shown.path}`) history.replaceState(null, "", location.pathname);
     this.shown = null;
+    const { hasFocus } = this;
     this.panel.hidden = true;
-    this.origin?.focus();
+    if (hasFocus) this.returnFocus();
     this.highlight("");
   }
 
@@ -91,15 +99,15 @@ export class Details {
     const stale = warning(swarm);
     const notice = stale ? [`${stale[0]}. This is the last known state, from `, moment(swarm.shownAt), "."]
       : shown.error ? [shown.error, shown.found ? ". This is its last known state." : ""] : null;
-    this.content.replaceChildren(
-      ...[heading, notice && make("p", { className: "notice" }, ...notice), ...rest].filter(Boolean));
+    const parts = [heading, notice && make("p", { className: "notice" }, ...notice), ...rest];
+    this.keys.redraw(() => this.content.replaceChildren(...parts.filter(Boolean)));
     for (const [name, log] of this.logs) {
       if (log.output.isConnected) continue;
       log.close();
       this.logs.delete(name);
     }
     for (const [element, top] of scrolled) element.scrollTop = top;
-    if (!focused) return;
+    if (!focused || this.content.contains(document.activeElement)) return;
     const same = [...this.content.querySelectorAll("button")].find((one) => one.dataset.id === focused.dataset.id);
     (focused.isConnected ? focused : same ?? this.panel).focus({ preventScroll: true });
   }
@@ -136,6 +144,7 @@ export class Details {
     const log = found.more && !this.shown.wantsLog ? link("log", "", "Read the logs of all tasks")
       : this.log("service", `service-log/${encodeURIComponent(found.id)}`, source);
     const settings = found.settings.map(([name, values]) => [name, values.map((one) => make("code", {}, one))]);
+    if (row?.budget) new Map(settings).get("Disruption budget")?.push(make("span", {}, row.budget));
     return [
       title(row?.stack ? `service in stack ${row.stack}` : "service", found.name,
         ...(row ? [stateBadge(swarm, row), progress(row) ? badge(progress(row)) : null] : [])),
@@ -199,7 +208,9 @@ const title = (kind, name, ...badges) => make("hgroup", {}, make("p", {}, kind),
 
 const link = (kind, id, ...content) => make("button", { type: "button", dataset: { kind, id } }, ...content);
 
-const rows = (items) => make("ul", { className: "card rows" }, ...items.map((item) => make("li", {}, item)));
+const rows = (buttons) => make("div", { role: "toolbar", ariaOrientation: "vertical", ariaLabel: "Tasks" },
+  make("ul", { className: "card rows" },
+    ...buttons.map((button) => make("li", {}, Object.assign(button, { tabIndex: -1 })))));
 
 const section = (heading, ...content) => make("section", {}, make("h3", {}, heading), ...content);
 

@@ -1,4 +1,4 @@
-// The tables of networks, secrets, configs, custom objects and locks, polled while one is shown.
+// The tables of networks, secrets, configs, custom objects, locks and credentials, polled while shown.
 
 import { $, ask, make, moment, update } from "./elements.js";
 
@@ -6,7 +6,7 @@ const POLL_MS = 3000;
 
 export const TITLES = new Map([
   ["networks", "Networks"], ["secrets", "Secrets"], ["configs", "Configs"],
-  ["objects", "Custom objects"], ["locks", "Locks"],
+  ["objects", "Custom objects"], ["locks", "Locks"], ["credentials", "Credentials"],
 ]);
 
 export class Lists {

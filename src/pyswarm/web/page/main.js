@@ -3,6 +3,7 @@
 import { drawBanner, drawProblems, drawSummary, warning } from "./banner.js";
 import { Details } from "./details.js";
 import { $ } from "./elements.js";
+import { rememberFocus } from "./focus.js";
 import { Lists, TITLES } from "./lists.js";
 import { Nodes } from "./nodes.js";
 import { select } from "./search.js";
@@ -42,14 +43,14 @@ function applySearch() {
 
 let drawnFor = ""; // the status for which everything was last drawn
 
-/** Draws the banner, and everything else if the leader or the staleness of the state has changed. */
+/** Draws the problems, and everything else if the leader or the staleness of the state has changed. */
 function drawStatus(isForced = false) {
   drawBanner(swarm);
   drawProblems(swarm);
+  drawSummary(swarm);
   const status = JSON.stringify([warning(swarm), swarm.status?.leader, swarm.status?.reach]);
   if (status === drawnFor && !isForced) return;
   drawnFor = status;
-  drawSummary(swarm);
   if (!swarm.status) return;
   document.body.classList.toggle("stale", swarm.isStale);
   services.draw();
@@ -57,6 +58,7 @@ function drawStatus(isForced = false) {
   applySearch();
   details.draw();
   details.refresh();
+  lists.refresh();
 }
 
 function drawChange(rows) {
@@ -144,12 +146,18 @@ $("suppose").addEventListener("click", () => {
   whatIf.turn(!whatIf.isOn);
 });
 $("really").addEventListener("click", () => whatIf.turn(false));
+
+let leaveSearch = null; // returns the focus to where "/" was pressed
+
+$("search").addEventListener("blur", () => (leaveSearch = null));
 document.addEventListener("keydown", (event) => {
   if (event.key === "/" && event.target !== $("search")) {
     event.preventDefault();
+    leaveSearch = rememberFocus();
     $("search").focus();
   } else if (event.key === "Escape") {
     if (details.shown) details.close();
+    else if (leaveSearch && !$("search").value) leaveSearch(); // the browser first clears the box
     else whatIf.turn(false);
   }
 });

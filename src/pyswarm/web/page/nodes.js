@@ -1,11 +1,14 @@
 // The nodes, grouped by one of their labels, each with its reserved resources and its tasks.
 
 import { $, badge, bar, byName, make, update } from "./elements.js";
+import { ArrowList } from "./focus.js";
 import { isUserLabel } from "./swarm.js";
 
 const LOCATIONS = ["zone", "rack", "region", "datacenter", "room"];
 const MARKS = [undefined, "drain", "lose"];
 const NAMED_MAX = 24; // a node with more tasks shows them as small squares without names
+
+const button = (id) => make("button", { type: "button", tabIndex: -1, dataset: { id } });
 
 /** A node's role and state as badges. */
 export function nodeBadges(swarm, node) {
@@ -36,10 +39,11 @@ export class Nodes {
     this.supposed = new Map(); // id of a node -> "drain" or "lose"
     this.shown = null; // the ids that pass the search and the filter, by kind; null for all
     this.order = "";
+    this.keys = new ArrowList($("cards"), ".node");
     this.select = $("group");
     this.select.addEventListener("change", () => {
       this.chosen = this.select.value;
-      this.arrange();
+      this.keys.redraw(() => this.arrange());
     });
     $("map").addEventListener("click", (event) => {
       const id = event.target.closest(".node")?.dataset.id;
@@ -55,19 +59,6 @@ export class Nodes {
         suppose();
       }
     });
-    $("map").addEventListener("keydown", (event) => this.step(event));
-  }
-
-  /** Tab goes from node to node; arrow keys move between a node's name and its tasks. */
-  step(event) {
-    const move = { ArrowRight: 1, ArrowLeft: -1 }[event.key];
-    const card = event.target.closest(".node");
-    if (!move || !card) return;
-    const buttons = [...card.querySelectorAll("button:not([hidden])")];
-    const next = buttons[buttons.indexOf(event.target) + move];
-    if (!next) return;
-    event.preventDefault();
-    next.focus();
   }
 
   drawAll() {
@@ -78,19 +69,23 @@ export class Nodes {
   }
 
   draw(nodes, tasks) {
-    for (const id of nodes) this.drawNode(id);
-    if (nodes.length) this.arrange();
-    for (const id of tasks) this.drawTask(id);
-    this.fit();
+    this.keys.redraw(() => {
+      for (const id of nodes) this.drawNode(id);
+      if (nodes.length) this.arrange();
+      for (const id of tasks) this.drawTask(id);
+      this.fit();
+    });
   }
 
   /** Shows only the nodes and tasks in `shown`, or all if it is null. */
   restrict(shown) {
     if (!shown && !this.shown) return;
     this.shown = shown;
-    for (const [id, chip] of this.chips) chip.hidden = Boolean(shown) && !shown.task.has(id);
-    this.arrange();
-    this.fit();
+    this.keys.redraw(() => {
+      for (const [id, chip] of this.chips) chip.hidden = Boolean(shown) && !shown.task.has(id);
+      this.arrange();
+      this.fit();
+    });
   }
 
   /** Shows the names of the tasks on each node that has room for them. */
@@ -146,7 +141,7 @@ export class Nodes {
     }
     if (!this.cards.has(id)) {
       this.cards.set(id, make("div", { dataset: { id } },
-        make("h3", {}, make("button", { type: "button" }), make("span", { className: "badges" })),
+        make("h3", {}, button(id), make("span", { className: "badges" })),
         make("div", { className: "bars" }), make("div", { className: "tasks" })));
     }
     const card = this.cards.get(id);
@@ -169,14 +164,11 @@ export class Nodes {
       this.chips.delete(id);
       return;
     }
-    if (!this.chips.has(id)) this.chips.set(id, make("button", { type: "button", dataset: { id } }));
+    if (!this.chips.has(id)) this.chips.set(id, button(id));
     const chip = this.chips.get(id);
     const card = this.cards.get(task.node) ?? $("waiting");
     const place = card.lastElementChild;
-    if (chip.parentNode !== place) {
-      chip.tabIndex = card.dataset.id || place.firstChild ? -1 : 0;
-      place.append(chip);
-    }
+    if (chip.parentNode !== place) place.append(chip);
     const service = swarm.service.get(task.service);
     const old = service && task.spec !== service.spec ? " old" : "";
     const mine = document.body.dataset.service === task.service ? " mine" : "";

@@ -1,6 +1,7 @@
 // The list of services, grouped by stack. Stacks and services with a problem come first.
 
 import { $, badge, byName, make, update } from "./elements.js";
+import { ArrowList } from "./focus.js";
 
 const TONES = {
   failing: "failed", pending: "waiting", paused: "waiting", running: "running",
@@ -32,6 +33,7 @@ export class Services {
     this.shown = null; // the ids that pass the search and the filter; null for all
     this.order = "";
     this.list = $("services");
+    this.keys = new ArrowList(this.list, "li");
     this.isPointedAt = false;
     this.list.addEventListener("pointerenter", (event) => {
       this.isPointedAt = event.pointerType === "mouse";
@@ -72,18 +74,17 @@ export class Services {
       [stack, buttons.map((button) => button.dataset.id)])]);
     if (order === this.order) return;
     this.order = order;
-    const focused = this.list.contains(document.activeElement) ? document.activeElement : null;
-    this.list.replaceChildren(...[...groups].map(([stack, buttons]) => make("div", { className: "stack" },
+    const drawStack = ([stack, buttons]) => make("div", { className: "stack" },
       isGrouped ? make("h3", {}, stack ? `Stack ${stack}` : "No stack") : null,
-      make("ul", { className: "card" }, ...buttons.map((button) => make("li", {}, button))))));
-    focused?.focus({ preventScroll: true });
+      make("ul", { className: "card" }, ...buttons.map((button) => make("li", {}, button))));
+    this.keys.redraw(() => this.list.replaceChildren(...[...groups].map(drawStack)));
   }
 
   drawOne(id) {
     const service = this.swarm.service.get(id);
     if (!service) return void this.items.delete(id);
     const item = this.items.get(id)
-      ?? { rank: rankOf(service), button: make("button", { type: "button", dataset: { id } }) };
+      ?? { rank: rankOf(service), button: make("button", { type: "button", tabIndex: -1, dataset: { id } }) };
     this.items.set(id, Object.assign(item, { service }));
     item.button.className = isBroken(service) ? `broken ${service.state}` : "";
     item.button.ariaPressed = String(document.body.dataset.service === id);

@@ -14,6 +14,7 @@ export class WhatIf {
   }
 
   turn(on) {
+    if (!on && $("supposing").contains(document.activeElement)) $("suppose").focus();
     document.body.classList.toggle("supposing", on);
     $("suppose").ariaPressed = String(on);
     $("supposing").hidden = !on;
