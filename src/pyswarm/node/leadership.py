@@ -174,6 +174,7 @@ class Leadership:
         self._vote_changes = ChangeProposer(replica, config.tick_s)
         self._stalls = voters.StallDetector()
         self._demotions: deque[tuple[Request, Done, Probe]] = deque()
+        self.namesake_probes: dict[str, Probe] = {}  # for ``replacement.predecessors``
         """The requests that wait for the remaining voters to answer."""
         self._plugin_errors: PluginErrors = {}  # those of the current scheduler
         self._logged_errors: set[object] = set()  # their keys
@@ -292,7 +293,7 @@ class Leadership:
                     self._demotions.append((request, done, self._replica.probe_members()))
                     return
                 replaced = replacement.predecessors(
-                    self._store, request, self._replica, self._config
+                    self._store, request, self._replica, self.namesake_probes
                 )
         except Unavailable as error:
             done(None, error)
@@ -392,7 +393,7 @@ class Leadership:
             node, request = Node(node_id), Request("", rejoin)
             try:
                 replaced = replacement.predecessors(
-                    self._store, request, self._replica, self._config
+                    self._store, request, self._replica, self.namesake_probes
                 )
             except Unavailable:
                 return  # the agent asks again

@@ -19,24 +19,26 @@ from __future__ import annotations
 
 from pyswarm.errors import Unavailable
 from pyswarm.machine import Reason
-from pyswarm.model import Node, Request, Role, replace
+from pyswarm.model import Node, NodeState, Request, Role, replace
 from pyswarm.model.replicas import is_replica
 from pyswarm.model.requests import JoinNode, UpdateNode
-from pyswarm.node.config import NodeConfig
 from pyswarm.node.membership import node_of_member
 from pyswarm.node.nodes import drop_replica, role_of
-from pyswarm.raft import RaftConfig, Replica
+from pyswarm.raft import Probe, Replica
 from pyswarm.store import Reader, Transaction
 
 
 def predecessors(
-    view: Reader, request: Request, replica: Replica, config: NodeConfig
+    view: Reader, request: Request, replica: Replica, probes: dict[str, Probe]
 ) -> list[Node]:
     """Return the unreachable managers that ``request`` replaces.
 
     Raises ``Unavailable``, which callers retry, if a manager at the same address still answers, or
     while it is unknown whether a predecessor answers. Only the leader's replica knows that, so this
     runs before the request is queued, and stores no request record.
+
+    A namesake may have stopped a moment ago, so it must answer a probe that is newer than the
+    newcomer's first attempt. ``probes`` keeps it between attempts, by the newcomer's address.
     """
     newcomer = _newcomer(view, request)
     if newcomer is None:
@@ -48,23 +50,23 @@ def predecessors(
         and node.should_be_manager
     ]
     same_named = [node.id for _, _, node in managers if node.hostname == newcomer.hostname]
-    silent_ticks = {
-        follower.id: follower.heard_ticks_ago for follower in replica.status().followers
-    }
-    heartbeat_ticks = (config.raft or RaftConfig(id=1)).heartbeat_ticks
     replaced = []
     for member_id, addr, node in managers:
         if addr != newcomer.addr and not (newcomer.hostname and same_named == [node.id]):
             continue
-        ticks = silent_ticks.get(member_id, 0)  # the leader is not among the followers
         if member_id not in replica.active_members():
             replaced.append(node)
-        elif addr == newcomer.addr or ticks is None or ticks > heartbeat_ticks:
+            continue
+        if newcomer.addr not in probes:
+            probes[newcomer.addr] = replica.probe_members()
+        is_running = replica.has_answered(member_id, probes[newcomer.addr])
+        if addr == newcomer.addr or not is_running or node.state is NodeState.DISCONNECTED:
             raise Unavailable(
                 f"manager {node.id} ({node.hostname} at {addr}) has the same "
                 f"{'address' if addr == newcomer.addr else 'name'} and may still be running",
                 hint="stop that manager to replace it, or give this node its own address and name",
             )
+    probes.pop(newcomer.addr, None)
     return replaced
 
 

@@ -139,6 +139,23 @@ async def test_a_manager_that_lost_its_disk_replaces_its_old_membership(name, ad
         await first.configs.create("still", "works")
 
 
+@pytest.mark.parametrize("is_killed", [True, False])
+@pytest.mark.virtual_time
+async def test_a_namesake_that_joins_within_one_heartbeat_replaces_a_manager(is_killed) -> None:
+    async with AsyncExitStack() as stack:
+        managers = Managers(stack)
+        first = managers.leader = await stack.enter_async_context(
+            Cluster.init(**managers.options("n1", "a1"))
+        )
+        second, token = await managers.join("n2", "a2"), await first.join_token("manager")
+        async with Cluster.join("a1", token, **managers.options("n3", "a3")) as lost:
+            await trio.sleep(1)
+            if is_killed:
+                await lost.crash()
+        new = await managers.join("n3", "other")
+        assert await managers.voters() == {first.node_id, second.node_id, new.node_id}
+
+
 @pytest.mark.virtual_time
 async def test_a_manager_that_joins_beside_an_unreachable_one_causes_a_warning() -> None:
     async with AsyncExitStack() as stack:

@@ -28,17 +28,15 @@ async def admit(leader: RunningNode, admission: PromotionRequest) -> bool:
     """
     store = await leader.barrier()
     manager = leader.machine.manager
-    if manager is None or not leader.machine.is_leader:
+    if manager is None or manager.leadership is None:
         raise Unavailable("this replica is no longer the leader")
     node: Node = store.need("node", admission.node_id)
     can_be_spare = is_replica(node) and store.swarm.format >= REPLICAS_FORMAT
     if (can_be_spare or admission.managers) and not node.should_be_manager:
         promotion = UpdateNode(node.id, node.version, replace(node.spec, desired_role=Role.MANAGER))
-        replaced = predecessors(
-            store, Request("admission", promotion), manager.replica, leader.machine.config
-        )
+        request, probes = Request("admission", promotion), manager.leadership.namesake_probes
         is_missing = sum(node.should_be_manager for node in store.nodes()) < admission.managers
-        if can_be_spare or replaced or is_missing:
+        if can_be_spare or is_missing or predecessors(store, request, manager.replica, probes):
             node = await leader.request(promotion)
     await remove_earlier_identities(leader, node)
     return node.should_be_manager
