@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import sys
 import tarfile
 from pathlib import Path
 
@@ -9,6 +11,7 @@ import pytest
 import trio
 
 from pyswarm import Cluster
+from pyswarm.model.formats import FORMAT
 from released.stored import FORM_SECRET, options
 from released.test_mixed_versions import HERE, Lives, Program, program
 from swarms import WAIT_S, free_ports
@@ -63,3 +66,26 @@ async def test_a_rolling_upgrade_makes_the_worker_a_spare(tmp_path: Path) -> Non
         assert survivor.node_id in await wait_for_voters(survivor, 3, managers=4)
         assert {one.name for one in await survivor.services.list()} == {"before", "during"}
         await lives.end_all()
+
+
+@pytest.mark.parametrize(("release", "format"), [("a111ef92", 5), ("bd098373", 6)])
+async def test_status_shows_the_upgrade_through_an_older_replica(release, format, tmp_path) -> None:
+    with tarfile.open(HERE / release / "sources.tar.xz") as archive:
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)
+        archive.extractall(tmp_path / release)
+    old, other, new = peers = sorted(f"127.0.0.1:{port}" for port in free_ports(3))
+    given = {"peers": peers, "secret": FORM_SECRET, "timeout": WAIT_S, **options(new, "new")}
+
+    def old_replica(name: str, addr: str):
+        words = HERE / "member.py", tmp_path / name, addr, "--form", *peers
+        return program(tmp_path / release, *words)
+
+    async with (
+        old_replica("old", old),
+        old_replica("other", other),
+        Cluster.form(tmp_path / "new", **given),
+    ):
+        command = [sys.executable, "-m", "pyswarm", "--on", f"pyswarm://{old}", "status"]
+        environment = os.environ | {"PYSWARM_SECRET": FORM_SECRET}
+        done = await trio.run_process(command, env=environment, capture_stdout=True)
+    assert f"format    {format}; format {FORMAT} waits for the upgrade of" in done.stdout.decode()

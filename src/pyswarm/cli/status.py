@@ -163,19 +163,25 @@ def _worker_status(node_status: Status) -> tuple[dict[str, Any], list[str]]:
 
 def _swarm_status(cluster: Cluster, node_status: Status) -> tuple[dict[str, Any], list[str]]:
     """Describe the state of the swarm, as JSON fields and as lines."""
+    from pyswarm.node.upgrade import describe_upgrade
     from pyswarm.orchestrator.diagnosis import UNHEALTHY_STATES
 
     leader = next((manager.hostname for manager in node_status.managers if manager.is_leader), None)
-    nodes = [node.value for node in cluster.nodes.list(stale=leader is None)]
-    services = list(_service_rows(cluster, nodes, stale=leader is None))
+    is_stale = leader is None or node_status.is_catching_up
+    nodes = [node.value for node in cluster.nodes.list(stale=is_stale)]
+    services = list(_service_rows(cluster, nodes, stale=is_stale))
     behind = [row for row in services if row["state"] in UNHEALTHY_STATES]
-    stale = " (last known)" if leader is None else ""
+    stale = " (last known)" if is_stale else ""
     voters = sum(manager.is_voter for manager in node_status.managers)
     spares = len(node_status.managers) - voters
     members = f"{voters} and {spares} spare{'s' if spares > 1 else ''}" if spares else voters
     since = node_status.stale_since
     no_leader = f"no leader; the state shown is from {format_time(since)}" if since else "no leader"
-    awaited = _awaited_by_rotation(cluster, nodes) if leader is not None else []
+    awaited = [] if is_stale else _awaited_by_rotation(cluster, nodes)
+    # A manager of an older release may not report the format, and does not know of newer ones.
+    format, delay = node_status.format, node_status.format_delay or describe_upgrade(nodes)
+    if not format and node_status.log is not None and not is_stale:  # Docker has neither
+        format = cluster.swarm().format
     keys = ("running", "wanted", "error", "reason")
     fields = {
         "managers": [
@@ -192,17 +198,17 @@ def _swarm_status(cluster: Cluster, node_status: Status) -> tuple[dict[str, Any]
         "tasks": dict(node_status.tasks),
         "behind": [{"service": row["name"], **{key: row[key] for key in keys}} for row in behind],
         "stale_since": since,
-        "format": node_status.format,
-        "format_delay": node_status.format_delay,
+        "format": format,
+        "format_delay": delay,
         "rotation_waits_for": awaited,
     }
-    storage = "; ".join(filter(None, (str(node_status.format), node_status.format_delay)))
+    storage = "; ".join(filter(None, (str(format or "unknown"), delay)))
     return fields, [
         f"managers  {members}, {no_leader if leader is None else f'{leader} leads'}",
         f"nodes     {_format_counts(node_status.nodes)}{stale}",
         f"services  {len(services)}, {len(behind) or 'none'} behind{stale}",
         f"tasks     {_format_counts(node_status.tasks)}{stale}",
-        *([f"format    {storage}"] if node_status.format else []),
+        *([f"format    {storage}"] if format or delay else []),
         *([f"rotation  waiting for {format_names(awaited)}"] if awaited else []),
     ]
 

@@ -10,7 +10,7 @@ is not stored. Every manager derives it from the commits that it applies, also a
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Collection, Generator, Iterable
 from math import ceil, inf
 from types import GeneratorType
 from typing import Any
@@ -82,6 +82,17 @@ def name_older_managers(error: FailedPrecondition, older: Iterable[Node]) -> Non
     error.hint = f"upgrade or demote the managers that run an older release: {_listed(older)}"
 
 
+def describe_upgrade(nodes: Collection[Node]) -> str:
+    """Return which managers keep their swarm from the format of its newest manager, or ""."""
+    newest = max((format_of(node.description) for node in nodes if node.manager), default=0)
+    older = [node for node in nodes if is_older_manager(node, newest)]
+    return _waits_for(newest, older) if older else ""
+
+
+def _waits_for(format: int, older: Iterable[Node]) -> str:
+    return f"format {format} waits for the upgrade of {_listed(older)}"
+
+
 def _listed(nodes: Iterable[Node]) -> str:
     return ", ".join(
         f"{node.hostname or node.id} ({version_of(node.description) or 'unknown version'})"
@@ -150,7 +161,7 @@ class UndoWindow:
         if not self.is_open or not self._store.has_swarm:
             return ""
         if self.older:
-            return f"format {FORMAT} waits for the upgrade of {_listed(self.older.values())}"
+            return _waits_for(FORMAT, self.older.values())
         minutes = max(ceil(self.remaining_s(cluster_now) / 60), 1)
         return (
             f"the swarm moves to format {FORMAT} in {minutes} min, or when a call needs it; "
