@@ -7,7 +7,9 @@ import pytest
 from pyswarm.model import NodeState, Role
 from pyswarm.model.replicas import REPLICA_LABEL, ReplicaPolicy
 from pyswarm.model.requests import AcquireLock, ReleaseLock, RenewLock
-from pyswarm.sim import Simulation
+from pyswarm.node import manager
+from pyswarm.replicas.supervisor import Supervisor
+from pyswarm.sim import Faults, Simulation
 from pyswarm.sim.world import World
 
 
@@ -26,6 +28,33 @@ def test_swarm_survives_deployments_scaling_and_moves(seed: int) -> None:
 @pytest.mark.parametrize("seed", range(4, 8))
 def test_the_swarm_survives_more_histories(seed: int) -> None:
     check(seed)
+
+
+def test_a_replica_of_a_formed_swarm_never_says_that_it_waits_for_more_replicas(monkeypatch):
+    """A replica that replays the log passes through the time when the swarm was forming."""
+    supervisors, attach = [], Supervisor.attach
+    monkeypatch.setattr(
+        Supervisor, "attach", lambda s, send: (supervisors.append(s), attach(s, send))
+    )
+    monkeypatch.setattr(manager, "APPLY_BYTES_MAX", 1)
+    simulation = Simulation(2, workload="replicas", faults=Faults.none())
+    world, platform = simulation.world, simulation.workload
+    platform.start()
+    platform.stop()
+    reasons = set()
+
+    def has_formed(since: int) -> bool:
+        reasons.update(one._awaited() for one in supervisors[since:])
+        return len(supervisors) > since and platform._is_healthy()
+
+    assert world.run_until(lambda: has_formed(0), 60.0)
+    assert any("replicas to join" in reason for reason in reasons)
+    reasons.clear()
+    count = len(supervisors)
+    platform._add_replica()
+    assert world.run_until(lambda: has_formed(count), 60.0)
+    assert "this replica to catch up" in reasons
+    assert not any("replicas to join" in reason for reason in reasons)
 
 
 def test_the_end_of_the_faults_does_not_restart_a_terminating_replica() -> None:

@@ -158,7 +158,7 @@ class Manager:
         """The wall-clock time of the last message from the leader, or from any member if this
         member leads."""
         self._started_at = self._leader_heard_at = now
-        self._is_current = False
+        self.has_caught_up: bool = False
         """Whether a read has succeeded since this member was paused, had no leader, or had a read
         time out."""
         self._is_checking = False  # whether a read that tests this is in progress
@@ -313,7 +313,7 @@ class Manager:
         its peers were silent during that time."""
         self._started_at += seconds
         self._leader_heard_at += seconds
-        self._is_current &= not self._is_pause(seconds)
+        self.has_caught_up &= not self._is_pause(seconds)
         self._last_heard_at = {id: at + seconds for id, at in self._last_heard_at.items()}
         if self.leadership is not None and self.leadership.dispatcher is not None:
             self.leadership.dispatcher.slept(seconds)
@@ -368,7 +368,7 @@ class Manager:
     def disk_rejection(self, body: object, now: float) -> Unavailable | None:
         """Return the error for a local call while the disk fails. Reads go on for as long as the
         entries in memory suffice."""
-        is_served = isinstance(body, Barrier) and self._is_current
+        is_served = isinstance(body, Barrier) and self.has_caught_up
         if is_served or not self.disk_error or now - self._disk_failed_at < DISK_GRACE_S:
             return None
         error = self.no_leader_error()
@@ -422,7 +422,7 @@ class Manager:
                 self._apply(ready)
         if (standing := replica.standing) != self._standing:
             self._standing, self.has_changed = standing, True
-            self._is_current &= replica.leader is not None
+            self.has_caught_up &= replica.leader is not None
             self._sync_leadership()
         elif made_progress and leadership is None:
             self._sync_leadership()  # a new leader becomes active once its first entry is applied
@@ -597,7 +597,7 @@ class Manager:
         if is_timed:
             self.leadership.shorten_leases(self._now)
         self.checks.begin_leading(self.leadership, store, self._now)
-        self.has_changed = self._is_current = True
+        self.has_changed = self.has_caught_up = True
         self.out.observe("leader.elected", term=term)
 
     def resign(self, reason: str) -> None:
@@ -615,7 +615,7 @@ class Manager:
         """Begin new reads; run the leader's next turn, or the next slice of catching up; and run
         the next slice of a snapshot."""
         self._now = now
-        if not self._is_current:
+        if not self.has_caught_up:
             self._check_reads(now)
         if self._new_read is not None:
             self._begin_read(self._new_read)
@@ -684,7 +684,7 @@ class Manager:
         """Return whether this member knows a leader, but may lack something that is committed.
         Heartbeats do not tell, so it tries linearizable reads until one succeeds. A health check
         can come before the first step after a pause."""
-        is_behind = not self._is_current or self._is_pause(now - self._next_tick)
+        is_behind = not self.has_caught_up or self._is_pause(now - self._next_tick)
         return is_behind and self.replica.leader is not None and not self.is_store_current
 
     @property
@@ -740,7 +740,7 @@ class Manager:
 
     def _end_read(self, number: object, error: SwarmError | None) -> None:
         read = self._reads.pop(number, None)
-        self._is_current |= read is not None and error is None
+        self.has_caught_up |= read is not None and error is None
         for done in read.callers if read is not None else ():
             done(error and copy(error))  # each caller raises it, and adds a traceback
 
@@ -749,7 +749,7 @@ class Manager:
             number, oldest = next(iter(self._reads.items()))
             if now < oldest.deadline:
                 return
-            self._is_current = False
+            self.has_caught_up = False
             self._end_read(number, self.no_leader_error())
 
     def no_leader_error(self) -> Unavailable:

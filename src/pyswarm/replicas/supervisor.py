@@ -189,16 +189,23 @@ class Supervisor:
             yield Pause(pause)
             pause = min(pause * 1.5, PAUSE_MAX_S)
             if not lacks_leader(machine) and not is_forming(machine):
-                startup.note_waiting(Unavailable("waiting for this replica to catch up"))
+                startup.note_waiting(Unavailable(f"waiting for {self._awaited()}"))
                 continue
             peers, answers = yield from self._survey()
             if cannot_form(self.state(), peers, answers, startup.arguments.policy.bootstrap_expect):
                 self._give_up(STRAY)
-            awaited = f"{startup.policy.bootstrap_expect} replicas to join the new swarm"
-            if lacks_leader(machine):
-                awaited = f"a leader: {machine.agent.reason or 'too few managers are running'}"
             reason = self._check_member(peers) or unanswered_peers_error(peers)
-            startup.note_waiting(reason or PeerUnreachable(f"waiting for {awaited}"), peers)
+            startup.note_waiting(reason or PeerUnreachable(f"waiting for {self._awaited()}"), peers)
+
+    def _awaited(self) -> str:
+        machine, manager = self.machine, self.machine.manager
+        if lacks_leader(machine):
+            return f"a leader: {machine.agent.reason or 'too few managers are running'}"
+        # A replica that replays the log passes through the time when the swarm was forming.
+        if manager is None or not manager.has_caught_up or not is_forming(machine):
+            return "this replica to catch up"
+        count = self._startup.policy.bootstrap_expect
+        return f"{count} replicas to join the swarm, which accepts no write until then"
 
     def _check_member(self, survey: Survey) -> SwarmError | None:
         """Call ``check_member``, which returns or raises an error about peers of another swarm.
