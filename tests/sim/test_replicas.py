@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import attrs
 import pytest
 
 from pyswarm.model import NodeState, Role
 from pyswarm.model.replicas import REPLICA_LABEL, ReplicaPolicy
 from pyswarm.model.requests import AcquireLock, ReleaseLock, RenewLock
 from pyswarm.node import manager
+from pyswarm.orchestrator.diagnosis import node_problem
 from pyswarm.replicas.supervisor import Supervisor
 from pyswarm.sim import Faults, Simulation
 from pyswarm.sim.world import World
@@ -114,3 +116,20 @@ def test_a_spare_announces_its_stop_while_most_voters_hand_over(seed: int) -> No
 
 def ignore(value: object, error: object) -> None:
     assert error is None
+
+
+def test_a_killed_leader_is_no_problem_once_a_new_replica_has_its_vote() -> None:
+    simulation = Simulation(2, workload="replicas", faults=Faults.none())
+    world, platform = simulation.world, simulation.workload
+    policy = attrs.evolve(platform._replicas.policy, managers=3, bootstrap_expect=3)
+    platform._replicas.policy = attrs.evolve(policy, is_elastic=True, remove_after_s=300.0)
+    platform.start()
+    platform.stop()
+    assert world.run_until(platform._is_healthy, 60.0)
+    killed = world.leader().node_id
+    world.remove_host(world.leader())
+    platform._add_replica()
+    world.run(15.0)
+    store = world.leader().machine.store
+    assert store.node(killed).state is NodeState.UNKNOWN
+    assert [text for node in store.nodes() if (text := node_problem(node))] == []

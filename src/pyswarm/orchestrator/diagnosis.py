@@ -29,6 +29,7 @@ from pyswarm.model import (
     TaskState,
 )
 from pyswarm.model.backoff import FAILURE_WINDOW_MIN_S, STEADY_S, crash_counts_until, exited_early
+from pyswarm.model.faults import OUTAGE_CODE, reported_faults
 from pyswarm.model.objects import UNHEALTHY
 from pyswarm.model.policies import policy_of, untolerated
 from pyswarm.model.replicas import has_stopped, replica_policy
@@ -203,8 +204,11 @@ def node_problem(node: Node, *, is_unreachable: bool = False, name: str = "") ->
     """
     name, policy = name or node.hostname or node.id, replica_policy(node.description)
     is_voter = node.manager is not None and node.manager.is_voter
-    if not is_voter and policy is not None and policy.is_elastic and has_stopped(node):
-        return ""
+    if not is_voter and policy is not None and policy.is_elastic:
+        # After an election, a dead replica is UNKNOWN until one leader has waited half a minute.
+        has_outage = OUTAGE_CODE in reported_faults(node.description)
+        if has_stopped(node) or (node.state is NodeState.UNKNOWN and not has_outage):
+            return ""
     if is_unreachable:
         return f"manager {name} is unreachable"
     if node.spec.availability is Availability.DRAIN and node.role is Role.WORKER:

@@ -15,7 +15,7 @@ import attrs
 
 from pyswarm.model import Node, NodeState, Role, Service, Task
 from pyswarm.model.faults import OUTAGE_CODE, REJOINING, reported_faults
-from pyswarm.model.replicas import has_stopped
+from pyswarm.model.replicas import has_stopped, replica_policy
 from pyswarm.model.work import WORK_FORMAT
 from pyswarm.node.voters import wanted_voters
 from pyswarm.node.work_report import work_problems
@@ -59,6 +59,8 @@ ADVICE: Mapping[str, str] = {
 }
 """What to do about each kind of problem. A fault that is not listed here has its advice in its own
 message."""
+
+REPLACEMENT_ADVICE = "check that the platform starts another replica, which then takes its vote"
 
 NOT_SERVING = frozenset({"stopped", "disk", "superseded"})
 """The faults with which a manager cannot answer requests, even if the swarm has a leader."""
@@ -168,9 +170,9 @@ def assess(status: Status, contents: Contents | None) -> Health:
     return Health(is_ready and not status.is_catching_up, tuple(dict.fromkeys(problems)))
 
 
-def _problem(code: str, *parts: str) -> Problem:
-    message = ": ".join(filter(None, parts))
-    return Problem(code, "error", f"{message}; {ADVICE[code]}" if code in ADVICE else message)
+def _problem(code: str, *parts: str, advice: str = "") -> Problem:
+    message, advice = ": ".join(filter(None, parts)), advice or ADVICE.get(code, "")
+    return Problem(code, "error", f"{message}; {advice}" if advice else message)
 
 
 def _fault_problems(name: str, faults: Mapping[str, str]) -> Iterator[Problem]:
@@ -198,12 +200,16 @@ def _node_problems(status: Status, nodes: Sequence[Node]) -> Iterator[Problem]:
         if not text:
             continue
         faults = reported_faults(node.description)
+        policy = replica_policy(node.description)
+        advice = REPLACEMENT_ADVICE if policy is not None and policy.is_elastic else ""
         if node.id in unreachable:
-            yield _problem("manager-unreachable", text)
+            yield _problem("manager-unreachable", text, advice=advice)
         elif node.state is not NodeState.READY:
             is_outage = node.message == faults.get(OUTAGE_CODE)
-            if not is_outage or node.id != status.node_id:
-                yield _problem(OUTAGE_CODE if is_outage else "node-down", text)
+            if not is_outage:
+                yield _problem("node-down", text, advice=advice)
+            elif node.id != status.node_id:
+                yield _problem(OUTAGE_CODE, text)
         elif node.id != status.node_id or not status.problem:  # its own status is more recent
             yield from _fault_problems(node.hostname or node.id, faults or {"node": node.message})
 
