@@ -649,7 +649,8 @@ class Cluster(Block[Cluster]):
         """Return whether this node is ready, and what is wrong with it or the swarm.
 
         The answer comes from the node's own state, so it never waits for a leader. A worker knows
-        only its own problems. See docs/reference/health.md.
+        only its own problems. A node in another process that does not answer within seconds is
+        ``unresponsive``. See docs/reference/health.md.
         """
     def wait_ready(self, *, timeout: float | str | None = None) -> None:
         """Wait until there is a leader and this node is ready. Raises ``DeadlineExceeded``."""
