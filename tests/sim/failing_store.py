@@ -135,7 +135,8 @@ class History:
     def lead(self) -> None:
         self.expect(self.wait(lambda: self.host.machine.is_leader, 60.0), "no leader")
         now = partial(self.world.local, self.host)
-        writer = self.writer = Writer(self.host.machine.manager, self.policy, self.codec, now)
+        manager, tell = self.host.machine.manager, partial(self.world.send_input, self.host)
+        writer = self.writer = Writer(manager, self.policy, self.codec, now, tell)
         self.healthy_since = self.world.now
         for procedure in writer.append_records(), writer.upload_snapshots(), writer.maintain():
             self.store.run(

@@ -7,7 +7,7 @@ has stopped cleanly runs :meth:`Writer.flush`. Each record is derived from the h
 After a conflict, the writer therefore only has to read the head again.
 
 Only committed entries are written, so all managers of one owner write the same history. What a
-writer does about a head of another owner is decided in :meth:`Writer._check_owner`.
+writer does about a head of another owner is decided in :mod:`.ownership`.
 """
 
 from __future__ import annotations
@@ -19,19 +19,17 @@ from math import inf
 
 import attrs
 
-from pyswarm.backups import expiry, layout
+from pyswarm.backups import expiry, layout, ownership
 from pyswarm.backups.duties import Duties
 from pyswarm.backups.founding import (
-    COPY_TOKEN_MARGIN_S,
     HEARTBEAT_S,
     SILENCE_S,
     TOKEN_MARGIN_S,
-    Restored,
     Silence,
     check_conditional,
-    create_exclusively,
 )
 from pyswarm.backups.layout import Codec, Record, StateKey, StoredSnapshot
+from pyswarm.backups.ownership import Activity, Head, Superseded, Verdict
 from pyswarm.backups.policy import BackupPolicy
 from pyswarm.backups.reader import Reader
 from pyswarm.backups.requests import (
@@ -43,31 +41,20 @@ from pyswarm.backups.requests import (
     Get,
     Procedure,
     create,
-    delete,
-    retry,
 )
 from pyswarm.backups.uploads import SnapshotUpload
-from pyswarm.errors import (
-    AlreadyExists,
-    DamagedBackup,
-    FailedPrecondition,
-    NewerFormat,
-    SwarmError,
-    Unavailable,
-    WrongSecret,
-)
+from pyswarm.errors import FailedPrecondition, Unavailable
 from pyswarm.model import Swarm
 from pyswarm.model.formats import STATED_FORMAT
 from pyswarm.model.replicas import has_stopped
 from pyswarm.node.checks import CHECKS_FORMAT
 from pyswarm.node.formation import has_data
-from pyswarm.node.history import Position, Relation, compare
+from pyswarm.node.inputs import NodeInput, Reinstate, Supersede
 from pyswarm.node.leadership import is_superseded
 from pyswarm.node.manager import Manager
 from pyswarm.node.membership import manager_addresses
 from pyswarm.node.snapshots import LOG_BYTES_MAX
-from pyswarm.raft import Entry, EntryKind, Snapshot, latest_configuration
-from pyswarm.raft.disaster import succeeds
+from pyswarm.raft import Entry, EntryKind
 
 BUFFER_BYTES_MAX = 64 * 1024 * 1024
 """The maximum total size of the entries that wait to be uploaded. Beyond this, the oldest are
@@ -109,15 +96,6 @@ SOLE_WRITER_S = 60.0
 POLL_S = 0.02
 
 
-class Superseded(FailedPrecondition):
-    """Another swarm has taken over the backup, or the backup has writes that this swarm lacks. This
-    swarm must not accept further writes."""
-
-
-class AwaitsSilence(Unavailable):
-    """The location has another owner, which may be gone."""
-
-
 class _Deposed(Unavailable):
     """This manager could not confirm its leadership, so a later leader may have written the
     head."""
@@ -133,11 +111,15 @@ class _Upload:
     follows: StoredSnapshot | None  # the head's snapshot when this one was taken
 
 
+def is_sound(manager: Manager) -> bool:
+    """Return whether a manager has a state, on a disk that was not refused as outdated, diverged or
+    stray."""
+    return manager.store.has_swarm and not (manager.replica.disk_refusal or manager.is_restoring)
+
+
 def may_write(manager: Manager) -> bool:
-    """Return whether a manager's state may be written to the backup. It must not be written if the
-    manager's disk was refused as outdated, diverged or stray."""
-    is_sound = not manager.replica.disk_refusal and not manager.is_restoring
-    return is_sound and manager.store.has_swarm and not was_replaced(manager)
+    """Return whether a manager's state may be written to the backup."""
+    return is_sound(manager) and not was_replaced(manager)
 
 
 def was_replaced(manager: Manager) -> bool:
@@ -160,7 +142,8 @@ def must_flush(manager: Manager, *, has_led: bool) -> bool:
 
 
 class Writer:
-    """The backup work of one manager, during one leadership or after its stop."""
+    """The backup work of one manager, during one leadership or after its stop. ``tell`` gives its
+    node an input."""
 
     def __init__(
         self,
@@ -168,9 +151,10 @@ class Writer:
         policy: BackupPolicy,
         codec: Codec,
         now: Callable[[], float],
+        tell: Callable[[NodeInput], None],
         on_missing: Callable[[str], None] = lambda name: None,
     ) -> None:
-        self._on_missing = on_missing
+        self._tell, self._on_missing = tell, on_missing
         self._manager, self._policy, self._codec, self._now = manager, policy, codec, now
         swarm = manager.store.swarm
         self._head_key = b""  # the backup key of the head, if the location has one
@@ -294,14 +278,20 @@ class Writer:
     # -- records
 
     def append_records(self) -> Procedure[None]:
-        """Write new entries and heartbeats. Ends only by raising ``Superseded``."""
-        yield from self.duties.run({"records": (self._append_when_due, RETRY_MAX_S)}, (Superseded,))
+        """Write new entries and heartbeats. Ends only if the swarm is superseded, and the other
+        procedures must then be ended too."""
+        steps = {"records": (self._append_when_due, RETRY_MAX_S)}
+        try:
+            yield from self.duties.run(steps, (Superseded,))
+        except Superseded as error:
+            self._tell(Supersede(error.message))
 
     def _append_when_due(self) -> Procedure[float]:
         began = self._now()
         if not self._is_head_known:
             # The first upload does not wait for a long listing, because `_check_objects` makes it.
-            yield from self._read_head(may_guess=self._listed_at == -inf)
+            may_guess = self._listed_at == -inf and not was_replaced(self._manager)
+            yield from self._read_head(may_guess=may_guess)
         self.collect()
         collected = self._collected
         if self.is_current:
@@ -364,50 +354,30 @@ class Writer:
 
     def _check_owner(self, head: Record, asked_at: float) -> Procedure[None]:
         """Raise an error unless this manager may write the record after ``head``."""
-        if head.owner == self._owner:
-            if self._lacks_entries_of(head):
-                if not (yield ConfirmLeadership()):
-                    raise _Deposed("another manager has written the backup")
-                # A confirmed leader has every committed entry, unless the disks are old copies.
-                if self._lacks_entries_of(head):
-                    raise Superseded("the backup has writes that the managers' disks lack")
-        elif self._owner in head.former_owners:
-            raise Superseded("another swarm has taken over the backup")
-        elif head.sequence:
-            # This epoch has never owned the location. If the swarm is the same, an operator has
-            # recovered or restored it.
-            is_same_swarm = head.swarm_id == self._manager.store.swarm.id
-            if head.has_data and not is_same_swarm:
-                raise FailedPrecondition(
-                    f"the location holds the backup of another swarm, {head.swarm_id}",
-                    hint="give each swarm its own backup location",
-                )
-            own = self._manager.replica.epoch
-            other = layout.owner_epoch(head.owner) if is_same_swarm and head.owner else own
-            if succeeds(other, own):
-                raise Superseded("the backup is that of a recovery which has left these disks out")
-            if not self._silence.is_abandoned(head, asked_at, self._now()):
-                if succeeds(own, other) and self._silence.has_moved:
-                    # Those replicas yield when they meet this swarm, so it must not yield too.
-                    raise AwaitsSilence(
-                        "the backup is paused, because replicas that the recovery has left out "
-                        "have written to it since",
-                        hint="stop them, or let them reach this replica",
-                    )
-                if is_same_swarm and self._silence.has_moved:
-                    raise Superseded("another copy of this swarm is writing the backup")
-                raise AwaitsSilence(
-                    "the backup is paused until it is certain that its last writer has stopped",
-                    hint=f"that takes {SILENCE_S:g} s",
-                )
+        manager, activity = self._manager, Activity.UNKNOWN
+        # A confirmed leader has every committed entry, unless the disks are old copies.
+        if self._classify(head) is Head.OWN_AHEAD and not (yield ConfirmLeadership()):
+            raise _Deposed("another manager has written the backup")
+        if head.owner not in ("", self._owner):
+            if self._silence.is_abandoned(head, asked_at, self._now()):
+                activity = Activity.GONE
+            elif self._silence.has_moved:
+                activity = Activity.WRITING
+        kind = self._classify(head)
+        verdict = ownership.decide(kind, activity, is_superseded=was_replaced(manager))
+        if verdict is Verdict.HOLD:
+            self._tell(Supersede("the backup is a copy from a restore", is_by_copy=True))
+        if verdict is not Verdict.WRITE:
+            raise ownership.obstacle(verdict, kind, activity, head)
+        if manager.leadership is not None and manager.leadership.write_refusal() is not None:
+            self._tell(Reinstate())
 
-    def _lacks_entries_of(self, head: Record) -> bool:
-        """Return whether the applied log ends before the state of ``head``, or differs from it."""
-        relation = compare(Position.parse(head.position), self._manager.forks.position)
-        if relation in (Relation.FORKED, Relation.DESCENDANT):
-            return True
-        last, applied = self._entry(head.index), self._manager.replica.applied_index
-        return head.index > applied or (last is not None and last.term != head.term)
+    def _classify(self, head: Record) -> Head:
+        manager, last = self._manager, self._entry(head.index)
+        has_other_term = last is not None and last.term != head.term
+        lacks_entry = head.index > manager.replica.applied_index or has_other_term
+        position = manager.forks.position
+        return ownership.classify(head, manager.store.swarm.id, position, lacks_entry=lacks_entry)
 
     def _append(self, *, is_closed: bool) -> Procedure[None]:
         """Write the next record, unless another writer is first."""
@@ -754,66 +724,6 @@ class Writer:
                 yield from self._check_objects(self._head)
             if self._is_head_known and self.is_current:
                 return
-
-
-def write_copy(restored: Restored, target: Reader) -> Procedure[None]:
-    """Store a restored state as a closed backup at an empty location. Raises ``AlreadyExists``,
-    unless the location holds this very copy, so that an interrupted call can be repeated."""
-    state, store, codec = restored.state, restored.store, target.codec
-    in_use = AlreadyExists("the target location holds a backup already", hint="choose a new prefix")
-    record = attrs.evolve(
-        state.record,
-        sequence=1,
-        owner=layout.owner_name(store.swarm.id, restored.epoch),
-        former_owners=restored.owners,
-        is_closed=True,
-        token_time=restored.token_time + COPY_TOKEN_MARGIN_S,
-        age=0.0,
-        oldest=1,
-        format=store.swarm.format,
-        earlier_keys=(),
-        segments=(),
-        segment_bytes=0,
-    )
-    if (yield from target.newest_sequence()) or (yield from target.snapshot_sequences()) - {1}:
-        if (yield from _holds_unused_copy(target, record)):
-            return
-        raise in_use
-    configuration = latest_configuration(state.snapshot, state.entries)
-    header = Snapshot(state.index, state.record.term, configuration)
-    key = StateKey.of(store.swarm, codec.seed)
-    upload = SnapshotUpload(store, header, Record(), key, codec.entropy)
-    try:
-        while upload.stored is None:
-            target.on_progress(len(upload.sent), 0, "objects")
-            yield from retry(upload.step)
-    except SwarmError:
-        with suppress(BackupUnavailable):
-            yield from delete(upload.sent)
-        raise
-    record = attrs.evolve(record, snapshot=upload.stored)
-    if not (
-        yield from create_exclusively(codec, record, layout.backup_key(store.swarm, codec.seed))
-    ):
-        yield from delete(upload.sent)
-        raise in_use
-
-
-def _holds_unused_copy(target: Reader, record: Record) -> Procedure[bool]:
-    """Return whether an earlier attempt has stored ``record`` with all of its snapshot, and no
-    swarm has started from it."""
-    try:
-        head = yield from target.head()
-    except (DamagedBackup, NewerFormat, WrongSecret):
-        return False
-    if head is None or head.snapshot is None:
-        return False
-    # Each attempt draws its own epoch and names, and the source's token clock may have advanced.
-    same = attrs.evolve(head, owner=record.owner, snapshot=record.snapshot)
-    if attrs.evolve(same, token_time=record.token_time) != record:
-        return False
-    has_token_margin = head.token_time >= record.token_time - COPY_TOKEN_MARGIN_S / 2
-    return has_token_margin and not (yield from target.first_missing(head, {1}, 1))
 
 
 def _with_entries(record: Record, entries: list[Entry]) -> Record:

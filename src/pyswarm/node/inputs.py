@@ -144,9 +144,15 @@ class RefuseDisk:
 @frozen
 class Supersede:
     """The backup shows that this swarm was replaced, for this ``reason``. Its leader refuses writes
-    from now on, and stores that for later leaders."""
+    from now on, and stores that for later leaders, unless the replacement is an unused copy."""
 
     reason: str
+    is_by_copy: bool = False
+
+
+@frozen
+class Reinstate:
+    """The backup shows that this swarm was not replaced after all, so it accepts writes again."""
 
 
 @frozen
@@ -179,6 +185,7 @@ NodeInput = (
     | PeerSeen
     | RefuseDisk
     | Supersede
+    | Reinstate
     | AdvanceTokens
     | Stop
 )

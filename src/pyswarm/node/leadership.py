@@ -117,8 +117,17 @@ _ALLOWED_WHILE_FORMING = JoinNode | UpdateNode | LeaveNode | RemoveNode | Intern
 SUPERSEDED_FORMAT = 5
 SUPERSEDED = "this swarm accepts no writes, because its backup has continued without it"
 SUPERSEDED_HINT = (
-    "its state is kept and can be read; to join the newer swarm, restart the managers without "
-    "their state; to go on with this state instead, stop the newer swarm and force a new cluster"
+    "if its backup location was changed, change it back; otherwise its state may have writes that "
+    "exist nowhere else, so take a single backup of it before you choose the swarm to keep, as "
+    "the reference on backups describes"
+)
+UNUSED_COPY = (
+    "this swarm accepts no writes while its backup location holds a restored copy, from which no "
+    "swarm has started"
+)
+UNUSED_COPY_HINT = (
+    "to continue with this swarm, give it its previous location or an empty one; managers that "
+    "start without state would restore the copy, which lacks all later writes"
 )
 
 
@@ -167,6 +176,7 @@ class Leadership:
         self._queue: deque[Work] = deque()
         self._solitary: Work | None = None
         self.is_superseded: bool = is_superseded(store, replica)
+        self._has_unused_copy = False  # whether that is what the backup location holds
         self._deciding: _PendingDecision | None = None
         self._turn: Turn | None = None
         self._membership_index: int | None = None
@@ -283,8 +293,11 @@ class Leadership:
             return
         may_change_managers = isinstance(body, (JoinNode, UpdateNode))
         try:
-            if self.is_superseded and not isinstance(body, InternalBody):
-                raise FailedPrecondition(SUPERSEDED, hint=SUPERSEDED_HINT)
+            # Replicas without disks must be able to join in order to undo a change of the location.
+            if (refusal := self.write_refusal()) is not None and not isinstance(
+                body, InternalBody if self.is_superseded else _ALLOWED_WHILE_FORMING
+            ):
+                raise refusal
             if self._succession.missing:
                 self._succession.check(body)
             if may_change_managers:
@@ -369,13 +382,33 @@ class Leadership:
         """Queue the leader's own write as the next turn, which no other work will share."""
         self._solitary = Work(run, done)
 
-    def supersede(self, reason: str) -> None:
-        """Refuse all further writes, because another swarm has taken over the backup."""
-        self.is_superseded = True
-        self._out.observe("backup.superseded", "critical", reason=reason, hint=SUPERSEDED_HINT)
+    def write_refusal(self) -> FailedPrecondition | None:
+        """Return the error for the application's writes, if the backup forbids them."""
+        if self._has_unused_copy:
+            return FailedPrecondition(UNUSED_COPY, hint=UNUSED_COPY_HINT)
+        return superseded_error() if self.is_superseded else None
+
+    def supersede(self, reason: str, *, is_by_copy: bool) -> None:
+        """Refuse further writes, because the backup has continued without this swarm."""
+        is_known = self._has_unused_copy if is_by_copy else self.is_superseded
+        self._has_unused_copy = is_by_copy
+        if not is_known:
+            hint = UNUSED_COPY_HINT if is_by_copy else SUPERSEDED_HINT
+            self._out.observe("backup.superseded", "critical", reason=reason, hint=hint)
+            self._set_superseded(self.is_superseded or not is_by_copy)
+
+    def reinstate(self) -> None:
+        """Accept writes again, because the backup location belongs to this swarm."""
+        self._has_unused_copy = False
+        self._set_superseded(False)
+        self._out.observe("backup.recovered", "info")
+
+    def _set_superseded(self, is_superseded: bool) -> None:
         # Older formats cannot store this, so each new leader has to detect it again.
-        if self._store.swarm.format >= SUPERSEDED_FORMAT:
-            self._queue.append(Work(partial(_supersede, self._replica.epoch), _ignore_outcome))
+        if is_superseded != self.is_superseded and self._store.swarm.format >= SUPERSEDED_FORMAT:
+            epoch = self._replica.epoch if is_superseded else None
+            self._queue.append(Work(partial(_supersede, epoch), _ignore_outcome))
+        self.is_superseded = is_superseded
 
     def advance_tokens(self, token_time: float) -> None:
         """Make further fencing tokens greater than those that were made from ``token_time``."""
@@ -826,7 +859,12 @@ def is_superseded(store: Store, replica: Replica) -> bool:
     return store.has_swarm and replica.epoch == store.swarm.superseded_epoch
 
 
-def _supersede(epoch: int, tx: Transaction) -> None:
+def superseded_error() -> FailedPrecondition:
+    """Return the error for a write to a swarm that was replaced."""
+    return FailedPrecondition(SUPERSEDED, hint=SUPERSEDED_HINT)
+
+
+def _supersede(epoch: int | None, tx: Transaction) -> None:
     tx.update(replace(tx.swarm, superseded_epoch=epoch), Reason("superseded"))
 
 

@@ -73,6 +73,7 @@ from pyswarm.node.inputs import (
     PeersFound,
     Persisted,
     RefuseDisk,
+    Reinstate,
     SessionBroken,
     SnapshotSaved,
     Stop,
@@ -259,9 +260,12 @@ class NodeMachine:
             case PeerSeen(position, has_leader):
                 if self.manager is not None:
                     self.manager.forks.meet(position, is_led=has_leader)
-            case Supersede(reason):
+            case Supersede(reason, is_by_copy):
                 if self.manager is not None and self.manager.leadership is not None:
-                    self.manager.leadership.supersede(reason)
+                    self.manager.leadership.supersede(reason, is_by_copy=is_by_copy)
+            case Reinstate():
+                if self.manager is not None and self.manager.leadership is not None:
+                    self.manager.leadership.reinstate()
             case AdvanceTokens(token_time):
                 if self.manager is not None and self.manager.leadership is not None:
                     self.manager.leadership.advance_tokens(token_time)

@@ -8,12 +8,13 @@ import trio
 
 from pyswarm._util.backoff import backoffs
 from pyswarm.backups.layout import Codec
-from pyswarm.backups.writer import POLL_S, Superseded, Writer, may_write, must_flush
+from pyswarm.backups.writer import POLL_S, Writer, is_sound, must_flush
 from pyswarm.env import system_entropy
 from pyswarm.errors import SwarmError, Unavailable
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.model.formats import STATED_FORMAT
-from pyswarm.node.inputs import AdvanceTokens, Supersede
+from pyswarm.node.inputs import AdvanceTokens
+from pyswarm.node.leadership import Leadership
 from pyswarm.node.manager import Manager
 from pyswarm.runtime.backup_progress import BackupProgress
 from pyswarm.runtime.backup_secrets import former_seeds, save_seed
@@ -41,6 +42,7 @@ class BackupStream:
         self._has_saved_seed = False
         self._writer: Writer | None = None
         self._last_writer: Writer | None = None
+        self._yielded: Leadership | None = None  # the last one that was found to be superseded
         self._failures = 0
         self._is_stopping = False
 
@@ -65,8 +67,11 @@ class BackupStream:
         return BackupProgress(lag_s, problem)
 
     def _new_writer(self, manager: Manager) -> Writer:
-        now = self._node.clock.monotonic
-        return Writer(manager, self.location.policy, self._codec, now, self._report_missing)
+        now, tell = self._node.clock.monotonic, self._node.driver.act
+        return Writer(manager, self.location.policy, self._codec, now, tell, self._report_missing)
+
+    def _needs_writer(self, manager: Manager) -> bool:
+        return manager.leadership not in (None, self._yielded) and is_sound(manager)
 
     def _report_missing(self, name: str) -> None:
         reason = f"{name} is missing at {self.location.policy.location}; uploading the state again"
@@ -80,7 +85,7 @@ class BackupStream:
         with trio.CancelScope(shield=True):
             while node.halted is None:
                 manager = node.machine.manager
-                if manager is not None and manager.leadership is not None and may_write(manager):
+                if manager is not None and self._needs_writer(manager):
                     await self._lead(manager)
                 else:
                     await self._wait_changed()
@@ -105,7 +110,8 @@ class BackupStream:
         writer = self._writer = self._last_writer = self._new_writer(manager)
 
         def leads() -> bool:
-            return node.halted is None and manager.leadership is leadership and may_write(manager)
+            is_leader = node.halted is None and manager.leadership is leadership
+            return is_leader and self._needs_writer(manager)
 
         async def confirm() -> bool:
             with suppress(SwarmError):
@@ -114,10 +120,8 @@ class BackupStream:
             return False
 
         async def append_records() -> None:
-            try:
-                await self.location.run(writer.append_records(), confirm)
-            except Superseded as error:
-                node.driver.act(Supersede(error.message))
+            await self.location.run(writer.append_records(), confirm)
+            self._yielded = leadership
 
         try:
             with plain_errors():
@@ -156,7 +160,7 @@ class BackupStream:
                 is_sole_voter = manager.replica.configuration.voters == (manager.replica.id,)
                 if manager.leadership is None and not is_sole_voter:
                     return
-                if manager.leadership is not None and not may_write(manager):
+                if manager.leadership is not None and not self._needs_writer(manager):
                     return
                 if (writer := self._writer) and (
                     writer.duties.errors

@@ -12,9 +12,11 @@ from collections.abc import Iterable, Iterator
 
 from pyswarm.agent.abilities import ReportsOutages
 from pyswarm.backups.writer import was_replaced
+from pyswarm.errors import FailedPrecondition
 from pyswarm.model.faults import OUTAGE_CODE, REJOINING, fault_labels, reported_faults
 from pyswarm.node.checks import NO_MAJORITY_PROBLEM
-from pyswarm.node.leadership import SUPERSEDED
+from pyswarm.node.leadership import superseded_error
+from pyswarm.node.manager import Manager
 from pyswarm.runtime.node import RunningNode
 
 CHECK_EVERY_S = 2.0
@@ -22,11 +24,6 @@ CHECK_EVERY_S = 2.0
 REPORT_AFTER_S = 20.0
 """How long a problem must last to be reported. If the cause is a dead peer, the leader has marked
 that peer as down by then, so the other nodes do not all report that they cannot reach it."""
-
-SUPERSEDED_ADVICE = (
-    "its state is kept and can be read; to join the newer swarm, restart the managers without "
-    "their state; to keep this one instead, see the reference on backups"
-)
 
 Fault = tuple[str, str]  # a code and a message
 
@@ -93,12 +90,18 @@ def _certain_problems(node: RunningNode) -> Iterator[Fault]:
     manager = node.machine.manager
     if manager is not None and manager.disk_error:
         yield "disk", f"its log cannot be written: {manager.disk_error}"
-    if manager is not None and was_replaced(manager):
-        yield "superseded", f"{SUPERSEDED}; {SUPERSEDED_ADVICE}"
+    if manager is not None and (refusal := _write_refusal(manager)) is not None:
+        yield "superseded", f"{refusal.message}; {refusal.hint}"
     elif node.backup is not None and (progress := node.backup.progress()) and progress.problem:
         yield "backup", progress.problem
     if node.peer_problem:
         yield "second-swarm", node.peer_problem
+
+
+def _write_refusal(manager: Manager) -> FailedPrecondition | None:
+    if manager.leadership is not None:
+        return manager.leadership.write_refusal()
+    return superseded_error() if was_replaced(manager) else None
 
 
 def _by_code(faults: Iterable[Fault]) -> dict[str, str]:

@@ -7,11 +7,11 @@ from functools import partial
 from pyswarm.backups.layout import Codec
 from pyswarm.backups.policy import BackupPolicy
 from pyswarm.backups.reader import Reader
-from pyswarm.backups.writer import Superseded, Writer, may_write, must_flush
+from pyswarm.backups.writer import Writer, is_sound, must_flush
 from pyswarm.env import Rng
 from pyswarm.errors import SwarmError, Unavailable
 from pyswarm.node import Halted, NodeMachine
-from pyswarm.node.inputs import AdvanceTokens, Supersede
+from pyswarm.node.inputs import AdvanceTokens
 from pyswarm.node.manager import Manager
 from pyswarm.sim.object_store import SimulatedObjectStore, StoreFaults
 from pyswarm.sim.world import SimulatedHost, World
@@ -32,6 +32,7 @@ class ReplicaBackup:
         self.codec: Codec = Codec([b"secret"], rng.child("entropy").bytes)
         self._writers: dict[str, tuple[Manager, object, Writer]] = {}
         """By host name, the latest writer with its manager and its leadership."""
+        self._yielded: dict[str, object] = {}  # each host's last superseded leadership
         self._flushing: dict[str, int] = {}  # the ``life`` of each host that flushes, by its name
 
     def newest_state(self) -> Store | None:
@@ -56,22 +57,25 @@ class ReplicaBackup:
     def write(self, host: SimulatedHost) -> None:
         """Keep a writer running while the host leads. Call this regularly."""
         manager = host.machine.manager if host.machine is not None else None
-        if manager is None or (leadership := manager.leadership) is None or not may_write(manager):
+        if manager is None or (leadership := manager.leadership) is None or not is_sound(manager):
             return
 
         def leads() -> bool:
-            return manager.leadership is leadership and host.life == life and may_write(manager)
+            is_leader = manager.leadership is leadership and host.life == life
+            return is_leader and is_sound(manager) and self._yielded.get(host.name) != leadership
 
-        def supersede(_: object, error: SwarmError | None) -> None:
-            assert isinstance(error, Superseded)
-            self._world.send_input(host, Supersede(error.message))
+        def end(_: object, error: SwarmError | None) -> None:
+            assert error is None
+            self._yielded[host.name] = leadership
 
         life, known = host.life, self._writers.get(host.name)
         if known is None or known[1] is not leadership:
             known = self._writers[host.name] = manager, leadership, self._new_writer(host, manager)
             writer = known[2]
             for procedure in writer.append_records(), writer.upload_snapshots(), writer.maintain():
-                self.store.run(host, procedure, supersede, leads)
+                self.store.run(host, procedure, end, leads)
+        if not leads():
+            return
         known[2].collect()
         if (token_time := known[2].owed_token_time) is not None:
             self._world.send_input(host, AdvanceTokens(token_time))
@@ -96,4 +100,5 @@ class ReplicaBackup:
         attempt()
 
     def _new_writer(self, host: SimulatedHost, manager: Manager) -> Writer:
-        return Writer(manager, POLICY, self.codec, partial(self._world.local, host))
+        now, tell = partial(self._world.local, host), partial(self._world.send_input, host)
+        return Writer(manager, POLICY, self.codec, now, tell)

@@ -163,6 +163,84 @@ async def test_a_swarm_that_was_replaced_keeps_its_state_and_refuses_writes(tmp_
         assert await names(cluster) == ["before", "chosen"]
 
 
+async def assert_refuses_writes(cluster: Cluster, advice: str) -> None:
+    with pytest.raises(pyswarm.FailedPrecondition, match="accepts no writes") as caught:
+        await cluster.configs.create("refused", b"x")
+    assert advice in caught.value.hint and advice in (await problems(cluster))["superseded"]
+    assert not (await cluster.health()).is_ready
+
+
+@pytest.mark.parametrize("is_used", [False, True])
+async def test_a_swarm_that_was_pointed_at_a_copy_works_again_at_its_location(tmp_path, is_used):
+    await with_configs(tmp_path, "a")
+    copy = BackupPolicy(tmp_path / "copy", secret=SECRET)
+    pyswarm.restore(policy(tmp_path), copy)
+    await with_configs(tmp_path, "b")
+    if is_used:
+        async with node(tmp_path, "trial", copy):
+            pass
+    stored = set((tmp_path / "copy").glob("*/*"))
+    async with node(tmp_path, "first", copy) as cluster:
+        await assert_refuses_writes(cluster, "change it back" if is_used else "previous location")
+    assert set((tmp_path / "copy").glob("*/*")) == stored
+    await with_configs(tmp_path, "c")
+    async with Cluster.open(tmp_path / "first", executor=executor()) as cluster:
+        assert "superseded" not in await problems(cluster)
+    async with node(tmp_path, "second") as cluster:
+        assert await names(cluster) == ["a", "b", "c"]
+
+
+async def test_a_swarm_continues_once_the_unused_copy_at_its_location_is_gone(tmp_path):
+    await with_configs(tmp_path, "a")
+    copy = BackupPolicy(tmp_path / "copy", secret=SECRET)
+    pyswarm.restore(policy(tmp_path), copy)
+    async with node(tmp_path, "first", copy) as cluster:
+        await assert_refuses_writes(cluster, "an empty one")
+        (tmp_path / "copy").rename(tmp_path / "away")
+        await backed_up(cluster)
+        await cluster.configs.create("b", b"x")
+    async with node(tmp_path, "second", copy) as cluster:
+        assert await names(cluster) == ["a", "b"]
+
+
+async def test_a_replaced_swarm_stays_superseded_at_an_empty_location(tmp_path):
+    await with_configs(tmp_path, "a")
+    async with node(tmp_path, "new"):
+        pass
+    for location in "backup", "mistyped":
+        backup = BackupPolicy(tmp_path / location, secret=SECRET)
+        async with node(tmp_path, "first", backup) as cluster:
+            await assert_refuses_writes(cluster, "take a single backup")
+            await cluster.backup(tmp_path / f"single-{location}")
+    assert not (tmp_path / "mistyped").exists()
+
+
+@pytest.mark.long
+async def test_replicas_without_disks_undo_a_deployment_with_an_unused_copy(tmp_path):
+    copy = BackupPolicy(tmp_path / "copy", secret=SECRET)
+
+    async def replace(number: int, backup: BackupPolicy) -> None:
+        await group.stop(number)
+        shutil.rmtree(tmp_path / str(number))
+        await group.start(number, backup=backup)
+
+    async def is_superseded() -> bool:
+        return any(["superseded" in await problems(one) for one in group.running.values()])
+
+    async with replicas(tmp_path, 3) as group:
+        await group.start(0, 1, 2, backup=policy(tmp_path))
+        await backed_up(next(one for one in group.running.values() if one.is_leader))
+        pyswarm.restore(policy(tmp_path), copy)
+        await group.running[0].configs.create("after-the-copy", b"x")
+        for number in range(3):
+            await replace(number, copy)
+        await until(is_superseded)
+        for number in sorted(range(3), key=lambda number: group.running[number].is_leader):
+            await replace(number, policy(tmp_path))
+        await group.running[0].configs.create("undone", b"x")
+        assert await names(group.running[1]) == ["after-the-copy", "undone"]
+
+
 @pytest.mark.parametrize("end", ["stop", "crash"])
 async def test_a_swarm_that_takes_its_location_back_grants_higher_tokens(tmp_path, quick, end):
     await with_configs(tmp_path, "a")

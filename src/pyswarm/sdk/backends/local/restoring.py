@@ -13,11 +13,11 @@ import attrs
 import trio
 
 from pyswarm.backups import history, layout
+from pyswarm.backups.copying import write_copy
 from pyswarm.backups.founding import Restored
 from pyswarm.backups.policy import BackupPolicy, check_not_mangled
 from pyswarm.backups.reader import Reader
 from pyswarm.backups.requests import retrying
-from pyswarm.backups.writer import write_copy
 from pyswarm.env import Rng, system_entropy
 from pyswarm.errors import InvalidArgument, shown
 from pyswarm.ioutil.addresses import is_ip, split
