@@ -368,8 +368,8 @@ class ForeignCertificate(FailedPrecondition):
         super().__init__(
             message,
             hint="nothing was changed; put back the files of certificates/ that belong to this "
-            "directory, or restore a backup; if other managers run, you can instead join with a "
-            "token and a new state directory",
+            "directory; otherwise join with a token and a new state directory, or restore a backup "
+            "if no other manager is left",
         )
 
 

@@ -44,7 +44,7 @@ from pyswarm.node import work_records
 from pyswarm.node.config import RecoveredLog
 from pyswarm.node.history import Position, Relation, compare, has_branched_off, has_replaced, rivals
 from pyswarm.node.inputs import PeersFound
-from pyswarm.node.leadership import is_superseded
+from pyswarm.node.leadership import SUPERSEDED_HINT, is_superseded
 from pyswarm.node.machine import NodeMachine
 from pyswarm.node.manager import Manager
 from pyswarm.node.membership import node_of_member
@@ -290,8 +290,8 @@ class Formation:
             return PeerUnreachable(
                 "waiting for these peers, which have a swarm's state but no leader: "
                 + ", ".join(leaderless),
-                hint="start their other voters, or recover from their state if those are lost; to "
-                "restore the backup instead, restart them without their state",
+                hint="start their other voters, or recover from their state if those are lost; a "
+                "dry run of the recovery says whether a backup has later writes",
                 details={"peers": leaderless},
             )
         if members := [addr for addr, peer in states.items() if peer.swarm_id]:
@@ -334,10 +334,11 @@ def _can_be_joined(peer: PeerState) -> bool:
 
 def _superseded_error(states: Mapping[str, PeerState]) -> PeerUnreachable | None:
     if superseded := [addr for addr, peer in states.items() if peer.is_superseded]:
-        return _waiting_error(
-            "these peers to be recovered or restarted without state, because their backup has "
-            "continued without them",
-            superseded,
+        return PeerUnreachable(
+            "waiting for these peers, which accept no writes because their backup has continued "
+            f"without them: {', '.join(superseded)}",
+            hint=SUPERSEDED_HINT,
+            details={"peers": superseded},
         )
     return None
 

@@ -84,7 +84,7 @@ def choose_survivor(members: dict[str, PeerState]) -> str:
     if earlier := [addr for addr, peer in members.items() if peer.token and not peer.root]:
         raise FailedPrecondition(
             f"these replicas run a release that cannot take part: {', '.join(earlier)}",
-            hint="upgrade or stop them, or recover from a state directory with force_new_cluster",
+            hint="upgrade them, since they may have a leader or the most recent state",
         )
     candidates = {
         addr: peer

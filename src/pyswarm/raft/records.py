@@ -191,8 +191,8 @@ def damaged(name: str, offset: int, what: str) -> DamagedRecords:
     """Return the error for damage in the file called ``name``."""
     return DamagedRecords(
         f"{name} is damaged at byte {offset}: {what}",
-        hint="nothing was changed; restore the directory from a backup, or, if the other managers "
-        "have a quorum, remove this one from the swarm and join it again",
+        hint="nothing was changed; if the other managers have a quorum, remove this one from the "
+        "swarm and join it again; otherwise restore a backup into a new directory",
         details={"file": name, "offset": offset},
     )
 

@@ -69,7 +69,7 @@ class ContainerRecords:
         except (ValueError, LookupError, TypeError) as problem:
             raise InvalidArgument(
                 f"{self._path} cannot be read: {problem}",
-                hint="restore the file, or remove it and create its containers again",
+                hint="restore the file, or move it aside and create its containers again",
             ) from None
 
     async def save(self) -> None:

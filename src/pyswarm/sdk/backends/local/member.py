@@ -251,8 +251,9 @@ class Member(NodeBackend):
         if self.rescuer is None:
             raise FailedPrecondition(
                 "only the replicas of Cluster.form can be recovered while they run",
-                hint="restart one manager with force_new_cluster; on a daemon, run "
-                "`pyswarm swarm init --force-new-cluster`",
+                hint="only if most managers are lost for good, restart the one with the highest "
+                "version with force_new_cluster; on a daemon, run `pyswarm swarm init "
+                "--force-new-cluster`",
             )
         if self.has_stopped:
             self.check_alive()
