@@ -1,8 +1,11 @@
-"""Turns a restored state into that of another swarm, which shares no key with the original.
+"""Turns a restored state into that of another swarm, which has no power over the original.
 
 The clone has the application's objects, including its secrets, but a new id and none of the
 original's nodes or credentials. Every payload is sealed again, because the keys of the original's
 networks and backup are derived from its sealing key.
+
+The digest of a deleted payload cannot be renewed, but a deployment needs it to recognize a stack
+file from before a rotation. The clone then inherits the keys of the digests, which open nothing.
 """
 
 from __future__ import annotations
@@ -19,6 +22,7 @@ from pyswarm.env import Entropy, Rng
 from pyswarm.ids import new_id
 from pyswarm.model import KINDS, Predecessors, Resource, RootCAState, Sealed, Swarm, replace
 from pyswarm.model.auth import auth_text, sealed_auth
+from pyswarm.model.formats import within
 from pyswarm.model.requests import Together
 from pyswarm.model.wire import packed, unpacked
 from pyswarm.node import credentials, stack_record
@@ -26,6 +30,7 @@ from pyswarm.node.nodes import drop_replica
 from pyswarm.node.snapshots import SnapshotTaker
 from pyswarm.raft import Configuration, Snapshot
 from pyswarm.secretstore import Sealer
+from pyswarm.secretstore.sealer import digest_key
 from pyswarm.store import Store
 
 
@@ -35,11 +40,15 @@ def clone_of(restored: Restored, root: RootCAState, entropy: Entropy) -> Restore
     source, sealer = restored.store, Sealer(entropy=entropy)
     resealer = _Resealer(Sealer(source.swarm.sealing_keys), sealer, source)
     store = Store()
-    store.add_restored("swarm", [_new_swarm(source.swarm, root, sealer, entropy)])
     for kind in KINDS:
         if kind not in ("swarm", "request"):
             kept = filterfalse(_is_credential, source.all(kind))
             store.add_restored(kind, [resealer.convert(obj) for obj in kept])
+    swarm = _new_swarm(source.swarm, root, sealer, entropy)
+    if resealer.has_kept_digests:
+        keys = (*swarm.inherited_digest_keys, *map(digest_key, source.swarm.sealing_keys))
+        swarm = within(replace(swarm, inherited_digest_keys=keys), swarm.format)
+    store.add_restored("swarm", [swarm])
     store.restored(source.version, source.stamp)
     tx = store.begin(restored.state.index + 1, store.stamp, changes_max=2**62)
     for node in list(store.nodes()):
@@ -82,6 +91,7 @@ class _Resealer:
 
     def __init__(self, old: Sealer, new: Sealer, source: Store) -> None:
         self._old, self._new = old, new
+        self.has_kept_digests = False
         self._sealed: dict[Sealed, Sealed] = {}
         payloads = [obj.payload for kind in ("secret", "config") for obj in source.all(kind)]
         self._digests = {one.digest: self.convert(one).digest for one in payloads if one}
@@ -92,8 +102,9 @@ class _Resealer:
             if value not in self._sealed:
                 self._sealed[value] = self._new.seal(self._old.open(value))
             return self._sealed[value]
-        if isinstance(value, Predecessors):  # the digest of a deleted payload cannot be renewed
-            digests = tuple(self._digests[one] for one in value.digests if one in self._digests)
+        if isinstance(value, Predecessors):
+            self.has_kept_digests |= any(one not in self._digests for one in value.digests)
+            digests = tuple(self._digests.get(one, one) for one in value.digests)
             return replace(value, digests=digests)
         if isinstance(value, Resource) and value.spec.kind == stack_record.KIND:
             steps = self.convert(unpacked(Together, value.spec.payload))

@@ -715,6 +715,10 @@ class Swarm(Serializable):
     internal."""
     replaced_epochs: tuple[int, ...] = attrs.field(default=(), repr=False, metadata=since(6))
     """The latest epochs that restores and recoveries of this swarm have ended."""
+    inherited_digest_keys: tuple[bytes, ...] = attrs.field(
+        default=(), repr=False, metadata=since(7)
+    )
+    """In a clone, the original's keys for the digests of payloads that were rotated and deleted."""
 
     def token_time(self, now: float) -> float:
         """Return the time from which fencing tokens are made when the swarm's time is ``now``.

@@ -7,6 +7,7 @@ meanwhile, the deployment starts over.
 
 from __future__ import annotations
 
+import hmac
 import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
@@ -386,8 +387,10 @@ async def _rotated_from(
     if not rotated or payload is None:
         return []
     # Each digest was made with the sealing key of its time.
-    sealer = core.Sealer(await backend.read(lambda view: view.swarm.sealing_keys))
+    swarm = await backend.read(lambda view: view.swarm)
+    sealer = core.Sealer(swarm.sealing_keys)
     digests = {sealer.digest(payload, key.id) for key in sealer.keys}
+    digests |= {hmac.digest(key, payload, "sha256") for key in swarm.inherited_digest_keys}
     return [one for one in rotated if one.predecessors and digests & {*one.predecessors.digests}]
 
 

@@ -233,7 +233,14 @@ def without_secrets(obj: Any) -> Any:
     """Return an object without its secret fields."""
     if isinstance(obj, Swarm):
         root = _without_keys(obj.root_ca)
-        return attrs.evolve(obj, root_ca=root, sealing_keys=(), unlock_key=b"", network_keys=())
+        return attrs.evolve(
+            obj,
+            root_ca=root,
+            sealing_keys=(),
+            unlock_key=b"",
+            network_keys=(),
+            inherited_digest_keys=(),
+        )
     if isinstance(obj, Secret):
         predecessors = obj.predecessors and attrs.evolve(obj.predecessors, digests=())
         return attrs.evolve(obj, payload=None, predecessors=predecessors)

@@ -42,6 +42,11 @@ def new_sealing_key(entropy: Entropy = system_entropy, id: int = 1) -> SealingKe
     return SealingKey(id=id, key=entropy(KEY_BYTES))
 
 
+def digest_key(key: SealingKey) -> bytes:
+    """Return the HMAC key of the digests under a sealing key. It opens no payload."""
+    return hmac.digest(key.key, _DIGEST_PURPOSE, "sha256")
+
+
 class Sealer:
     """Authenticated encryption of payloads with one or more keys.
 
@@ -130,8 +135,8 @@ class Sealer:
         key_id = self.key_id if key_id is None else key_id
         prepared = self._digests.get(key_id)
         if prepared is None:
-            digest_key = hmac.digest(self._key(key_id).key, _DIGEST_PURPOSE, "sha256")
-            prepared = self._digests[key_id] = hmac.new(digest_key, digestmod="sha256")
+            key = digest_key(self._key(key_id))
+            prepared = self._digests[key_id] = hmac.new(key, digestmod="sha256")
         digest = prepared.copy()  # three times as fast as a new HMAC
         digest.update(as_bytes("data", data))
         return digest.digest()
