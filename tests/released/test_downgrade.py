@@ -9,17 +9,21 @@ from __future__ import annotations
 
 import json
 import tarfile
-from contextlib import suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from itertools import count
 from pathlib import Path
 
 import pytest
 import trio
+from click.testing import CliRunner
 
+from e2e.sdk.test_continuous_backup import backed_up
 from pyswarm import BackupPolicy, Cluster
+from pyswarm.backups import founding
+from pyswarm.cli import backups
 from pyswarm.errors import SwarmError
 from pyswarm.model.formats import FORMAT
-from pyswarm.node import upgrade
+from pyswarm.node import leadership, upgrade
 from released.member import exercise
 from released.releases import FORMATS, NEWEST
 from released.stored import FORM_SECRET, LOCKED, MANAGER, WORKER, facts, options
@@ -30,6 +34,20 @@ from swarms import WAIT_S, free_ports, until
 pytestmark = pytest.mark.long
 
 TODAY = HERE.parents[1] / "src"
+
+POINT_AT_A_COPY = """
+import sys, pyswarm
+from pyswarm.blocking import Cluster
+state, addr, original, copy, secret = sys.argv[1:]
+options = {"peers": [addr], "listen_addr": addr, "secret": secret}
+with Cluster.form(state, backup=original, **options) as cluster:
+    pyswarm.restore(original, f"file://{copy}", secret=secret)
+    cluster.configs.create("after-the-copy", b"x")
+with Cluster.form(state, backup=copy, **options) as cluster:
+    while cluster.swarm().superseded_epoch is None:
+        pass
+print("superseded", flush=True)
+"""
 
 
 def extracted(name: str, directory: Path) -> Path:
@@ -105,6 +123,84 @@ async def test_the_previous_release_refuses_them_after_the_move(
     assert await reopened(previous, *places(stored)) == ["NewerFormat"] * 3
     async with opened(stored / "manager", MANAGER) as manager:
         assert await facts(manager) == expected
+
+
+@pytest.mark.parametrize(
+    "way",
+    [
+        "earlier time",
+        pytest.param("single backup to a location", marks=pytest.mark.release),
+        pytest.param("single backup to a directory", marks=pytest.mark.release),
+    ],
+)
+async def test_the_manuals_ways_back_after_the_move_work(previous, tmp_path, monkeypatch, way):
+    """The replicas begin with new directories, so it does not matter whether they have disks."""
+    peers = [f"127.0.0.1:{port}" for port in free_ports(3)]
+    before, after = tmp_path / "before", tmp_path / "after"
+    monkeypatch.setattr(founding, "SILENCE_S", 0.3)
+    monkeypatch.setattr(leadership, "REGISTRATION_S", 0.0)
+
+    def command(function, *arguments: object) -> str:
+        env = {"PYSWARM_SECRET": FORM_SECRET}
+        done = CliRunner().invoke(function, list(map(str, arguments)), env=env)
+        assert done.exit_code == 0, done.output
+        return done.stdout
+
+    def this_release(root: Path):
+        given = {"peers": peers[:1], "secret": FORM_SECRET, **options(peers[0], "new")}
+        return Cluster.form(None, backup=root / "backup", **given)
+
+    @asynccontextmanager
+    async def previous_release(root: Path):
+        async with AsyncExitStack() as stack:
+            replicas = []
+            for number, addr in enumerate(peers):
+                words = HERE / "member.py", root / str(number), addr, "--form", *peers
+                replicas.append(await stack.enter_async_context(program(previous, *words)))
+            for replica in replicas:
+                await replica.line()
+            yield replicas[-1]
+            async with trio.open_nursery() as stopping:
+                for replica in replicas:
+                    stopping.start_soon(replica.ask, "stop")
+
+    async with previous_release(before) as replica:
+        await replica.ask("create old")
+    async with this_release(before) as cluster:
+        await cluster.backup(tmp_path / "single")
+        await cluster.services.create("upgraded", image="reader")
+        await backed_up(cluster)
+        monkeypatch.setattr(upgrade, "UNDO_WINDOW_S", 0.0)
+        await wait_until_moved(cluster)
+        await cluster.services.create("moved", image="reader")
+
+    expected, source = ["old"], [tmp_path / "single"]
+    if way == "earlier time":
+        shown = await trio.to_thread.run_sync(command, backups.backups, before / "backup")
+        time = shown.partition("the previous storage format was used until ")[2].split()[0]
+        expected, source = ["old", "upgraded"], [before / "backup", "--at", time]
+    target = after / "0" if way.endswith("directory") else f"file://{after}/backup"
+    await trio.to_thread.run_sync(command, backups.restore, *source, target)
+    async with previous_release(after) as replica:
+        assert json.loads(await replica.ask("services")) == expected
+        await replica.ask("create back")
+    async with this_release(after) as cluster:
+        assert sorted(one.name for one in await cluster.services.list()) == ["back", *expected]
+
+
+async def test_a_swarm_that_the_previous_release_stopped_at_a_copy_heals(previous, tmp_path):
+    addr, state = f"127.0.0.1:{free_ports(1)[0]}", tmp_path / "state"
+    original, copy = (BackupPolicy(tmp_path / name, secret=FORM_SECRET) for name in "ab")
+    script = tmp_path / "script.py"
+    script.write_text(POINT_AT_A_COPY)
+    words = state, addr, original.location, copy.location, FORM_SECRET
+    async with program(previous, script, *words) as process:
+        assert await process.line() == "superseded"
+    given = {"peers": [addr], "secret": FORM_SECRET, **options(addr, "healed")}
+    async with Cluster.form(state, backup=original, **given) as cluster:
+        await cluster.configs.create("healed", b"x")
+        assert {one.name for one in await cluster.configs.list()} == {"after-the-copy", "healed"}
+        assert (await cluster.status()).format == FORMATS[NEWEST]
 
 
 async def test_a_swarm_of_mixed_releases_is_founded_and_moves_without_an_old_spare(

@@ -6,6 +6,7 @@ through episodes of faults. Meanwhile another host verifies and restores the bac
 - a slow link, one request without an answer, or a failure of another duty never makes the swarm
   look dead;
 - a reader never reports damage, and gets the state that it asked for;
+- the reported lag is at least the age of the oldest write that a restore would lose;
 - lasting failures are reported, and the request rate stays bounded;
 - once the store works, the backup catches up, expires its history and leaves nothing behind;
 - a stop outlasts a short outage, and swapped objects never restore a wrong state.
@@ -78,6 +79,7 @@ class History:
         self.codec = Codec([b"secret"], rng.child("entropy").bytes)
         self.records: dict[int, Record] = {}
         self.written: dict[str, int] = {}  # the version of each config
+        self.acknowledged: list[tuple[int, float]] = []  # the version and time of each write
         self.large_writes = rng.choice((0, 0, 0, 2))
         self.recorded_at = self.healthy_since = 0.0
         self.writer: Writer | None = None
@@ -93,10 +95,12 @@ class History:
         identity = Identity(new_id(rng), Role.MANAGER, swarm.id)
         world.install(self.host, NodeRecord(identity, self.host.addr, member_id=1), swarm)
         self.lead()
+        self.check_lag()
 
     def run(self) -> list[str]:
         world, rng = self.world, self.rng
         episodes = [self.flaky, self.refuse, self.fill, self.stall, self.cut_off, self.restart]
+        episodes.append(self.restart_in_outage)
         with patch.object(layout, "PART_BYTES", rng.choice((500, layout.PART_BYTES))):
             self.store.is_conditional = not rng.chance(0.03)
             self.start()
@@ -158,7 +162,21 @@ class History:
 
     def create(self, name: str, size: int = 1) -> None:
         body = CreateConfig(ConfigSpec(name), Sealed(1, b"", bytes(size), size, b""))
-        self.world.request(self.host, body, lambda *_: None)
+        self.world.request(self.host, body, self.on_written)
+
+    def on_written(self, config, error: SwarmError | None) -> None:
+        if error is None:
+            self.acknowledged.append((config.version, self.world.now))
+
+    def check_lag(self) -> None:
+        self.world.at(0.3, self.check_lag)
+        if self.writer is None or (lag_s := self.writer.lag_s) is None:
+            return
+        head = self.records.get(max(self.records, default=0), Record())
+        lost = (time for version, time in self.acknowledged if version > head.index)
+        age_s = self.world.now - min(lost, default=self.world.now)
+        self.counts["lags compared"] += age_s > 0
+        self.expect(lag_s >= age_s - 0.001, f"a lag of {lag_s:.1f} s would lose {age_s:.1f} s")
 
     def on_created(self, name: str, data: bytes) -> None:
         sequence = layout.sequence_of(name)
@@ -234,6 +252,13 @@ class History:
             self.world.start(self.host)
             self.lead()
             self.world.run(self.rng.uniform(0.0, 1.0))
+
+    def restart_in_outage(self, seconds: float) -> None:
+        self.store.refused = self.rng.choice(((Create,), (Create, Get, List)))
+        self.outage(seconds)
+        self.restart(seconds)
+        self.outage(3.0)
+        self.store.refused = ()
 
     # -- the reader
 

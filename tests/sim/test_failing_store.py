@@ -19,7 +19,7 @@ from sim.failing_store import History, run
 def test_the_backup_keeps_its_rules(seeds):
     failed, counts = run(seeds)
     assert failed == {}
-    assert counts["reads: done"] and counts["flaky"] and counts["fill"]
+    assert counts["reads: done"] and counts["flaky"] and counts["fill"] and counts["lags compared"]
 
 
 def started(*, keep=604_800.0, bandwidth=float("inf"), order="sorted", interval=1.0) -> History:
@@ -106,6 +106,43 @@ def test_uploads_go_on_while_another_kind_of_request_is_refused(kind):
     one.world.run(3.0)
     assert "late" in restored_names(one) and one.violations == []
     assert one.writer.duties.problems(float("inf")) and one.writer.duties.failures < 40
+
+
+@pytest.mark.parametrize("skew_s", [0.0, -7200.0, 7200.0])
+def test_the_lag_of_the_next_leader_begins_at_the_last_record(skew_s):
+    one = started()
+    one.world.run(100.0)
+    one.store.refused, one.host.clock_skew_s = (Create,), skew_s
+    one.create("lost")
+    one.outage(40.0)
+    one.restart(8.0)
+    one.outage(5.0)
+    age_s = one.world.now - one.acknowledged[0][1]
+    assert age_s <= one.writer.lag_s and one.violations == []
+    assert skew_s or one.writer.lag_s < age_s + 10.0
+
+
+def test_a_leader_that_cannot_read_the_backup_reports_the_swarms_age():
+    one = started()
+    one.world.run(100.0)
+    one.store.cut_off.add(one.host.name)
+    one.restart(8.0)
+    one.outage(2.0)
+    assert one.writer.lag_s == pytest.approx(one.world.now, abs=5.0)
+
+
+def test_a_verification_begins_again_if_all_its_states_expire():
+    one = started(keep=10.0)
+    stalls = [60.0]
+
+    def stall_once(done, total, unit):
+        while stalls:
+            one.world.run(stalls.pop())
+
+    reader, began_with = Reader(one.codec), max(one.records)
+    reader.on_progress = stall_once
+    first, head, unchecked = one.store.read(history.verify(reader, ""))
+    assert began_with < first.sequence <= head.sequence and unchecked == 0
 
 
 def test_the_next_leader_removes_the_parts_of_an_interrupted_snapshot():

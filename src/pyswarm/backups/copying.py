@@ -32,6 +32,7 @@ def write_copy(restored: Restored, target: Reader) -> Procedure[None]:
         oldest=1,
         format=store.swarm.format,
         earlier_keys=(),
+        rewinds=(),
         segments=(),
         segment_bytes=0,
     )

@@ -55,6 +55,9 @@ FORMER_OWNERS_MAX = 256
 """The maximum number of former owners that a record lists. An owner that has been dropped from the
 list cannot detect that it was replaced."""
 
+CLOCKS_FORMAT = 7  # the storage format from which records describe corrections of the clock
+REWINDS_MAX = 64  # each costs a restore one more search; a clock is set back far less often
+
 _SEQUENCE_MAX = 16**12 - 1
 # No sequence number reaches the first two digits. They tell our names from dates and hashes.
 _RECORD_NAME = re.compile(rf"{LOG}/(ff[0-9a-f]{{10}})")
@@ -69,8 +72,8 @@ def damaged(name: str, what: str = "is damaged") -> DamagedBackup:
     """Return the error for an object that cannot be used."""
     return DamagedBackup(
         f"{name} {what} in the backup",
-        hint="put the object back, or restore an earlier time to a new location with "
-        "`pyswarm restore --at`",
+        hint="put the object back; otherwise give a swarm that still has its state an empty "
+        "location, or else restore an earlier time with `pyswarm restore --at`",
         details={"file": name},
     )
 
@@ -143,6 +146,11 @@ class Record:
     earlier_keys: tuple[tuple[int, bytes], ...] = attrs.field(default=(), repr=False)
     """The earlier backup keys, oldest first, each after the number of the last record under it."""
 
+    clock_steps: float | None = None
+    """``Swarm.clock_steps`` at :attr:`time`; None before format 7."""
+    rewinds: tuple[int, ...] = ()
+    """The records whose :attr:`time` is earlier than that of the record before them."""
+
     @property
     def swarm_id(self) -> str:
         return self.owner.partition("/")[0]
@@ -151,6 +159,13 @@ class Record:
     def state_time(self) -> float:
         """The time up to which the state has every write."""
         return self.complete_time or self.time
+
+    def steps_until(self, clock_steps: float | None) -> float:
+        """Return the seconds by which the clock was corrected between this record and a moment with
+        these ``clock_steps``, or 0 if that is unknown."""
+        if clock_steps is None or self.clock_steps is None:
+            return 0.0
+        return clock_steps - self.clock_steps
 
     def segment_sequences(self) -> list[int]:
         return [number for first, last in self.segments for number in range(first, last + 1)]
@@ -345,6 +360,8 @@ class Codec:
         fields = attrs.asdict(record)
         if record.complete_time is None:
             del fields["complete_time"]
+        if record.format < CLOCKS_FORMAT:
+            del fields["clock_steps"], fields["rewinds"]
         if record.format < formats.STATED_FORMAT:
             del fields["earlier_keys"], fields["position"]
             (fields["snapshot"] or {}).pop("key_id", None)

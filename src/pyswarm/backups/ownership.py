@@ -10,10 +10,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from enum import Enum, auto
 
+import attrs
+
 from pyswarm.backups import layout
 from pyswarm.backups.founding import SILENCE_S
 from pyswarm.backups.layout import Record
 from pyswarm.errors import FailedPrecondition, SwarmError, Unavailable
+from pyswarm.node.formation import PeerState
 from pyswarm.node.history import Position, Relation, compare
 from pyswarm.node.leadership import UNUSED_COPY, UNUSED_COPY_HINT
 from pyswarm.raft.disaster import succeeds
@@ -115,6 +118,19 @@ def classify(head: Record, swarm_id: str, position: Position, *, lacks_entry: bo
     if succeeds(other, position.epoch):
         return Head.RECOVERY
     return Head.LEFT_OUT if succeeds(position.epoch, other) else Head.SIBLING
+
+
+def has_later_writes(head: Record, survivor: PeerState) -> bool:
+    """Return whether a recovery from ``survivor`` would discard writes that the backup has."""
+    if head.snapshot is None or head.swarm_id != survivor.swarm_id:
+        return False
+    position = attrs.evolve(Position.parse(survivor.position), epoch=survivor.epoch)
+    # A recovery keeps the survivor's whole log, even if it does not know it to be committed.
+    if head.owner == layout.owner_name(survivor.swarm_id, survivor.epoch):
+        has_forked = compare(Position.parse(head.position), position) is Relation.FORKED
+        return has_forked or head.index > survivor.log_index or head.term > survivor.log_term
+    kind = classify(head, survivor.swarm_id, position, lacks_entry=False)
+    return kind in (Head.SUCCESSOR, Head.RECOVERY) or head.state_time > survivor.current_at
 
 
 def decide(kind: Head, activity: Activity, *, is_superseded: bool) -> Verdict:

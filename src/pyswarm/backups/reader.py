@@ -218,7 +218,7 @@ class Reader:
                     "the location holds a snapshot but no records: its first upload has not "
                     f"finished, or {layout.LOG}/ is missing",
                     hint="let the swarm finish that upload, or repeat the copy; to start empty "
-                    f"instead, delete {layout.SNAPSHOTS}/",
+                    "instead, use another location",
                 )
             if head is None:
                 raise damaged(f"{layout.LOG}/", "is missing")
@@ -234,15 +234,16 @@ class Reader:
         return self._open(sequence, data)
 
     def last_where(
-        self, head: Record, is_early: Callable[[Record], bool]
+        self, head: Record, is_early: Callable[[Record], bool], within: range | None = None
     ) -> Procedure[Record | None]:
-        """Return the newest intact record for which ``is_early`` is true.
+        """Return the newest intact record for which ``is_early`` is true, of those ``within`` a
+        range or else of all that are kept.
 
         ``is_early`` must be true for all records up to some point, and false for all later ones.
         Damaged records are skipped, so that earlier states can still be restored.
         """
         found, is_listed = None, False
-        rest: Sequence[int] = range(head.oldest, head.sequence + 1)
+        rest: Sequence[int] = within or range(head.oldest, head.sequence + 1)
         while rest:
             middle = len(rest) // 2
             try:

@@ -93,6 +93,10 @@ deleted before a record has announced it."""
 SOLE_WRITER_S = 60.0
 """After this long, the previous leader has finished its last upload or has given it up."""
 
+FIRST_READ_S = 1.0
+"""For this long, a new leader that is still reading the head reports no lag rather than the worst
+case, so that an ordinary election raises no alert."""
+
 POLL_S = 0.02
 
 
@@ -108,6 +112,7 @@ class _Upload:
     parts: SnapshotUpload
     term: int
     time: float
+    clock_steps: float
     follows: StoredSnapshot | None  # the head's snapshot when this one was taken
 
 
@@ -190,7 +195,8 @@ class Writer:
         self._oldest = 1
         self._expiry_floor = 0  # objects below it have expired, and are about to be deleted
         self._temporary_files: list[str] = []
-        self._complete_at = self._began_at = now()
+        self._began_at = now()
+        self._complete_at = -inf  # when this writer last saw that the head has every write
         self.duties: Duties = Duties(now)
 
     @property
@@ -214,9 +220,27 @@ class Writer:
         return head.token_time if token_time < head.token_time - TOKEN_MARGIN_S / 2 else None
 
     @property
-    def lag_s(self) -> float:
-        """An upper bound for the age of the oldest write that the backup lacks."""
-        return 0.0 if self.is_current else self._now() - self._complete_at
+    def lag_s(self) -> float | None:
+        """An upper bound for the age of the oldest write that the backup lacks. That is the swarm's
+        age if the location is not known to have its state. See also :data:`FIRST_READ_S`."""
+        head, swarm, now = self._own_head, self._manager.store.swarm, self._now()
+        if self.is_current:
+            return 0.0
+        if self.head is None and not self.duties.errors and self.running_s < FIRST_READ_S:
+            return None
+        since = swarm.created_at
+        if head is not None and head.snapshot != self._broken:
+            if self._complete_at > -inf:
+                return now - self._complete_at
+            # A clock that needed a correction may also have measured a downtime wrongly.
+            if not head.steps_until(swarm.clock_steps):
+                since = head.state_time
+        return max(self._manager.clock.at(now) - since, self.running_s)
+
+    @property
+    def running_s(self) -> float:
+        """The time since this writer was created."""
+        return self._now() - self._began_at
 
     @property
     def _head(self) -> Record:
@@ -316,6 +340,8 @@ class Writer:
         found = yield from self._reader.head(sequence, is_recent=is_recent, may_guess=may_guess)
         head, self._head_key = found or Record(), self._reader.key if found else b""
         self.head, self._is_head_known = None, False
+        if head != known:
+            self._complete_at = -inf
         is_emptied = known is not None and head.sequence < known.sequence
         if known is not None and head.owner != self._owner and head != known:
             self._upload = None  # a running owner removes the parts that it does not know
@@ -432,20 +458,27 @@ class Writer:
         if entries:
             sealed = self._codec.seal_entries(record.sequence, entries, self._state_key())
             record = _with_entries(record, entries)
-        is_complete = record.index >= self._collected
-        has_complete_time = manager.store.swarm.format >= STATED_FORMAT
+        swarm, is_complete = manager.store.swarm, record.index >= manager.replica.applied_index
+        is_lagging = swarm.format >= STATED_FORMAT and not is_complete
+        state_time = record.state_time + record.steps_until(swarm.clock_steps)
+        rewinds = [sequence for sequence in record.rewinds if sequence > record.oldest]
+        if time < self._head.time:
+            rewinds.append(record.sequence)
+        has_clocks = swarm.format >= layout.CLOCKS_FORMAT
         record = attrs.evolve(
             record,
             time=time,
-            format=manager.store.swarm.format,
+            clock_steps=swarm.clock_steps if has_clocks else None,
+            rewinds=tuple(rewinds[-layout.REWINDS_MAX :]) if has_clocks else (),
+            format=swarm.format,
             position=manager.forks.position.up_to(record.index).text,
-            complete_time=record.state_time if has_complete_time and not is_complete else None,
+            complete_time=state_time if is_lagging else None,
             is_closed=is_closed and is_complete,
             node_id=manager.config.identity.node_id if is_complete else record.node_id,
             has_data=has_data(manager.store) or (record.has_data and not is_complete),
         )
         self._is_head_known, self._stored_at = False, -inf  # until this write succeeds
-        key = layout.backup_key(manager.store.swarm, self._codec.seed)
+        key = layout.backup_key(swarm, self._codec.seed)
         record = layout.with_earlier_keys(record, self._head_key, key)
         data = self._codec.encode(record, key, sealed)
         request = Create(layout.record_name(record.sequence), data, limit_s)
@@ -512,6 +545,7 @@ class Writer:
                 index=snapshot.index,
                 term=upload.term,
                 time=upload.time,
+                clock_steps=upload.clock_steps,
                 complete_time=None,
             )
         if head.snapshot != upload.follows or not head.snapshot.has_key(snapshot):
@@ -550,7 +584,7 @@ class Writer:
     @property
     def _idle_s(self) -> float:
         """The pause of a duty that has nothing to do yet. It is shorter for a new writer."""
-        return max(min(self._policy.interval, self._now() - self._began_at, 1.0), POLL_S)
+        return max(min(self._policy.interval, self.running_s, 1.0), POLL_S)
 
     @property
     def _expire_every_s(self) -> float:
@@ -590,6 +624,7 @@ class Writer:
                 SnapshotUpload(manager.store, header, head, key, self._codec.entropy),
                 header.term,
                 manager.clock.at(self._now()),
+                manager.store.swarm.clock_steps,
                 head.snapshot,
             )
         yield from upload.parts.step()
@@ -655,7 +690,7 @@ class Writer:
         # A record may refer to this upload by the time that the requests below are answered.
         own = self._upload.parts.name if self._upload is not None else ""
         if head.term != self._manager.replica.status().term:
-            if self._now() < self._began_at + SOLE_WRITER_S:
+            if self.running_s < SOLE_WRITER_S:
                 return self._idle_s
             if not (yield ConfirmLeadership()):
                 return SOLE_WRITER_S

@@ -89,13 +89,17 @@ def backups(
         f"Earliest:  {earliest}",
         f"Latest:    {latest} (version {found.version})",
     ]
+    before_move = found.before_move and found.before_move.isoformat()
+    if before_move:
+        lines.append(f"Upgraded:  the previous storage format was used until {before_move}")
     if found.is_locked:
         lines.append("Autolock:  a restore needs the unlock key")
     if found.unchecked is not None:
         lines.append(f"Verified:  {found.records - found.unchecked} of {found.records} records")
     if found.unchecked:
         lines.append(f"The other {found.unchecked} records need an earlier unlock key.")
-    print_result({**attrs.asdict(found), "earliest": earliest, "latest": latest}, *lines)
+    times = {"earliest": earliest, "latest": latest, "before_move": before_move}
+    print_result(attrs.asdict(found) | times, *lines)
 
 
 @click.command()
@@ -143,20 +147,23 @@ def restore(
     if not is_location(source):
         ctx = click.get_current_context()
         click.Path(exists=True, file_okay=False).convert(source, ctx.command.params[0], ctx)
-    secrets = backup_secrets(secret_file) if is_continuous(source) else None
+    needs_secret = is_continuous(source) or (is_location(target) and not clone)
+    secrets = backup_secrets(secret_file) if needs_secret else None
     key = _unlock_key(unlock_key)
     place = _with_new_secret(target) if clone and is_location(target) else target
     with printed_progress() as progress:
         job = partial(restore_any, clone=clone, progress=progress)
         done = trio.run(job, source, place, secrets, at, key, advertise_addr)
-    if done.warning:
-        print_warning(done.warning)
+    for warning in filter(None, (done.warning, done.revived)):
+        print_warning(warning)
     if done.time is not None:
         print_line(f"Restored the state of {done.time.isoformat()}.")
     if clone:
         print_line("The clone has new keys and autolock off, but the application's secrets.")
     if is_location(target):
-        print_line(f"{target}: a new backup; start replicas without state, with this as backup=")
+        print_line(f"{target}: a new backup; replicas without state start from it as backup=")
+        if not clone:
+            print_line("It lacks all later writes. Give a running swarm an empty location instead.")
         return
     if clone and not advertise_addr:
         print_line("Other hosts can join it only if you give it an --advertise-addr.")

@@ -15,7 +15,7 @@ import click
 
 from pyswarm.cli.address import CONTROL, ON, connected, connected_daemon
 from pyswarm.cli.options import WAITING, check_detach, with_options
-from pyswarm.cli.output import JSON, format_names, print_line, print_result
+from pyswarm.cli.output import JSON, format_names, print_line, print_result, print_warning
 from pyswarm.cli.waiting import waiting_for
 from pyswarm.errors import AlreadyExists, DeadlineExceeded, FailedPrecondition, InvalidArgument
 
@@ -246,6 +246,8 @@ def recover(dry_run: bool, control: str, as_json: bool) -> None:
         f"Missing: {', '.join(recovery.missing) or 'none'}",
         f"Writes after {current_at.isoformat(timespec='seconds')} may be lost.",
     )
+    if recovery.backup_warning:
+        print_warning(recovery.backup_warning)
 
 
 @swarm.command("unlock-key")

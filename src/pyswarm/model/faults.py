@@ -15,6 +15,10 @@ from pyswarm.model.objects import OUTAGE_LABEL, PROBLEM_LABEL, NodeDescription
 FAULT_LABEL_PREFIX = f"{PROBLEM_LABEL}."
 OUTAGE_CODE = "executor"
 REJOINING = "rejoining"  # accompanies "stopped" on a replica that replaces its node by itself
+BACKUP_DIFFERS = "backup-differs"  # only a warning, because a rolling change causes it
+
+BACKUP_LABEL = "pyswarm.backup"
+"""Marks a node that has a backup location, so that a manager without one can report that."""
 
 LABEL_CHARACTERS_MAX = 500  # enough for several faults; every change is written to the log
 

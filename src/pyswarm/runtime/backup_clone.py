@@ -8,7 +8,7 @@ from tempfile import TemporaryDirectory
 from pyswarm.backups import history
 from pyswarm.backups.cloning import clone_of
 from pyswarm.backups.founding import Restored
-from pyswarm.backups.layout import Record, StateKey
+from pyswarm.backups.layout import Record, StateKey, owner_name
 from pyswarm.backups.reader import State
 from pyswarm.backups.requests import retrying
 from pyswarm.ca import RootCA
@@ -18,8 +18,9 @@ from pyswarm.errors import FailedPrecondition, InvalidArgument
 from pyswarm.ioutil.addresses import HostPort, bind_tcp
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.shared_secret import NEW_SECRET
+from pyswarm.node.formation import has_data
 from pyswarm.node.snapshots import replay_log
-from pyswarm.raft import Configuration, Snapshot, new_epoch
+from pyswarm.raft import Snapshot, latest_configuration, new_epoch
 from pyswarm.runtime.backup import copy_files
 from pyswarm.runtime.backup_restore import new_reader
 from pyswarm.runtime.node_disk import open_disk
@@ -60,10 +61,12 @@ def unused_address(original: Store) -> str:
                 return str(HostPort(LOOPBACK, port))
 
 
-async def read_single_state(source: Path, target: Path, unlock_key: UnlockKey | None) -> Restored:
-    """Return the state in a backup directory, as the input of :func:`cloned`. Opening a directory
-    may repair it, so this reads a temporary copy on the file system of ``target``."""
-    parent = next(path for path in target.parents if path.is_dir())
+async def read_single_state(
+    source: Path, target: Path | None, unlock_key: UnlockKey | None
+) -> Restored:
+    """Return the state in a backup directory. Opening a directory may repair it, so this reads a
+    temporary copy, on the file system of ``target`` if there is one."""
+    parent = target and next(path for path in target.parents if path.is_dir())
     with disk_errors("the state directory"), TemporaryDirectory(dir=parent) as copy:
         copy_files(source, Path(copy))
         disk, recovered = open_disk(copy, unlock_key=unlock_key)
@@ -71,9 +74,16 @@ async def read_single_state(source: Path, target: Path, unlock_key: UnlockKey | 
     node, log = recovered.record, recovered.log
     if node is None or log is None or not (store := replay_log(log)).has_swarm:
         raise FailedPrecondition(f"{source} does not hold the state of a manager")
-    term = log.hard_state.term
+    swarm, term, epoch = store.swarm, log.hard_state.term, log.hard_state.epoch
     record = Record(
-        node_id=node.identity.node_id, addrs=(node.addr,), index=store.version, term=term
+        node_id=node.identity.node_id,
+        addrs=(node.addr,),
+        time=store.stamp,
+        index=store.version,
+        term=term,
+        has_data=has_data(store),
     )
-    state = State(record, StateKey(b"", ""), Snapshot(store.version, term, Configuration((), 1)))
-    return Restored(state, store, new_epoch(0, system_entropy), store.swarm.token_time(store.stamp))
+    header = Snapshot(store.version, term, latest_configuration(log.snapshot, log.entries))
+    state, owners = State(record, StateKey(b"", ""), header), (owner_name(swarm.id, epoch),)
+    token_time = swarm.token_time(store.stamp)
+    return Restored(state, store, new_epoch(epoch, system_entropy), token_time, owners)

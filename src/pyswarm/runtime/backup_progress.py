@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 import attrs
+
+if TYPE_CHECKING:
+    from pyswarm.backups.layout import Record
 
 
 @attrs.frozen
 class BackupProgress:
     """The state of the backup, as its writer sees it."""
 
-    lag_s: float
+    lag_s: float | None
     problem: str
     """What is wrong and what to do, or ""."""
 
@@ -22,4 +25,6 @@ class RunningBackup(Protocol):
     @property
     def failures(self) -> int: ...
     def progress(self) -> BackupProgress | None: ...
+    def location_fault(self) -> tuple[str, str] | None: ...
+    async def newest_record(self) -> Record | None: ...
     async def wait_started(self) -> None: ...

@@ -7,7 +7,10 @@ from contextlib import suppress
 import trio
 
 from pyswarm._util.backoff import backoffs
-from pyswarm.backups.layout import Codec
+from pyswarm.backups.agreement import compare_location, must_compare
+from pyswarm.backups.layout import Codec, Record
+from pyswarm.backups.reader import Reader
+from pyswarm.backups.requests import retrying
 from pyswarm.backups.writer import POLL_S, Writer, is_sound, must_flush
 from pyswarm.env import system_entropy
 from pyswarm.errors import SwarmError, Unavailable
@@ -30,6 +33,9 @@ down then refuses even its first write."""
 LATE_AFTER_S = 5.0  # beyond the interval; a shorter failure is not reported
 REPORT_EVERY_S = 30.0
 CHECK_EVERY_S = 0.5
+FOLLOW_FIRST_S, FOLLOW_MAX_S = 1.0, 4.0
+"""The pauses before a follower looks for a new leader's records."""
+NEWEST_RECORD_S = 5.0  # a recovery must not wait for a failing store
 
 
 class BackupStream:
@@ -43,6 +49,7 @@ class BackupStream:
         self._writer: Writer | None = None
         self._last_writer: Writer | None = None
         self._yielded: Leadership | None = None  # the last one that was found to be superseded
+        self._location_fault: tuple[str, str] | None = None
         self._failures = 0
         self._is_stopping = False
 
@@ -56,15 +63,44 @@ class BackupStream:
         if (writer := self._writer) is None:
             return None
         lag_s, problem = writer.lag_s, ""
-        if errors := writer.duties.problems(LATE_AFTER_S):
+        is_late = (lag_s or 0.0) > self.location.policy.interval + LATE_AFTER_S
+        if errors := writer.duties.problems(0.0 if is_late else LATE_AFTER_S):
             texts = [*(error.message for error in errors), *(error.hint for error in errors)]
             problem = "; ".join(dict.fromkeys(filter(None, texts)))
-        elif lag_s > self.location.policy.interval + LATE_AFTER_S:
+        elif is_late and writer.running_s > LATE_AFTER_S:  # at first, the lag includes any downtime
             problem = (
                 f"the backup at {self.location.policy.location} is falling behind; check the "
                 "speed of the store and of the connection to it"
             )
         return BackupProgress(lag_s, problem)
+
+    def location_fault(self) -> tuple[str, str] | None:
+        """Return a code and a message if the leader does not write this follower's location."""
+        return self._location_fault
+
+    async def newest_record(self) -> Record | None:
+        """Return the location's head. Raises the errors of :class:`~.Reader`."""
+        with trio.move_on_after(NEWEST_RECORD_S):
+            return await self.location.run(retrying(Reader(self._codec).head()))
+        raise Unavailable(f"the backup at {self.location.policy.location} does not answer")
+
+    @trio.lowlevel.enable_ki_protection
+    async def follow(self) -> None:
+        """Check once for each leader that it writes this node's location, until cancelled. Names
+        would not tell: a directory may not be shared, and a bucket can have several endpoints."""
+        confirmed, pauses = 0, backoffs(FOLLOW_FIRST_S, FOLLOW_MAX_S)
+        while True:
+            await trio.sleep(next(pauses))
+            manager = self._node.machine.manager
+            if manager is None or manager.replica.term == confirmed or not must_compare(manager):
+                self._location_fault = None
+            else:
+                term, name = manager.replica.term, self.location.policy.location
+                check = compare_location(manager, Reader(self._codec), name)
+                self._location_fault = await self.location.run(check)
+                confirmed = term if self._location_fault is None else 0
+            if self._location_fault is None:
+                pauses = backoffs(FOLLOW_FIRST_S, FOLLOW_MAX_S)
 
     def _new_writer(self, manager: Manager) -> Writer:
         now, tell = self._node.clock.monotonic, self._node.driver.act

@@ -42,6 +42,7 @@ from pyswarm.ipam import IpamDriver
 from pyswarm.ipam.pool import check_pools
 from pyswarm.model import Availability, Identity, NodeDescription, Role, Swarm, SwarmSpec
 from pyswarm.model.defaults import DATA_PATH_PORT
+from pyswarm.model.faults import BACKUP_LABEL
 from pyswarm.model.formats import FORMAT, introduced
 from pyswarm.model.replicas import REPLICA_LABEL
 from pyswarm.model.session import NO_OVERLAY_LABEL, OVERLAY_LABEL, TUNNEL_LABEL, ManagerAddress
@@ -293,6 +294,8 @@ def describe_node(settings: Settings, executor: Executor) -> NodeDescription:
             builtin_labels[OVERLAY_LABEL] = "kernel"
             if not lacks_wireguard():
                 _, builtin_labels[TUNNEL_LABEL] = key_pair(executor)
+    if settings.backup is not None:
+        builtin_labels[BACKUP_LABEL] = "1"
     if settings.plugins:
         builtin_labels[PLUGINS_LABEL] = ",".join(settings.plugins)
     return attrs.evolve(

@@ -11,9 +11,16 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from pyswarm.agent.abilities import ReportsOutages
+from pyswarm.backups.agreement import missing_location
 from pyswarm.backups.writer import was_replaced
 from pyswarm.errors import FailedPrecondition
-from pyswarm.model.faults import OUTAGE_CODE, REJOINING, fault_labels, reported_faults
+from pyswarm.model.faults import (
+    BACKUP_DIFFERS,
+    OUTAGE_CODE,
+    REJOINING,
+    fault_labels,
+    reported_faults,
+)
 from pyswarm.node.checks import NO_MAJORITY_PROBLEM
 from pyswarm.node.leadership import superseded_error
 from pyswarm.node.manager import Manager
@@ -24,6 +31,9 @@ CHECK_EVERY_S = 2.0
 REPORT_AFTER_S = 20.0
 """How long a problem must last to be reported. If the cause is a dead peer, the leader has marked
 that peer as down by then, so the other nodes do not all report that they cannot reach it."""
+
+ROLLOUT_S = 600.0
+"""A disagreement about the backup that lasts longer than a rolling change becomes an error."""
 
 Fault = tuple[str, str]  # a code and a message
 
@@ -42,7 +52,11 @@ class SelfCheck:
         healthy."""
         self._since = {fault: self._since.get(fault, now) for fault in self._problems()}
         self._log_wrong_clock(now)
-        lasting = [fault for fault, since in self._since.items() if now - since >= REPORT_AFTER_S]
+        lasting = [
+            ("backup" if code == BACKUP_DIFFERS and now - since >= ROLLOUT_S else code, message)
+            for (code, message), since in self._since.items()
+            if now - since >= REPORT_AFTER_S
+        ]
         outage = self._executor.outage if self._executor is not None else ""
         return fault_labels({OUTAGE_CODE: outage, **_by_code(lasting)})
 
@@ -59,8 +73,11 @@ class SelfCheck:
         for problem in (*node.mesh.problems(), *node.overlay.problems()):
             yield "network", problem
         yield from _certain_problems(node)
-        if node.machine.manager is not None:
-            for problem in node.machine.manager.checks.problems(node.clock.monotonic()):
+        if (manager := node.machine.manager) is not None:
+            fault = node.backup.location_fault() if node.backup else missing_location(manager)
+            if fault is not None:
+                yield fault
+            for problem in manager.checks.problems(node.clock.monotonic()):
                 yield "states-differ" if problem == NO_MAJORITY_PROBLEM else "clock", problem
 
 

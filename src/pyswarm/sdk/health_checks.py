@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, Protocol
 import attrs
 
 from pyswarm.model import Node, NodeState, Role, Service, Task
-from pyswarm.model.faults import OUTAGE_CODE, REJOINING, reported_faults
+from pyswarm.model.faults import BACKUP_DIFFERS, OUTAGE_CODE, REJOINING, reported_faults
 from pyswarm.model.replicas import has_stopped, replica_policy
 from pyswarm.model.work import WORK_FORMAT
 from pyswarm.node.voters import wanted_voters
@@ -48,8 +48,8 @@ ADVICE: Mapping[str, str] = {
     "node": "see that node's log",
     "executor": "repair or restart the engine that runs its tasks",
     "network": "check that host's ports and firewall",
-    "disk": "free some space, or replace the disk",
     "stalled": "check the managers' disks and links, since a majority must store each write",
+    "disk": "free some space, or move its state directory to a working disk",
     "few-voters": "start more replicas, or lower `managers`",
     "older-leader": "finish the upgrade, so that an upgraded manager leads",
     "service": "`pyswarm explain` shows the details",
@@ -172,7 +172,8 @@ def assess(status: Status, contents: Contents | None) -> Health:
 
 def _problem(code: str, *parts: str, advice: str = "") -> Problem:
     message, advice = ": ".join(filter(None, parts)), advice or ADVICE.get(code, "")
-    return Problem(code, "error", f"{message}; {advice}" if advice else message)
+    message = f"{message}; {advice}" if advice else message
+    return Problem(code, "warning" if code == BACKUP_DIFFERS else "error", message)
 
 
 def _fault_problems(name: str, faults: Mapping[str, str]) -> Iterator[Problem]:

@@ -6,6 +6,7 @@ import attrs
 
 from pyswarm._util.exports import exported_by
 from pyswarm.model.serializable import Serializable
+from pyswarm.model.value import since
 
 
 @exported_by("pyswarm")
@@ -28,3 +29,5 @@ class Recovery(Serializable):
     """The other running replicas, which join the survivor as new nodes."""
     missing: tuple[str, ...]
     """The managers that did not answer."""
+    backup_warning: str = attrs.field(default="", metadata=since(7))
+    """Says if the continuous backup has writes that the survivor lacks, or could not be checked."""

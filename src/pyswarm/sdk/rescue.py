@@ -6,6 +6,7 @@ import os
 from collections import deque
 from functools import partial
 
+import attrs
 import trio
 
 from pyswarm.ioutil.clock import wall_time
@@ -66,7 +67,8 @@ async def recover(backend: Backend, *, dry_run: bool) -> Recovery:
     """See ``cluster.recover``."""
     plan = await Rescue(backend)._plan()
     if not dry_run:
-        await Rescue(backend)._carry_out(plan)
+        # After a fail-over, a replica of an earlier release may serve this step.
+        await Rescue(backend)._carry_out(attrs.evolve(plan, backup_warning=""))
     return plan
 
 

@@ -91,7 +91,8 @@ class Status(Serializable):
     faults: Mapping[str, str] = attrs.field(factory=dict, metadata=since(5))
     """The individual messages of ``problem``, keyed by their :class:`Problem` code."""
     backup_lag_s: float | None = attrs.field(default=None, metadata=since(5))
-    """On a leader with ``backup``, the age of the oldest write that is not backed up yet."""
+    """On a leader with ``backup``, an upper bound for the age of the oldest write that is not
+    backed up yet. It is None for up to a second after an election."""
     backup_failures: int | None = attrs.field(default=None, metadata=since(5))
     """On a node with ``backup``, how often writing it has failed since the node started."""
     is_catching_up: bool = attrs.field(default=False, metadata=since(6))

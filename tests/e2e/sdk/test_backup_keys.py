@@ -115,6 +115,62 @@ async def test_a_clone_has_the_applications_data_but_no_key_of_the_original(tmp_
         assert node.open_sealed(sealed_auth(auth))
 
 
+async def test_a_clone_recognizes_a_stack_file_from_before_a_rotation(tmp_path):
+    stack, key = tmp_path / "stack.yml", tmp_path / "key"
+    stack.write_text(
+        "services: {web: {image: sleeper, secrets: [key]}}\nsecrets: {key: {file: ./key}}\n"
+    )
+    key.write_text("first")
+    async with start(tmp_path, OLD, listen_addr="127.0.0.2:0") as cluster:
+        await cluster.stacks.deploy("shop", stack)
+        await cluster.rotate_keys(timeout=WAIT_S)
+        await cluster.secrets.rotate("shop_key", b"second", timeout=WAIT_S)
+        await cluster.stacks.deploy("shop", stack)
+    source = tmp_path / "backup"
+    for name in "clone", "clone-of-the-clone":
+        await restore(source, tmp_path / name, secret=OLD, clone=True)
+        async with start(tmp_path, OLD, name, source := tmp_path / f"{name}-backup") as clone:
+            await clone.wait_ready(timeout=WAIT_S)
+            await clone.stacks.deploy("shop", stack)
+            assert [secret.name for secret in await clone.secrets.list()] == ["shop_key_v2"]
+            assert (await clone.swarm()).inherited_digest_keys == ()
+    key.write_text("third")
+    async with start(tmp_path, OLD, name, source) as clone:
+        await clone.stacks.deploy("shop", stack)
+        assert "shop_key_v3" in [secret.name for secret in await clone.secrets.list()]
+
+
+async def test_a_restore_names_the_access_that_it_revives(tmp_path, caplog):
+    async with start(tmp_path, OLD, listen_addr="127.0.0.2:0") as cluster:
+        for name in "kept", "leaked":
+            await cluster.credentials.create(name, pyswarm.Grants(monitor=True))
+        token = await cluster.join_token("worker")
+        options = {"name": "stolen", "listen_addr": "127.0.0.2:0", "executor": executor()}
+        async with Cluster.join([cluster.addr], token, **options) as worker:
+            worker_id = worker.node_id
+    at = datetime.now(UTC)
+    async with start(tmp_path, OLD) as cluster:
+        await cluster.configs.create("harmless", b"x")
+    await restore(tmp_path / "backup", tmp_path / "harmless", secret=OLD, at=at)
+    async with start(tmp_path, OLD) as cluster:
+        await cluster.credentials.remove("leaked")
+        await cluster.credentials.create("leaked", pyswarm.Grants(monitor=True))
+        await (await cluster.nodes.get(worker_id)).remove(force=True)
+        await cluster.rotate_keys(timeout=WAIT_S)
+    await restore(tmp_path / "backup", tmp_path / "latest", secret=OLD)
+    await restore(tmp_path / "backup", tmp_path / "clone", secret=OLD, at=at, clone=True)
+    assert "backup.revived" not in caplog.text
+    await restore(tmp_path / "backup", f"file://{tmp_path}/copy", secret=OLD, at=at)
+    [warning] = [one.getMessage() for one in caplog.records if "revived" in one.getMessage()]
+    for revived in "credential leaked", "manager join token", "root CA", "removed node stolen":
+        assert revived in warning
+    assert "credential kept" not in warning and token not in warning
+    latest = head_of(tmp_path / "backup", OLD).record.snapshot
+    (tmp_path / "backup" / latest.names[0]).write_bytes(b"damaged")
+    await restore(tmp_path / "backup", tmp_path / "unknown", secret=OLD, at=at)
+    assert "it is unknown which credentials" in caplog.text
+
+
 async def test_a_clone_refuses_a_retired_secret_of_the_original(tmp_path):
     retired = "mid" * 11
     for secret in (OLD, retired, NEW):

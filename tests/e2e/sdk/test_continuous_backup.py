@@ -216,6 +216,7 @@ async def test_a_replaced_swarm_stays_superseded_at_an_empty_location(tmp_path):
 
 
 @pytest.mark.long
+@pytest.mark.release
 async def test_replicas_without_disks_undo_a_deployment_with_an_unused_copy(tmp_path):
     copy = BackupPolicy(tmp_path / "copy", secret=SECRET)
 

@@ -6,7 +6,7 @@ from itertools import product
 
 import pytest
 
-from pyswarm.backups.layout import Record, owner_name
+from pyswarm.backups.layout import Record, StoredSnapshot, owner_name
 from pyswarm.backups.ownership import (
     Activity,
     Head,
@@ -14,9 +14,11 @@ from pyswarm.backups.ownership import (
     Verdict,
     classify,
     decide,
+    has_later_writes,
     obstacle,
 )
 from pyswarm.errors import Unavailable
+from pyswarm.node.formation import PeerState
 from pyswarm.node.history import Mark, Position
 
 EARLIER, EPOCH, LATER, UNRELATED = (generation << 32 | 7 for generation in (4, 5, 6, 900))
@@ -74,6 +76,27 @@ def test_every_verdict_keeps_the_rules(is_superseded):
             assert must_yield or error.hint
             # Only a wait that ends by itself is not reported at once.
             assert isinstance(error, Unavailable) == (kind in MAY_BE_TAKEN_OVER and not must_yield)
+
+
+@pytest.mark.parametrize(
+    "fields, expected",
+    [
+        ({"index": 12, "term": 3}, False),
+        ({"index": 13, "term": 3}, True),
+        ({"index": 11, "term": 4}, True),
+        ({"index": 9, "term": 3, "position": Position(EPOCH, 9, (Mark(5, 0, 2),)).text}, True),
+        ({"epoch": UNRELATED, "former_owners": (OWNER,)}, True),
+        ({"epoch": LATER}, True),
+        ({"epoch": EARLIER, "time": 99.0}, False),
+        ({"epoch": EARLIER, "time": 101.0}, True),
+        ({"swarm": "theirs", "index": 13, "time": 101.0}, False),
+    ],
+)
+def test_writes_that_a_recovery_would_discard_are_found(fields, expected):
+    log = {"log_index": 12, "log_term": 3, "current_at": 100.0, "position": POSITION.text}
+    survivor = PeerState("", swarm_id="ours", epoch=EPOCH, **log)
+    head = record(snapshot=StoredSnapshot("", 1, 1, 1, 1, 0.0, ""), **fields)
+    assert has_later_writes(head, survivor) is expected
 
 
 def test_a_recovery_and_the_replicas_that_it_left_out_never_both_yield():

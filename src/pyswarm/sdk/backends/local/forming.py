@@ -265,7 +265,7 @@ class ReplicaStartup:
             return node.endpoint.credentials.anchors
 
         supervisor.attach(send)
-        member.rescuer = Rescuer(supervisor, self._drive)
+        member.rescuer = Rescuer(supervisor, self._drive, node.backup)
         node.rejoin_progress = lambda: self._startup.reason.message
         node.passes_executor_on = self.settings.executor is not None
         async with trio.open_nursery() as nursery:

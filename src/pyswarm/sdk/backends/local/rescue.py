@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from datetime import UTC, datetime
 from typing import Any
 
+import attrs
 import trio
 
-from pyswarm.errors import DeadlineExceeded
+from pyswarm.backups.agreement import has_backup
+from pyswarm.backups.ownership import has_later_writes
+from pyswarm.errors import DeadlineExceeded, SwarmError
 from pyswarm.node.formation import PeerState
 from pyswarm.orchestrator.diagnosis import distinct_names
 from pyswarm.replicas.requests import Procedure
 from pyswarm.replicas.supervisor import Supervisor
+from pyswarm.runtime.backup_progress import RunningBackup
 from pyswarm.sdk.recovery_plan import Recovery
 
 RECOVER_S = 120.0  # enough to load a large state again
@@ -21,14 +26,37 @@ class Rescuer:
     """Plans and carries out recoveries for one replica. ``drive`` runs a procedure."""
 
     def __init__(
-        self, supervisor: Supervisor, drive: Callable[[Procedure[Any]], Awaitable[Any]]
+        self,
+        supervisor: Supervisor,
+        drive: Callable[[Procedure[Any]], Awaitable[Any]],
+        backup: RunningBackup | None,
     ) -> None:
+        self._backup = backup
         self._supervisor = supervisor
         self._drive = drive
 
     async def plan(self) -> Recovery:
         """Return what a recovery would do now. Raises ``FailedPrecondition``."""
-        return self._describe(*await self._drive(self._supervisor.plan_recovery()))
+        addr, members = await self._drive(self._supervisor.plan_recovery())
+        plan = self._describe(addr, members)
+        return attrs.evolve(plan, backup_warning=await self._check_backup(members[addr]))
+
+    async def _check_backup(self, survivor: PeerState) -> str:
+        unknown = "the backup may have writes that the survivor lacks, and was not checked"
+        if self._backup is None:
+            has_one = any(map(has_backup, self._supervisor.machine.store.nodes()))
+            return f"{unknown}: this replica has no backup location" if has_one else ""
+        try:
+            head = await self._backup.newest_record()
+        except SwarmError as error:
+            return f"{unknown}: {error.message}"
+        if head is None or not has_later_writes(head, survivor):
+            return ""
+        until = datetime.fromtimestamp(head.time, UTC).isoformat()
+        return (
+            "the backup has writes that the survivor lacks, and a recovery discards them; to keep "
+            f"them, restore the backup's state of {until} instead"
+        )
 
     def _describe(self, addr: str, members: dict[str, PeerState]) -> Recovery:
         survivor, store = members[addr], self._supervisor.machine.store

@@ -65,6 +65,8 @@ class Restoration:
     time: datetime | None
     warning: str = ""
     """Why the state may not be the one that was asked for."""
+    revived: str = ""
+    """A warning about the revocations that the restore undoes."""
 
 
 def restore(
@@ -85,8 +87,9 @@ def restore(
 
     A path as ``target`` becomes the state directory of the swarm's only manager, which advertises
     ``advertise_addr`` or else the former address. A URL or a ``BackupPolicy`` becomes a backup
-    location, from which replicas without state start. The source is never changed. Repeating a
-    copy to a location succeeds, unless the state differs or a swarm has started from that copy.
+    location, from which replicas without state start; it needs a ``secret`` too. The source is
+    never changed. Repeating a copy to a location succeeds, unless the state differs or a swarm has
+    started from that copy.
 
     With ``clone``, the result is a swarm of its own, with a new id, new keys, no other nodes, and
     autolock off. It still contains the application's secrets. A backup location as ``target`` must
@@ -95,6 +98,7 @@ def restore(
 
     Returns the time of the restored state, or None for a plain copy of a state directory. If the
     backup lacks the state at ``at``, the one before it is restored and ``backup.gap`` is logged.
+    ``backup.revived`` names the credentials and tokens that an earlier state makes valid again.
 
     Raises ``AlreadyExists`` for a target that is in use, ``NotFound`` if there is no state for that
     time, ``WrongSecret``, ``Locked``, ``Unavailable``, and ``DamagedBackup`` or ``NotABackup`` for
@@ -109,6 +113,8 @@ def restore(
         done = trio.run(job)
     if done.warning:
         log_event(done.node_id, "backup.gap", "warning", {"reason": done.warning})
+    if done.revived:
+        log_event(done.node_id, "backup.revived", "warning", {"reason": done.revived})
     return done.time
 
 
@@ -141,49 +147,57 @@ async def restore_any(
     for place in source, target:
         if not isinstance(place, BackupPolicy) and not is_location(place):
             check_not_mangled(os.fspath(place))
+    if at is not None and (not isinstance(at, datetime) or at.utcoffset() is None):
+        raise InvalidArgument(f"at must be a datetime with a time zone, not {shown(at)}")
+    if advertise_addr is not None and is_location(target):
+        raise InvalidArgument("advertise_addr applies only to a state directory")
     if not is_continuous(source):
         assert not isinstance(source, BackupPolicy)
         backup.check_source(Path(source))
-        if at is not None or isinstance(target, BackupPolicy) or is_location(target):
+        if at is not None:
             raise InvalidArgument(
-                f"{os.fspath(source)} holds a single state, which can only become a directory",
-                hint="earlier times and new backup locations need a continuous backup",
+                f"{os.fspath(source)} holds a single state",
+                hint="earlier times need a continuous backup",
             )
-        if clone:
+        if isinstance(target, BackupPolicy) or is_location(target):
+            copy, node_id = BackupLocation(as_policy(target, None if clone else secret)), ""
+            restored = await read_single_state(Path(source), None, unlock_key)
+            await _upload(restored, copy, clone, progress)
+        elif clone:
             state_dir = new_path(target, "state_dir")
             restored = await read_single_state(Path(source), state_dir, unlock_key)
             node_id = await _write_directory(restored, state_dir, trimmed(advertise_addr), clone)
-            return Restoration(node_id, _taken_at(Path(source)))
-        node_id = await backup.restore(
-            Path(source), Path(target), unlock_key=unlock_key, advertise_addr=advertise_addr
-        )
+        else:
+            node_id = await backup.restore(
+                Path(source), Path(target), unlock_key=unlock_key, advertise_addr=advertise_addr
+            )
         return Restoration(node_id, _taken_at(Path(source)))
-    if at is not None and (not isinstance(at, datetime) or at.utcoffset() is None):
-        raise InvalidArgument(f"at must be a datetime with a time zone, not {shown(at)}")
     location = BackupLocation(as_policy(source, secret))
     reader = new_reader(location, unlock_key)
     reader.on_progress, location.on_retry = partial(progress.advance, "Downloading"), progress.retry
     if not isinstance(target, BackupPolicy) and not is_location(target):
         state_dir = new_path(target, "state_dir")
         _check_outside(location, state_dir)
-        restored, warning = await _download(location, reader, at)
+        restored, done = await _download(location, reader, at, clone)
         progress.advance("Writing the state directory")
         node_id = await _write_directory(restored, state_dir, trimmed(advertise_addr), clone)
-        return Restoration(node_id, _datetime(restored.state.record.state_time), warning)
-    if advertise_addr is not None:
-        raise InvalidArgument("advertise_addr applies only to a state directory")
+        return attrs.evolve(done, node_id=node_id)
     copy = BackupLocation(as_policy(target, location.policy.secret))
     if copy.policy.directory is not None:
         _check_outside(location, Path(copy.policy.directory))
     if clone:
         await check_other_secret(location, copy)
-    restored, warning = await _download(location, reader, at)
-    restored = cloned(restored) if clone else restored
-    target_reader = new_reader(copy, None)
-    target_reader.on_progress = partial(progress.advance, "Uploading")
-    copy.on_retry = progress.retry
-    await copy.run(retrying(write_copy(restored, target_reader)))
-    return Restoration("", _datetime(restored.state.record.state_time), warning)
+    restored, done = await _download(location, reader, at, clone)
+    await _upload(restored, copy, clone, progress)
+    return done
+
+
+async def _upload(
+    restored: Restored, copy: BackupLocation, clone: bool, progress: Progress
+) -> None:
+    reader = new_reader(copy, None)
+    reader.on_progress, copy.on_retry = partial(progress.advance, "Uploading"), progress.retry
+    await copy.run(retrying(write_copy(cloned(restored) if clone else restored, reader)))
 
 
 def _taken_at(source: Path) -> datetime | None:
@@ -203,15 +217,16 @@ def _check_outside(source: BackupLocation, target: Path) -> None:
 
 
 async def _download(
-    location: BackupLocation, reader: Reader, at: datetime | None
-) -> tuple[Restored, str]:
-    """Return the state at a time, and a warning if it may not be exactly that."""
+    location: BackupLocation, reader: Reader, at: datetime | None, clone: bool
+) -> tuple[Restored, Restoration]:
+    """Return the state at a time, and the outcome without a node id."""
     # A datetime is rounded to microseconds.
     time = None if at is None else at.timestamp() + 1e-6
-    found = await location.run(retrying(history.restore_at(reader, location.policy.location, time)))
-    state_time = _datetime(found.restored.state.record.state_time).isoformat()
-    warning = found.gap and f"{found.gap}, so writes after {state_time} may be missing"
-    return found.restored, warning
+    download = history.restore_at(reader, location.policy.location, time, compares_access=not clone)
+    found = await location.run(retrying(download))
+    state_time = _datetime(found.restored.state.record.state_time)
+    warning = found.gap and f"{found.gap}, so writes after {state_time.isoformat()} may be missing"
+    return found.restored, Restoration("", state_time, warning, found.revived)
 
 
 async def _write_directory(
@@ -258,6 +273,8 @@ class BackupSummary:
     records: int
     unchecked: int | None
     """The records that a verification skipped for lack of an earlier unlock key."""
+    before_move: datetime | None
+    """The latest time at which the swarm had an earlier storage format, if that is still kept."""
 
 
 async def summarize(
@@ -272,7 +289,15 @@ async def summarize(
     location = BackupLocation(as_policy(source, secret))
     reader = new_reader(location, unlock_key)
     reader.on_progress, location.on_retry = partial(progress.advance, "Verifying"), progress.retry
-    first, head = await location.run(retrying(history.span(reader, location.policy.location)))
+    name, unchecked = location.policy.location, None
+    if verify:
+        first, head, unchecked = await location.run(retrying(history.verify(reader, name)))
+    else:
+        first, head = await location.run(retrying(history.span(reader, name)))
+    earlier = None
+    if first.format < head.format:
+        search = reader.last_where(head, lambda record: record.format < head.format)
+        earlier = await location.run(retrying(search))
     assert head.snapshot is not None
     return BackupSummary(
         swarm_id=head.swarm_id,
@@ -282,5 +307,6 @@ async def summarize(
         is_closed=head.is_closed,
         is_locked=bool(head.snapshot.lock),
         records=head.sequence - head.oldest + 1,
-        unchecked=await location.run(retrying(reader.verify(head))) if verify else None,
+        unchecked=unchecked,
+        before_move=None if earlier is None else _datetime(earlier.time),
     )

@@ -128,6 +128,7 @@ async def run_prepared(settings: Settings, prepared: PreparedNode) -> AsyncItera
             if settings.backup is not None:
                 stream = node.backup = BackupStream(node, settings.backup)
                 node_tasks.start_soon(stream.run)
+                nursery.start_soon(stream.follow)
             member = Member(node, trio_loop(), nursery, prepared.disk)
             is_replica = isinstance(prepared.network, NodeNetwork) and prepared.network.secret_keys
             node_tasks.start_soon(serve_limited_callers, member, bool(is_replica))
