@@ -622,9 +622,12 @@ class AsyncioLoop(Loop):
             if not self._tasks and self._sentinel is not None:
                 self._sentinel.cancel()
             if task.cancelled():
-                # If nobody called `task.cancel()`, the function raised CancelledError itself.
-                kind = TaskCancelled if task.cancelling() else Cancelled
-                error = kind("the application's event loop cancelled the call")
+                error: Cancelled = TaskCancelled("the application's event loop cancelled the call")
+                if not task.cancelling():
+                    error = Cancelled(
+                        "the function raised CancelledError, although nobody had cancelled it",
+                        hint="it may have awaited a task of its own that was cancelled",
+                    )
                 error.__cause__, call.error = call.error, error
             else:
                 task.exception()  # the caller gets it, so asyncio need not report it

@@ -150,19 +150,22 @@ class SupervisedCall:
         self._unprotected = trio.Event() if unprotected is None else unprotected
         self._cancel_again: Callable[[], None] = nothing
         self._error: BaseException | None = None  # the function's, until it has been passed on
-        self._uses_thread = self._thread_runs = False
+        self.uses_thread: bool = False
+        self._thread_runs = False
         self._thread_lock = threading.Lock()  # a thread either begins, or is never waited for
         self._has_returned = False
         self.is_overdue: bool = False
         """Whether the function has outlasted the grace period after its cancellation."""
         self.ended: trio.Event = trio.Event()
         """Set when the function has ended, which for a thread can be after :meth:`run` has."""
+        self.settled: trio.Event = trio.Event()
+        """Set when it has ended or is overdue."""
 
     async def run(self, function: Callable[..., Any], *args: Any, may_block: bool = False) -> Any:
         """Do what :func:`call_user` does. If the caller is cancelled, an exception of the function
         goes to :meth:`on_late_error` instead."""
-        self._uses_thread = _runs_in_thread(function, may_block)
-        if self._uses_thread:
+        self.uses_thread = _runs_in_thread(function, may_block)
+        if self.uses_thread:
             call = partial(self._call_in_thread, trio_loop(), function, args)
         else:
             call = partial(self._call_in_loop, function, args)
@@ -227,6 +230,7 @@ class SupervisedCall:
         if self._has_returned and not self._thread_runs and not self.ended.is_set():
             self._report_error()
             self.ended.set()
+            self.settled.set()
             self.on_end()
 
     def _report_error(self) -> None:
@@ -245,7 +249,7 @@ class SupervisedCall:
                     await self._supervise_clean_up()
 
     async def _supervise_clean_up(self) -> None:
-        if self._uses_thread:
+        if self.uses_thread:
             self.on_cancel_thread()
         if self._thread_runs and not self.waits_for_thread:
             return
@@ -253,6 +257,7 @@ class SupervisedCall:
             nursery.start_soon(self._cancel_at_intervals)
             if not await self._ends_within(self._grace):
                 self.is_overdue = True
+                self.settled.set()
                 self._log("callback.overdue", "warning", cancelled_s=self._grace)
                 if not self._thread_runs:
                     await self.ended.wait()

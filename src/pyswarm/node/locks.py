@@ -165,8 +165,10 @@ def release_partitions(tx: Transaction, request: ReleasePartitions, context: Con
     if (owned, declined) != (lock.owned, lock.declined):
         tx.update(replace(lock, owned=owned, declined=declined), reason)
         _share_out(tx, lock.name)
-    failures = request.failures[: work_records.FAILURES_MAX]
-    failures = tuple(failure for failure in failures if 0 <= failure[0] < lock.partitions)
+    reported = request.failures[: work_records.FAILURES_MAX]
+    failures = [failure for failure in reported if 0 <= failure[0] < lock.partitions]
+    if failures and not owned:  # a faulty process gets other partitions after each pause
+        failures.insert(0, (WHOLE, failures[-1][1]))
     work_records.review(tx, lock.name, failures=failures, node_id=lock.node_id)
 
 
@@ -194,7 +196,9 @@ def release_lock(tx: Transaction, request: ReleaseLock, context: Context) -> Non
     _grant_next(tx, lock)
     failures = [(WHOLE, request.error)] if request.error and not lock.partitions else []
     if lock.is_held:
-        work_records.review(tx, lock.name, failures=failures, node_id=lock.node_id)
+        work_records.review(
+            tx, lock.name, failures=failures, node_id=lock.node_id, gone=lock if failures else None
+        )
 
 
 def _revoke(tx: Transaction, name: str) -> None:
@@ -214,7 +218,7 @@ def expire_lock(tx: Transaction, id: str, renewals: int) -> None:
         _remove(tx, lock, because("lock-expired", f"{lock.ttl:g}"))
         _grant_next(tx, lock)
         if lock.is_held:
-            work_records.review(tx, lock.name, expired=lock)
+            work_records.review(tx, lock.name, gone=lock)
 
 
 def _remove(tx: Transaction, lock: Lock, reason: Reason) -> None:

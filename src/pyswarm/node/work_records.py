@@ -49,10 +49,10 @@ def review(
     *,
     failures: Iterable[tuple[int, str]] = (),
     node_id: str = "",
-    expired: Lock | None = None,
+    gone: Lock | None = None,
 ) -> None:
     """Update the record of a lock whose holders have changed. A holder on ``node_id`` may have
-    reported ``failures`` by partition, or a holder may have ``expired``."""
+    reported ``failures`` by partition. ``gone`` is a holder that has expired or failed."""
     if tx.format < WORK_FORMAT:
         return
     stored: Resource | None = tx.get("resource", _id_of(name))
@@ -62,8 +62,8 @@ def review(
         partitions = count_in_use(holders)
         is_vacant = _has_unowned(holders, partitions)
     else:  # the last process to leave its block has ended the work on purpose
-        partitions = old.partitions if expired is None else expired.partitions
-        is_vacant = expired is not None and expired.is_singleton
+        partitions = old.partitions if gone is None else gone.partitions
+        is_vacant = gone is not None and gone.is_singleton
     series = {one.partition: one for one in old.failures if tx.now - one.last_at < SERIES_GAP_S}
     for partition, error in failures:
         # A full record keeps its series, or a failure of all partitions would never count twice.

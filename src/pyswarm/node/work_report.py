@@ -69,7 +69,8 @@ def lock_rows(locks: Sequence[Lock], records: Sequence[WorkRecord], now: float) 
             began = min(failure.first_at for failure in failures)
             count = max(failure.count for failure in failures)
             lock = Lock("", record.name, 0.0, node_id, created_at=began)
-            share = _share([failure.partition for failure in failures], record.partitions)
+            numbers = [failure.partition for failure in failures if failure.partition != WHOLE]
+            share = _share(numbers, record.partitions) if numbers else ""
             rows.append(LockRow(lock, "failed", share, error + f" ({count} times)" * (count > 1)))
         if _is_vacant(record, holders.get(record.name, []), now):
             lock = Lock("", record.name, 0.0, created_at=record.vacant_since)
@@ -82,9 +83,8 @@ def work_problems(view: Reader, now: float) -> list[tuple[str, str]]:
     """Return the code and the message of each problem."""
     holders = _holders_by_name(view.all("lock"))
     problems = [
-        ("work-stuck", f"{_subject(name, lock.partitions)}: {text} {_where(view, lock)}")
-        for name, locks in holders.items()
-        for lock in locks
+        ("work-stuck", f"{_subject(lock.name, lock.partitions)}: {text} {_where(view, lock)}")
+        for lock in view.all("lock")
         if (text := _overdue(lock))
     ]
     vacant = set()
@@ -111,15 +111,15 @@ def _record_problems(
     if failing:
         last = max(failing.values(), key=lambda failure: failure.last_at)
         text = f"{_functions(failing)} keeps failing, last on {_node_name(view, last.node_id)}"
-        yield "work-failing", f"{subject}: {text}: {last.error}"
+        yield "work-failing", f"{subject}: {text}: {last.error.rstrip('.')}"
     if not _is_vacant(record, holders, now) or now - record.vacant_since < VACANT_S:
         return
-    if not holders:
+    if not holders and not failing:
         command = f"pyswarm lock release {shlex.quote(record.name)}"
-        text = f"no process has run it since its lease expired; start one, or run `{command}`"
-        yield "work-unowned", f"{subject}: {text} if it is no longer needed"
-    elif unowned := [one for one in _unowned(record, holders) if one not in failing]:
-        text = f"no process accepts {_share(unowned, record.partitions)}; see their logs"
+        text = "no process has run it since the last one died or failed; start one"
+        yield "work-unowned", f"{subject}: {text}, or run `{command}` if it is no longer needed"
+    elif holders and (unowned := [one for one in _unowned(record, holders) if one not in failing]):
+        text = f"no process accepts {_named(unowned)}; see their logs"
         yield "work-unowned", f"{subject}: {text}"
 
 
@@ -159,7 +159,7 @@ def _absent_controller(
         if one.observed_generation != one.generation
     )
     if waiting:
-        text = f"no process runs it, and it is needed by {waiting} of its objects; start it again"
+        text = f"no process runs it, and objects wait for it ({waiting}); start it, or remove them"
         yield "work-unowned", f"{_subject(name, 0)}: {text}"
 
 
@@ -180,7 +180,11 @@ def _subject(name: str, partitions: int) -> str:
 
 def _functions(partitions: Iterable[int]) -> str:
     numbers = [partition for partition in partitions if partition != WHOLE]
-    return f"the function of {as_ranges(numbers)}" if numbers else "its function"
+    return f"the function of {_named(numbers)}" if numbers else "its function"
+
+
+def _named(partitions: Sequence[int]) -> str:
+    return f"partition{'s' * (len(partitions) > 1)} {as_ranges(partitions)}"
 
 
 def _overdue(lock: Lock) -> str:

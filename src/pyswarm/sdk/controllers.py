@@ -492,8 +492,6 @@ class Controller(Singleton):
     ``last_error`` covers the calls for all objects, which :attr:`metrics` count. Its ``failures``
     count only restarts of the whole controller."""
 
-    _has_many_calls = True
-
     def __init__(self, cluster: Cluster, control: ControllerOptions[Any], ttl: float) -> None:
         super().__init__(cluster, control.lock, self._run_active, ttl)
         self._options = control

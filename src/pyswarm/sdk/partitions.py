@@ -48,7 +48,6 @@ class Partitions(Singleton):
     and ``last_error`` cover the functions of all partitions."""
 
     _limit = LOCK_QUEUE.maximum
-    _has_many_calls = True
 
     def __init__(
         self,

@@ -2,8 +2,8 @@
 
 Every process that enters the block waits for the lock, and the lock's holder calls the function.
 After an exception, the holder releases the lock and backs off, so that the function moves away from
-a faulty node. Each period as the holder is a task of its own, so that partitions and controllers
-can ask for the lock again while a call under their lost lease has yet to end.
+a faulty node. Each period as the holder is a task of its own, so that a process can ask for the
+lock again, and tell the swarm about it, while a call under its lost lease has yet to end.
 """
 
 from __future__ import annotations
@@ -29,10 +29,12 @@ from pyswarm.errors import (
     Unavailable,
     exception_text,
 )
+from pyswarm.ioutil.calls import nothing
 from pyswarm.ioutil.clock import virtual_clock
 from pyswarm.ioutil.errorgroups import plain_errors, run_alongside
 from pyswarm.ioutil.observe import log_event
 from pyswarm.model.limits import truncated
+from pyswarm.model.work import WORK_FORMAT
 from pyswarm.sdk import core
 from pyswarm.sdk.callbacks import Callback, RunningCallbacks
 from pyswarm.sdk.leased_command import LeasedCommand, checked_command
@@ -49,13 +51,14 @@ BACKOFF_MAX_S = 30.0
 STANDBY_S = 1.0
 """How often a node that cannot take locks, such as a worker, tries again."""
 
+SIGN_OFF_S = 1.0  # how long the end of a block waits to tell the swarm that it is not a crash
+
 
 @exported_by("pyswarm")
 class Singleton(ApiObject):
     """The state of a singleton in this process, as :meth:`Cluster.singleton` returns it."""
 
     _rank, _limit, _partitions = 0, 1, 0  # the options of its lock
-    _has_many_calls = False  # whether one call that does not end must not hold up the others
 
     def __init__(
         self, cluster: Cluster, name: str, run: Callable[[Lease], Any], ttl: float
@@ -89,10 +92,22 @@ class Singleton(ApiObject):
         """Compete for the lock and run the function, until cancelled. Closing the cluster cancels
         the function before the node stops, so that it can clean up under its lease."""
         with self._cluster._candidates.tracking(), plain_errors():
-            async with trio.open_nursery() as nursery:
-                while True:
-                    nursery.start_soon(self._hold, may_retry := trio.Event())
-                    await may_retry.wait()
+            try:
+                async with trio.open_nursery() as nursery:
+                    while True:
+                        nursery.start_soon(self._hold, may_retry := trio.Event())
+                        await may_retry.wait()
+            finally:
+                await self._sign_off()
+
+    async def _sign_off(self) -> None:
+        """After a failure, the swarm expects another attempt, and would report that none comes. A
+        release without an error tells it that this process has left on purpose."""
+        has_failed = self._lease is not None and self._lease._release_error
+        if has_failed and self._backend.peer_format >= WORK_FORMAT:
+            with trio.move_on_after(SIGN_OFF_S, shield=True), suppress(SwarmError):
+                async with hold_lock(self._cluster, self.name, self._ttl, 0):
+                    pass
 
     async def _hold(self, may_retry: trio.Event) -> None:
         """Wait for the lock, and run the function until it fails or the lock is lost."""
@@ -110,8 +125,7 @@ class Singleton(ApiObject):
         try:
             async with block as lease:
                 self._lease, self._standby_reason, began = lease, "", trio.current_time()
-                if self._has_many_calls:
-                    lease._on_loss = may_retry.set
+                lease._on_loss = may_retry.set
                 self._log("singleton.started", "info", token=lease.token)
                 try:
                     await self._run(lease)  # a controller returns in order to yield the lock
@@ -184,6 +198,14 @@ def work_of(
 
 
 async def _run_function(function: Callable[[Lease], Any], owner: Singleton, lease: Lease) -> None:
+    for earlier in list(owner._running.calls):
+        await earlier.settled.wait()
+    # A thread may only be asleep, and notices the loss when it wakes up.
+    if not all(earlier.uses_thread for earlier in owner._running.calls):
+        raise FailedPrecondition(
+            "the function's previous call still runs, although it has lost its lease",
+            hint="make the function end when it is cancelled, or restart this process",
+        )
     note = partial(owner._note_failure, lease=lease)
     name = f"singleton {owner.name}"
     callback = Callback(owner._running, lease, name, stop=lease._ended, on_late_error=note)
@@ -196,6 +218,7 @@ async def _run_function(function: Callable[[Lease], Any], owner: Singleton, leas
 
 
 async def _run_command(arguments: Sequence[str], owner: Singleton, lease: Lease) -> None:
+    lease._on_loss = nothing  # a second command must not start before this one has ended
     if virtual_clock() is not None:
         # A process cannot follow the virtual clock. The singleton holds its lock in its place.
         owner._log("singleton.simulated", "warning", command=arguments[0])

@@ -56,4 +56,7 @@ def _assertion_in(error: BaseException) -> BaseException | None:
     if isinstance(error.__cause__, failed):
         return error.__cause__
     candidates = leaves(error) if isinstance(error, BaseExceptionGroup) else (error,)
-    return next((one for one in candidates if isinstance(one, (AssertionError, *failed))), None)
+    found = (one for one in candidates if isinstance(one, (AssertionError, *failed)))
+    # An exception of a `finally` block may have taken the assertion's place.
+    replaced = None if error.__suppress_context__ else error.__context__
+    return next(found, replaced if isinstance(replaced, AssertionError) else None)

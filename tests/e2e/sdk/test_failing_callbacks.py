@@ -290,6 +290,13 @@ async def fails_an_assertion(app):
     assert app.running == 0, "two owners"
 
 
+async def hides_an_assertion(app):
+    try:
+        await fails_an_assertion(app)
+    finally:
+        raise Boom
+
+
 async def calls_pytest_fail(app):
     pytest.fail("two owners")
 
@@ -410,6 +417,7 @@ async def test_a_generator_is_refused_because_it_would_never_run(app, place, cap
     ("place", "body"),
     [
         *((place, fails_an_assertion) for place in ALL),
+        (singleton, hides_an_assertion),
         *((place, calls_pytest_fail) for place in (singleton, secret_driver, function_task)),
     ],
     ids=lambda function: function.__name__,

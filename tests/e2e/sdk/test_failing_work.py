@@ -103,7 +103,7 @@ async def test_a_failing_partition_is_named_while_the_others_run(swarm):
     await swarm.run_on_managers(lambda cluster: cluster.partitions("orders", 8, consume))
     await swarm.advance(50)
     assert list(found := await problems(swarm)) == ["work-failing"]
-    assert found["work-failing"].startswith("partitions orders: the function of 5 keeps failing")
+    assert found["work-failing"].startswith("partitions orders: the function of partition 5")
     assert any("partition 5 of orders fails on" in line for line in swarm.timeline)
     assert any("node-1 holds partitions" in line for line in swarm.timeline)
 
@@ -191,6 +191,54 @@ async def test_a_controller_that_fails_for_every_object_is_a_problem(swarm):
         assert await problems(swarm) == {}
 
 
+@with_swarm(3)
+async def test_a_failing_singleton_stays_a_problem_if_its_process_dies_but_not_if_it_leaves(swarm):
+    doomed = swarm["node-3"]
+    await swarm.run_on_managers(
+        lambda one: one.singleton("dies", fail) if one is doomed else idle()
+    )
+    async with swarm["node-2"].singleton("leaves", fail):
+        await swarm.advance(5)
+    await swarm.crash(doomed)
+    await swarm.advance(35)
+    health = await swarm["node-1"].health()
+    (problem,) = [one for one in health.problems if one.code.startswith("work-")]
+    assert problem.message.startswith("singleton dies: no process has run it")
+
+
+@with_swarm(1)
+async def test_a_process_that_fails_every_partition_is_a_steady_problem(swarm):
+    cluster = swarm["node-1"]
+    async with cluster.partitions("orders", 16, idle), cluster.partitions("orders", 16, fail):
+        await swarm.advance(8)
+        for _ in range(30):
+            assert list(await problems(swarm)) == ["work-failing"]
+            await swarm.advance(5)
+
+
+@pytest.mark.parametrize("has_standby", [False, True])
+def test_a_singleton_that_outlives_a_forced_release_is_a_problem(has_standby):
+    @with_swarm(1)
+    async def case(swarm):
+        cluster, released, calls = swarm["node-1"], asyncio.Event(), []
+
+        async def bill(lease):
+            calls.append(lease)
+            await ignore_cancellations_until(released)
+
+        async with cluster.singleton("billing", bill), AsyncExitStack() as stack:
+            await swarm.advance(1)
+            if has_standby:
+                await stack.enter_async_context(cluster.singleton("billing", idle))
+            await cluster.locks.release("billing")
+            await swarm.advance(40)
+            (message,), count = (await problems(swarm)).values(), len(calls)
+            released.set()
+        assert "still runs" in message and count == 1
+
+    case()
+
+
 @with_swarm(1)
 async def test_records_of_failures_cause_no_events_of_their_own(swarm):
     cluster = swarm["node-1"]
@@ -220,8 +268,8 @@ async def test_a_partition_that_never_ends_holds_up_only_itself_after_an_outage(
         released.set()
         await swarm.advance(1)
         assert (held, calls) == (set(range(8)) - {3}, 1)
-        assert "the function of 3 was cancelled but still runs" in found["work-stuck"]
-        assert "no process accepts 3 of 8" in found["work-unowned"]
+        assert "the function of partition 3 was cancelled but still runs" in found["work-stuck"]
+        assert "no process accepts partition 3" in found["work-unowned"]
         await swarm.advance(3)
         assert len(mine.held) == 8 and await problems(swarm) == {}
 
