@@ -34,8 +34,10 @@ def check_function(name: str, function: object, *parameters: str, may_yield: boo
         raise InvalidArgument(
             f"{expected}, not a generator, whose body would never run", hint="remove its `yield`"
         )
+    if hasattr(function, "__wrapped__"):
+        return  # a decorator may supply arguments, and still show the inner function's signature
     try:
-        signature = inspect.signature(function, follow_wrapped=False)
+        signature = inspect.signature(function)
     except (TypeError, ValueError):  # some built-in functions have no signature
         return
     try:

@@ -82,6 +82,7 @@ class SignalRelay:
 
 
 def _not_ignored(names: tuple[str, ...]) -> list[signal.Signals]:
-    """Return these signals, except those that this process ignores, as under ``nohup``."""
+    """Return these signals, except those that this process ignores, as under ``nohup``, and those
+    with a handler that Python could not restore, such as that of ``faulthandler``."""
     numbers = (signal.Signals[f"SIG{name}"] for name in names)
-    return [number for number in numbers if signal.getsignal(number) != signal.SIG_IGN]
+    return [number for number in numbers if signal.getsignal(number) not in (signal.SIG_IGN, None)]

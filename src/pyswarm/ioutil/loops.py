@@ -48,6 +48,10 @@ ALIVE_CHECK_S = 0.2
 SHUTDOWN_S = 10.0
 """How long an application has to leave its blocks after it has cancelled a callback's task."""
 
+AFTER_SWEEP_S = 30.0
+"""How long our own cancellation waits after a program has cancelled all tasks. It is not dropped,
+because a task that has swallowed the first one would keep the program from ending."""
+
 FORCED_CANCEL_ROUNDS = 4
 """A forced cancellation is repeated in this many consecutive rounds of an asyncio loop. In Python
 3.11, ``wait_for`` drops one that arrives with a result, and in a busy task almost any single one
@@ -582,9 +586,13 @@ def _stop_once(task: asyncio.Task[None], sentinel: asyncio.Task[Any]) -> Callabl
 
     def stop() -> bool:
         nonlocal is_stopping
-        was_stopping = is_stopping or (sentinel.cancelled() and task.cancelling() > 0)
-        is_stopping = True
-        return not task.done() if was_stopping else cancel()
+        was_stopping, is_stopping = is_stopping, True
+        if was_stopping or task.done():
+            return not task.done()
+        if sentinel.cancelled() and task.cancelling():
+            task.get_loop().call_later(AFTER_SWEEP_S, cancel)
+            return True
+        return cancel()
 
     def cancel_or_stop(msg: object = None) -> bool:
         is_forced = is_stopping and isinstance(sys.exception(), KeyboardInterrupt)

@@ -10,7 +10,8 @@ from __future__ import annotations
 import asyncio
 import inspect
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from math import inf
 from typing import Any
@@ -18,7 +19,7 @@ from typing import Any
 import trio
 
 from pyswarm.errors import Cancelled, SwarmError, exception_text
-from pyswarm.ioutil.calls import STOPPED, nothing
+from pyswarm.ioutil.calls import STOPPED, Call, nothing
 from pyswarm.ioutil.clock import simulated_clock
 from pyswarm.ioutil.determinism import report_wrong_loop
 from pyswarm.ioutil.errorgroups import is_cancellation, is_exit, plain_errors
@@ -150,41 +151,40 @@ class SupervisedCall:
         self._unprotected = trio.Event() if unprotected is None else unprotected
         self._cancel_again: Callable[[], None] = nothing
         self._error: BaseException | None = None  # the function's, until it has been passed on
+        # The function can outlast `run` in a thread, or in an asyncio loop that has been stopped.
+        self._is_running = self._has_returned = False
+        self._state_lock = threading.Lock()
         self.uses_thread: bool = False
-        self._thread_runs = False
-        self._thread_lock = threading.Lock()  # a thread either begins, or is never waited for
-        self._has_returned = False
         self.is_overdue: bool = False
         """Whether the function has outlasted the grace period after its cancellation."""
         self.ended: trio.Event = trio.Event()
-        """Set when the function has ended, which for a thread can be after :meth:`run` has."""
-        self.settled: trio.Event = trio.Event()
-        """Set when it has ended or is overdue."""
+        """Set when the function has ended, which can be after :meth:`run` has."""
 
     async def run(self, function: Callable[..., Any], *args: Any, may_block: bool = False) -> Any:
         """Do what :func:`call_user` does. If the caller is cancelled, an exception of the function
         goes to :meth:`on_late_error` instead."""
         self.uses_thread = _runs_in_thread(function, may_block)
-        if self.uses_thread:
-            call = partial(self._call_in_thread, trio_loop(), function, args)
-        else:
-            call = partial(self._call_in_loop, function, args)
+        wrapper = self._call_in_thread if self.uses_thread else self._call_in_loop
+        outcome = Call(function, args)  # the nursery would wrap an exception in a group
         with plain_errors():
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._supervise)
                 try:
+                    call = partial(wrapper, trio_loop(), function, args)
                     return await call_user(call, may_block=may_block)
                 except BaseException as error:
                     is_cancelled = trio.current_effective_deadline() == -inf
                     if is_exit(error) or not (is_cancelled or is_cancellation(error)):
-                        self._error = None
-                        raise
+                        self._error, outcome.error = None, error
                 finally:
-                    with self._thread_lock:
-                        self._has_returned = True
-                    self._end_if_done()
-        await trio.lowlevel.checkpoint()
-        raise Cancelled(STOPPED)  # a shield has come between the caller and its cancellation
+                    with self._state_lock:
+                        self._has_returned, has_ended = True, not self._is_running
+                    if has_ended:
+                        self._end()
+        if outcome.error is None:
+            await trio.lowlevel.checkpoint()
+            raise Cancelled(STOPPED)  # a shield has come between the caller and its cancellation
+        return outcome.result()
 
     def on_late_error(self, error: Exception) -> None:
         """Report an exception that the function has raised after its caller was cancelled."""
@@ -193,45 +193,48 @@ class SupervisedCall:
     def on_cancel_thread(self) -> None:
         """Ask a function that runs in a thread to return."""
 
+    def on_overdue(self) -> None:
+        """Note that :attr:`is_overdue` has become true."""
+
     def on_end(self) -> None:
         """Note that the function has ended."""
 
-    async def _call_in_loop(self, function: Callable[..., Any], args: tuple[Any, ...]) -> Any:
+    async def _call_in_loop(
+        self, home: Loop, function: Callable[..., Any], args: tuple[Any, ...]
+    ) -> Any:
         self._cancel_again = current_loop().forced_canceller()
-        try:
-            return await resolve(function, *args)
-        except BaseException as error:
-            self._error = error
-            raise
+        with self._enclosing(home) as is_wanted:
+            return await resolve(function, *args) if is_wanted else None
 
     def _call_in_thread(
-        self, loop: Loop, function: Callable[..., Any], args: tuple[Any, ...]
+        self, home: Loop, function: Callable[..., Any], args: tuple[Any, ...]
     ) -> Any:
-        with self._thread_lock:
-            if self._has_returned:
-                return None
-            self._thread_runs = True
+        with self._enclosing(home) as is_wanted:
+            result = function(*args) if is_wanted else None
+        if inspect.isawaitable(result) and not self._has_returned:
+            return self._call_in_loop(home, lambda: result, ())
+        return result
+
+    @contextmanager
+    def _enclosing(self, home: Loop) -> Iterator[bool]:
+        """Enclose the function, in any thread. Yields False if its caller has left already."""
+        with self._state_lock:
+            is_wanted = self._is_running = not self._has_returned
         try:
-            result = function(*args)
+            yield is_wanted
         except BaseException as error:
             self._error = error
             raise
         finally:
-            loop.soon(self._end_thread, self._report_error)
-        if inspect.isawaitable(result) and not self._has_returned:
-            return self._call_in_loop(lambda: result, ())
-        return result
+            with self._state_lock:
+                self._is_running, is_last = False, is_wanted and self._has_returned
+            if is_last:
+                home.soon(self._end, self._report_error)
 
-    def _end_thread(self) -> None:
-        self._thread_runs = False
-        self._end_if_done()
-
-    def _end_if_done(self) -> None:
-        if self._has_returned and not self._thread_runs and not self.ended.is_set():
-            self._report_error()
-            self.ended.set()
-            self.settled.set()
-            self.on_end()
+    def _end(self) -> None:
+        self._report_error()
+        self.ended.set()
+        self.on_end()
 
     def _report_error(self) -> None:
         error, self._error = self._error, None
@@ -251,23 +254,27 @@ class SupervisedCall:
     async def _supervise_clean_up(self) -> None:
         if self.uses_thread:
             self.on_cancel_thread()
-        if self._thread_runs and not self.waits_for_thread:
-            return
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._cancel_at_intervals)
-            if not await self._ends_within(self._grace):
+        await trio.lowlevel.checkpoint()  # most functions end at once
+        overdue_at = trio.current_time() + self._grace
+        while self._is_awaited():
+            is_unprotected, now = self._unprotected.is_set(), trio.current_time()
+            interval = self._grace * CANCEL_AGAIN_FRACTION
+            pause = interval if self.is_overdue else min(interval, overdue_at - now)
+            if await self._ends_within(max(pause, 0.0)):
+                return
+            if not self.is_overdue and trio.current_time() >= overdue_at:
                 self.is_overdue = True
-                self.settled.set()
                 self._log("callback.overdue", "warning", cancelled_s=self._grace)
-                if not self._thread_runs:
-                    await self.ended.wait()
-            nursery.cancel_scope.cancel()
+                self.on_overdue()
+            if is_unprotected:
+                self._cancel_again()
 
-    async def _cancel_at_intervals(self) -> None:
-        await self._unprotected.wait()
-        while True:
-            await trio.sleep(self._grace * CANCEL_AGAIN_FRACTION)
-            self._cancel_again()
+    def _is_awaited(self) -> bool:
+        if self.ended.is_set():
+            return False
+        if self.uses_thread and self.waits_for_thread and not self.is_overdue:
+            return True
+        return not self._has_returned
 
     async def _ends_within(self, seconds: float) -> bool:
         with trio.move_on_after(seconds):

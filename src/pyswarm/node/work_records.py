@@ -8,7 +8,7 @@ trouble, as a resource of a reserved kind. Work that runs well has none.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from hashlib import sha256
 
 from pyswarm.machine import Reason
@@ -47,7 +47,7 @@ def review(
     tx: Transaction,
     name: str,
     *,
-    failures: Iterable[tuple[int, str]] = (),
+    failures: Sequence[tuple[int, str]] = (),
     node_id: str = "",
     gone: Lock | None = None,
 ) -> None:
@@ -65,6 +65,8 @@ def review(
         partitions = old.partitions if gone is None else gone.partitions
         is_vacant = gone is not None and gone.is_singleton
     series = {one.partition: one for one in old.failures if tx.now - one.last_at < SERIES_GAP_S}
+    if failures and len(series) >= FAILURES_MAX:
+        series = {key: one for key, one in series.items() if tx.now < one.current_until}
     for partition, error in failures:
         # A full record keeps its series, or a failure of all partitions would never count twice.
         if partition in series or len(series) < FAILURES_MAX:

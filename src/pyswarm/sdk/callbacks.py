@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
+from pyswarm.ioutil.calls import nothing
 from pyswarm.ioutil.loops import trio_loop, user_loop
 from pyswarm.ioutil.stop_signal import StopSignal
 from pyswarm.ioutil.user_calls import SupervisedCall, is_async
@@ -31,7 +32,8 @@ class RunningCallbacks:
 
     def __init__(self) -> None:
         self.calls: dict[Callback, None] = {}
-        self.changed = RepeatingEvent()
+        self.changed = RepeatingEvent()  # set when a call has ended or is overdue
+        self.on_overdue: Callable[[], object] = nothing
 
     def overdue(self) -> tuple[int, ...]:
         """Return the value of ``Lock.overdue``."""
@@ -88,6 +90,10 @@ class Callback(SupervisedCall):
 
     def on_cancel_thread(self) -> None:
         self._stop.set()
+
+    def on_overdue(self) -> None:
+        self._running.changed.set()
+        self._running.on_overdue()
 
     def on_end(self) -> None:
         del self._running.calls[self]

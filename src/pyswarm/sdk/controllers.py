@@ -37,7 +37,7 @@ from pyswarm.errors import (
     Unavailable,
     exception_text,
 )
-from pyswarm.ioutil.errorgroups import plain_errors, run_alongside
+from pyswarm.ioutil.errorgroups import leaves, plain_errors, run_alongside
 from pyswarm.ioutil.observe import log_event
 from pyswarm.ioutil.stop_signal import StopSignal
 from pyswarm.ioutil.user_calls import SLOW_S
@@ -189,9 +189,14 @@ class _Call:
             f"the controller of {resource.spec.kind} {core.object_name(resource)}",
             key=_name_of(resource),
             stop=self.stop,
-            on_late_error=partial(owner._note_call_failure, resource),
+            on_late_error=partial(self._note_late_error, owner),
         )
+        self.clean_up_error: Exception | None = None
         self.is_slow = self.is_obsolete = False
+
+    def _note_late_error(self, owner: Controller, error: Exception) -> None:
+        self.clean_up_error = error
+        owner._note_call_failure(self.resource, error)
 
     def cancel(self) -> None:
         """Cancel the call, because its object is being removed."""
@@ -280,7 +285,8 @@ class _ActiveController(Generic[S]):
         self._recorder = _Recorder(self._requests, lambda: bool(self.calls or self.queue))
         self._recorded: dict[str, _Outcome] = {}
         """Outcomes that were stored but that the watch has not delivered yet."""
-        self._logged: set[str] = set()  # the ids of the objects whose `error` was logged here
+        self._logged: dict[str, list[str]] = {}  # by id, the error that was last logged
+        owner._running.on_overdue = lambda: self._has_work.set()
 
     async def run(self) -> None:
         kind, has_met_finalizer = self._options.objects.kind, self._owner._has_met_finalizer
@@ -354,7 +360,7 @@ class _ActiveController(Generic[S]):
             del self._recorded[id]
         if action == "remove":
             self.queue.forget(id)
-            self._logged.discard(id)
+            self._logged.pop(id, None)
             if self._ids.get(name) == id:
                 del self._ids[name]
             if call is not None:
@@ -378,7 +384,10 @@ class _ActiveController(Generic[S]):
         while True:
             self._has_work, now = trio.Event(), trio.current_time()
             self.queue.advance(now)
-            while len(self.calls) < self._options.concurrency and (id := self.queue.take(now)):
+            # A call that ignores its cancellation must not hold up other objects for ever.
+            overdue = sum(call.callback.is_overdue for call in self.calls.values())
+            limit = self._options.concurrency + overdue
+            while len(self.calls) < limit and (id := self.queue.take(now)):
                 resource = self._mirror.objects[id]
                 if (name := _name_of(resource)) in self._waiting_for_name:
                     self._waiting_for_name[name].append(id)
@@ -412,8 +421,10 @@ class _ActiveController(Generic[S]):
         except Exception as exception:
             error = truncated(exception_text(exception), ERROR_CHARACTERS_MAX)
             outcome = _Outcome(resource, resource.observed_generation, resource.status, error)
-            is_repeat = error == resource.error and resource.id in self._logged
-            self._logged.add(resource.id)
+            causes = leaves(ExceptionGroup("", [exception]))  # the text of a group omits them
+            texts = [truncated(exception_text(one), ERROR_CHARACTERS_MAX) for one in causes]
+            is_repeat = error == resource.error and self._logged.get(resource.id) == texts
+            self._logged[resource.id] = texts
             self._owner._note_call_failure(resource, exception, is_repeat=is_repeat)
         self._finish_call(call, outcome)
         if outcome is not None:  # a removed object stays busy until the watch shows its removal
@@ -456,7 +467,8 @@ class _ActiveController(Generic[S]):
             return await call.callback.call(function, handle, cluster)
         if call.is_obsolete:
             return None
-        raise DeadlineExceeded(f"the call did not end within {self._options.timeout:g} s")
+        message = f"the call did not end within {self._options.timeout:g} s"
+        raise DeadlineExceeded(message) from call.clean_up_error
 
     def _finish_call(self, call: _Call, outcome: _Outcome | None) -> None:
         """Record the end of a call, and free its concurrency slot."""

@@ -38,6 +38,8 @@ SUSPEND_CHECK_S = 1.25
 """How soon after a suspend of the system the calls are cancelled. With the default ``ttl``, an idle
 process wakes once between two renewals."""
 
+STARTS_MAX = 1024  # more calls in one round of the loop would delay the renewal of the lease
+
 LEAVE_GATHER_S = 0.1
 """If all calls of a stopping process end within this time, one commit releases everything."""
 
@@ -176,7 +178,11 @@ class _Share:
         for partition, lease in leases.items():
             if partition in surplus or owned.get(partition) != lease.token:
                 lease._call.cancel()
+        most = len(leases) + STARTS_MAX
         for partition, token in owned.items():
+            if len(leases) == most:
+                self._changed.set()
+                return
             if partition not in leases and token > self._tokens.get(partition, 0):
                 self._tokens[partition] = token
                 if partition not in surplus and partition not in unavailable:
@@ -240,7 +246,11 @@ class _Share:
                 await trio.sleep(LEAVE_GATHER_S)
             self._start_and_cancel(calls)  # a new grant may have waited for an earlier call
             lock, declined = self._lock, tuple(sorted({*self._failing, *self._unavailable()}))
-            ended = tuple(grant for grant in lock.owned if grant[0] not in self._leases)
+            ended = tuple(
+                (partition, token)
+                for partition, token in lock.owned
+                if partition not in self._leases and token <= self._tokens.get(partition, 0)
+            )
             if ended or declined != lock.declined:
                 failures, self._unreported = tuple(sorted(self._unreported.items())), {}
                 error = failures[-1][1] if failures else ""

@@ -198,8 +198,8 @@ def work_of(
 
 
 async def _run_function(function: Callable[[Lease], Any], owner: Singleton, lease: Lease) -> None:
-    for earlier in list(owner._running.calls):
-        await earlier.settled.wait()
+    while not all(earlier.is_overdue for earlier in owner._running.calls):
+        await owner._running.changed.wait()
     # A thread may only be asleep, and notices the loss when it wakes up.
     if not all(earlier.uses_thread for earlier in owner._running.calls):
         raise FailedPrecondition(

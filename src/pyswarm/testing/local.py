@@ -488,7 +488,7 @@ class LocalSwarm(ApiObject, Closeable):
         for name, node in [*self._running.items(), *self._stopping.items()]:
             if node.process is process:
                 return name
-        return logged if logged in self._states else None
+        return logged if process is None and logged in self._states else None
 
     def _fail(self, name: str, assertion: BaseException) -> None:
         """End the block because an assertion has failed in a callback, in any thread."""

@@ -36,6 +36,10 @@ Application: TypeAlias = Callable[
 
 PROMOTION_POLL_S = 1.0  # how often a worker's applications check whether it has become a manager
 
+KILL_AFTER_S = 120.0
+"""In virtual time, a node whose application has not stopped after this long is crashed, as a
+platform would kill it. Otherwise a function that ignores its cancellation would hang the test."""
+
 THREAD_GRACE_S = 10.0  # how long a node that stops waits for a blocking application, as Docker does
 KILLED_THREAD_S = 1.0  # the same after a crash: in real time, nothing can end a thread that sleeps
 
@@ -184,6 +188,11 @@ class LocalNode:
         self.process.begin_stop()
         self._applications.cancel_scope.cancel()
         self._leave.set()
+        if virtual_clock() is not None and not self.process.is_killed:
+            with trio.move_on_after(KILL_AFTER_S):
+                await self.ended.wait()
+            if not self.ended.is_set():
+                await self.crash()
         await self.ended.wait()
 
     @trio.lowlevel.enable_ki_protection

@@ -466,3 +466,9 @@ def test_ls_shows_partitions_with_their_owners_and_failures(address, cluster):
     assert " of 8 " in held and f" {os.getpid()} " in held and "4096" not in held.split()
     assert failed.split()[:5] == ["orders", "failed", "2", "of", "8"]
     assert "OSError: no " in failed and "\x1b" not in failed
+
+
+@slow
+def test_the_status_passes_through_while_faulthandler_has_its_signals(address, name):
+    env = {**os.environ, "PYTHONFAULTHANDLER": "1"}
+    assert subprocess.run(lock_run(address, name, "--", "true"), env=env).returncode == 0

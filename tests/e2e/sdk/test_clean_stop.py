@@ -329,3 +329,22 @@ def test_a_deadline_ends_the_clean_up_of_a_task_that_was_cancelled_outside_the_l
         with pytest.raises(TimeoutError):
             loop.run_until_complete(asyncio.wait_for(holder, 1))
     assert steps == []
+
+
+def test_a_function_that_swallows_the_cancellation_of_all_tasks_is_cancelled_later():
+    async def consume(lease):
+        with suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
+        await asyncio.Event().wait()
+
+    async def main():
+        loop = asyncio.get_running_loop()
+        async with LocalSwarm(1, 0) as swarm:
+            with suppress(asyncio.CancelledError):
+                async with swarm.managers[0].singleton("consumer", consume):
+                    loop.call_later(1, lambda: [task.cancel() for task in asyncio.all_tasks()])
+                    began = loop.time()
+                    await asyncio.Event().wait()
+            return round(loop.time() - began)
+
+    assert run_virtually(main) == 31

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import inspect
 from collections import Counter
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
@@ -368,3 +369,93 @@ async def test_a_rule_that_raises_not_found_is_tried_again(swarm):
     async with cluster.autoscale("web", rule, max=2, every=1):
         await swarm.advance(3.5)
     assert len(calls) == 3
+
+
+@with_swarm(1)
+async def test_a_call_that_ignores_its_timeout_frees_its_slot(swarm):
+    cluster, released, calls = swarm["node-1"], asyncio.Event(), []
+
+    async def reconcile(note, cluster):
+        calls.append(note.name)
+        if note.name == "stuck" and not released.is_set():
+            await ignore_cancellations_until(released)
+            raise OSError("late")
+
+    async with cluster.controller(Note, reconcile, concurrency=1, timeout=1) as controller:
+        await cluster.objects(Note).create("stuck", Note())
+        await cluster.objects(Note).create("other", Note())
+        await swarm.advance(12)
+        seen = calls.copy()
+        released.set()
+        await swarm.advance(1)
+    assert seen == ["stuck", "other"] and str(controller.last_error.__cause__) == "late"
+
+
+def test_a_controller_logs_a_group_of_exceptions_whenever_its_members_change(caplog):
+    members = iter([OSError("first"), OSError("first"), KeyError("second")])
+
+    @with_swarm(1)
+    async def case(swarm):
+        async def reconcile(note, cluster):
+            if member := next(members, None):
+                raise ExceptionGroup("two failures", [member, ValueError()])
+
+        async with swarm["node-1"].controller(Note, reconcile):
+            await swarm["node-1"].objects(Note).create("note", Note())
+            await swarm.advance(10)
+
+    case()
+    logged = [one.exc_info[1] for one in caplog.records if one.exc_info]
+    assert [(one.message, one.exceptions[0].args) for one in logged] == [
+        ("two failures", ("first",)),
+        ("two failures", ("second",)),
+    ]
+
+
+@with_swarm(1)
+async def test_a_brief_outage_of_all_partitions_does_not_hide_one_that_keeps_failing(swarm):
+    failed = set()
+
+    async def consume(partition, lease):
+        if partition == 105 or partition not in failed:
+            failed.add(partition)
+            await fail()
+
+    async with swarm["node-1"].partitions("orders", 110, consume):
+        await swarm.advance(160)
+        assert "partition 105 keeps failing" in (await problems(swarm))["work-failing"]
+
+
+@with_swarm(1)
+async def test_a_node_whose_function_swallows_its_cancellation_stops_in_virtual_time(swarm):
+    async def bill(lease):
+        with suppress(asyncio.CancelledError):
+            await idle()
+        await idle()
+
+    await swarm.run_on_managers(lambda cluster: cluster.singleton("billing", bill, ttl=60))
+    await swarm.advance(1)
+    await swarm.stop("node-1")
+    assert not swarm.nodes
+
+
+@with_swarm(1)
+async def test_a_decorator_may_supply_arguments(swarm):
+    class Injecting:
+        """Like the proxies of `wrapt`, this shows the signature of the function that it wraps."""
+
+        def __init__(self, function):
+            self.__wrapped__, self.__signature__ = function, inspect.signature(function)
+
+        async def __call__(self, *arguments):
+            await self.__wrapped__(*arguments, "database")
+
+    seen = []
+
+    @Injecting
+    async def bill(lease, database):
+        seen.append(database)
+
+    async with swarm["node-1"].singleton("billing", bill):
+        await swarm.advance(1)
+    assert seen == ["database"]
