@@ -1,10 +1,10 @@
 """Reads the log of a container, or of a task of a Docker swarm, without gaps or repeated lines,
 even if the engine restarts meanwhile.
 
-A stream that broke is opened again from the time of the last frame. Podman's log times have whole
-seconds, so the reader counts the frames that it has received for that second, and skips as many. An
-engine that shuts down cleanly closes its streams as if the containers had ended, so the reader asks
-the engine whether they really have.
+A stream that broke is opened again just before the time of the last frame, because Podman rounds
+that time to a float. Many frames can share a time, so the reader counts those that it has received
+for it, and skips as many. An engine that shuts down cleanly closes its streams as if the containers
+had ended, so the reader asks the engine whether they really have.
 
 Podman's followed stream is reliable only while its container runs (4.3, ``container_log.go``). It
 drops the lines that were not read 250 ms after the end, and it stays open forever if the container
@@ -24,7 +24,7 @@ import trio
 from pyswarm._util.backoff import backoffs
 from pyswarm.agent import LogLine
 from pyswarm.docker.client.engine import EngineClient, NoSuchObject, fields
-from pyswarm.docker.client.output import LineAssembler, seconds, unix_time
+from pyswarm.docker.client.output import LineAssembler, seconds
 from pyswarm.errors import Unavailable
 from pyswarm.ioutil.errorgroups import run_alongside
 from pyswarm.ioutil.httpclient import HttpReply
@@ -98,9 +98,10 @@ class _LogCursor:
 
     @asynccontextmanager
     async def _open(self, *, follow: bool) -> AsyncIterator[HttpReply]:
-        last, since = self.lines.last, f"{self._since:.9f}" if self._since else None
+        last = self.lines.last
+        since = max(self._since, seconds(last) - ROUNDING_S)
         query = {"stdout": True, "stderr": True, "timestamps": True, "follow": follow} | {
-            "since": unix_time(last) if seconds(last) > self._since else since,
+            "since": f"{since:.9f}" if since else None,
             "tail": None if last else self.tail,
         }
         async with self._client.open("GET", self._path, query) as reply:

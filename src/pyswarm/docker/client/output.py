@@ -10,6 +10,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterator
 from datetime import UTC, datetime
+from decimal import Decimal
 
 from pyswarm.agent import LogLine
 from pyswarm.agent.executor import Stream
@@ -52,7 +53,7 @@ class LineAssembler:
         self.resume()
 
     def resume(self) -> None:
-        """Prepare for a reopened stream, which repeats the frames with the timestamp ``last``."""
+        """Prepare for a reopened stream, which repeats frames up to the timestamp ``last``."""
         self._frames = FrameSplitter(is_raw=self._is_raw)
         self._raw = b""
         self._repeated = self._count
@@ -80,8 +81,8 @@ class LineAssembler:
         if self._is_raw:  # without frames, each part of a long line repeats the line's time
             text = text.replace(time + b" ", b"")
         at = time.decode("ascii", "replace")
-        if at == self.last and self._repeated:
-            self._repeated -= 1
+        if self._repeated and _exact_seconds(at) <= _exact_seconds(self.last):
+            self._repeated -= at == self.last
             return
         if at != self.last:
             self.last, self._count, self._repeated = at, 0, 0
@@ -99,19 +100,18 @@ class LineAssembler:
 def seconds(text: str) -> float:
     """Convert a time as Go writes it, such as ``2024-01-31T10:00:00.123456789Z``, to seconds since
     the epoch; 0 for Go's zero time and for an invalid string."""
-    return float(unix_time(text))
+    return float(_exact_seconds(text))
 
 
-def unix_time(text: str) -> str:
-    """Like :func:`seconds`, but return all digits as a string (``1706695200.123456789``), since a
-    float would round them."""
+def _exact_seconds(text: str) -> Decimal:
+    """Like :func:`seconds`, but keep the nanoseconds, which a float would round."""
     head, dot, rest = text.partition(".")
     digits = rest[: len(rest) - len(rest.lstrip("0123456789"))] if dot else ""
     zone = rest[len(digits) :] if dot else ""
     try:
         moment = datetime.fromisoformat(head + zone)
     except ValueError:
-        return "0"
+        return Decimal(0)
     if moment.tzinfo is None:
         moment = moment.replace(tzinfo=UTC)
-    return "0" if moment.year <= 1 else f"{int(moment.timestamp())}.{digits or 0}"
+    return Decimal(0 if moment.year <= 1 else f"{int(moment.timestamp())}.{digits or 0}")
