@@ -47,9 +47,17 @@ default_ulimits = ["nofile=1024:1024", "nproc=4096:4096"]
 runtime = "runc"
 cgroup_manager = "cgroupfs"
 init_path = "/usr/bin/tini-static"
+events_logger = "file"
+lock_type = "file"
+conmon_path = ["{prefix}/bin/conmon"]
+helper_binaries_dir = ["{prefix}/lib/podman", "{prefix}/libexec/podman", "{prefix}/bin"]
+[network]
+network_config_dir = "{directory}/networks"
 """
+"""Keeps Podman's locks and networks apart from the host's. Its helper programs are found next to
+it, so only ``podman`` itself must be on ``PATH``, and it may be a link into a conda environment."""
 ROOTLESS = """
-chown -R nobody "$0"; export HOME="$0" XDG_RUNTIME_DIR="$0"
+chown -R nobody "$0"; export XDG_RUNTIME_DIR="$0"
 exec setpriv --reuid=nobody --regid=nogroup --clear-groups "$@"
 """
 WATCHDOG = 'read -r _; kill -TERM "$0"; kill -CONT "$0"'
@@ -80,15 +88,8 @@ class EngineProcess:
     def start(self) -> None:
         env = {name: text for name, text in os.environ.items() if not name.startswith("DOCKER_")}
         env |= {"HTTP_PROXY": NOWHERE, "HTTPS_PROXY": NOWHERE, "NO_PROXY": "127.0.0.1,localhost"}
-        settings = self.directory / "containers.conf"
-        networks = (
-            f'[network]\nnetwork_config_dir = "{self.directory}/networks"\n'  # not the host's
-        )
-        settings.write_text(PODMAN + networks)
-        env["CONTAINERS_CONF"] = str(settings)
-        registries = self.directory / "registries.conf"
-        registries.write_text('[[registry]]\nlocation = "127.0.0.1"\ninsecure = true\n')
-        env["CONTAINERS_REGISTRIES_CONF"] = str(registries)
+        if self.name == "podman":
+            env |= self._configure_podman()
         with (self.directory / "log").open("ab") as log:
             self.process = subprocess.Popen(
                 self._command(),
@@ -110,6 +111,20 @@ class EngineProcess:
         while not self._answers():
             assert self.process.poll() is None and time.monotonic() < until, self.log()
             time.sleep(0.05)
+
+    def _configure_podman(self) -> dict[str, str]:
+        """Write Podman's settings, and return the environment variables that select them."""
+        settings = self.directory / ".config/containers"
+        (settings / "registries.conf.d").mkdir(parents=True, exist_ok=True)
+        prefix = Path(shutil.which("podman") or "").resolve().parents[1]
+        for name, text in {
+            "containers.conf": PODMAN.format(prefix=prefix, directory=self.directory),
+            # The build of conda-forge reads only drop-in files, and not registries.conf itself.
+            "registries.conf.d/a.conf": '[[registry]]\nlocation = "127.0.0.1"\ninsecure = true\n',
+            "policy.json": '{"default": [{"type": "insecureAcceptAnything"}]}',
+        }.items():
+            (settings / name).write_text(text)
+        return {"HOME": str(self.directory), "CONTAINERS_CONF": f"{settings}/containers.conf"}
 
     def _stop_watchdog(self) -> None:
         if self._watchdog is not None:
