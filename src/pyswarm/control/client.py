@@ -8,6 +8,7 @@ made, :mod:`pyswarm.daemon.shared` as soon as another process has taken over the
 from __future__ import annotations
 
 import os
+from collections import deque
 from typing import Any
 
 import msgpack
@@ -19,6 +20,7 @@ from pyswarm.control.frames import (
     CALL_BYTES,
     HANDSHAKE_S,
     MAGIC,
+    RENEWAL,
     VERSION,
     BadFrame,
     Frames,
@@ -33,7 +35,7 @@ from pyswarm.errors import (
     decode_error,
 )
 from pyswarm.ioutil import fork
-from pyswarm.ioutil.clock import boot_time, loop_entropy, wall_time
+from pyswarm.ioutil.clock import SystemClock, boot_time, loop_entropy
 from pyswarm.ioutil.outcomes import uncertain_refusal
 from pyswarm.ioutil.paths import checked_path
 from pyswarm.model.formats import CALLS_FORMAT, FORMAT
@@ -50,10 +52,11 @@ CONNECTION_LOST = "the connection to the daemon was lost"
 class _PendingCall:
     """A call that waits for its answer."""
 
-    def __init__(self, op: Op, data: bytes, is_write: bool) -> None:
+    def __init__(self, op: Op, data: bytes, is_write: bool, is_renewal: bool) -> None:
         self.op = op
         self.data = data
         self.is_write = is_write
+        self.is_renewal = is_renewal
         self.sent_at: float | None = None  # when it was first sent, by the boot clock
         self.formats: list[int] = []  # the format of each daemon that it was sent to
         self.answered = trio.Event()
@@ -70,12 +73,14 @@ class Connection:
 
     def __init__(self, *, repeats_calls: bool = False, lost: str = CONNECTION_LOST) -> None:
         self._lost = lost
+        self._clock = SystemClock()  # a task of a `LocalSwarm` may run in virtual time
         self._repeats_calls = repeats_calls
         self._pending: dict[int, _PendingCall] = {}
         # The streams that are open on the current daemon, or will be on the next.
         self._streams: set[int] = set()
         self._next_number = 0
-        self._outgoing: trio.MemorySendChannel[bytes] | None = None  # to the current socket
+        self._outgoing: trio.MemorySendChannel[bytes | None] | None = None  # to the current socket
+        self._renewals: deque[bytes] = deque()  # these are sent first; None in `_outgoing` wakes
         self._needs_socket = trio.Event()
         self._is_closed = False
         self._denial: SwarmError | None = None  # set once the client's credential has ended
@@ -94,10 +99,17 @@ class Connection:
         """Whether the connection has ended, so that no further call can succeed."""
         return self._is_closed
 
+    def cluster_time(self) -> float:
+        """Return the swarm's time, continued on this host's clock since the server reported it."""
+        return self._clock.realtime() + (
+            0.0 if self.node_info is None else float(self.node_info[5])
+        )
+
     # -- frames
 
     def send_call(self, op: Op, *content: Any, number: int = 0, is_write: bool = False) -> int:
-        """Send a call; :meth:`answer` returns its outcome. Calls arrive in order.
+        """Send a call; :meth:`answer` returns its outcome. Calls arrive in order, except that the
+        renewals of leases go first.
 
         Raises ``InvalidArgument`` for a call that cannot be sent; the connection stays usable.
         """
@@ -117,7 +129,7 @@ class Connection:
         except OverflowError:
             raise InvalidArgument("a number is too large: integers must fit into 64 bits") from None
         CALL_BYTES.check(len(data))
-        pending = self._pending[number] = _PendingCall(op, data, is_write)
+        pending = self._pending[number] = _PendingCall(op, data, is_write, content[:2] == RENEWAL)
         if op == Op.OPEN:
             self._streams.add(number)
         self._enqueue(pending)
@@ -131,7 +143,9 @@ class Connection:
                 pending.sent_at = boot_time()
             pending.answer = None  # a deferred error says nothing about this attempt
             pending.formats.append(self.peer_format)
-            self._outgoing.send_nowait(pending.data)
+            if pending.is_renewal:
+                self._renewals.append(pending.data)
+            self._outgoing.send_nowait(None if pending.is_renewal else pending.data)
 
     async def answer(self, number: int, *, cancels_call: bool = True) -> list[Any]:
         """Wait for the outcome. Cancelling the wait cancels the call, unless ``cancels_call`` is
@@ -206,7 +220,8 @@ class Connection:
 
     async def _exchange(self, frames: Frames) -> None:
         """Send calls and read answers until the socket closes."""
-        self._outgoing, queued = trio.open_memory_channel[bytes](float("inf"))
+        self._outgoing, queued = trio.open_memory_channel[bytes | None](float("inf"))
+        self._renewals.clear()
         for pending in self._pending.values():
             if not pending.answered.is_set():
                 self._enqueue(pending)
@@ -214,7 +229,10 @@ class Connection:
 
         async def send() -> None:
             async for data in queued:
-                await frames.write_packed(data)
+                while self._renewals:
+                    await frames.write_packed(self._renewals.popleft())
+                if data is not None:
+                    await frames.write_packed(data)
 
         try:
             async with trio.open_nursery() as nursery:
@@ -280,7 +298,7 @@ class Connection:
     def _handle_frame(self, frame: list[Any]) -> None:
         op, number, *content = frame
         if op == Op.DONE and len(content) == 3 and content[2] is not None:
-            self.node_info = _with_clock_offset(content[2])
+            self.node_info = _with_clock_offset(content[2], self._clock)
         if op == Op.PULSE:
             self.leaderless_pulses = 0 if content[0] else self.leaderless_pulses + 1
         elif op == Op.END:
@@ -320,16 +338,16 @@ class Connection:
                 f"the daemon speaks version {handshake[1]}, this client {VERSION}",
                 hint="use the same version of pyswarm as the daemon",
             )
-        self.node_info = _with_clock_offset(handshake[2])
+        self.node_info = _with_clock_offset(handshake[2], self._clock)
         self.peer_format = peer_format(handshake[3:])
 
 
-def _with_clock_offset(info: list[Any] | None) -> list[Any] | None:
+def _with_clock_offset(info: list[Any] | None, clock: SystemClock) -> list[Any] | None:
     """Replace the swarm's time in a node's description by its lead over this host's clock. Earlier
     releases do not send it. A small difference may be just the delay of the message."""
     if info is None:
         return None
-    offset = info[5] - wall_time() if len(info) > 5 else 0.0
+    offset = info[5] - clock.realtime() if len(info) > 5 else 0.0
     return [*info[:5], offset if not -CLOCK_DELAY_S < offset < 0 else 0.0]
 
 

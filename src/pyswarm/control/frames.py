@@ -27,6 +27,7 @@ that is too large, late or not an array ends the connection.
 from __future__ import annotations
 
 import struct
+from collections.abc import Callable
 from enum import IntEnum
 from math import inf
 from typing import Any
@@ -64,6 +65,11 @@ a leader. A swarm may have thousands of such tasks."""
 CHUNK_BYTES = 64 * 1024
 
 
+RENEWAL, RELEASE = ("locks", "_renew"), ("locks", "_release")
+"""The targets and methods of the calls that must not wait behind a client's other work."""
+LEASE_CALL_BYTES_MAX = 64 * 1024  # a renewal may list all partitions of its lease
+
+
 class Op(IntEnum):
     """The kind of a frame."""
 
@@ -82,6 +88,12 @@ class BadFrame(Exception):
     """The peer sent data that is not a frame of this version."""
 
 
+def is_lease_call(frame: list[Any], size: int) -> bool:
+    """Return whether a frame of ``size`` bytes renews or releases a lease."""
+    is_small_call = frame[0] == Op.CALL and size <= LEASE_CALL_BYTES_MAX
+    return is_small_call and tuple(frame[2:4]) in (RENEWAL, RELEASE)
+
+
 class Frames:
     """Frames over a stream. One reader, one writer at a time."""
 
@@ -90,25 +102,34 @@ class Frames:
         self.bytes_max: int = bytes_max  # the size limit of an incoming frame
         self.received_at: float = trio.current_time()  # when bytes last arrived
         self.unanswered_at: float = inf  # when the first frame since then was sent
-        self.size: int = 0  # the size of the frame that was read last, in bytes
         self._buffer = bytearray()
 
     async def read(self) -> list[Any] | None:
         """Return the next frame, None at the end. Raises ``BadFrame``, ``BrokenResourceError``."""
+        data = await self._read_packed()
+        return None if data is None else self._unpack(data)
+
+    async def dispatch(self, handle: Callable[[list[Any], int], None]) -> None:
+        """Pass each frame and its size to ``handle``, until the end; see :meth:`read`."""
+        while (data := await self._read_packed()) is not None:
+            handle(self._unpack(data), len(data))
+
+    async def _read_packed(self) -> bytes | None:
         if not self._buffer and not await self._receive_more():
             return None
         with trio.move_on_after(FRAME_S):
             head = await self._read_exactly(HEAD.size)
             (size,) = HEAD.unpack(head)
-            self.size = size
             if size > self.bytes_max:
                 raise BadFrame(f"a frame of {size} bytes; at most {self.bytes_max} are read")
             return await self._read_body(size)
         raise BadFrame(f"a frame took more than {FRAME_S:g} s")
 
-    async def write(self, frame: list[Any]) -> None:
-        """Send a frame. Raises ``trio.BrokenResourceError``, also for a stalled peer."""
-        await self.write_packed(msgpack.packb(frame))
+    async def write(self, frame: list[Any]) -> int:
+        """Send a frame, and return its size. Raises ``trio.BrokenResourceError``, also for a
+        stalled peer."""
+        await self.write_packed(data := msgpack.packb(frame))
+        return len(data)
 
     async def write_packed(self, data: bytes) -> None:
         """Send a frame that is already encoded; see :meth:`write`."""
@@ -124,8 +145,8 @@ class Frames:
             scope.cancel()  # at once, whatever is in progress
             await self._stream.aclose()
 
-    async def _read_body(self, size: int) -> list[Any]:
-        return self._unpack(await self._read_exactly(size))
+    async def _read_body(self, size: int) -> bytes:
+        return await self._read_exactly(size)
 
     async def _read_exactly(self, size: int) -> bytes:
         while len(self._buffer) < size:

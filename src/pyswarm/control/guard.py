@@ -1,8 +1,12 @@
 """Applies the rights and limits of one credential to all its connections to one manager.
 
-Besides refusing what exceeds a limit, a guard paces its caller. Each piece of work has an estimated
-cost in seconds, and a caller that has spent more than the time that has passed waits. The estimates
-are a few times the real cost, so one credential gets only a part of the manager's event loop.
+Besides refusing what exceeds a limit, a guard paces its caller (:mod:`.pacing`) with three budgets:
+
+- ``work`` pays for calls, for the objects that they handle, and for their answers.
+- ``leases`` pays for receiving frames, and for renewing and releasing leases. These go ahead of the
+  other work, so a busy caller keeps its locks.
+- ``searches`` pays for skipping the locks and events that the caller may not see, so other tenants
+  slow down only the calls that do so. Their objects are not looked at in the first place.
 """
 
 from __future__ import annotations
@@ -19,8 +23,27 @@ import msgpack
 import trio
 
 from pyswarm.control.codec import Wire
-from pyswarm.control.frames import REQUEST_BYTES_MAX, BadFrame, ByteStream, Frames
+from pyswarm.control.frames import (
+    LEASE_CALL_BYTES_MAX,
+    RELEASE,
+    RENEWAL,
+    REQUEST_BYTES_MAX,
+    BadFrame,
+    ByteStream,
+    Frames,
+    Op,
+)
 from pyswarm.control.freshness import Freshness
+from pyswarm.control.pacing import (
+    CALL_S,
+    COPIED_BYTE_S,
+    DECODED_BYTE_S,
+    LONG_S,
+    OBJECT_S,
+    RECORD_S,
+    VALUE_S,
+    Budget,
+)
 from pyswarm.control.permissions import Permission, permission_for, redacted
 from pyswarm.errors import InvalidArgument, ResourceExhausted
 from pyswarm.model.limits import Limit
@@ -45,13 +68,12 @@ CALL_BYTES = Limit("bytes of calls in progress", 4 * REQUEST_BYTES_MAX, "wait fo
 VALUES = Limit("values in one call", 150_000, "make the change in several smaller steps")
 """Decoding them holds up the manager for about 0.1 s."""
 
-CALL_S, VALUE_S, OBJECT_S = 1e-3, 10e-6, 50e-6
-"""The costs of a frame, of each value in it, and of each stored object that a call looks at."""
-RECORD_S = 0.2e-6  # a repeated write searches the records of all recent requests
-READ_BYTE_S, SENT_BYTE_S = 1 / 5e6, 1 / 50e6
-LONG_S = 0.01  # work that costs more lets the node run before the next piece begins
-BURST_S = 2.0  # how much a caller that has been idle may spend at once
+BACKLOG_BYTES_MAX = CALL_BYTES.maximum
+"""How far a manager reads ahead of a caller's budget, to find the renewals among its frames."""
+FRAME_OVERHEAD_BYTES = 512  # a frame takes about as long to receive as this many further bytes
+BACKLOG_PAUSE_S = 0.05  # the pause in reading while the backlog is full
 
+SMALL_ANSWER_BYTES = 1024  # the cost of a call includes an answer of this size
 SHORT_LIST_MAX = 4
 LONG_ANSWERS_MAX = 4
 """How many longer lists may be on their way at once. Each is a copy of its objects in memory, until
@@ -71,13 +93,15 @@ class Guard:
         """For each connection, the function that ends it."""
         self.calls: int = 0
         self.call_bytes: int = 0
+        self.backlog_bytes: int = 0
         self.streams: int = 0
+        self.work: Budget = Budget()
+        self.leases: Budget = Budget(ahead_of=self.work)
+        self.searches: Budget = Budget()
         self._long_answers = trio.CapacityLimiter(LONG_ANSWERS_MAX)
         self._member = member
         self._freshness = freshness
         self._guards = guards
-        self._spent_until = -inf
-        self._turn = trio.Lock()
 
     @property
     def is_valid(self) -> bool:
@@ -87,7 +111,11 @@ class Guard:
     @property
     def is_idle(self) -> bool:
         """Whether forgetting this guard would lift no limit."""
-        return not self.connections and self._spent_until <= trio.current_time() - BURST_S
+        return not self.connections and self.work.is_full and self.searches.is_full
+
+    def knows_lease(self, id: str) -> bool:
+        """Return whether this manager's store has the lease."""
+        return self._member.is_manager and self._member.store.get("lock", id) is not None
 
     def check_valid(self) -> None:
         """Raise ``PermissionDenied`` once the credential has ended."""
@@ -121,19 +149,10 @@ class Guard:
     def _is_sending(self) -> bool:
         return trio.lowlevel.current_task() in self._long_answers.statistics().borrowers
 
-    async def spend(self, seconds: float) -> None:
-        """Wait until the earlier work is paid for, and charge the cost of the next."""
-        is_in_debt = self._spent_until > trio.current_time()
-        if is_in_debt or seconds > LONG_S or self._turn.locked():
-            # One at a time: on a slow host, work would otherwise pile up and then start at once.
-            async with self._turn:
-                await trio.sleep_until(self._spent_until)
-                self._charge(seconds)
-        else:
-            self._charge(seconds)
-
-    def _charge(self, seconds: float) -> None:
-        self._spent_until = max(self._spent_until, trio.current_time() - BURST_S) + seconds
+    async def pay_for_answer(self, size: int) -> None:
+        """Charge the bytes that were sent, and wait until the next answer may follow."""
+        if size > SMALL_ANSWER_BYTES:
+            await self.work.spend(size * COPIED_BYTE_S)
 
     def client_id(self, claimed: str) -> str:
         """Return the id from which a client's request ids are derived. Those are the keys to the
@@ -164,16 +183,23 @@ class Guard:
             _check_not_repeated()
         if permission.is_by_id:
             await self._member.barrier()
-        call, cost = self._checked(permission, method, args, kwargs)
-        if cost > LONG_S:
-            await self._long_answers.acquire()
+        call, cost, search_cost = self._checked(permission, method, args, kwargs)
+        if search_cost:
+            await self.searches.spend(search_cost)
         if _is_repeated():
             cost += RECORD_S * self._member.store.count("request")
-        await self.spend(cost)
+        if (method.__self__._target, method.__name__) in (RENEWAL, RELEASE):
+            await self.leases.spend(cost)
+            return await call()
+        if cost > LONG_S:
+            await self._long_answers.acquire()
+        await self.work.spend(cost)
         result = await call()
         if method._operation.kind != "writes":  # the leader has checked a write in its own turn
             await self.confirm_valid()
         await self.wait_to_send(result := permission.show(self.access, result))
+        if search_cost and isinstance(result, list):
+            await self.work.spend(OBJECT_S * len(result))
         return result
 
     def _open(
@@ -182,21 +208,22 @@ class Guard:
         """Check and open a stream, and return one with the granted items."""
         if method._operation.kind != "streams":
             raise InvalidArgument(f"{method.__name__} does not return a stream")
-        open_stream, cost = self._checked(permission, method, args, kwargs)
+        open_stream, cost, _ = self._checked(permission, method, args, kwargs)
         self.access.check_limit(STREAMS, self.streams + 1)
         self.access.check_limit(ALL_STREAMS, sum(guard.streams for guard in self._guards) + 1)
         return Stream(self._member.loop, _GrantedItems(self, permission, open_stream(), cost))
 
     def _checked(
         self, permission: Permission, method: Any, args: Sequence[Any], kwargs: dict[str, Any]
-    ) -> tuple[Callable[[], Any], float]:
-        """Return the call with its arguments, if they are granted, and its cost."""
+    ) -> tuple[Callable[[], Any], float, float]:
+        """Return the call with its arguments, if they are granted, and its two costs."""
         self.check_valid()
         try:
             bound = _signature(method.__func__).bind(None, *args, **kwargs)
-            permission.check(self.access, self._member.store, bound.arguments)
-            cost = OBJECT_S * permission.scans(self._member.store, bound.arguments)
-            return partial(method, *bound.args[1:], **bound.kwargs), cost
+            context = (self.access, self._member.store, bound.arguments)
+            permission.check(*context)
+            call = partial(method, *bound.args[1:], **bound.kwargs)
+            return call, permission.cost(*context), permission.search_cost(*context)
         except (TypeError, ValueError):
             raise InvalidArgument(f"the arguments of {method.__name__} are malformed") from None
 
@@ -231,7 +258,7 @@ class _GrantedItems:
 
     async def open(self) -> None:
         _check_not_repeated()
-        await self._guard.spend(self._opening_cost)
+        await self._guard.work.spend(self._opening_cost)
         await self._source.open()
 
     async def take(self) -> Sequence[Any] | None:
@@ -239,9 +266,11 @@ class _GrantedItems:
         _check_not_repeated()
         if (batch := await self._source.take()) is None:
             return None
-        await guard.spend(OBJECT_S * len(batch))
-        await guard.confirm_valid()
         granted: Sequence[Any] = self._permission.show(guard.access, batch)
+        if skipped := len(batch) - len(granted):
+            await guard.searches.spend(OBJECT_S * skipped)
+        await guard.work.spend(OBJECT_S * len(granted))
+        await guard.confirm_valid()
         return granted
 
     def close(self) -> None:
@@ -252,33 +281,80 @@ class _GrantedItems:
 
 
 class GuardedFrames(Frames):
-    """The frames of a limited caller, which pays for what it sends and receives. In a frame with
-    too many values, the error replaces everything after the call's number."""
+    """The frames of a limited caller. They wait undecoded in a backlog until the caller has paid
+    for them, except those that renew or release a lease. In a frame with too many values, the error
+    replaces everything after the call's number."""
 
     def __init__(self, stream: ByteStream, guard: Guard) -> None:
         super().__init__(stream, bytes_max=REQUEST_BYTES_MAX)
         self._guard = guard
         self._values = 0
+        self._backlog_bytes = 0
 
-    async def _read_body(self, size: int) -> list[Any]:
-        await self._guard.spend(CALL_S + size * READ_BYTE_S)
-        data, self._values = await self._read_exactly(size), 0
+    async def read(self) -> list[Any] | None:
+        """Return the handshake, for which a renewal may be waiting."""
+        data = await self._read_packed()
+        return None if data is None else await self._decode(data, self._guard.leases)
+
+    async def dispatch(self, handle: Callable[[list[Any], int], None]) -> None:
+        backlog, waiting = trio.open_memory_channel[bytes](inf)
+
+        async def work_off() -> None:
+            async for data in waiting:
+                handle(await self._decode(data, self._guard.work), len(data))
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(work_off)
+            while (data := await self._read_packed()) is not None:
+                if self._may_overtake(data):
+                    handle(await self._decode(data, self._guard.leases), len(data))
+                else:
+                    backlog.send_nowait(data)
+            nursery.cancel_scope.cancel()
+
+    async def aclose(self) -> None:
+        self._add_to_backlog(-self._backlog_bytes)
+        await super().aclose()
+
+    async def _read_body(self, size: int) -> bytes:
+        # The backlog of the caller's other connections does not keep out a renewal.
+        while self._guard.backlog_bytes > BACKLOG_BYTES_MAX:
+            if self._backlog_bytes + size <= LEASE_CALL_BYTES_MAX:
+                break
+            await trio.sleep(BACKLOG_PAUSE_S)
+        self._add_to_backlog(size + FRAME_OVERHEAD_BYTES)
+        await self._guard.leases.spend((size + FRAME_OVERHEAD_BYTES) * COPIED_BYTE_S)
+        return await self._read_exactly(size)
+
+    def _add_to_backlog(self, size: int) -> None:
+        self._backlog_bytes += size
+        self._guard.backlog_bytes += size
+
+    def _may_overtake(self, data: bytes) -> bool:
+        """A release goes first only once its lease exists, or it could overtake the acquisition."""
+        if len(data) > LEASE_CALL_BYTES_MAX or b"locks" not in data[:16]:
+            return False  # this spares most frames from being unpacked twice
+        match self._unpack(data):
+            case [Op.CALL, _, target, method, _, ["l", [str(id), *_]], *_]:
+                call = (target, method)
+                return call == RENEWAL or (call == RELEASE and self._guard.knows_lease(id))
+        return False
+
+    async def _decode(self, data: bytes, budget: Budget) -> list[Any]:
+        await budget.spend(CALL_S + len(data) * DECODED_BYTE_S)
+        self._values = 0
         try:
             return self._unpack(data, list_hook=self._count, object_hook=self._count)
         except ResourceExhausted as refusal:
             return [*_operation_and_number(data), refusal]
         finally:
-            await self._guard.spend(min(self._values, VALUES.maximum) * VALUE_S)
+            budget.charge(min(self._values, VALUES.maximum) * VALUE_S)
+            self._add_to_backlog(-len(data) - FRAME_OVERHEAD_BYTES)
 
     def _count(self, container: T) -> T:
         self._values += len(container) + 1
         self._guard.access.check_limit(VALUES, self._values)
         return container
-
-    async def write_packed(self, data: bytes) -> None:
-        await super().write_packed(data)
-        if len(data) > 1024:  # so that pulses are never delayed
-            await self._guard.spend(len(data) * SENT_BYTE_S)
 
 
 def _operation_and_number(data: bytes) -> tuple[object, object]:

@@ -12,11 +12,13 @@ from typing import Any
 
 import attrs
 
+from pyswarm.control.pacing import OBJECT_S, SCAN_S
 from pyswarm.errors import InvalidArgument, shown
 from pyswarm.model import Config, Lock, Resource, Service, ServiceSpec, Task, TaskSpec, replace
 from pyswarm.model.limits import OBJECT_BYTES, PARTITIONS
 from pyswarm.model.object_codec import check_payload
 from pyswarm.model.work import WorkRecord
+from pyswarm.node import work_records
 from pyswarm.node.access import LEASE_SECONDS, STEPS, Access
 from pyswarm.node.locks import queue_of
 from pyswarm.sdk.events import Event
@@ -42,12 +44,15 @@ def _unchanged(access: Access, result: Any) -> Any:
     return result
 
 
-def _count(*kinds: str) -> Callable[[Store, Arguments], int]:
-    return lambda store, arguments: sum(map(store.count, kinds))
+Cost = Callable[[Access, Store, Arguments], float]
 
 
-def _count_kind(store: Store, arguments: Arguments) -> int:
-    return store.count_selected("resource", "kind", arguments["kind"])
+def _count(seconds: float, *kinds: str) -> Cost:
+    return lambda access, store, arguments: seconds * sum(map(store.count, kinds))
+
+
+def _visible_objects(access: Access, store: Store, arguments: Arguments) -> float:
+    return OBJECT_S * access.visible_count(store, arguments.get("kind"))
 
 
 @attrs.frozen
@@ -61,8 +66,10 @@ class Permission:
     needs_monitor: bool = False
     is_by_id: bool = False
     """Whether ``check`` looks up an id, and so needs an up-to-date store."""
-    scans: Callable[[Store, Arguments], int] = _count()
-    """Returns the number of stored objects that the call may look at, which is its cost."""
+    cost: Cost = _count(0)
+    """Returns the cost of the stored objects that the call handles."""
+    search_cost: Cost = _count(0)
+    """Returns the cost of searching through objects that the caller may not see."""
 
 
 def _text(arguments: Arguments, name: str) -> str:
@@ -174,27 +181,31 @@ def _planned_lease(access: Access, store: Store, arguments: Arguments) -> None:
     access.check_limit(LEASE_SECONDS, arguments["ttl"])
 
 
-def _queue_work(store: Store, name: str, partitions: int = 0) -> int:
+def _queue_cost(store: Store, name: str, partitions: int = 0) -> float:
     """A change of a lock reads its queue, and shares out all its partitions again."""
     queue = queue_of(store, name)
     count = max([min(partitions, PARTITIONS.maximum), *(lock.partitions for lock in queue), 0])
-    return len(queue) // 4 + count // 2 + sum(len(lock.declined) for lock in queue) // 16
+    return OBJECT_S * (len(queue) / 4 + count / 2 + sum(len(lock.declined) for lock in queue) / 16)
 
 
-def _acquire_work(store: Store, arguments: Arguments) -> int:
-    return _queue_work(store, arguments["name"], int(arguments.get("partitions", 0)))
+def _acquire_cost(access: Access, store: Store, arguments: Arguments) -> float:
+    """The release is paid for in advance, so that it never delays the renewals of other leases."""
+    return 2 * _queue_cost(store, arguments["name"], int(arguments.get("partitions", 0)))
 
 
-def _renew_work(store: Store, arguments: Arguments) -> int:
+def _renew_cost(access: Access, store: Store, arguments: Arguments) -> float:
     lock: Lock | None = store.get("lock", arguments["id"])
-    return 0 if lock is None else (len(lock.owned) + len(lock.declined)) // 64
+    return 0 if lock is None else OBJECT_S * (len(lock.owned) + len(lock.declined)) / 64
 
 
-def _release_work(store: Store, arguments: Arguments) -> int:
+def _release_partitions_cost(access: Access, store: Store, arguments: Arguments) -> float:
     if (lock := store.get("lock", arguments["id"])) is not None:
-        return _queue_work(store, lock.name)
-    # The lease may be on its way. It can be released only once, but its partitions many times.
-    return PARTITIONS.maximum // 4 if "declined" in arguments else 0
+        return _queue_cost(store, lock.name)
+    return OBJECT_S * PARTITIONS.maximum / 4  # the lease may be on its way
+
+
+def _records_cost(access: Access, store: Store, arguments: Arguments) -> float:
+    return OBJECT_S * store.count_selected("resource", "kind", work_records.KIND)
 
 
 def _own_lease(access: Access, store: Store, arguments: Arguments) -> None:
@@ -282,16 +293,16 @@ def redacted(value: Any) -> Any:
 
 _SWARM = ("node", "service", "task")
 _MONITOR = Permission(needs_monitor=True)
-_MONITOR_ALL = Permission(_short_query, needs_monitor=True, scans=_count(*_SWARM))
+_MONITOR_ALL = Permission(_short_query, needs_monitor=True, cost=_count(OBJECT_S, *_SWARM))
 
 METHODS: Mapping[str, Permission] = {
     "cluster.wait_ready": Permission(),
     "cluster.events": Permission(_short_query, _seen_events),
     # Objects.
     "objects._find": Permission(_read_name),
-    "objects._list": Permission(_read_kind, _seen_objects, scans=_count_kind),
-    "objects._list_all": Permission(show=_seen_objects, scans=_count("resource")),
-    "objects._updates": Permission(_read_kind, _seen_updates, scans=_count_kind),
+    "objects._list": Permission(_read_kind, _seen_objects, cost=_visible_objects),
+    "objects._list_all": Permission(show=_seen_objects, cost=_visible_objects),
+    "objects._updates": Permission(_read_kind, _seen_updates, cost=_visible_objects),
     "objects._last_change": Permission(_read_kind),
     "objects._wait_changed": Permission(_by_id("read"), is_by_id=True),
     "objects._is_permanent": Permission(_by_id("read"), is_by_id=True),
@@ -300,18 +311,21 @@ METHODS: Mapping[str, Permission] = {
     "objects._remove": Permission(_by_id("write")),
     "transactions._commit": Permission(_transaction),
     # Locks.
-    "locks.list": Permission(_lock_list, _seen_locks, scans=_count("lock")),
-    "locks._records": Permission(_lock_list, _seen_records, scans=_count("resource")),
+    "locks.list": Permission(_lock_list, _seen_locks, search_cost=_count(SCAN_S, "lock")),
+    "locks._records": Permission(_lock_list, _seen_records, search_cost=_records_cost),
     "locks._check_grant": Permission(_planned_lease),
-    "locks._acquire": Permission(_new_lease, scans=_acquire_work),
-    "locks._renew": Permission(_own_lease, scans=_renew_work),
-    "locks._release": Permission(_own_lease, scans=_release_work),
-    "locks._release_partitions": Permission(_own_lease, scans=_release_work),
+    "locks._acquire": Permission(_new_lease, cost=_acquire_cost),
+    "locks._renew": Permission(_own_lease, cost=_renew_cost),
+    "locks._release": Permission(_own_lease),
+    "locks._release_partitions": Permission(_own_lease, cost=_release_partitions_cost),
     "locks._wait_granted": Permission(_own_lease, is_by_id=True),
     "locks._wait_share": Permission(_own_lease, is_by_id=True),
     # Monitoring.
     "cluster._health": Permission(
-        show=_health, needs_monitor=True, scans=_count(*_SWARM, "resource", "lock")
+        show=_health,
+        needs_monitor=True,
+        cost=_count(OBJECT_S, *_SWARM),
+        search_cost=_count(SCAN_S, "resource", "lock"),
     ),
     **dict.fromkeys(("node.refresh", "service.refresh", "task.refresh", "task.logs"), _MONITOR),
     **dict.fromkeys(("nodes.get", "services.get"), _MONITOR),

@@ -24,6 +24,7 @@ from pyswarm.control.frames import (
     BadFrame,
     Frames,
     Op,
+    is_lease_call,
 )
 from pyswarm.errors import (
     Cancelled,
@@ -170,6 +171,7 @@ class _ClientSession:
         self._make_cluster = make_cluster
         self._frames = frames
         self._writing = trio.Lock()
+        self._paced_answers = trio.Lock()
         self._wire = (Wire if guard is None else guard.wire_class)(self._handle, trusted=False)
         self._calls: dict[int, trio.CancelScope] = {}
         self._running = 0
@@ -184,8 +186,7 @@ class _ClientSession:
             return
 
         async def say_goodbye() -> None:
-            async with self._writing:
-                await self._frames.write([Op.END, 0, encode_error(guard.access.ended())])
+            await self._send([Op.END, 0, encode_error(guard.access.ended())])
             nursery.cancel_scope.cancel()
 
         def end() -> None:
@@ -222,8 +223,7 @@ class _ClientSession:
             if self._has_leader is not None:
                 nursery.start_soon(self._send_pulses, self._has_leader)
             try:
-                while (frame := await self._frames.read()) is not None:
-                    self._handle_frame(nursery, frame)
+                await self._frames.dispatch(partial(self._handle_frame, nursery))
             finally:
                 nursery.cancel_scope.cancel()
                 for stream in self._streams.values():
@@ -239,10 +239,9 @@ class _ClientSession:
             if is_task and is_idle and had_leader and has_leader():
                 continue
             sent_at, had_leader = now, has_leader()
-            async with self._writing:
-                await self._frames.write([Op.PULSE, 0, had_leader])
+            await self._send([Op.PULSE, 0, had_leader])
 
-    def _handle_frame(self, nursery: trio.Nursery, frame: list[Any]) -> None:
+    def _handle_frame(self, nursery: trio.Nursery, frame: list[Any], size: int) -> None:
         if len(frame) < 2 or not isinstance(frame[1], int):
             raise BadFrame("a call without a number")
         op, number, *rest = frame
@@ -257,18 +256,19 @@ class _ClientSession:
             if self._running >= 2 * self._calls_max:
                 raise BadFrame("too many unanswered calls")
             scope = self._calls[number] = trio.CancelScope()
-            size = self._frames.size
             self._count(1, size)
             job: Any = self._next_items if op == Op.TAKE else self._call
-            if op != Op.TAKE and not self._has_room():
+            is_urgent = is_lease_call(frame, size)
+            needs_room = op != Op.TAKE and not is_urgent
+            if needs_room and not self._has_room():
                 job, rest = self._refuse, []
             elif rest and isinstance(rest[0], SwarmError):  # the frame was refused
                 job = self._outcome_frame
-            elif op != Op.TAKE and self._guard and (refusal := self._guard.lack_of_room()):
+            elif needs_room and self._guard and (refusal := self._guard.lack_of_room()):
                 job, rest = self._outcome_frame, [refusal]
             elif op == Op.OPEN:
                 job, rest = self._outcome_frame, [self._open(number, rest)]
-            nursery.start_soon(self._answer, scope, number, job, rest, size)
+            nursery.start_soon(self._answer, scope, number, job, rest, size, is_urgent)
         else:
             raise BadFrame(f"an unknown operation: {op!r}")
 
@@ -287,7 +287,13 @@ class _ClientSession:
         return calls <= self._calls_max and self._bytes <= self._bytes_max
 
     async def _answer(
-        self, scope: trio.CancelScope, number: int, job: Any, rest: list[Any], size: int
+        self,
+        scope: trio.CancelScope,
+        number: int,
+        job: Any,
+        rest: list[Any],
+        size: int,
+        is_urgent: bool,
     ) -> None:
         """Run the call and send its outcome, unless the caller cancelled it."""
         # The calls of a limited caller count until their answers are sent, since it may not read.
@@ -297,13 +303,23 @@ class _ClientSession:
                 self._count(-1, -size)
             if self._calls.get(number) is scope:
                 del self._calls[number]
-            if answer:
-                async with self._writing:
-                    await self._frames.write(answer)
+            if answer and self._guard is not None and not is_urgent:
+                async with self._paced_answers:  # pulses and the answers to renewals go past
+                    await self._guard.pay_for_answer(await self._send(answer))
+            elif answer:
+                await self._send(answer)
         finally:
             if self._guard is not None:
                 self._count(-1, -size)
                 self._guard.note_sent()
+
+    async def _send(self, frame: list[Any]) -> int:
+        """Send a frame, and return its size."""
+        async with self._writing:
+            if frame[0] == Op.DONE and len(frame) == 4:
+                # The description is added last, since its time would be outdated after a wait.
+                frame.append(self._changed_description())
+            return await self._frames.write(frame)
 
     async def _run_job(
         self, scope: trio.CancelScope, number: int, job: Any, rest: list[Any]
@@ -357,7 +373,7 @@ class _ClientSession:
         api_object, method = self._resolve(target, method_name, state, scope)
         value = await run(method, wire.decode(args), wire.decode(kwargs))
         new_state = self._wire.encode(api_object) if isinstance(api_object, Handle) else None
-        return [await self._encode(value), new_state, self._changed_description()]
+        return [await self._encode(value), new_state]
 
     def _open(self, number: int, call_fields: list[Any]) -> Exception | None:
         """Open a stream; return the error if that fails.
@@ -369,7 +385,8 @@ class _ClientSession:
             target, method_name, state, args, kwargs = call_fields
             guard = self._guard
             run = _call_method if guard is None else guard.opener_of(target, method_name)
-            _, method = self._resolve(target, method_name, state)
+            scope = None if guard is None else guard.scope(None)
+            _, method = self._resolve(target, method_name, state, scope)
             options = self._wire.decode(kwargs)
             wants_all_events = method_name == "events" and options.get("kinds") is None
             if wants_all_events and self._wire.peer_format < 3:
@@ -390,7 +407,7 @@ class _ClientSession:
     async def _outcome_frame(self, number: int, problem: Exception | None) -> list[Any]:
         if problem is not None:
             raise problem
-        return [None, None, None]
+        return [None, None]
 
     async def _next_items(self, number: int) -> list[Any]:
         stream = self._streams.get(number)

@@ -12,9 +12,9 @@ application sees no change twice and misses no removal.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import closing, suppress
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
 from pyswarm.errors import Compacted
 from pyswarm.model import Resource, TaskState, replace
@@ -23,6 +23,9 @@ from pyswarm.node.objects import objects_of
 from pyswarm.store import Change, Commit, Store, Watch
 from pyswarm.store.clock_steps import time_fields
 from pyswarm.store.indexes import OWNABLE_KINDS
+
+if TYPE_CHECKING:
+    from pyswarm.node.access import Access
 
 Action = Literal["create", "update", "remove"]
 
@@ -57,7 +60,8 @@ _FAILED = (TaskState.FAILED, TaskState.REJECTED)
 class ObjectCursor:
     """A position in the history of the objects of one kind. With ``owned``, the cursor also reports
     changes of everything that those objects own. With ``is_builtin``, the kind is a built-in kind
-    of the store, such as ``"node"``."""
+    of the store, such as ``"node"``. With ``access``, it skips the objects which that caller may
+    not read."""
 
     def __init__(
         self,
@@ -66,7 +70,9 @@ class ObjectCursor:
         owned: bool = False,
         after: Bookmark | None = None,
         is_builtin: bool = False,
+        access: Access | None = None,
     ) -> None:
+        self._access = access
         self._kind = kind
         self._table = kind if is_builtin else "resource"
         self._owned = owned
@@ -155,10 +161,7 @@ class ObjectCursor:
         version."""
         watch = self._open(store, version)
         changes = [change for commit in _drain(watch) for change in commit.changes]
-        resources = (
-            objects_of(store, self._kind) if self._table == "resource" else store.all(self._kind)
-        )
-        objects = {obj.id: obj for obj in resources}
+        objects = {obj.id: obj for obj in self._current(store)}
         for change in filter(self._is_about_kind, reversed(changes)):
             if change.old is None:
                 objects.pop(change.id, None)
@@ -167,6 +170,11 @@ class ObjectCursor:
         listing = [("list", tuple(objects)), *[("put", obj) for obj in objects.values()]]
         later_updates = [update for change in changes for update in self._updates(store, change)]
         return [*listing, self._bookmark(version), *later_updates, self._bookmark(watch.version)]
+
+    def _current(self, store: Store) -> Iterable[Any]:
+        if self._access is not None:
+            return self._access.visible(store, self._kind)
+        return objects_of(store, self._kind) if self._table == "resource" else store.all(self._kind)
 
     def _bookmark(self, version: int) -> Update:
         assert self._store is not None
@@ -177,7 +185,10 @@ class ObjectCursor:
     def _is_about_kind(self, change: Change) -> bool:
         if change.kind != self._table:
             return False
-        return change.kind != "resource" or (change.new or change.old).spec.kind == self._kind
+        if change.kind != "resource":
+            return True
+        subject = change.new or change.old
+        return subject.spec.kind == self._kind and (not self._access or self._access.sees(subject))
 
     def _updates(self, store: Store, change: Change) -> Iterator[Update]:
         subject = change.old if change.new is None else change.new

@@ -57,6 +57,7 @@ if TYPE_CHECKING:
     from pyswarm.network.answers import TASKS as TASKS
     from pyswarm.network.loopback import loopback_of as loopback_of
     from pyswarm.node import stack_rules as stack_rules
+    from pyswarm.node.access import Access as Access, find_access as find_access
     from pyswarm.node.admission import (
         Admission as Admission,
         AdmissionFunction as AdmissionFunction,
@@ -278,6 +279,7 @@ else:
             """,
             "pyswarm.node.convergence_results": "Blocked Converged Failed Outcome Progress",
             "pyswarm.node.explain": "explain_service explain_task",
+            "pyswarm.node.access": "Access find_access",
             "pyswarm.node.credentials": "all_credentials check_credential_name credential_of",
             "pyswarm.secretstore.credential_keys": "new_credential_keys",
             "pyswarm.node.work_records": "FAILURES_MAX RECORDED all_records",

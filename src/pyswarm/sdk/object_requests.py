@@ -85,6 +85,12 @@ class ObjectRequests(ApiObject, target="objects"):
     def __init__(self, member: Backend) -> None:
         self._backend = member
 
+    def _access(self) -> core.Access | None:
+        """Return the rights of a limited caller, so that no time is spent on what it may not read.
+        The control server enforces them in any case."""
+        credential = self._backend.scope and self._backend.scope.credential
+        return core.find_access(self._store_backend.store, credential) if credential else None
+
     @reads(in_any_loop=True)
     async def _find(self, kind: str, name: str, stale: bool = False) -> Resource | None:
         check_not_worker(self._store_backend, "objects")
@@ -102,9 +108,8 @@ class ObjectRequests(ApiObject, target="objects"):
     @reads(in_any_loop=True)
     async def _list(self, kind: str, labels: Sequence[str], stale: bool) -> list[Resource]:
         check_not_worker(self._store_backend, "objects")
-        objects = await self._store_backend.read(
-            lambda store: core.objects_of(store, kind), stale=stale
-        )
+        select = core.objects_of if (access := self._access()) is None else access.visible
+        objects = await self._store_backend.read(lambda store: select(store, kind), stale=stale)
         if not labels:
             return objects
         return [
@@ -116,6 +121,8 @@ class ObjectRequests(ApiObject, target="objects"):
     @reads(in_any_loop=True)
     async def _list_all(self, stale: bool = False) -> list[Resource]:
         """Return the objects of every kind, except the kinds that pyswarm itself stores."""
+        if (access := self._access()) is not None:
+            return await self._store_backend.read(access.visible, stale=stale)
         objects = await self._store_backend.read(
             lambda store: list(store.all("resource")), stale=stale
         )
@@ -207,13 +214,14 @@ class ObjectRequests(ApiObject, target="objects"):
     async def _last_change(self, kind: str, after: core.Bookmark) -> core.Bookmark:
         check_not_worker(self._store_backend, "objects")
         store = await self._store_backend.barrier()
-        return core.ObjectCursor(kind, after=after).last_change(store, self._store_backend.epoch)
+        cursor = core.ObjectCursor(kind, after=after, access=self._access())
+        return cursor.last_change(store, self._store_backend.epoch)
 
     @streams
     def _updates(
         self, kind: str, owned: bool, after: core.Bookmark | None = None, stale: bool = False
     ) -> Stream[Any]:
-        cursor = core.ObjectCursor(kind, owned=owned, after=after)
+        cursor = core.ObjectCursor(kind, owned=owned, after=after, access=self._access())
         # A stream that continues must not go back to the older copy of another manager.
         source = _StoreUpdates(self._store_backend, cursor, stale=stale and after is None)
         return Stream(self._store_backend.loop, source)

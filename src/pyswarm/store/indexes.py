@@ -11,8 +11,9 @@ maintained.
 
 from __future__ import annotations
 
-from bisect import bisect_left, insort
+from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping
+from itertools import count
 from typing import Any
 
 from pyswarm.model.grants import account_of
@@ -116,6 +117,39 @@ class SlotIndex(Index):
         """Update the node of a task in slot 0."""
         if not new.slot or old.slot != new.slot:
             super().move(old, new)
+
+
+class SortedNameIndex(FixedIndex):
+    """Objects in the order of their names, to find them by the beginning of a name."""
+
+    __slots__ = ("_entries", "_ranks")
+
+    def __init__(self, objects: Iterable[Any]) -> None:
+        super().__init__(_name)
+        self._ranks = count()  # numbers the objects in order of creation
+        self._entries = sorted(map(self._entry, objects))
+
+    def _entry(self, obj: Any) -> tuple[str, str, int]:
+        return obj.spec.name.lower(), obj.id, next(self._ranks)
+
+    def add(self, obj: Any) -> None:
+        insort(self._entries, self._entry(obj))
+
+    def discard(self, obj: Any) -> None:
+        del self._entries[bisect_left(self._entries, (obj.spec.name.lower(), obj.id))]
+
+    def matches(self, pattern: str) -> range:
+        """Return the positions of a name in lower case, or of a prefix that ends with ``*``."""
+        start = pattern.removesuffix("*")
+        length = len(pattern) + 1 if start == pattern else len(start)
+        end = bisect_right(self._entries, start, key=lambda entry: entry[0][:length])
+        return range(bisect_left(self._entries, (start,)), end)
+
+    def matching_ids(self, patterns: Iterable[str]) -> list[str]:
+        """Return the ids of the objects that match any of the patterns, in order of creation."""
+        entries = (self._entries[at] for pattern in patterns for at in self.matches(pattern))
+        ranks = {id: rank for _, id, rank in entries}
+        return sorted(ranks, key=ranks.__getitem__)
 
 
 class PrefixIndex:

@@ -207,6 +207,16 @@ class Store(Reader):
         """Return ``len(select(…))``, in a time that does not depend on that number."""
         return len(self._tables[kind].index(index).ids(key))
 
+    def select_named(self, kind: str, patterns: Iterable[str]) -> list[Any]:
+        """Return the objects whose names match any of the patterns, in order of creation. A pattern
+        is a name in lower case, or a prefix that ends with ``*``."""
+        table = self._tables[kind]
+        return [table.rows[id] for id in table.sorted_names().matching_ids(patterns)]
+
+    def count_named(self, kind: str, pattern: str) -> int:
+        """Return the number of objects that match a pattern, without looking at them."""
+        return len(self._tables[kind].sorted_names().matches(pattern))
+
     # -- earlier states
 
     def replaced(self, kind: str, id: str, version: int) -> Any:

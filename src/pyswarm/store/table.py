@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from pyswarm.store.change import Change
-from pyswarm.store.indexes import LAZY_INDEXES, Index, PrefixIndex, eager_indexes
+from pyswarm.store.indexes import LAZY_INDEXES, Index, PrefixIndex, SortedNameIndex, eager_indexes
 
 
 class Table:
@@ -35,6 +35,14 @@ class Table:
             for obj in self.rows.values():
                 index.add(obj)
             self._indexes[name] = index
+            self._active = tuple(self._indexes.values())
+        return index
+
+    def sorted_names(self) -> SortedNameIndex:
+        """Return the index of the names in their order, built on first use."""
+        index = self._indexes.get("sorted names")
+        if not isinstance(index, SortedNameIndex):
+            index = self._indexes["sorted names"] = SortedNameIndex(self.rows.values())
             self._active = tuple(self._indexes.values())
         return index
 

@@ -112,7 +112,7 @@ async def test_a_flood_of_lists_is_slowed_down():
         async with swarm.managers[0].transaction() as tx:
             for number in range(1000):
                 tx.objects(Progress).create(str(number), Progress())
-        await swarm.managers[0].services.create("flood", image="flood", grants=OWN)
+        await swarm.managers[0].services.create("flood", image="flood", grants="read=Progress")
         await swarm.advance("2s")
         assert 0 < len(answered) < 100
 

@@ -19,7 +19,6 @@ from pyswarm.control.codec import Wire
 from pyswarm.control.frames import Op
 from pyswarm.control.releases import adapt_call
 from pyswarm.errors import Internal, InvalidArgument, PermissionDenied, SwarmError, Unavailable
-from pyswarm.ioutil.clock import wall_time
 from pyswarm.ioutil.errorgroups import run_alongside
 from pyswarm.ioutil.fork import check_not_forked
 from pyswarm.ioutil.loops import TrioLoop, trio_loop
@@ -97,9 +96,7 @@ class RemoteBackend(ForwardingBackend):
         return self.connection.peer_format
 
     def cluster_time(self) -> float:
-        """Return the swarm's time, continued on this host's clock since the daemon reported it."""
-        info = self.connection.node_info
-        return wall_time() + (0.0 if info is None else float(info[5]))
+        return self.connection.cluster_time()
 
     @property
     def wire(self) -> Wire:
