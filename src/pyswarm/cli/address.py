@@ -1,9 +1,10 @@
 """Finds the swarm that a command acts on, and connects to it.
 
 The address is the last ``--on`` of the command line, else ``$PYSWARM_ON``, else
-``$PYSWARM_CONTROL``, else the default state directory. A state directory stands for the control
-socket of its daemon. The secret for ``pyswarm://`` comes from a file or from the environment, never
-from an argument, which other users of the host could read.
+``$PYSWARM_CONTROL``, else the swarm of the task with grants that runs the command, else the default
+state directory. A state directory stands for the control socket of its daemon. The secret for
+``pyswarm://`` comes from a file or from the environment, never from an argument, which other users
+of the host could read.
 """
 
 from __future__ import annotations
@@ -35,10 +36,13 @@ SECRET_FILE = "pyswarm.secret-file"
 
 SECRET_FILE_BYTES_MAX = 64 * 1024
 
+OWN_SWARM = "this task's swarm"
+"""Stands for the address in a task with grants, which needs none."""
+
 HELP = (
     "The swarm: a daemon's state directory or control socket, replicas (pyswarm://), an engine "
-    "(unix://, tcp://, ssh://), a docker context, or `docker` (default: $PYSWARM_ON, then "
-    "~/.local/state/pyswarm)."
+    "(unix://, tcp://, ssh://), a docker context, or `docker` (default: $PYSWARM_ON, then a "
+    "task's own swarm, then ~/.local/state/pyswarm)."
 )
 
 
@@ -58,7 +62,15 @@ def _choose_address(ctx: click.Context, param: click.Parameter, value: str | Non
     address = typed or os.environ.get("PYSWARM_ON") or os.environ.get("PYSWARM_CONTROL")
     if not address and typed is not None:  # an unset shell variable must not select another swarm
         raise click.BadParameter("the address is empty")
-    return address or str(default_state_dir())
+    return address or (OWN_SWARM if _is_task_with_grants() else str(default_state_dir()))
+
+
+def _is_task_with_grants() -> bool:
+    if "PYSWARM_SECRETS_DIR" not in os.environ:
+        return False
+    from pyswarm.ioutil.task_identity import FILE_NAME
+
+    return os.path.exists(os.path.join(os.environ["PYSWARM_SECRETS_DIR"], FILE_NAME))
 
 
 def _remember_secret_file(ctx: click.Context, param: click.Parameter, value: str | None) -> None:
@@ -106,10 +118,12 @@ def _socket_of(state_dir: str) -> Path:
     if not path.is_socket():
         is_default = state_dir == str(default_state_dir())
         start = "pyswarm daemon" + ("" if is_default else f" --state-dir {shlex.quote(state_dir)}")
+        remedy = f"run `{start}` in another terminal"
+        if is_default and "PYSWARM_TASK_ID" in os.environ and not _is_task_with_grants():
+            remedy = "give this task's service grants, so that it can reach its own swarm"
         raise Unavailable(
             f"no daemon listens at {path}",
-            hint=f"run `{start}` in another terminal, or choose a swarm with --on "
-            "(`--on docker` for Docker's)",
+            hint=f"{remedy}, or choose a swarm with --on (`--on docker` for Docker's)",
         )
     return path
 
@@ -145,12 +159,14 @@ def read_secrets(path: str | None, needed_by: str, which: str) -> list[str]:
     )
 
 
-def _refuse_replicas(address: str) -> None:
+def _daemon_address(address: str) -> str:
+    """Return the address for a command that acts on one daemon, which no grant allows."""
     if is_swarm_url(address):
         raise click.UsageError(
             "this command acts on one daemon, so it needs a state directory or a socket, not "
             "pyswarm://"
         )
+    return str(default_state_dir()) if address == OWN_SWARM else address
 
 
 @contextmanager
@@ -158,7 +174,9 @@ def connected(address: str, *, write: bool = False) -> Iterator[Cluster]:
     """Connect to the swarm at ``address`` for the duration of the block."""
     from pyswarm.blocking import Cluster
 
-    url = _socket_of(address) if _is_state_dir(address) else address
+    url: Path | str | None = None
+    if address != OWN_SWARM:
+        url = _socket_of(address) if _is_state_dir(address) else address
     secret = _secret_for(address)
     with ExitStack() as stack:
         stack.enter_context(logs_as_warnings())
@@ -167,7 +185,7 @@ def connected(address: str, *, write: bool = False) -> Iterator[Cluster]:
             cluster = stack.enter_context(Cluster.connect(url, write=write, secret=secret))
         except InvalidArgument as error:
             # Such an address was interpreted as the name of a docker context.
-            if "/" not in address and address != "docker":
+            if "/" not in address and address not in ("docker", OWN_SWARM):
                 error.hint = f"{address} is not a daemon's state directory either; check --on"
             raise
         notices.cluster = cluster
@@ -191,7 +209,7 @@ def engine_of(address: str) -> EngineAddress:
     """Return the Engine API of the daemon or engine at ``address``."""
     from pyswarm.docker.client.addresses import find_engine
 
-    _refuse_replicas(address)
+    address = _daemon_address(address)
     if _is_state_dir(address):
         return find_engine(f"unix://{api_socket(_socket_of(address).absolute())}")
     daemon_api_socket = api_socket(Path(address.removeprefix("unix://") or ".").absolute())
@@ -203,7 +221,7 @@ def connected_daemon(address: str) -> Iterator[Daemon]:
     """Connect to the daemon at ``address``, which need not be in a swarm."""
     from pyswarm.blocking import Daemon
 
-    _refuse_replicas(address)
+    address = _daemon_address(address)
     if address == "docker":
         raise click.UsageError("this command manages a pyswarm daemon, not a Docker engine")
     is_socket = "://" in address or Path(address).is_socket()
