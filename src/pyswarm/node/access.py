@@ -17,7 +17,7 @@ import attrs
 
 from pyswarm.errors import PermissionDenied, ResourceExhausted, shown
 from pyswarm.machine import Caller
-from pyswarm.model import Grants, Lock, Resource, Task, TaskState, requests
+from pyswarm.model import Grants, Lock, NodeState, Resource, Task, TaskState, requests
 from pyswarm.model.grants import VIA_CREDENTIAL, VIA_TASK, account_of
 from pyswarm.model.limits import LOCK_NAME_CHARACTERS, LOCKS, MIB, Limit
 from pyswarm.model.requests import RequestScope
@@ -202,10 +202,15 @@ class Access:
 
 def is_valid(view: Reader, id: str) -> bool:
     """Return whether ``id`` belongs to a credential, or to a task with grants that runs. A task's
-    program already runs while the task is starting, and still runs while it is being stopped."""
+    program already runs while the task is starting, and still runs while it is being stopped. A
+    node that is down neither stops its tasks nor reports their end, so there the order to stop ends
+    the credential."""
     task: Task | None = view.task(id)
     if task is not None:
         is_running = TaskState.ASSIGNED <= task.state <= TaskState.RUNNING
+        if is_running and task.desired_state > TaskState.RUNNING:
+            node = view.node(task.node_id)
+            is_running = node is not None and node.state is not NodeState.DOWN
         return is_running and task.spec.grants is not None
     resource: Resource | None = view.get("resource", id)
     return resource is not None and resource.spec.kind == credentials.KIND
