@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import os
 from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from typing import Any
 
 import msgpack
@@ -36,6 +38,7 @@ from pyswarm.errors import (
 )
 from pyswarm.ioutil import fork
 from pyswarm.ioutil.clock import SystemClock, boot_time, loop_entropy
+from pyswarm.ioutil.errorgroups import run_alongside
 from pyswarm.ioutil.outcomes import uncertain_refusal
 from pyswarm.ioutil.paths import checked_path
 from pyswarm.model.formats import CALLS_FORMAT, FORMAT
@@ -93,6 +96,8 @@ class Connection:
         self.peer_format: int = FORMAT
         self.leaderless_pulses: int = 0
         """How many times in a row the server has reported that it has no leader."""
+        self.managers: list[str] = []
+        """The addresses of the managers, as a server last reported them."""
 
     @property
     def is_closed(self) -> bool:
@@ -185,6 +190,24 @@ class Connection:
             self._outgoing.send_nowait(msgpack.packb([op, number]))
 
     # -- the socket
+
+    @asynccontextmanager
+    async def kept_by(self, run: Callable[[], Awaitable[None]]) -> AsyncIterator[None]:
+        """Run ``run``, which connects, during this block, and close the connection at its end. The
+        block begins once the connection is established, and can clean up after a cancellation."""
+        running = trio.CancelScope(shield=True)
+
+        async def run_shielded() -> None:
+            with running:
+                await run()
+
+        async with run_alongside(run_shielded):
+            try:
+                await self.established.wait()
+                yield
+            finally:
+                self.close()  # first, so that watches do not report a lost socket
+                running.cancel()
 
     async def run_at(self, path: str) -> None:
         """Connect, and run until the socket closes. Raises ``Unavailable`` if nothing answers."""
@@ -301,6 +324,8 @@ class Connection:
             self.node_info = _with_clock_offset(content[2], self._clock)
         if op == Op.PULSE:
             self.leaderless_pulses = 0 if content[0] else self.leaderless_pulses + 1
+            if len(content) > 1:  # earlier releases do not send them
+                self.managers = content[1]
         elif op == Op.END:
             self.end(decode_error(content[0]))
         elif (pending := self._pending.get(number)) is not None:

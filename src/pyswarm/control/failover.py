@@ -118,8 +118,8 @@ class Failover(ABC):
         self._refusal: SwarmError | None = None  # the reason that a replica gave in that round
 
     @abstractmethod
-    async def _addresses(self) -> list[Address]:
-        """Return the addresses to try, in order."""
+    async def _addresses(self, managers: Sequence[str]) -> list[Address]:
+        """Return the addresses to try, in order, given those of the last known managers."""
 
     @abstractmethod
     async def _dial(self, address: Address) -> Replica:
@@ -142,7 +142,7 @@ class Failover(ABC):
         pauses = backoffs(RETRY_FIRST_S, RETRY_MAX_S)
         try:
             while True:
-                replica, self._successor = self._successor or await self._find(), None
+                replica, self._successor = self._successor or await self._find(connection), None
                 if replica is not None and await self._use(replica, connection):
                     if self.is_limited and self._successor is None:
                         # A manager ends all these connections at once, and most of them are idle.
@@ -172,6 +172,7 @@ class Failover(ABC):
     async def _use(self, replica: Replica, connection: Connection) -> bool:
         """Use this replica until the client leaves it. Return False if the handshake failed."""
         self._last = replica.description
+        connection.managers = list(replica.description.managers)
         log_event("client", "client.connected", "debug", {"addr": str(replica.address)})
 
         async def watch() -> None:
@@ -205,7 +206,7 @@ class Failover(ABC):
             if not is_failing():
                 healthy_at = trio.current_time()
                 continue
-            other = await self._find(instead_of=replica.address)
+            other = await self._find(connection, instead_of=replica.address)
             if other is not None and is_failing():
                 self._successor = other
                 return
@@ -221,7 +222,9 @@ class Failover(ABC):
 
     # -- finding a replica
 
-    async def _find(self, instead_of: Address | None = None) -> Replica | None:
+    async def _find(
+        self, connection: Connection, instead_of: Address | None = None
+    ) -> Replica | None:
         """Return a replica that has a leader, other than the one at ``instead_of``.
 
         If there is none and ``instead_of`` is not given, a replica without a leader is returned,
@@ -247,7 +250,8 @@ class Failover(ABC):
                 nursery.cancel_scope.cancel()
             finished.set()
 
-        addresses = [address for address in await self._addresses() if address != instead_of]
+        known = await self._addresses(connection.managers)
+        addresses = [address for address in known if address != instead_of]
         try:
             async with trio.open_nursery() as nursery:
                 for address in addresses:
@@ -312,7 +316,7 @@ class UrlFailover(Failover):
         self._random = random.Random()  # the application may have seeded the global generator
         self.url: str = SWARM_SCHEME + ",".join(map(str, self._entries))
 
-    async def _addresses(self) -> list[Address]:
+    async def _addresses(self, managers: Sequence[str]) -> list[Address]:
         """Return the URL's current addresses in random order, then the other known managers."""
         listed = [entry for entry in self._entries if is_ip(entry.host)]
         named = [entry for entry in self._entries if not is_ip(entry.host)]
@@ -323,8 +327,7 @@ class UrlFailover(Failover):
             if answer.failure:
                 self._reasons[str(entry)] = answer.failure
         self._random.shuffle(listed)
-        known = () if self._last is None else self._last.managers
-        return list(dict.fromkeys([*listed, *map(split, known)]))
+        return list(dict.fromkeys([*listed, *map(split, managers)]))
 
     async def _dial(self, address: Address) -> Replica:
         assert isinstance(address, HostPort)

@@ -15,10 +15,10 @@ and the daemon answers them::
 A client that repeats unanswered calls after it has connected again adds its id to its handshake.
 The id and a call's number then identify the call on every connection.
 
-On a swarm's port, the server also sends ``[PULSE, 0, has_leader]`` every second. If a call fails
-because the server has no leader, the server appends ``True`` to the ``FAIL`` frame, which tells the
-client that another server may succeed. ``[END, 0, error]`` is the last frame to a client whose
-credential has ended.
+On a swarm's port, the server also sends ``[PULSE, 0, has_leader, managers]`` every second. If a
+call fails because the server has no leader, the server appends ``True`` to the ``FAIL`` frame,
+which tells the client that another server may succeed. ``[END, 0, error]`` is the last frame to a
+client whose credential has ended.
 
 A stream's items are sent only on request (``TAKE``), so a slow reader delays nobody else. A frame
 that is too large, late or not an array ends the connection.

@@ -69,7 +69,7 @@ ITEMS_MAX = 500
 DISCONNECT_ERRORS = (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError)
 """The errors that end a connection which the client did not close cleanly."""
 
-GOODBYE_S = 0.5  # how long a client may take to read that its credential has ended
+GOODBYE_S = 0.5  # how long a client may take to read the last frame of a connection
 
 DESCRIBE_EVERY_S = 10.0  # an unchanged description is repeated, because it has the swarm's time
 
@@ -91,10 +91,22 @@ class NodeSource(Protocol):
         ...
 
 
+class ServingManager(Protocol):
+    """A manager whose clients can fail over to the other managers."""
+
+    def can_serve(self) -> bool:
+        """Return whether it still is a running manager."""
+        ...
+
+    def has_leader(self) -> bool: ...
+
+    def manager_addresses(self) -> list[str]: ...
+
+
 class ControlServer:
     """Serves the connections to one node. ``host_methods`` are those of the node's owner.
 
-    With ``has_leader``, clients are kept informed of its result, so that they can fail over.
+    With ``manager``, clients are kept informed of its state, so that they can fail over.
     """
 
     def __init__(
@@ -103,11 +115,12 @@ class ControlServer:
         make_cluster: MakeCluster,
         host_methods: ApiObject | None = None,
         *,
-        has_leader: Callable[[], bool] | None = None,
+        manager: ServingManager | None = None,
         is_for_application: bool = False,
     ) -> None:
         self._limit_factor = APPLICATION_FACTOR if is_for_application else 1
-        self._has_leader = has_leader
+        self._manager = manager
+        self._sessions: dict[_ClientSession, None] = {}
         self._host = host
         self._host_methods = host_methods
         self._make_cluster = make_cluster
@@ -125,22 +138,29 @@ class ControlServer:
         """Serve one connection of an authenticated caller to its end. Without a ``guard``, the
         caller has full rights."""
         callers.client.set(caller)
+        client = _ClientSession(
+            self._host,
+            self._make_cluster,
+            self._host_methods,
+            self._manager,
+            frames,
+            self._limit_factor,
+            guard,
+        )
+        self._sessions[client] = None
         try:
-            client = _ClientSession(
-                self._host,
-                self._make_cluster,
-                self._host_methods,
-                self._has_leader,
-                frames,
-                self._limit_factor,
-                guard,
-            )
             await client.run(only_if_known=not self.accepts_new_clients)
         except* (BadFrame, *DISCONNECT_ERRORS) as problems:
             reasons = [str(problem) or type(problem).__name__ for problem in leaves(problems)]
             log_event("daemon", "control.ended", "debug", {"reason": "; ".join(reasons)})
         finally:
+            del self._sessions[client]
             await frames.aclose()
+
+    def send_clients_away(self) -> None:
+        """End all connections, so that their clients continue on another manager."""
+        for client in self._sessions:
+            client.send_away()
 
 
 def _call_method(method: Any, args: Any, kwargs: Any) -> Any:
@@ -155,7 +175,7 @@ class _ClientSession:
         host: NodeSource,
         make_cluster: MakeCluster,
         host_methods: ApiObject | None,
-        has_leader: Callable[[], bool] | None,
+        manager: ServingManager | None,
         frames: Frames,
         limit_factor: int,
         guard: Guard | None,
@@ -163,7 +183,7 @@ class _ClientSession:
         self._guard = guard
         self._calls_max = CALLS_MAX * limit_factor
         self._bytes_max = REQUESTS_BYTES_MAX * limit_factor
-        self._has_leader = has_leader
+        self._manager = manager
         self._host = host
         self._host_methods = host_methods
         self._client_id = ""  # set only by a client that repeats its calls on the next connection
@@ -179,35 +199,50 @@ class _ClientSession:
         self._streams: dict[int, Stream[Any]] = {}
         self._last_description: Any = None
         self._described_at = -inf
+        self._nursery: trio.Nursery | None = None
 
     async def run(self, *, only_if_known: bool) -> None:
-        if (guard := self._guard) is None:
-            await self._serve(only_if_known)
-            return
-
-        async def say_goodbye() -> None:
-            await self._send([Op.END, 0, encode_error(guard.access.ended())])
-            nursery.cancel_scope.cancel()
-
-        def end() -> None:
-            if nursery.cancel_scope.deadline == inf:
-                nursery.cancel_scope.deadline = trio.current_time() + GOODBYE_S
-                nursery.start_soon(say_goodbye)
-
-        async with trio.open_nursery() as nursery:
-            guard.connections[end] = None
+        connections = {} if self._guard is None else self._guard.connections
+        async with trio.open_nursery() as self._nursery:
+            connections[self._deny] = None
             try:
                 await self._serve(only_if_known)
             finally:
-                del guard.connections[end]
-                nursery.cancel_scope.cancel()
+                del connections[self._deny]
+                self._nursery.cancel_scope.cancel()
+
+    def send_away(self) -> None:
+        """End the connection without further answers, as a crash would."""
+        assert self._manager is not None
+        self._end_with([Op.PULSE, 0, False, self._manager.manager_addresses()])
+
+    def _deny(self) -> None:
+        assert self._guard is not None
+        self._end_with([Op.END, 0, encode_error(self._guard.access.ended())])
+
+    def _end_with(self, last_frame: list[Any]) -> None:
+        assert self._nursery is not None
+        scope = self._nursery.cancel_scope
+
+        async def say_goodbye() -> None:
+            await self._send(last_frame)
+            scope.cancel()
+
+        if scope.deadline == inf and not scope.cancel_called:
+            scope.deadline = trio.current_time() + GOODBYE_S
+            self._nursery.start_soon(say_goodbye)
+
+    def _has_retired(self) -> bool:
+        """Return whether the client must continue on another manager."""
+        return self._manager is not None and not self._manager.can_serve()
 
     async def _serve(self, only_if_known: bool) -> None:
         with trio.fail_after(HANDSHAKE_S):
             handshake = await self._frames.read()
-        if handshake is None or (only_if_known and len(handshake) <= 4):
+        if handshake is None or (only_if_known and len(handshake) <= 4) or self._has_retired():
             return
         self._wire.peer_format = peer_format(handshake[2:])
+        callers.client_format.set(self._wire.peer_format)
         self._client_id = str(handshake[3]) if len(handshake) > 3 else ""
         if self._guard is not None:
             self._client_id = self._guard.client_id(self._client_id)
@@ -216,12 +251,12 @@ class _ClientSession:
             self._ages = {int(number): float(age) for number, age in repeated}
         except (TypeError, ValueError, OverflowError):
             raise BadFrame("the handshake has a malformed list of repeated calls") from None
-        await self._frames.write([MAGIC, VERSION, self._changed_description(), FORMAT])
+        await self._send([MAGIC, VERSION, self._changed_description(), FORMAT])
         if handshake[:2] != [MAGIC, VERSION]:
             raise BadFrame("the handshake is for a different protocol version")
         async with trio.open_nursery() as nursery:
-            if self._has_leader is not None:
-                nursery.start_soon(self._send_pulses, self._has_leader)
+            if self._manager is not None:
+                nursery.start_soon(self._send_pulses, self._manager)
             try:
                 await self._frames.dispatch(partial(self._handle_frame, nursery))
             finally:
@@ -229,17 +264,18 @@ class _ClientSession:
                 for stream in self._streams.values():
                     await stream.aclose()
 
-    async def _send_pulses(self, has_leader: Callable[[], bool]) -> None:
+    async def _send_pulses(self, manager: ServingManager) -> None:
         is_task = self._guard is not None and self._guard.access.caller.via == VIA_TASK
         sent_at, had_leader = -inf, False
         while True:
             await trio.sleep(PULSE_S)
             now = trio.current_time()
             is_idle = self._frames.received_at < sent_at > now - IDLE_PULSE_S + PULSE_S / 2
-            if is_task and is_idle and had_leader and has_leader():
+            if is_task and is_idle and had_leader and manager.has_leader():
                 continue
-            sent_at, had_leader = now, has_leader()
-            await self._send([Op.PULSE, 0, had_leader])
+            sent_at, had_leader = now, manager.has_leader()
+            addresses = [] if is_task else manager.manager_addresses()  # a task asks its node
+            await self._send([Op.PULSE, 0, had_leader, addresses])
 
     def _handle_frame(self, nursery: trio.Nursery, frame: list[Any], size: int) -> None:
         if len(frame) < 2 or not isinstance(frame[1], int):
@@ -303,7 +339,9 @@ class _ClientSession:
                 self._count(-1, -size)
             if self._calls.get(number) is scope:
                 del self._calls[number]
-            if answer and self._guard is not None and not is_urgent:
+            if self._has_retired():
+                self.send_away()  # the outcome may only say that this node is no longer a manager
+            elif answer and self._guard is not None and not is_urgent:
                 async with self._paced_answers:  # pulses and the answers to renewals go past
                     await self._guard.pay_for_answer(await self._send(answer))
             elif answer:
@@ -318,7 +356,7 @@ class _ClientSession:
         async with self._writing:
             if frame[0] == Op.DONE and len(frame) == 4:
                 # The description is added last, since its time would be outdated after a wait.
-                frame.append(self._changed_description())
+                frame.append(None if self._has_retired() else self._changed_description())
             return await self._frames.write(frame)
 
     async def _run_job(
@@ -334,7 +372,7 @@ class _ClientSession:
                     answer = [Op.DONE, number, *await job(number, *rest)]
             except SwarmError as error:
                 answer = [Op.FAIL, number, encode_error(error)]
-                is_cut_off = self._has_leader is not None and not self._has_leader()
+                is_cut_off = self._manager is not None and not self._manager.has_leader()
                 if is_cut_off and isinstance(error, Unavailable | Cancelled):
                     answer.append(True)
             except Exception as problem:  # a bug fails this call, not the daemon

@@ -6,6 +6,7 @@ then relays the connection to that manager. Without an id, the node answers with
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
 from typing import ClassVar
 
@@ -65,11 +66,11 @@ class TaskFailover(Failover):
         super().__init__(is_limited=True)
         self._link: NodeLink = in_process.get(credential.secret) or _SocketLink(credential)
 
-    async def _addresses(self) -> list[Address]:
+    async def _addresses(self, managers: Sequence[str]) -> list[Address]:
         try:
             with trio.fail_after(NODE_S):
-                if managers := await self._link.managers():
-                    return [*managers]
+                if ids := await self._link.managers():
+                    return [*ids]
             reason = "it knows no manager, or does not accept another connection of this task"
         except (OSError, trio.BrokenResourceError, trio.TooSlowError) as problem:
             reason = str(problem) or "it does not answer"

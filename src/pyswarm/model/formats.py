@@ -138,6 +138,16 @@ def check_server_knows(value: Any, format: int) -> None:
         raise needs_newer_release(name, needed, "server")
 
 
+def check_client_keeps(old: ServiceSpec, new: ServiceSpec, format: int) -> None:
+    """Raise ``FailedPrecondition`` if ``new`` resets a field that a client of ``format`` lacks."""
+    for later in range(FORMAT - 1, format - 1, -1):
+        kept = tuple(_newer_set_fields(new, later))
+        for name in _newer_set_fields(old, later):
+            if name not in kept:
+                feature = f"replacing the spec of service {old.name}, which sets {name},"
+                raise needs_newer_release(feature, later + 1, "client")
+
+
 def needs_newer_release(
     feature: str, format: int, side: Literal["client", "server"]
 ) -> FailedPrecondition:

@@ -12,6 +12,7 @@ from functools import lru_cache
 import attrs
 
 from pyswarm.machine import Caller
+from pyswarm.model.formats import FORMAT
 from pyswarm.model.limits import truncated
 from pyswarm.node import NodeMachine
 
@@ -20,6 +21,8 @@ NAME_CHARACTERS_MAX = 255  # the longest host name; the log stores it with every
 THIS_PROGRAM = Caller(via="python")
 
 client: ContextVar[Caller] = ContextVar("client", default=THIS_PROGRAM)
+client_format: ContextVar[int] = ContextVar("client format", default=FORMAT)
+"""The format of the client's release. It never sees the fields of later formats."""
 
 
 def current_caller(machine: NodeMachine) -> Caller:

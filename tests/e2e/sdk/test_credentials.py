@@ -521,6 +521,41 @@ async def test_a_removal_reaches_the_clients_of_a_replica_that_is_cut_off(tmp_pa
             assert await full.objects(Flag).list(stale=True) == []
 
 
+@pytest.mark.long
+async def test_a_client_follows_the_only_manager_to_a_node_that_joined_later():
+    async with manager() as first, limited_to(first, REPORTS) as limited:
+        report = await limited.objects(Report).create("eu-1", Report())
+        options = {"listen_addr": "127.0.0.1:0", "executor": executor()}
+        async with (
+            Cluster.join(first.addr, await first.join_token("manager"), **options) as second,
+            limited.lock("reports/x"),
+            trio.open_nursery() as nursery,
+        ):
+            nursery.start_soon(report.wait_for, lambda current: current.spec.rows == 1)
+            await until_voters(second, 2)
+            await first.node.demote()
+            await until(lambda: limited.addr == second.addr)
+            await limited.objects(Report).apply("eu-1", Report(1))
+
+
+async def test_an_older_client_cannot_remove_the_grants_that_it_does_not_see(tmp_path, monkeypatch):
+    monkeypatch.setattr("pyswarm.control.client.FORMAT", 5)
+    async with replicas(tmp_path, 1) as swarm:
+        await swarm.start(0)
+        current = await swarm.running[0].services.create("web", image="sleeper", grants=REPORTS)
+        async with connect(*swarm.addrs) as old:
+            service = await old.services.get("web")
+            await service.update(replicas=2)
+            for replace in service.update, old.services.apply:
+                with pytest.raises(FailedPrecondition, match=r"grants, needs pyswarm 0\.6\.0"):
+                    await replace(service.spec)
+            await current.refresh()
+            assert current.spec.task.grants == REPORTS
+            await old.services.apply("web", image="sleeper", labels={"pyswarm.grants": "monitor"})
+        await current.update(label_rm=["pyswarm.grants"])
+        assert current.spec.task.grants is None
+
+
 async def test_only_a_manager_of_its_swarm_can_tell_a_client_that_it_was_removed():
     async with manager() as cluster, manager() as stranger:
         secret = await cluster.credentials.create("reports", REPORTS)
@@ -597,6 +632,19 @@ async def test_a_process_on_a_worker_keeps_its_identity_when_its_node_restarts(t
             assert await ask(2) == pid
             await service.remove()
             await until(lambda: not [*(state / "state.sockets").iterdir()])
+
+
+@pytest.mark.long
+async def test_the_command_uses_the_grants_of_the_task_that_runs_it():
+    async def run(script, **options):
+        command = f'pyswarm() {{ "$0" -m pyswarm "$@"; }}; {script}'
+        return await cluster.run(["sh", "-c", command, sys.executable], **options)
+
+    async with manager(executor=ProcessExecutor) as cluster:
+        script = 'pyswarm lock run reports/x -- "$0" -m pyswarm lock ls; pyswarm lock run x -- true'
+        result = await run(script, grants=REPORTS)
+        assert "reports/x" in result.stdout and "'lock=x'" in result.stderr
+        assert "give this task's service grants" in (await run("pyswarm lock ls")).stderr
 
 
 async def test_connect_without_a_url_explains_itself_outside_a_task():

@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 import pyswarm
-from e2e.sdk.test_forming import SECRET, replicas
+from e2e.sdk.test_forming import SECRET, replicas, until_voters
 from e2e.test_lazy_imports import MACHINERY
 from pyswarm import Cluster, FailedPrecondition, InvalidArgument, PeerUnreachable, WrongSecret
 from pyswarm.ca import RootCA
@@ -153,6 +153,18 @@ async def test_no_call_fails_while_the_serving_replicas_stop_and_crash(tmp_path)
             assert lease.is_held
         assert client.addr != crashed
         assert len(await counters.list()) == len(created)
+
+
+@pytest.mark.long
+async def test_waiting_calls_and_locks_outlast_the_demotion_of_the_serving_replica(tmp_path):
+    async with running(tmp_path, 3) as swarm, connect(swarm.addrs[0]) as client:
+        await until_voters(other := swarm.running[1], 3)
+        counter = await client.objects(Counter).create("runs", Counter(0))
+        async with client.lock("migrate"), trio.open_nursery() as nursery:
+            nursery.start_soon(counter.wait_for, lambda current: current.spec.value == 1)
+            await (await other.nodes.get(client.node_id)).demote()
+            await until(lambda: client.addr != swarm.addrs[0])
+            await other.objects(Counter).apply("runs", Counter(1))
 
 
 @pytest.mark.long

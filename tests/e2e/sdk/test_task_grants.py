@@ -55,6 +55,77 @@ async def test_a_task_on_a_worker_follows_the_managers_when_all_of_them_move():
         assert (change.updated_by.user, change.updated_by.node_name) == (task.name, "new")
 
 
+@pytest.mark.parametrize("demoted", ["leader", pytest.param("follower", marks=pytest.mark.long)])
+async def test_the_waiting_calls_of_tasks_outlast_the_demotion_of_their_manager(demoted):
+    finished = []
+
+    async def wait(task):
+        async with Cluster.connect() as cluster, trio.open_nursery() as nursery:
+            progress = await cluster.objects(Progress).get("ada")
+            nursery.start_soon(progress.wait_for, lambda current: current.spec.loaded)
+            async with cluster.lock("migrate"):
+                assert cluster.is_manager
+        finished.append(task.id)
+        await trio.sleep_forever()
+
+    async with LocalSwarm(2, 0, images={"wait": wait}, virtual_time=True) as swarm:
+        await swarm.leader()
+        other, target = sorted(
+            swarm.managers, key=lambda one: one.is_leader == (demoted == "leader")
+        )
+        progress = await other.objects(Progress).create("ada", Progress())
+        async with other.lock("migrate"):
+            service = await other.services.create(
+                "app", image="wait", mode="global", grants="read=Progress, lock=migrate"
+            )
+            await swarm.advance("1s")
+            await target.node.demote()
+            await swarm.advance("2s")
+        await progress.update(Progress(1))
+        await swarm.advance("1s")
+        assert len(finished) == len(await service.tasks()) == 2
+
+
+@pytest.mark.long
+async def test_a_removed_service_stops_writing_although_its_node_cannot_reach_the_leader():
+    errors = []
+
+    async def write(task):
+        try:
+            await count(task)
+        except PermissionDenied as error:
+            errors.append(error.message)
+            await trio.sleep_forever()
+
+    async with LocalSwarm(3, 1, images={"write": write}, virtual_time=True) as swarm:
+        leader = await swarm.leader()
+        service = await leader.services.create(
+            "ada", image="write", grants=OWN, constraints=ON_WORKER
+        )
+        await wait_for(swarm, 2)
+        swarm.network.cut(leader, swarm.workers[0])
+        await service.remove()
+        await swarm.advance("30s")
+        assert len(errors) == 1 and "no longer runs" in errors[0]
+
+
+async def test_a_task_uses_its_grants_while_it_is_being_stopped():
+    async def save(task):
+        async with Cluster.connect() as cluster:
+            try:
+                await trio.sleep_forever()
+            finally:
+                with trio.CancelScope(shield=True):
+                    await trio.sleep(3)
+                    await cluster.objects(Progress).apply("ada", Progress(1))
+
+    async with LocalSwarm(1, 0, images={"save": save}, virtual_time=True) as swarm:
+        service = await swarm.managers[0].services.create("ada", image="save", grants=OWN)
+        await swarm.advance("1s")
+        await service.remove()
+        await wait_for(swarm, 1)
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [8730001])
 async def test_a_task_counts_exactly_once_through_crashes_and_partitions(seed):

@@ -4,7 +4,7 @@ manager of the swarm."""
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager
 from functools import partial
 from typing import Any, ClassVar, cast
 
@@ -12,7 +12,6 @@ from pyswarm.control.client import Connection
 from pyswarm.control.failover import Failover, UrlFailover
 from pyswarm.control.task_failover import TaskFailover
 from pyswarm.ioutil.clock import loop_entropy
-from pyswarm.ioutil.errorgroups import run_alongside
 from pyswarm.ioutil.task_identity import own_credential
 from pyswarm.sdk.backends import support
 from pyswarm.sdk.backends.protocols import Operation, Target, require
@@ -66,10 +65,8 @@ async def open_task_connection(*, write: bool = True) -> AsyncIterator[NetworkBa
 
 @asynccontextmanager
 async def _connected(failover: Failover, write: bool) -> AsyncIterator[NetworkBackend]:
-    with closing(Connection(repeats_calls=True, lost=LOST)) as connection:
-        async with run_alongside(partial(failover.run, connection)):
-            await connection.established.wait()
-            with closing(connection):  # first, so that watches do not report a lost socket
-                backend = NetworkBackend(connection, write=write)
-                backend.is_limited = failover.is_limited
-                yield backend
+    connection = Connection(repeats_calls=True, lost=LOST)
+    async with connection.kept_by(partial(failover.run, connection)):
+        backend = NetworkBackend(connection, write=write)
+        backend.is_limited = failover.is_limited
+        yield backend

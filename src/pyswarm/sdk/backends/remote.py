@@ -11,7 +11,7 @@ import functools
 import inspect
 import os
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager, closing, suppress
+from contextlib import asynccontextmanager, suppress
 from typing import Any, ClassVar, cast
 
 from pyswarm.control.client import Connection, socket_path
@@ -19,7 +19,6 @@ from pyswarm.control.codec import Wire
 from pyswarm.control.frames import Op
 from pyswarm.control.releases import adapt_call
 from pyswarm.errors import Internal, InvalidArgument, PermissionDenied, SwarmError, Unavailable
-from pyswarm.ioutil.errorgroups import run_alongside
 from pyswarm.ioutil.fork import check_not_forked
 from pyswarm.ioutil.loops import TrioLoop, trio_loop
 from pyswarm.model import Node
@@ -167,11 +166,8 @@ async def open_connection(
     Raises ``InvalidArgument`` for another address, ``Unavailable`` if no daemon answers.
     """
     connection = Connection()
-    with closing(connection):
-        async with run_alongside(functools.partial(connection.run_on_demand, socket_path(url))):
-            await connection.established.wait()
-            with closing(connection):  # first, so that watches do not report a lost socket
-                yield RemoteBackend(connection, write=write)
+    async with connection.kept_by(functools.partial(connection.run_on_demand, socket_path(url))):
+        yield RemoteBackend(connection, write=write)
 
 
 @functools.cache

@@ -2,8 +2,8 @@
 
 The node's endpoint authenticates a client as part of its handshake, so a peer without a secret is
 subject to the endpoint's limits on the number and duration of handshakes. The connections end as
-soon as the node begins to stop, and the clients then repeat their calls on another manager. Those
-of limited callers also end when this manager may have missed a removal
+soon as the node is demoted or begins to stop, and the clients then repeat their calls on another
+manager. Those of limited callers also end when this manager may have missed a removal
 (:mod:`pyswarm.control.freshness`).
 """
 
@@ -72,7 +72,7 @@ class ClientServer:
         self._member = member
         self._keys = keys
         cluster_class: Any = target_class("cluster")
-        self._control = ControlServer(self, cluster_class, has_leader=self._has_leader)
+        self._control = ControlServer(self, cluster_class, manager=self)
         self._clients: dict[trio.CancelScope, None] = {}  # those with full rights
         self._limited: dict[str, dict[trio.CancelScope, None]] = {VIA_CREDENTIAL: {}, VIA_TASK: {}}
         self._guards: dict[str, Guard] = {}
@@ -104,9 +104,8 @@ class ClientServer:
             if any(self._limited.values()) and not await self._freshness.renew():
                 for scope in chain(*self._limited.values()):
                     scope.cancel()
-            if not (can_serve := self._can_serve()):
-                for scope in chain(self._clients, *self._limited.values()):
-                    scope.cancel()
+            if not (can_serve := self.can_serve()):
+                self._control.send_clients_away()
             for id, guard in list(self._guards.items()):
                 if guard.is_idle:
                     del self._guards[id]
@@ -170,7 +169,7 @@ class ClientServer:
         raise PeerRefused("a client has an unknown credential")
 
     def _check_available(self) -> None:
-        if self._nursery is None or not self._can_serve():
+        if self._nursery is None or not self.can_serve():
             raise PeerRefused("this node cannot serve clients now")
 
     # -- tasks
@@ -241,18 +240,23 @@ class ClientServer:
             del scopes[scope]
             close()
 
-    def _can_serve(self) -> bool:
+    def _describe(self) -> Description:
+        return Description(self._member.swarm_id, self.has_leader(), self.manager_addresses())
+
+    # -- for the control server
+
+    def can_serve(self) -> bool:
+        """Return whether the node is a running manager."""
         member = self._member
         return member.node.halted is None and member.is_manager and member.store.has_swarm
 
-    def _has_leader(self) -> bool:
-        return self._can_serve() and not lacks_leader(self._member.node.machine)
+    def has_leader(self) -> bool:
+        """Return whether the node can serve clients, and knows a leader."""
+        return self.can_serve() and not lacks_leader(self._member.node.machine)
 
-    def _describe(self) -> Description:
-        managers = [manager.addr for manager in self._member.node.machine.managers]
-        return Description(self._member.swarm_id, self._has_leader(), managers)
-
-    # -- for the control server
+    def manager_addresses(self) -> list[str]:
+        """Return the addresses of the managers that the node knows."""
+        return [manager.addr for manager in self._member.node.machine.managers]
 
     def node(self) -> Member:
         """Return the running node."""
@@ -260,6 +264,6 @@ class ClientServer:
 
     def member(self) -> Member:
         """Return the node. Raises ``Unavailable`` if it cannot answer for the swarm."""
-        if not self._can_serve():
+        if not self.can_serve():
             raise Unavailable("the replica that served this client is no longer a running manager")
         return self._member

@@ -16,6 +16,9 @@ from pyswarm.errors import FailedPrecondition, SwarmError, Unavailable, UnknownS
 from pyswarm.ioutil.fork import check_not_forked
 from pyswarm.ioutil.loops import TrioLoop
 from pyswarm.model import NetworkSpec, Node, Sealed, ServiceSpec, Swarm
+from pyswarm.model.formats import FORMAT, check_client_keeps
+from pyswarm.model.label_settings import fields_from_labels
+from pyswarm.model.requests import UpdateService
 from pyswarm.model.unmet_limits import unmet_limits
 from pyswarm.network import Names
 from pyswarm.node.admission import Admission
@@ -28,7 +31,7 @@ from pyswarm.node.ignored import (
 from pyswarm.node.machine import NOT_A_MANAGER
 from pyswarm.node.plugins import scheduler_for
 from pyswarm.runtime.backup import Backup, Image
-from pyswarm.runtime.callers import current_caller
+from pyswarm.runtime.callers import client_format, current_caller
 from pyswarm.runtime.commit_hint import save_commit_hint
 from pyswarm.runtime.log_broker import LogBroker
 from pyswarm.runtime.node import REQUEST_TIMEOUT_S, RunningNode
@@ -336,10 +339,20 @@ class Member(NodeBackend):
 
     async def request(self, body: Any, *, timeout: float | None = None) -> Any:
         timeout_s = REQUEST_TIMEOUT_S if timeout is None else timeout
+        if (format := client_format.get()) < FORMAT and self.is_manager:
+            for step in (body, *getattr(body, "steps", ())):
+                self._check_no_field_lost(step, format)
         if traces.is_traced():
             send = partial(self.node.request, body, timeout_s=timeout_s, scope=self.scope)
             return await traces.request(self.loop, self.node, body, send)
         return await self.node.request(body, timeout_s=timeout_s, scope=self.scope)
+
+    def _check_no_field_lost(self, request: Any, format: int) -> None:
+        """Refuse an older client's spec if it lacks settings that this client could not read."""
+        if not isinstance(request, UpdateService) or request.spec is None:
+            return
+        if (service := self.store.service(request.service_id)) is not None:
+            check_client_keeps(service.spec, fields_from_labels(request.spec), format)
 
     async def call(self, body: Any) -> Any:
         """Send the machine a call that is not a request, such as ``HandOver``, from any loop."""
