@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import os
 import re
 import threading
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from datetime import timedelta
 from math import ceil, log2
 from typing import Any
@@ -15,13 +14,21 @@ from pyswarm.backups.policy import BackupPolicy
 from pyswarm.backups.requests import PAGE_NAMES, STALL_S
 from pyswarm.errors import FailedPrecondition, InvalidArgument
 from pyswarm.ioutil import internals
-from pyswarm.runtime.cloud_credentials import METADATA_DISABLED, find_credentials
+from pyswarm.runtime.cloud_credentials import (
+    METADATA_DISABLED,
+    Profile,
+    find_credentials,
+    read_profile,
+)
+from pyswarm.runtime.cloud_settings import ENDPOINTS, Settings, hiding_variables
 
 PIECE_BYTES = 16 * 1024  # a download reports its progress after this much
 ERROR_CHARACTERS_MAX = 800
+NOT_DELETED = (
+    "the store answers 404 Not Found, but keeps the objects; "
+    "for an S3 gateway without bulk deletes, set AWS_DISABLE_BULK_DELETE=true"
+)
 
-_ENDPOINT_OPTION = re.compile(r"(aws_|azure_|google_)?(storage_)?(endpoint(_url(_s3)?)?|base_url)")
-_VARIABLE_PREFIXES = {"s3": "aws_", "gs": "google_"}
 _CLIENT_OPTIONS = re.compile(
     r"allow_(http|invalid_certificates)|(connect_|read_)?timeout|user_agent|randomize_addresses"
     r"|default_content_type|(http[12]|pool|proxy)_\w+"
@@ -29,6 +36,9 @@ _CLIENT_OPTIONS = re.compile(
 _STATUS = re.compile(r"status code: (\d{3}) ([\w ]*)")
 _REJECTED_LISTING = re.compile("object with invalid path|invalid list response")
 _PASSING_STATUSES = (408, 409, 425, 429, 499)
+_BAD_CREDENTIALS = re.compile(f"status code: 40[013]|/latest/api/token|{METADATA_DISABLED}")
+"""S3 reports an expired token with the status 400. Without a key, obstore asks for a role."""
+_REFUSALS = ("InvalidPathError", "NotImplementedError", "NotSupportedError")
 
 
 class CloudStore:
@@ -43,32 +53,12 @@ class CloudStore:
                 f"a backup at {policy.location} needs the package obstore",
                 hint="install the extra `backup`, or: pip install obstore",
             ) from None
-        self._exists = obstore.exceptions.AlreadyExistsError
-        self._from_url, self._location = obstore.store.from_url, policy.location
+        self._obstore, self._policy = obstore, policy
         self._clients: dict[float, Any] = {}
         self._lock = threading.Lock()
-        try:
-            self._options, self._advice = _options(policy)
-            self._client(2 * STALL_S)
-        except (obstore.exceptions.BaseError, TypeError, ValueError) as error:
-            # obstore names this cause only in the debugging dump that `_plain_text` removes.
-            if "No CA certificates" in str(error):
-                raise FailedPrecondition(
-                    "this host has no CA certificates, which the client for the backup at "
-                    f"{policy.location} needs even for an http:// endpoint",
-                    hint="install the package ca-certificates, or set SSL_CERT_FILE",
-                ) from None
-            raise InvalidArgument(
-                f"the location {policy.location} or its options are invalid: {_plain_text(error)}"
-            ) from None
-        except BaseException as error:
-            # obstore panics for an option of its HTTP client among those of the store.
-            if type(error).__name__ != "PanicException":
-                raise
-            raise InvalidArgument(
-                f"the options for {policy.location} are invalid: {_plain_text(error)}",
-                hint='put HTTP options such as proxy_url into options["client_options"]',
-            ) from None
+        settings = Settings(policy.location, policy.options)
+        self._place, self._advice = _place(settings, read_profile(settings)), ""
+        self._client(2 * STALL_S)
 
     def _client(self, limit_s: float) -> Any:
         """Return a client that closes a silent connection soon after ``limit_s``. A blocking call
@@ -76,53 +66,103 @@ class CloudStore:
         seconds = 2 * STALL_S * 2 ** max(ceil(log2(limit_s / (2 * STALL_S))), 0)
         with self._lock:
             if seconds not in self._clients:
-                # The read timeout also covers an upload, and starts anew with each part of a reply.
-                timeouts = {
-                    "read_timeout": timedelta(seconds=seconds),
-                    "timeout": timedelta(days=1),
-                }
-                client_options = timeouts | self._options["client_options"]
-                options = self._options | {"client_options": client_options}
-                self._clients[seconds] = self._from_url(self._location, **options)
+                self._clients[seconds] = self._new_client(seconds)
             return self._clients[seconds]
 
+    def _new_client(self, timeout_s: float) -> Any:
+        """Return a client with the current credentials. Raises ``InvalidArgument`` and
+        ``FailedPrecondition``."""
+        location, settings = self._policy.location, self._settings()
+        profile = read_profile(settings)
+        self._advice = profile.advice
+        try:
+            keywords: dict[str, Any] = {
+                # The procedures retry by themselves, and report the failure meanwhile.
+                "retry_config": {"max_retries": 2, "retry_timeout": timedelta(seconds=STALL_S)},
+                **find_credentials(settings, profile),
+                **settings.keywords,
+                "client_options": _client_options(settings, timeout_s),
+            }
+            with hiding_variables(settings.hidden):
+                return self._obstore.store.from_url(location, **keywords)
+        except (self._obstore.exceptions.BaseError, OSError, TypeError, ValueError) as error:
+            # obstore names this cause only in the debugging dump that `_plain_text` removes.
+            if "No CA certificates" in str(error):
+                raise FailedPrecondition(
+                    "this host has no CA certificates, which the client for the backup at "
+                    f"{location} needs even for an http:// endpoint",
+                    hint="install the package ca-certificates, or set SSL_CERT_FILE",
+                ) from None
+            raise InvalidArgument(
+                f"the location {location} or its options are invalid: {_plain_text(error)}"
+            ) from None
+        except BaseException as error:
+            # obstore panics for an option of its HTTP client among those of the store.
+            if type(error).__name__ != "PanicException":
+                raise
+            raise InvalidArgument(
+                f"the options for {location} are invalid: {_plain_text(error)}",
+                hint='put HTTP options such as proxy_url into options["client_options"]',
+            ) from None
+
+    def _settings(self) -> Settings:
+        return Settings(self._policy.location, {**self._policy.options, **self._place})
+
+    @contextmanager
+    def _using_client(self, limit_s: float) -> Iterator[Any]:
+        """Yield a client. If its credentials are refused or missing, the next request reads them
+        again, since they may have been renewed."""
+        client = self._client(limit_s)
+        try:
+            yield client
+        except Exception as error:
+            if _BAD_CREDENTIALS.search(str(error)):
+                with self._lock:
+                    if any(client is current for current in self._clients.values()):
+                        self._clients.clear()
+            raise
+
     def get(self, name: str, limit_s: float) -> Iterator[bytes]:
-        yield from self._client(limit_s).get(name).stream(PIECE_BYTES)
+        with self._using_client(limit_s) as client:
+            yield from client.get(name).stream(PIECE_BYTES)
 
     def create(self, name: str, data: bytes, limit_s: float) -> bool:
         try:
-            self._client(limit_s).put(name, data, mode="create", use_multipart=False)
-        except self._exists:
+            with self._using_client(limit_s) as client:
+                client.put(name, data, mode="create", use_multipart=False)
+        except self._obstore.exceptions.AlreadyExistsError:
             return False
         return True
 
     def list(self, folder: str, after: str, limit_s: float) -> Iterator[Sequence[str]]:
-        client, listed = self._client(limit_s), set[str]()
-        try:
-            yield from _new_names(client, folder, after, listed)
-            return
-        except Exception as error:
-            if not _REJECTED_LISTING.search(str(error)):
-                raise
-        from pyswarm.runtime.listing_proxy import renaming_foreign_keys
+        listed = set[str]()
+        with self._using_client(limit_s) as client:
+            try:
+                yield from _new_names(client, folder, after, listed)
+                return
+            except Exception as error:
+                if not _REJECTED_LISTING.search(str(error)):
+                    raise
+            from pyswarm.runtime.listing_proxy import renaming_foreign_keys
 
-        internals.require(internals.FOREIGN_KEYS)
-        with renaming_foreign_keys(client, folder, limit_s) as tolerant:
-            yield from _new_names(tolerant, folder, after, listed)
+            internals.require(internals.FOREIGN_KEYS)
+            with renaming_foreign_keys(
+                client, folder, limit_s, self._settings().hidden
+            ) as tolerant:
+                yield from _new_names(tolerant, folder, after, listed)
 
     def delete(self, names: Sequence[str], limit_s: float) -> None:
-        client = self._client(limit_s)
-        try:
-            client.delete(list(names))
-        except FileNotFoundError:  # GCS and Azure report a missing object, and obstore then stops
-            for name in names:
-                with suppress(FileNotFoundError):
-                    client.delete(name)
+        with self._using_client(limit_s) as client:
+            try:
+                client.delete(list(names))
+            except FileNotFoundError:  # GCS and Azure report a missing object, and obstore stops
+                for name in names:
+                    _delete_one(client, name)
 
     def explain(self, error: BaseException | None) -> tuple[str, bool]:
         text = "" if error is None else _plain_text(error)
         dump = str(error).partition("Debug source")[2]
-        is_refusal = type(error).__name__ in ("InvalidPathError", "NotSupportedError")
+        is_refusal = type(error).__name__ in _REFUSALS
         if METADATA_DISABLED in text:
             text, is_refusal = METADATA_DISABLED, True
         if status := _STATUS.search(text):
@@ -156,43 +196,42 @@ def _new_names(client: Any, folder: str, after: str, listed: set[str]) -> Iterat
         yield names
 
 
-def _options(policy: BackupPolicy) -> tuple[dict[str, Any], str]:
-    """Return the keywords for obstore, and a possible cause to mention whenever a request fails."""
-    options: dict[str, Any] = dict(policy.options)
-    scheme = policy.location.partition(":")[0]
-    prefix = _VARIABLE_PREFIXES.get(scheme, "azure_")
-    inherited = {
-        name.lower().removeprefix(prefix): value
-        for name, value in os.environ.items()
-        if name.lower().startswith(prefix)
+def _delete_one(client: Any, name: str) -> None:
+    """Delete an object that may be missing. A gateway also answers 404 to a call that it lacks."""
+    with suppress(FileNotFoundError):
+        client.delete(name)
+        return
+    with suppress(FileNotFoundError):
+        client.get(name)
+        raise NotImplementedError(NOT_DELETED)
+
+
+def _place(settings: Settings, profile: Profile) -> dict[str, str]:
+    """Return the keywords that choose the endpoint and the region where the options do not. They
+    are fixed at the start, so that renewing the credentials never moves a backup."""
+    place, names = {}, ENDPOINTS[settings.scheme]
+    endpoint = settings.first(*names) or profile.endpoint
+    if endpoint and names[-1] not in settings.given and not settings.is_on("use_emulator"):
+        place[names[-1]] = endpoint
+    region = settings.first("region", "default_region") or profile.region
+    if region and settings.scheme == "s3" and "region" not in settings.given:
+        place["region"] = region
+    return place
+
+
+def _client_options(settings: Settings, timeout_s: float) -> dict[str, object]:
+    # The read timeout also covers an upload, and starts anew with each part of a reply.
+    options: dict[str, object] = {
+        "read_timeout": timedelta(seconds=timeout_s),
+        "timeout": timedelta(days=1),
     }
-    config = options.get("config")
-    given = {
-        str(name).lower().removeprefix(prefix): value
-        for name, value in {**(config if isinstance(config, Mapping) else {}), **options}.items()
-    }
-    found = find_credentials(scheme, {**inherited, **given})
-    endpoints = _endpoints(given) or _endpoints(inherited) or _endpoints(found.options)
-    if not all(url.startswith(("http://", "https://")) for url in endpoints):  # obstore would panic
-        raise InvalidArgument("the backup's endpoint must begin with http:// or https://")
     # Giving obstore any client options makes it forget those from the environment.
-    client: dict[str, Any] = {k: v for k, v in inherited.items() if _CLIENT_OPTIONS.fullmatch(k)}
-    is_emulated = any(name.endswith("use_emulator") for name in (*inherited, *given))
-    if is_emulated or any(url.startswith("http://") for url in endpoints + _endpoints(inherited)):
-        client["allow_http"] = True
-    # The procedures retry by themselves, and report the failure meanwhile.
-    retries = {"max_retries": 2, "retry_timeout": timedelta(seconds=STALL_S)}
-    options = {"retry_config": retries, **found.options, **options}
-    options["client_options"] = client | dict(options.get("client_options") or {})
-    return options, found.advice
-
-
-def _endpoints(settings: Mapping[str, object]) -> list[str]:
-    return [
-        str(value)
-        for name, value in settings.items()
-        if _ENDPOINT_OPTION.fullmatch(name) and value is not None
-    ]
+    options |= {k: v for k, v in settings.inherited.items() if _CLIENT_OPTIONS.fullmatch(k)}
+    endpoint = settings.first(*ENDPOINTS[settings.scheme])
+    if settings.is_on("use_emulator") or endpoint.startswith("http://"):
+        options["allow_http"] = True
+    given: Any = settings.given.get("client_options", {})
+    return options | dict(given)
 
 
 def _plain_text(error: BaseException | str) -> str:

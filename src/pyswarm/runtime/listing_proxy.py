@@ -19,7 +19,7 @@ import re
 import secrets
 import ssl
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import cache
 from http.server import BaseHTTPRequestHandler
@@ -37,6 +37,7 @@ from pyswarm.ioutil.http_request import send_request
 from pyswarm.ioutil.paths import as_private_file
 from pyswarm.ioutil.proxies import authorization, proxy_for
 from pyswarm.ioutil.tls_server import certificate_context
+from pyswarm.runtime.cloud_settings import hiding_variables
 
 PAGE_BYTES_MAX = 64 * 1024 * 1024  # Azure lists 5,000 names of up to 1,024 escaped characters
 STOP_POLL_S = 0.02
@@ -47,8 +48,11 @@ _HOP_HEADERS = ("connection", "content-length", "proxy-authorization", "transfer
 
 
 @contextmanager
-def renaming_foreign_keys(client: Any, folder: str, limit_s: float) -> Iterator[Any]:
-    """Yield a copy of an obstore client that can list ``folder`` whatever keys it holds."""
+def renaming_foreign_keys(
+    client: Any, folder: str, limit_s: float, hidden: Sequence[str] = ()
+) -> Iterator[Any]:
+    """Yield a copy of an obstore client that can list ``folder`` whatever keys it holds. The copy
+    does not see the variables in ``hidden``."""
     depth = len(f"{client.prefix or ''}/{folder}".lstrip("/").split("/"))
     options = client.client_options
     with _Proxy(options, depth, limit_s) as proxy:
@@ -56,13 +60,15 @@ def renaming_foreign_keys(client: Any, folder: str, limit_s: float) -> Iterator[
         try:
             to_proxy = {"proxy_url": proxy.url, "proxy_excludes": ""}
             to_proxy |= {"allow_invalid_certificates": "true", "http2_only": "false"}
-            yield type(client)(
-                prefix=client.prefix,
-                config=client.config,
-                client_options=options | to_proxy,
-                retry_config=client.retry_config,
-                credential_provider=client.credential_provider,
-            )
+            with hiding_variables(hidden):
+                copy = type(client)(
+                    prefix=client.prefix,
+                    config=client.config,
+                    client_options=options | to_proxy,
+                    retry_config=client.retry_config,
+                    credential_provider=client.credential_provider,
+                )
+            yield copy
         finally:
             proxy.shutdown()
 

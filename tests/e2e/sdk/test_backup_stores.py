@@ -294,6 +294,22 @@ def test_a_folder_that_is_named_like_a_record_is_no_record(refusing):
     assert own_names("s3://bucket", endpoint=refusing.url, skip_signature=True) == OWN_NAMES
 
 
+@pytest.mark.parametrize("scheme", ["s3", "gs"])
+def test_a_delete_that_is_answered_with_404_fails_unless_the_object_is_gone(refusing, scheme):
+    bucket = Bucket({"kept": b"x"})
+    refusing.fault = lambda request: (
+        bucket(request) if request.command == "GET" else request.refuse(404, "NotFound")
+    )
+    google = {"base_url": refusing.url, "bearer_token": "made-up"}
+    options = google if scheme == "gs" else {**S3_KEYS, "endpoint": refusing.url}
+    store = CloudStore(BackupPolicy(f"{scheme}://bucket", options=options))
+    store.delete(["gone"], 5.0)
+    with pytest.raises(NotImplementedError) as caught:
+        store.delete(["gone", "kept"], 5.0)
+    cause, is_refusal = store.explain(caught.value)
+    assert "AWS_DISABLE_BULK_DELETE" in cause and is_refusal
+
+
 def serve_tls(server: Proxy, ca: RootCA) -> None:
     key, identity = create_key(), Identity("store", Role.WORKER, "tests")
     certificate = ca.sign(create_csr(key), identity, time.time(), hosts="127.0.0.1")
