@@ -101,8 +101,15 @@ class Frames:
         self._stream = stream
         self.bytes_max: int = bytes_max  # the size limit of an incoming frame
         self.received_at: float = trio.current_time()  # when bytes last arrived
-        self.unanswered_at: float = inf  # when the first frame since then was sent
+        self._first_sent_at = inf  # when the first frame since then was sent
+        self._sending_at = inf  # when the frame that is being sent began
         self._buffer = bytearray()
+
+    @property
+    def unanswered_at(self) -> float:
+        """Since when a frame has been waiting for a sign of life. That includes a frame that is
+        stuck, because it keeps later ones, such as a renewal, from being sent."""
+        return min(self._first_sent_at, max(self._sending_at, self.received_at))
 
     async def read(self) -> list[Any] | None:
         """Return the next frame, None at the end. Raises ``BadFrame``, ``BrokenResourceError``."""
@@ -133,9 +140,11 @@ class Frames:
 
     async def write_packed(self, data: bytes) -> None:
         """Send a frame that is already encoded; see :meth:`write`."""
-        self.unanswered_at = min(self.unanswered_at, trio.current_time())
+        self._sending_at = trio.current_time()
+        self._first_sent_at = min(self._first_sent_at, self._sending_at)
         with trio.move_on_after(FRAME_S) as waiting:
             await self._stream.send_all(HEAD.pack(len(data)) + data)
+        self._sending_at = inf
         if waiting.cancelled_caught:
             raise trio.BrokenResourceError(f"the peer did not read a frame within {FRAME_S:g} s")
 
@@ -158,7 +167,7 @@ class Frames:
 
     async def _receive_more(self) -> bool:
         data = await self._stream.receive_some(CHUNK_BYTES)
-        self.received_at, self.unanswered_at = trio.current_time(), inf
+        self.received_at, self._first_sent_at = trio.current_time(), inf
         self._buffer += data
         return bool(data)
 

@@ -4,9 +4,11 @@ from dataclasses import dataclass
 
 import pytest
 import trio
+import trio.testing
 
 from pyswarm import Cluster, Grants, InvalidArgument, PermissionDenied, blocking, service_spec
 from pyswarm.compose import load_stack
+from pyswarm.control.frames import Frames
 from pyswarm.docker.api.convert.services import show_service_spec
 from pyswarm.model.change import changed
 from pyswarm.model.grants import parse_grants
@@ -286,3 +288,15 @@ def test_a_label_stands_for_grants_in_stack_files_and_for_docker():
 def test_an_invalid_grant_is_refused(text):
     with pytest.raises(InvalidArgument):
         parse_grants(text)
+
+
+async def test_a_frame_that_is_still_being_sent_counts_as_unanswered():
+    ours, theirs = trio.testing.lockstep_stream_pair()
+    frames = Frames(ours, bytes_max=100)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(frames.write, ["never read"])
+        nursery.start_soon(Frames(theirs, bytes_max=100).write, ["last answer"])
+        await trio.testing.wait_all_tasks_blocked()
+        assert await frames.read() == ["last answer"]
+        assert frames.unanswered_at == frames.received_at
+        nursery.cancel_scope.cancel()
