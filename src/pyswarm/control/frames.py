@@ -103,6 +103,8 @@ class Frames:
         self.received_at: float = trio.current_time()  # when bytes last arrived
         self._first_sent_at = inf  # when the first frame since then was sent
         self._sending_at = inf  # when the frame that is being sent began
+        self.paced_answers: trio.Lock = trio.Lock()
+        """The queue of a limited caller's answers. Pulses and the answers to renewals go past."""
         self._buffer = bytearray()
 
     @property

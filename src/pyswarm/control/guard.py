@@ -73,6 +73,9 @@ BACKLOG_BYTES_MAX = CALL_BYTES.maximum
 FRAME_OVERHEAD_BYTES = 512  # a frame takes about as long to receive as this many further bytes
 BACKLOG_PAUSE_S = 0.05  # the pause in reading while the backlog is full
 
+WAITING_ANSWERS_MAX = 64
+"""No further call starts while more answers wait, or a burst would reach the limit of calls."""
+
 SMALL_ANSWER_BYTES = 1024  # the cost of a call includes an answer of this size
 SHORT_LIST_MAX = 4
 LONG_ANSWERS_MAX = 4
@@ -301,6 +304,9 @@ class GuardedFrames(Frames):
 
         async def work_off() -> None:
             async for data in waiting:
+                if self.paced_answers.statistics().tasks_waiting > WAITING_ANSWERS_MAX:
+                    async with self.paced_answers:
+                        pass
                 handle(await self._decode(data, self._guard.work), len(data))
 
         async with trio.open_nursery() as nursery:

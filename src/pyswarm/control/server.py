@@ -191,7 +191,6 @@ class _ClientSession:
         self._make_cluster = make_cluster
         self._frames = frames
         self._writing = trio.Lock()
-        self._paced_answers = trio.Lock()
         self._wire = (Wire if guard is None else guard.wire_class)(self._handle, trusted=False)
         self._calls: dict[int, trio.CancelScope] = {}
         self._running = 0
@@ -342,7 +341,7 @@ class _ClientSession:
             if self._has_retired():
                 self.send_away()  # the outcome may only say that this node is no longer a manager
             elif answer and self._guard is not None and not is_urgent:
-                async with self._paced_answers:  # pulses and the answers to renewals go past
+                async with self._frames.paced_answers:
                     await self._guard.pay_for_answer(await self._send(answer))
             elif answer:
                 await self._send(answer)
