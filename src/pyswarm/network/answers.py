@@ -4,6 +4,9 @@
 endpoint mode ``dnsrr``. ``tasks.db`` names its tasks in both modes, ``_http._tcp.db`` a published
 port by its name (or number), and reverse lookups work too. Only names on the asker's own networks
 are found.
+
+A name with a dot, such as the alias ``example.com``, may also exist outside. The swarm replaces
+only its addresses and ports, and leaves its other records to outside servers.
 """
 
 from __future__ import annotations
@@ -66,15 +69,17 @@ class Answer:
 
 
 def answer(names: Names, asker: Asker, name: str, kind: str = "ANY") -> Answer | None:
-    """Return the answer for ``asker``, or None if the swarm has no such name on its networks.
+    """Return the answer for ``asker``, or None if the question is for outside servers.
     ``kind`` is a DNS record type, such as ``A``."""
     wanted = name.rstrip(".").lower()
     if wanted.endswith(REVERSE):
         result = _reverse_answer(names, asker, wanted)
     elif wanted.startswith("_"):
-        result = _port(names, asker, wanted)
-    else:
+        result = _port(names, asker, wanted) if kind in ("SRV", "ANY") else None
+    elif kind in ("A", "AAAA", "ANY") or "." not in wanted:
         result = _host(names, asker, wanted)
+    else:
+        result = None
     if result is None or kind == "ANY":
         return result
     records = tuple([record for record in result.records if record.kind == kind])
@@ -110,17 +115,20 @@ def _port(names: Names, asker: Asker, name: str) -> Answer | None:
     protocol, _, service = rest.partition(".")
     records: list[Record] = []
     additional: list[Record] = []
-    owners = names.find(asker.networks, service.removeprefix(TASKS))
+    base_name = service.removeprefix(TASKS)
+    owners = names.find(asker.networks, base_name)
+    is_ours = bool(owners) and protocol.startswith("_") and "." not in base_name
     for owner in owners:
         if not isinstance(owner.member_or_service, NetworkService):
             continue
         for port_config in owner.member_or_service.ports:
             is_match = port in (f"_{port_config.name.lower()}", f"_{port_config.target_port}")
             if is_match and protocol == f"_{port_config.protocol}":
+                is_ours = True
                 for target, target_owner in _targets(owner, service):
                     records.append(Record(name, "SRV", target, port_config.target_port))
                     additional += _addresses(asker, target, [target_owner])
-    return Answer(tuple(records), tuple(additional)) if owners else None
+    return Answer(tuple(records), tuple(additional)) if is_ours else None
 
 
 def _targets(service: NameOwner, name: str) -> Sequence[tuple[str, NameOwner]]:

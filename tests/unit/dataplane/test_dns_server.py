@@ -11,7 +11,7 @@ from functools import partial
 import attrs
 import pytest
 import trio
-from dnslib import EDNS0, QTYPE, RCODE, RR, A, DNSQuestion, DNSRecord
+from dnslib import EDNS0, QTYPE, RCODE, RR, TXT, A, DNSQuestion, DNSRecord
 
 from pyswarm.dataplane.dns import Forwarder, NameServer, ResolvConf, forwarder, server
 from pyswarm.model import Network
@@ -31,7 +31,7 @@ def task(number: int) -> NetworkMember:
 def names(tasks: int = 3) -> Names:
     view = NetworksView()
     network = Network("back", NetworkSpec(name="back"), ipam=(IPAMConfig("10.0.0.0/16"),))
-    services = NetworkService("db", "db", "10.0.9.9"), NetworkService("web", "web")
+    services = NetworkService("db", "db", "10.0.9.9", ("db.example",)), NetworkService("web", "web")
     members = tuple([task(number) for number in range(1, tasks + 1)])
     view.learn([NetworkNews("back", network, services=services, members=members)], full=True)
     return Names(view)
@@ -162,6 +162,24 @@ async def test_swarm_names_are_answered_locally(tcp: bool) -> None:
         assert others.asked == []
         assert said(await ask(at, "example.com", tcp=tcp)) == ["192.0.2.0"]
         assert others.asked == [("tcp" if tcp else "udp", "example.com.")]
+
+
+@pytest.mark.parametrize("tcp", [False, True])
+@pytest.mark.parametrize("code", [RCODE.NOERROR, RCODE.NXDOMAIN, RCODE.SERVFAIL])
+async def test_an_alias_has_outside_records_and_exists_without_them(code: int, tcp: bool) -> None:
+    def reply(question: DNSRecord) -> DNSRecord:
+        answer = question.reply()
+        answer.header.rcode = code
+        if code == RCODE.NOERROR:
+            answer.add_answer(RR(question.q.qname, QTYPE.TXT, rdata=TXT("outside")))
+        return answer
+
+    async with served(FakeForwarder(reply)) as at:
+        answer = await ask(at, "db.example", "TXT", tcp=tcp)
+        assert answer.header.rcode == RCODE.NOERROR
+        assert said(answer) == (['"outside"'] if code == RCODE.NOERROR else [])
+        assert said(await ask(at, "db.example", "AAAA", tcp=tcp)) == []
+        assert (await ask(at, "_ldap._tcp.db.example", "SRV", tcp=tcp)).header.rcode == code
 
 
 async def test_each_address_of_a_service_comes_first_in_turn() -> None:

@@ -30,7 +30,7 @@ BACK = NetworkNews(
     network("back", "10.0.1.0/24"),
     services=(
         NetworkService("db", "DB", "10.0.1.2", ("mysql",)),
-        NetworkService("web", "web", "", (), (HTTP,)),
+        NetworkService("web", "web", "", ("example.com",), (HTTP,)),
         NetworkService("idle", "idle"),
     ),
     members=(
@@ -81,7 +81,17 @@ def said(answer: Answer | None) -> list[str] | str:
         ("host-1", "A", "asks others"),
         ("lb", "A", "asks others"),
         ("db.front", "A", "asks others"),
-        ("example.com", "A", "asks others"),
+        ("example.net", "A", "asks others"),
+        ("example.com", "A", ["10.0.1.5", "10.0.1.6"]),
+        *[
+            ("example.com", kind, "asks others")
+            for kind in ("SOA", "NS", "TXT", "MX", "CAA", "SRV")
+        ],
+        ("_http._tcp.example.com", "SRV", ["web.1.web1", "web.2.web2"]),
+        ("_80._tcp.example.com", "TLSA", "asks others"),
+        ("_ldap._tcp.example.com", "SRV", "asks others"),
+        ("_acme-challenge.git.example.com", "TXT", "asks others"),
+        ("_dmarc.example.web", "TXT", "asks others"),
         ("2.1.0.10.in-addr.arpa", "PTR", ["db.back"]),
         ("3.1.0.10.in-addr.arpa", "PTR", ["db.1.db1.back"]),
         ("4.1.0.10.in-addr.arpa", "PTR", "does not exist"),

@@ -142,7 +142,13 @@ class NameServer:
             return messages.encode_error(data, "REFUSED")
         async with state.forwarded:
             # Forwarding from the host would let a task leak data out of an internal network.
-            return await state.forwarder.ask(data, by_tcp=by_tcp, is_internal=state.is_internal)
+            reply = await state.forwarder.ask(data, by_tcp=by_tcp, is_internal=state.is_internal)
+        if reply[3] & 15:
+            # After NXDOMAIN for one type, such as MX, clients do not ask for the name's addresses.
+            question = messages.parse_question(data)
+            if answer_of(self._names, state.asker, question.name) is not None:
+                return self._write(question, Answer(), by_tcp=by_tcp)
+        return reply
 
     # -- TCP
 
