@@ -122,26 +122,19 @@ async def test_aborted_client_causes_no_new_handshake(
         assert len(handshakes) == 1
 
 
-async def test_idle_and_non_reading_clients_are_disconnected(
+async def test_a_client_that_does_not_read_is_reset_under_congestion(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     for module in (tcp_proxy, tunnels):
         monkeypatch.setattr(module, "SWEEP_S", 0.1)
+    monkeypatch.setattr(relay, "CONGESTED_STALL_S", 0.0)
+    monkeypatch.setattr(loop, "WAITING_BYTES_MAX", 0)
     async with served() as at:
-        with connected(at, 30) as silent, connected(at, 5) as deaf:
-            for client in deaf:
-                client.sendall(b"more")
-            assert await answers(at)
-            monkeypatch.setattr(relay, "IDLE_S", 0.0)
-            monkeypatch.setattr(relay, "STALL_S", 0.0)
-            for client in silent:
-                client.setblocking(False)
-                sock = trio.socket.from_stdlib_socket(client.dup())
-                with trio.fail_after(60):
-                    assert await sock.recv(1) == b""
-                sock.close()
-        monkeypatch.undo()
-        assert await answers(at)
+        with connected(at, 2) as (silent, deaf):
+            deaf.sendall(b"more")
+            await until(lambda: deaf.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) != 0)
+            silent.sendall(b"?")
+            assert await trio.to_thread.run_sync(silent.recv, 1) == b"!"
 
 
 async def test_buffered_data_for_slow_readers_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:

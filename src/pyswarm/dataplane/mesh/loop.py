@@ -62,6 +62,7 @@ class PollLoop:
         self.plain: memoryview = memoryview(bytearray(PLAIN_BYTES))  # a shared buffer for plaintext
         self._waiting = 0
         self._handlers: dict[int, Handler] = {}
+        self.unwatched: set[int] = set()  # the sockets of relays that wait for no event
         self._inbox: deque[Callable[[], None]] = deque()
         self._timers: list[tuple[float, int, Callable[[], None]]] = []
         self._sequence = count()
@@ -107,7 +108,7 @@ class PollLoop:
     @property
     def is_full(self) -> bool:
         """Whether no more clients should be accepted: file descriptors are running out."""
-        return len(self._handlers) >= self._files_max
+        return len(self._handlers) + len(self.unwatched) >= self._files_max
 
     @property
     def is_congested(self) -> bool:

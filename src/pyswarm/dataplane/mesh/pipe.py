@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import sys
 from contextlib import suppress
+
+# No data has arrived, or the system does not allow `splice`. An ordinary read then takes over.
+_NOT_FAILURES = (errno.EAGAIN, errno.EINVAL, errno.ENOSYS, errno.EPERM, errno.ENOMEM)
 
 
 class Pipe:
@@ -35,13 +39,18 @@ class Pipe:
         """Move up to ``most`` bytes; return the number read, and the bytes that ``target`` did not
         accept.
 
-        Errors are ignored, since the next ordinary read or write reports them. If nothing was read,
-        the caller must also use an ordinary read to detect the end of the stream, because
-        ``splice`` stops at TCP's urgent mark as if the data had ended.
+        Raises ``OSError`` if ``source`` has failed: the kernel reports that only once, and the next
+        read would find a clean end. A failed ``target`` also fails the next ordinary write. If
+        nothing was read, the caller must use an ordinary read to detect the end of the stream,
+        because ``splice`` stops at TCP's urgent mark as if the data had ended.
         """
-        left = size = 0
-        with suppress(OSError):
+        try:
             left = size = os.splice(source, self._into, most)
+        except OSError as error:
+            if error.errno in _NOT_FAILURES:
+                return 0, b""
+            raise
+        with suppress(OSError):
             left -= os.splice(self._out, target, size)
         return size, os.read(self._out, left) if left else b""
 

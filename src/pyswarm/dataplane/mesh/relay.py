@@ -5,6 +5,10 @@ available. Other data passes through one buffer that all connections share. Only
 reader does not accept is copied, once, and nothing more is read for that reader until this data is
 sent. Half-closed connections are supported: the relay closes when both directions have ended, or at
 the first error.
+
+A truncated stream must not look complete. So the mesh's sockets reset their connections when they
+are closed, until their peer has been sent the whole stream. A relay has no timeout unless the node
+is short of resources: TCP keepalives find the peers that are gone.
 """
 
 from __future__ import annotations
@@ -15,16 +19,11 @@ from contextlib import suppress
 from os import read, write
 
 from pyswarm.dataplane.mesh.loop import CONGESTED_READ_BYTES, IN, OUT, READ_BYTES, PollLoop
-
-IDLE_S = 900.0
-"""The idle timeout of a connection, the same as in the kernel's own load balancer (IPVS)."""
-
-STALL_S = 60.0  # the timeout for a reader that accepts none of its waiting data
+from pyswarm.dataplane.mesh.sockets import reset_on_close
 
 CROWDED_IDLE_S, CONGESTED_STALL_S = 60.0, 5.0
-"""The shorter idle timeout while no more clients can be accepted, and the shorter stall timeout
-while too much data waits for slow readers: clients that send or read nothing must not keep others
-out for long."""
+"""The idle timeout while no more clients can be accepted, and the timeout for a reader that accepts
+nothing while too much data waits for slow readers. Such peers must not keep others out for long."""
 
 SWEEP_S = 5.0  # the interval between checks for idle and stalled connections
 
@@ -115,10 +114,10 @@ class RelayEnd:
 
     def pump(self) -> None:
         """Forward the available data to the other side."""
-        if self.is_bulk and self.splice():
-            return
         relay, window = self.relay, self.loop.window
         try:
+            if self.is_bulk and self.splice():
+                return
             size = self.sock.recv_into(window, min(len(window), self.other.room))
         except BlockingIOError:
             return
@@ -154,7 +153,7 @@ class RelayEnd:
             except OSError:
                 self.relay.close()
                 return
-            if sent == len(data):
+            if sent == len(data) or not self.relay.is_open:
                 return
         self._buffer_unsent(bytes(data[sent:]))
 
@@ -175,15 +174,15 @@ class RelayEnd:
         except OSError:
             self.relay.close()
             return
+        if not self.relay.is_open:  # sending has shown that the tunnel is broken
+            return
         self.loop.count_waiting(-sent)
         self.unsent = self.unsent[sent:]
         self.since = self.relay.last_active_at = self.loop.now
         if self.unsent:
             return
         self.wait_for(self.events & ~OUT)
-        if self.is_finished:
-            self._close_if_done()
-        elif self.other.has_ended:
+        if self.other.has_ended:
             self.finish()
         else:
             self.other.wait_for(self.other.events | IN)
@@ -199,20 +198,19 @@ class RelayEnd:
         """Signal the end of the stream to this peer."""
         self.is_finished = True
         self.shut_down_sending()
-        self._close_if_done()
-
-    def _close_if_done(self) -> None:
-        if self.has_ended and not self.unsent:
-            self.relay.close(is_clean=True)
+        if self.other.is_finished:
+            self.relay.close()
 
     def shut_down_sending(self) -> None:
         """Shut down the sending direction, unless the relay is about to close the socket."""
-        if not self.has_ended:
+        reset_on_close(self.sock, False)
+        if not self.other.is_finished:
             with suppress(OSError):
                 self.sock.shutdown(socket.SHUT_WR)
 
-    def release(self, is_clean: bool) -> None:
-        """Close the socket at the relay's end. ``is_clean``: both sides ended without error."""
+    def release(self) -> None:
+        """Close the socket at the relay's end."""
+        self.loop.unwatched.discard(self.fd)
         self.sock.close()
 
     def wait_for(self, events: int) -> None:
@@ -223,7 +221,9 @@ class RelayEnd:
             return
         if not events:
             self.loop.forget(self.fd)
+            self.loop.unwatched.add(self.fd)
         elif not former:
+            self.loop.unwatched.discard(self.fd)
             self.loop.watch(self.fd, events, self.ready)
         else:
             self.loop.change(self.fd, events)
@@ -248,14 +248,16 @@ class Relay:
             side.wait_for(IN | OUT if side.unsent else IN)
 
     def is_stale(self) -> bool:
-        """Return whether the relay was idle, or one side has not read, for too long."""
+        """Return whether the relay is idle or stalled, and holds resources that others need."""
         loop = self.loop
-        stall = CONGESTED_STALL_S if loop.is_congested else STALL_S
-        if any(end.unsent and loop.now - end.since > stall for end in (self.client, self.task)):
+        if loop.is_congested and any(
+            end.unsent and loop.now - end.since > CONGESTED_STALL_S
+            for end in (self.client, self.task)
+        ):
             return True
-        return loop.now - self.last_active_at > (CROWDED_IDLE_S if loop.is_full else IDLE_S)
+        return loop.is_full and loop.now - self.last_active_at > CROWDED_IDLE_S
 
-    def close(self, *, is_clean: bool = False) -> None:
+    def close(self) -> None:
         """End both sides now."""
         if not self.is_open:
             return
@@ -265,5 +267,5 @@ class Relay:
             if side.unsent:
                 self.loop.count_waiting(-len(side.unsent))
         for side in (self.client, self.task):
-            side.release(is_clean and not side.unsent)
+            side.release()
         self.on_end(self)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import socket
+import struct
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 
@@ -24,6 +25,14 @@ MB, which only helps where latency is high."""
 
 BACKLOG = 4096  # the number of clients that the kernel queues until they are accepted
 
+KEEPALIVE = {"TCP_KEEPIDLE": 300, "TCP_KEEPINTVL": 60, "TCP_KEEPCNT": 10}
+"""A peer is given up after 15 minutes without an answer, so that a connection survives a shorter
+outage of the network."""
+
+_KEEPALIVE = [
+    (getattr(socket, name), KEEPALIVE[name]) for name in KEEPALIVE if hasattr(socket, name)
+]
+_LINGER = struct.Struct("ii")  # whether it is on, and its seconds
 _UNSENT = getattr(socket, "TCP_NOTSENT_LOWAT", None)
 
 SocketAddress = tuple[str, int]  # an address and a port
@@ -72,6 +81,8 @@ def _bind(sock: socket.socket, host: str, port: int) -> None:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     sock.bind((host, port))
     if sock.type == socket.SOCK_STREAM:
+        keep_alive(sock)  # accepted sockets inherit both settings
+        reset_on_close(sock, True)
         sock.listen(BACKLOG)
 
 
@@ -84,6 +95,8 @@ def connect(loop: PollLoop, target: SocketAddress, done: Done) -> None:
         return
     sock.setblocking(False)
     disable_buffering(sock)
+    keep_alive(sock)
+    reset_on_close(sock, True)
     with suppress(OSError):
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, UNREAD_BYTES_MAX)
     if sock.connect_ex((host, target[1])) not in _IN_PROGRESS or _is_connected(sock):
@@ -108,6 +121,20 @@ def disable_buffering(sock: socket.socket) -> None:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if _UNSENT is not None:
             sock.setsockopt(socket.IPPROTO_TCP, _UNSENT, UNSENT_BYTES_MAX)
+
+
+def keep_alive(sock: socket.socket) -> None:
+    """Let the kernel probe an idle connection, and fail it if the peer is gone."""
+    with suppress(OSError):
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        for option, value in _KEEPALIVE:
+            sock.setsockopt(socket.IPPROTO_TCP, option, value)
+
+
+def reset_on_close(sock: socket.socket, is_on: bool) -> None:
+    """Choose whether closing the socket resets its connection, also when this process is killed."""
+    with suppress(OSError):
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _LINGER.pack(is_on, 0))
 
 
 def _finish_connect(sock: socket.socket, done: Done) -> None:

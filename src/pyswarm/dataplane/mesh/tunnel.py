@@ -27,7 +27,7 @@ import msgpack
 
 from pyswarm.dataplane.mesh.loop import IN, OUT, PollLoop
 from pyswarm.dataplane.mesh.relay import Bytes, RelayEnd
-from pyswarm.dataplane.mesh.sockets import disable_buffering
+from pyswarm.dataplane.mesh.sockets import disable_buffering, keep_alive
 from pyswarm.ioutil.channel import RECORD_BYTES, Channel
 
 HEAD = struct.Struct(">II")
@@ -90,6 +90,7 @@ class Tunnel:
         self.loop = loop
         self.sock: socket = channel.sock
         disable_buffering(self.sock)
+        keep_alive(self.sock)
         self.is_open: bool = True
         self.is_blocked: bool = False  # whether the socket's buffer is full
         self.streams: dict[int, TunnelStream] = {}
@@ -384,11 +385,11 @@ class TunnelStream(RelayEnd):
     def lost(self) -> None:
         """End the stream after the other end has aborted it or is gone."""
         self._is_lost = True
-        if self.is_joined:
-            self.relay.close()
-        else:
+        if not self.is_joined:
             self.drop()
             self.on_lost()
+        elif not (self.has_ended and self.is_finished):  # else only a slow reader is left
+            self.relay.close()
 
     def drop(self) -> None:
         """Abort the stream, unless it has ended already."""
@@ -410,8 +411,8 @@ class TunnelStream(RelayEnd):
     def shut_down_sending(self) -> None:
         self.tunnel.send_frame(self.number, END)
 
-    def release(self, is_clean: bool) -> None:
-        self._is_lost = self._is_lost or (is_clean and self.has_ended and self.is_finished)
+    def release(self) -> None:
+        self._is_lost = self._is_lost or (self.has_ended and self.is_finished)
         self.drop()
 
 
