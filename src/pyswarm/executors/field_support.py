@@ -143,8 +143,7 @@ WITHOUT_LINUX = _table(
         Support.REJECTED: "privileges.no_new_privileges",
     }
 )
-"""The differences for processes on other systems than Linux. Memory would be limited through the
-address space, but every macOS process starts with hundreds of gigabytes of it."""
+"""The differences for processes on other systems than Linux."""
 
 EXECUTORS = {"ProcessExecutor": PROCESSES, "CallableExecutor": FUNCTIONS}
 

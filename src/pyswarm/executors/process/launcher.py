@@ -35,6 +35,7 @@ PROGRAMS = (
     "pyswarm.executors.process.sandbox",
     "pyswarm.executors.process.landlock",
     "pyswarm.executors.process.handover",
+    "pyswarm.executors.process.memory_watch",
 )
 """The programs that a zygote receives, in this order."""
 

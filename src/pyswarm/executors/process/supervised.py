@@ -101,6 +101,8 @@ class Launch:
     is_reusable: bool = False
     """Whether the supervisor stays for another task. This is worthwhile for jobs, which are often
     short."""
+    memory_limit: int = 0
+    """The bytes of memory to which the supervisor limits the task, if no cgroup does."""
 
     def frame(self) -> bytes:
         """Encode the values for the supervisor."""
@@ -126,6 +128,7 @@ class Launch:
             str(self.stop_signal),
             str(self.grace_s),
             "1" if self.is_reusable else "0",
+            str(self.memory_limit),
             str(len(self.argv)),
             *self.argv,
             str(len(self.check)),

@@ -136,5 +136,5 @@ def test_out_of_memory_kills_are_read_from_the_cgroup(
 ) -> None:
     text = f"low 0\nhigh 0\nmax 12\noom 1\noom_kill {kills}\noom_group_kill 0\n"
     (tmp_path / "memory.events").write_text(text, encoding="ascii")
-    supervisor = cast(Any, SimpleNamespace(cgroups=[str(tmp_path)]))
+    supervisor = cast(Any, SimpleNamespace(cgroups=[str(tmp_path)], memory=None))
     assert Supervisor.was_out_of_memory(supervisor) is told

@@ -626,7 +626,9 @@ async def as_ordinary_user(python: str) -> None:
         answer = await tried("true", None, **fields)
         assert answer.startswith(f"rejected: {what} is asked for: tasks of this"), answer
     assert await tried("echo well", dns=DNSConfig()) == "well"
-    assert await tried("ulimit -v", limited(memory_bytes=256 << 20)) == str(256 << 10)
+    assert await tried("ulimit -v", limited(memory_bytes=256 << 20)) == "unlimited"
+    greedy = "x=$(head -c 40000000 /dev/zero | tr '\\0' x); sleep 60; echo spared"
+    assert await tried(f"echo began; {greedy}", limited(memory_bytes=16 << 20)) == "began"
     assert await tried("echo $HOSTNAME", hostname="h", capability_drop=("ALL",)) == "h"
     assert await tried("tty -s && echo terminal", tty=True) == "terminal"
     await commands_of_an_ordinary_user(python)
