@@ -18,7 +18,7 @@ async def serve(task: TaskContext) -> None:
         writer.close()
 
     port = int(task.env["PYSWARM_PORT_7777_TCP"])
-    server = await asyncio.start_server(greet, "127.0.0.1", port)
+    server = await asyncio.start_server(greet, port=port)  # on all addresses, for other hosts
     await server.serve_forever()
 
 

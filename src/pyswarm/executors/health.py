@@ -11,8 +11,9 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
+from functools import partial
 
 import attrs
 import trio
@@ -31,11 +32,11 @@ from pyswarm.agent.health import (
 )
 from pyswarm.errors import SwarmError, TaskGone
 from pyswarm.executors.function import CallableExecutor
-from pyswarm.executors.probes import NetworkProbes, OpenSocket
+from pyswarm.executors.probes import Address, NetworkProbes, OpenSocket
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.model.objects import Task
 from pyswarm.model.probes import is_probe
-from pyswarm.model.specs import Healthcheck
+from pyswarm.model.specs import Healthcheck, PortConfig
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
@@ -58,6 +59,10 @@ class HealthWatch:
         self._executor = executor
         self._network_probes = NetworkProbes(executor, open_in_router)
         self._health: dict[str, Health] = {}
+        self.expected_address: (
+            Callable[[Task, Iterable[PortConfig], int, Address], Address | None] | None
+        ) = None
+        """Returns where other hosts expect a task to listen; set if the node has a routing mesh."""
         # isinstance() is slow for protocols, so it is called once and not for each task.
         self._can_probe = isinstance(executor, Prober)
         self._images = executor if isinstance(executor, HasImageChecks) else None
@@ -86,6 +91,9 @@ class HealthWatch:
         health = self._track(task, healthy=False)
         if health is None:
             return started
+        if self.expected_address is not None:
+            expected = partial(self.expected_address, task, started.ports)
+            self._network_probes.expect(task.id, expected)
         ended = await self._probe_until_decided(task.id, health, report)
         if health.state is HealthState.UNHEALTHY:
             await self._shut_down(task.id)
@@ -141,7 +149,7 @@ class HealthWatch:
     ) -> Exited | None:
         """Probe until the health is decided, or until the task has ended."""
         exited: Exited | None = None
-        reported, reported_at = -1, -math.inf
+        reported, reported_at = (-1, ""), -math.inf
 
         async def wait() -> None:
             nonlocal exited
@@ -154,11 +162,11 @@ class HealthWatch:
                 while health.state is HealthState.STARTING:
                     await self._probe(task_id, health)
                     now = trio.current_time()
-                    has_changed = (
-                        health.state is HealthState.STARTING and health.failures != reported
-                    )
+                    # The output of a command may differ each time, and is not worth a new note.
+                    progress = health.failures, health.why if is_probe(health.check) else ""
+                    has_changed = health.state is HealthState.STARTING and progress != reported
                     if has_changed and now - reported_at >= NOTE_INTERVAL_S:
-                        reported, reported_at = health.failures, now
+                        reported, reported_at = progress, now
                         report(health.note)
                 nursery.cancel_scope.cancel()
         return exited

@@ -1,20 +1,39 @@
-"""Performs the TCP and HTTP probes of :mod:`pyswarm.model.probes`, for any executor."""
+"""Performs the TCP and HTTP probes of :mod:`pyswarm.model.probes`, for any executor.
+
+A task that binds a published port itself must also accept connections at its node's address, since
+``cluster.address`` sends clients there.
+"""
 
 from __future__ import annotations
 
+import math
+import os
 import re
 import socket
 from collections.abc import Callable
+from contextlib import suppress
 
 import trio
 
-from pyswarm.agent.abilities import ReachesTasks
+from pyswarm.agent.abilities import ListsProcesses, ReachesTasks
 from pyswarm.dataplane.rootless.node_networks import ROUTER_ZONE
+from pyswarm.errors import SwarmError
+from pyswarm.executors.function import CallableExecutor
+from pyswarm.ioutil.addresses import HostPort, is_local_address
+from pyswarm.ioutil.process_table import listening
 from pyswarm.model.specs import Healthcheck
 
 _STATUS = re.compile(rb"HTTP/1\.[01] (\d{3})")
 _STATUS_BYTES = len(b"HTTP/1.1 200")
 
+LIST_INTERVAL_S = 1.0  # listing all sockets of a task is too slow for each probe of a starting task
+LISTED_MAX = 3  # the number of sockets in a reason, which is replicated to every manager
+
+Address = tuple[str, int]
+
+Expected = Callable[[int, Address], Address | None]
+"""Takes a target port and the address at which the task serves it. Returns the address at which
+clients expect the task itself to listen, if there is one."""
 
 OpenSocket = Callable[[int], socket.socket]
 """Opens a socket of the given type in the router namespace of a rootless node. It may block."""
@@ -30,11 +49,18 @@ class NetworkProbes:
     def __init__(self, executor: object, open_in_router: OpenSocket | None = None) -> None:
         self._executor = executor
         self._open_in_router = open_in_router
-        self._addresses: dict[str, tuple[str, int]] = {}
+        self._addresses: dict[str, Address] = {}
+        self._expected: dict[str, Expected] = {}
+        self._listed: dict[str, tuple[float, str]] = {}  # when and where each task last listened
+
+    def expect(self, task_id: str, expected: Expected) -> None:
+        """Let a task's probes succeed only if it also accepts connections where clients go."""
+        self._expected[task_id] = expected
 
     def forget(self, task_id: str) -> None:
         """Forget a task that has ended."""
-        self._addresses.pop(task_id, None)
+        for table in (self._addresses, self._expected, self._listed):
+            table.pop(task_id, None)
 
     async def probe(self, task_id: str, check: Healthcheck) -> str:
         """Probe a task once. Return why it failed, or "" if it succeeded."""
@@ -44,16 +70,60 @@ class NetworkProbes:
             if not isinstance(self._executor, ReachesTasks):
                 return f"{type(self._executor).__name__} does not report where its tasks listen"
             address = await self._executor.reach(task_id, int(port), "tcp")
-        if address is None:
-            return f"nothing listens on port {port}"
+            if address is None:
+                return await self._explain(task_id, port, f"nothing listens on port {port}")
+            if missed := await self._missed_address(task_id, int(port), address):
+                problem = f"clients cannot reach the task at {HostPort(*missed)}"
+                reason = await self._explain(task_id, port, problem, address)
+                return f"{reason}; listen on all addresses, at the port in PYSWARM_PORT_{port}_TCP"
         try:
             async with await _connect(*address, self._open_in_router) as stream:
                 reason = await _get(stream, address[1], *path) if form == "HTTP" else ""
         except (OSError, trio.BrokenResourceError):
-            return f"the connection to port {port} failed"
+            return await self._explain(task_id, port, f"the connection to port {port} failed")
         if not reason:
             self._addresses[task_id] = address
         return reason
+
+    async def _missed_address(self, task_id: str, port: int, reached: Address) -> Address | None:
+        """Return the address at which clients expect the task, if it does not lead there."""
+        find = self._expected.get(task_id)
+        expected = find(port, reached) if find is not None else None
+        if expected is None or expected == reached:
+            return None
+        if reached[1] == port != expected[1] and is_local_address(reached[0]):
+            return expected  # whatever accepts connections there is another program
+        try:
+            async with await _connect(*expected, None):
+                return None
+        except OSError:
+            return expected
+
+    async def _explain(self, task_id: str, port: str, problem: str, *known: Address) -> str:
+        """Add to a problem where the task listens, as far as this host can tell."""
+        listed_at, text = self._listed.get(task_id, (-math.inf, ""))
+        if trio.current_time() - listed_at >= LIST_INTERVAL_S or (known and not text):
+            sockets = sorted(await self._sockets(task_id, int(port)) or known)[:LISTED_MAX]
+            text = ", ".join(str(HostPort(*address)) for address in sockets)
+            self._listed[task_id] = trio.current_time(), text
+        if text and isinstance(self._executor, CallableExecutor) and not known:
+            return (  # the socket may belong to another function
+                f"no function is known to serve port {port}: this process listens on {text}, but "
+                f"a function must use the port in PYSWARM_PORT_{port}_TCP"
+            )
+        return f"{problem}; the task listens on {text}" if text else problem
+
+    async def _sockets(self, task_id: str, port: int) -> list[Address]:
+        """Return where a task listens. Functions share this process, so only its sockets at the
+        target port count for them."""
+        if isinstance(self._executor, CallableExecutor):
+            sockets = await trio.to_thread.run_sync(listening, (os.getpid(),), "tcp", (port,))
+            return [address for address in sockets if address[1] == port]
+        if isinstance(self._executor, ListsProcesses):
+            with suppress(SwarmError):
+                pids = await self._executor.processes(task_id)
+                return await trio.to_thread.run_sync(listening, pids, "tcp")
+        return []
 
 
 async def _connect(host: str, port: int, open_in_router: OpenSocket | None) -> trio.SocketStream:

@@ -6,6 +6,8 @@ and an update with the order start-first waits forever unless another node is av
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from pyswarm.model.specs import EndpointSpec, PortConfig
 from pyswarm.model.states import Protocol, PublishMode, UpdateOrder
 
@@ -36,3 +38,13 @@ def published_on_host(ports: tuple[PortConfig, ...]) -> tuple[PortConfig, ...]:
     no published port: the task listens on them directly, in the network that it shares with its
     host."""
     return tuple([port for port in ports if port.published_port])
+
+
+def published_for(ports: Iterable[PortConfig], target: int, protocol: str) -> PortConfig | None:
+    """Return the published port that leads to a target port, preferring one in host mode."""
+    matching = [
+        port
+        for port in ports
+        if port.published_port and (port.target_port, str(port.protocol)) == (target, protocol)
+    ]
+    return min(matching, key=lambda port: port.publish_mode is not PublishMode.HOST, default=None)

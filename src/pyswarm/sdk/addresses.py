@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING
 
 from pyswarm.errors import FailedPrecondition, Unavailable
 from pyswarm.ioutil.addresses import split
-from pyswarm.model import PublishMode, Replicated, Task, TaskState
+from pyswarm.model import PortConfig, PublishMode, Replicated, Task, TaskState
+from pyswarm.model.host_ports import published_for
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import StoreBackend, has_node
 
@@ -30,38 +31,36 @@ async def address(
     node_backend = backend if has_node(backend) else None
     has_network = node_backend is None or node_backend.mesh.has_tunnels
     local_node = node_backend if task.node_id == backend.node_id else None
-    published_port = _direct_port(backend.store, task, port, protocol)
-    is_host_port = any(port.published_port == published_port for port in task.port_status)
+    direct = _direct_port(backend.store, task, port, protocol)
     node = backend.store.node(task.node_id)
-    if published_port and has_network and node is not None:
-        return split(node.addr).host, published_port
-    if published_port and local_node is not None and local_node.mesh.is_on and not is_host_port:
-        return LOOPBACK, published_port
+    if direct is not None and has_network and node is not None:
+        return split(node.addr).host, direct.published_port
     if local_node is not None and isinstance(executor := local_node.executor, core.ReachesTasks):
-        if reached := await executor.reach(task.id, port, protocol):
+        reached = await executor.reach(task.id, port, protocol)
+        if direct is not None and local_node.mesh.forwards(task, direct, reached):
+            return LOOPBACK, direct.published_port
+        if reached is None:
+            raise Unavailable(
+                f"task {task.name} does not listen on port {port}/{protocol}",
+                hint=f'with ready="tcp:{port}", wait_converged() waits until it does',
+            )
+        if not reached[0].endswith(
+            core.ROUTER_ZONE
+        ):  # only the node can connect to such an address
             return reached
-        raise Unavailable(
-            f"task {task.name} does not listen on port {port}/{protocol}",
-            hint=f'with ready="tcp:{port}", wait_converged() waits until it does',
-        )
-    if published_port:
-        return LOOPBACK, published_port  # nodes without a network share one process
+    if direct is not None:
+        return LOOPBACK, direct.published_port  # nodes without a network share one process
     raise FailedPrecondition(
         f"no published port leads to port {port}/{protocol} of task {task.name} alone",
         hint=f'publish it in host mode: ports=["{port}/{protocol}@host"]',
     )
 
 
-def _direct_port(store: Store, task: Task, port: int, protocol: str) -> int:
-    """Return a port of the task's node that leads to this task and no other; 0 if there is none."""
+def _direct_port(store: Store, task: Task, port: int, protocol: str) -> PortConfig | None:
+    """Return a port of the task's node that leads to this task and no other."""
     service = store.service(task.service_id)
     is_only_replica = service is not None and service.spec.mode == Replicated(1)
-    for config in (*task.port_status, *(task.endpoint.ports if task.endpoint else ())):
-        is_wanted = config.target_port == port and str(config.protocol) == protocol
-        if (
-            is_wanted
-            and config.published_port
-            and (is_only_replica or config.publish_mode is PublishMode.HOST)
-        ):
-            return config.published_port
-    return 0
+    ports = (*task.port_status, *(task.endpoint.ports if task.endpoint else ()))
+    config = published_for(ports, port, protocol)
+    is_on_host = config is not None and config.publish_mode is PublishMode.HOST
+    return config if is_only_replica or is_on_host else None

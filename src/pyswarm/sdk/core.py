@@ -25,6 +25,7 @@ if TYPE_CHECKING:
         normalize as normalize,
     )
     from pyswarm.dataplane.mesh import Mesh as Mesh
+    from pyswarm.dataplane.rootless.node_networks import ROUTER_ZONE as ROUTER_ZONE
     from pyswarm.dispatch.network_table import service_on as service_on, task_on as task_on
     from pyswarm.docker.registry.resolver import (
         ImageResolver as ImageResolver,
@@ -256,6 +257,7 @@ else:
             "pyswarm.ca.rotation": "check_desired_root",
             "pyswarm.compose": "Dialect ExportedStack Stack normalize",
             "pyswarm.dataplane.mesh": "Mesh",
+            "pyswarm.dataplane.rootless.node_networks": "ROUTER_ZONE",
             "pyswarm.dispatch.network_table": "service_on task_on",
             "pyswarm.docker.registry.resolver": "ImageResolver keep_pinned pin",
             "pyswarm.document": "Place",

@@ -5,16 +5,18 @@ from __future__ import annotations
 import os
 import socket
 import sys
+import time
 from functools import partial
 
 import pytest
 import trio
 
 from pyswarm import Converged, Failed, InvalidArgument, Unavailable, blocking, service_spec
+from pyswarm.executors import CallableExecutor
 from pyswarm.executors.probes import NetworkProbes
 from pyswarm.ioutil.process_table import listening
 from pyswarm.model import Healthcheck
-from swarms import WAIT_S
+from swarms import WAIT_S, free_ports
 
 SERVER = """
 import os, socket, time
@@ -117,3 +119,84 @@ def test_a_search_for_one_port_finds_only_the_sockets_of_the_process(host, proto
 def test_invalid_probes_are_refused(ready) -> None:
     with pytest.raises(InvalidArgument):
         service_spec("web", ready=ready)
+
+
+NODE_HOST = "127.0.0.75"
+LISTENER = """
+import os, socket, sys, time
+time.sleep(0.15)  # the reason of the first probe must not be the last word
+server = socket.create_server((sys.argv[1], int(os.environ.get(sys.argv[2], sys.argv[2]))))
+while True:
+    server.accept()[0].close()
+"""
+
+
+def listener(cluster, name: str, host: str, port: object, published: str, target: int):
+    return cluster.services.create(
+        name,
+        command=[sys.executable, "-Sc", LISTENER, host, str(port)],
+        ports=[published],
+        ready=f"tcp:{target}",
+    )
+
+
+def wait_for_reason(service, *words: str) -> None:
+    deadline = time.monotonic() + WAIT_S
+    while not any(all(word in task.message for word in words) for task in service.tasks()):
+        assert time.monotonic() < deadline, [task.message for task in service.tasks()]
+        assert not service.running()
+        time.sleep(0.02)
+    assert not service.running()
+
+
+def test_a_task_that_clients_cannot_reach_is_not_ready(monkeypatch) -> None:
+    monkeypatch.setenv("PYSWARM_HOST_NETWORK", "1")
+    target, same, other, behind, taken = free_ports(5)
+    variable = "PYSWARM_PORT_80_TCP"
+    with (
+        blocking.Cluster.init(listen_addr=f"{NODE_HOST}:0") as cluster,
+        socket.create_server(("", taken)),
+    ):
+        unreachable = f"cannot reach the task at {NODE_HOST}:"
+        cases = [
+            ("", target, f"{target}@host", target, unreachable, f"on 0.0.0.0:{target}"),
+            ("127.0.0.1", variable, "80@host", 80, unreachable, "on 127.0.0.1:"),
+            ("127.0.0.1", same, f"{same}:{same}", same, unreachable, f"on 127.0.0.1:{same}"),
+            ("", behind, f"{taken}:{behind}@host", behind, unreachable, f"on 0.0.0.0:{behind}"),
+            ("", other, "80@host", 80, "nothing listens on port 80", f"on 0.0.0.0:{other}"),
+        ]
+        services = [listener(cluster, f"s{n}", *case[:4]) for n, case in enumerate(cases)]
+        good = listener(cluster, "good", "", variable, "80@host", 80)
+        (task,) = good.wait_converged(timeout=WAIT_S).tasks
+        socket.create_connection(cluster.address(task, 80), WAIT_S).close()
+        for service, case in zip(services, cases, strict=True):
+            wait_for_reason(service, *case[4:])
+
+
+def test_a_function_that_clients_cannot_reach_is_not_ready() -> None:
+    def serve(task) -> None:
+        host, port = task.args
+        with socket.create_server((host, int(task.env.get(port, port)))):
+            task.wait_stop(WAIT_S)
+
+    [target] = free_ports(1)
+    executor = CallableExecutor({"serve": serve})
+    with blocking.Cluster.init(listen_addr=f"{NODE_HOST}:0", executor=executor) as cluster:
+        create = partial(
+            cluster.services.create, image="serve", ports=[f"{target}@host"], ready=f"tcp:{target}"
+        )
+        local = create("local", args=["127.0.0.1", f"PYSWARM_PORT_{target}_TCP"])
+        wait_for_reason(local, f"at {NODE_HOST}:", "listens on 127.0.0.1:")
+        fixed = create("fixed", args=["0.0.0.0", str(target)])
+        wait_for_reason(fixed, f"listens on 0.0.0.0:{target}", "PYSWARM_PORT_")
+
+
+def test_a_node_without_a_network_returns_the_address_where_a_task_listens() -> None:
+    published, target, same = free_ports(3)
+    with blocking.Cluster.init() as cluster:
+        for port, service in (
+            (target, listener(cluster, "a", "", target, f"{published}:{target}@host", target)),
+            (same, listener(cluster, "b", NODE_HOST, same, f"{same}:{same}", same)),
+        ):
+            (task,) = service.wait_converged(timeout=WAIT_S).tasks
+            socket.create_connection(cluster.address(task, port), WAIT_S).close()

@@ -48,8 +48,10 @@ from pyswarm.dataplane.port_discovery import WILDCARD_ADDRESSES, could_not_bind
 from pyswarm.dataplane.rootless import NodeNetworks, obstacle
 from pyswarm.dataplane.rootless.node_networks import ROUTER_ZONE
 from pyswarm.errors import SwarmError
+from pyswarm.ioutil.addresses import is_local_address, source_host, split
 from pyswarm.ioutil.channel import Channel
 from pyswarm.model import PortConfig, PublishMode, Task, TaskState
+from pyswarm.model.host_ports import published_for
 from pyswarm.model.session import Traffic
 from pyswarm.model.states import Protocol as Transport
 from pyswarm.network import Forward, Port, Target, TrafficView, data_plane
@@ -236,6 +238,31 @@ class Mesh:
             )
             self._set_host_targets(port, forward, (*forward.targets, target))
         return tuple(opened)
+
+    def forwards(self, task: Task, port: PortConfig, reached: SocketAddress | None) -> bool:
+        """Return whether this node forwards a published port to a task that listens at ``reached``.
+        Otherwise the task or its container engine binds the port."""
+        if self._networks.has(task.id):
+            return True
+        if not self.is_on or port.publish_mode is PublishMode.HOST:
+            return False
+        return reached is None or not occupies(
+            reached, Port(str(port.protocol), port.published_port)
+        )
+
+    def expected_address(
+        self, task: Task, chosen: Iterable[PortConfig], target: int, reached: SocketAddress
+    ) -> SocketAddress | None:
+        """Return the address at which other hosts expect a task's TCP port ``target``, unless this
+        node forwards that port. ``chosen`` are the host ports that the executor has reported."""
+        ports = (*chosen, *(task.endpoint.ports if task.endpoint is not None else ()))
+        port = published_for(ports, target, "tcp")
+        if self._endpoint is None or port is None or self.forwards(task, port, reached):
+            return None
+        advertised = split(getattr(self._endpoint, "addr", self._own_host))
+        # Behind a NAT, clients arrive at the address by which this host reaches the outside.
+        host = advertised.host if is_local_address(str(advertised)) else source_host(advertised)
+        return (host, port.published_port) if host else None
 
     def _previous_port(self, task: Task, port: PortConfig) -> int:
         """Return the number that this node chose for a task's port before it restarted, or 0."""
