@@ -23,6 +23,14 @@ class User:
     groups: tuple[int, ...] = ()
     home: str = ""
 
+    def may(self, access: int, info: os.stat_result) -> bool:
+        """Return whether a file's mode allows this user ``access``, such as ``os.X_OK``."""
+        if self.uid <= 0:
+            return True
+        is_in_group = info.st_gid in (self.gid, *self.groups)
+        shift = 6 if info.st_uid == self.uid else 3 if is_in_group else 0
+        return info.st_mode >> shift & access == access
+
 
 def find_user(text: str, groups: Sequence[str] = ()) -> User:
     """Return the user of ``name``, ``uid``, ``name:group`` … with its own and the given groups.

@@ -12,18 +12,22 @@ from __future__ import annotations
 import json
 import os
 import re
+import stat
 from collections.abc import Callable, Container, Iterable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound, TaskRejected
-from pyswarm.executors.volume_options import options_error
+from pyswarm.executors.credentials import User
+from pyswarm.executors.volume_options import needs_mount, options_error
 from pyswarm.ioutil.paths import make_directory
 from pyswarm.ioutil.temporary import remove_tree
 from pyswarm.model.engine import Volume
 from pyswarm.model.specs import VolumeOptions
 
 FORMAT = 1
+NEW_MODE = 0o755
 _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{1,254}")
 _ANONYMOUS = re.compile(r"(.*)\.\d+\.anonymous")
 
@@ -75,8 +79,30 @@ class Volumes:
             os.fsync(file.fileno())  # a crash must not leave a volume without its options
         new = data.with_name("new")
         new.mkdir(exist_ok=True)
-        os.chmod(new, 0o755)  # whatever the node's umask: tasks have users of their own
+        os.chmod(new, NEW_MODE)  # whatever the node's umask: tasks have users of their own
         new.rename(data)  # last: only now does the volume exist
+
+    @staticmethod
+    def make_writable(volume: Volume, user: User, covered: str) -> None:
+        """Let ``user`` write to a volume that is still empty and has root as its owner.
+
+        As in Docker, it gets the owner and mode of the directory ``covered``, but only if these let
+        the user write: the host's directories, unlike an image's, were not made for the task.
+        """
+        current = os.stat(volume.path)
+        is_unchanged = (current.st_uid, stat.S_IMODE(current.st_mode)) == (0, NEW_MODE)
+        if os.geteuid() != 0 or not is_unchanged or needs_mount(volume.options):
+            return
+        with os.scandir(volume.path) as entries:
+            if any(entries):
+                return
+        uid, gid, mode = user.uid, user.gid, NEW_MODE
+        with suppress(OSError):
+            model = os.stat(covered)
+            if stat.S_ISDIR(model.st_mode) and user.may(os.W_OK | os.X_OK, model):
+                uid, gid, mode = model.st_uid, model.st_gid, stat.S_IMODE(model.st_mode)
+        os.chmod(volume.path, mode)
+        os.chown(volume.path, uid, gid)
 
     @staticmethod
     def below(volume: Volume, subpath: str) -> Path:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Collection, Iterable, Mapping
-from contextlib import suppress
+import threading
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from ipaddress import IPv4Address, IPv6Address
 
 from pyswarm.agent.executor import Usage
@@ -13,6 +14,9 @@ from pyswarm.ioutil.socket_table import listeners_at
 
 _LISTEN_STATES = {"tcp": " 0A ", "udp": " 07 "}  # as ``/proc/net`` shows them
 _ENDED = (b"Z", b"X")  # the states of a zombie
+PR_GET_DUMPABLE, PR_SET_DUMPABLE = 3, 4
+
+_switching_user = threading.Lock()
 
 
 def children_of(pid: int) -> list[int]:
@@ -110,14 +114,42 @@ def listening(
 
 
 def _sockets_of(pid: int) -> dict[str, None]:
-    inodes: dict[str, None] = {}
     with suppress(OSError):
-        for fd in os.listdir(f"/proc/{pid}/fd"):
-            with suppress(OSError):
-                target = os.readlink(f"/proc/{pid}/fd/{fd}")
-                if target.startswith("socket:["):
-                    inodes[target[8:-1]] = None
+        try:
+            return _read_sockets(pid)
+        except PermissionError:
+            if os.geteuid() == 0:
+                with _as_owner_of(pid):
+                    return _read_sockets(pid)
+    return {}
+
+
+def _read_sockets(pid: int) -> dict[str, None]:
+    inodes: dict[str, None] = {}
+    for fd in os.listdir(f"/proc/{pid}/fd"):
+        with suppress(FileNotFoundError):  # it was closed meanwhile
+            target = os.readlink(f"/proc/{pid}/fd/{fd}")
+            if target.startswith("socket:["):
+                inodes[target[8:-1]] = None
     return inodes
+
+
+@contextmanager
+def _as_owner_of(pid: int) -> Iterator[None]:
+    """Let this thread access files as a process's user. Root in a default container lacks
+    ``CAP_SYS_PTRACE``, and can read another user's descriptors only in this way."""
+    import ctypes  # it is slow to import
+
+    libc, owner = ctypes.CDLL(None), os.stat(f"/proc/{pid}")
+    with _switching_user:
+        was_dumpable = libc.prctl(PR_GET_DUMPABLE, 0, 0, 0, 0)
+        gid, uid = libc.setfsgid(owner.st_gid), libc.setfsuid(owner.st_uid)
+        try:
+            yield
+        finally:
+            libc.setfsuid(uid)
+            libc.setfsgid(gid)
+            libc.prctl(PR_SET_DUMPABLE, was_dumpable, 0, 0, 0)  # a switch turns core dumps off
 
 
 def _entries(path: str, protocol: str, inodes: Mapping[str, None]) -> Iterable[tuple[str, int]]:

@@ -20,6 +20,7 @@ from pyswarm.model.references import SECRETS_ROOT
 
 FILE_NAME = ".pyswarm-credential"
 FILE_PATH = f"{SECRETS_ROOT}/{FILE_NAME}"
+SOCKET_TARGET = "/run/pyswarm/node"  # where the directory with the socket is mounted
 
 current_file: ContextVar[bytes | None] = ContextVar("pyswarm task credential", default=None)
 """In a function task, the contents of its credential, which are empty if it has no grants."""

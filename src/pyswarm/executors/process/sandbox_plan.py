@@ -19,15 +19,22 @@ import attrs
 from pyswarm.agent.executor import TaskContext
 from pyswarm.dataplane.hosts_files import hosts_file
 from pyswarm.errors import TaskRejected
-from pyswarm.executors.directories import native_path
+from pyswarm.executors.credentials import User
+from pyswarm.executors.directories import (
+    closed_parents,
+    make_private,
+    native_path,
+    open_state_directory,
+)
 from pyswarm.executors.field_support import NEEDS_ROOT, UNKNOWN_MOUNTS
 from pyswarm.executors.process.volume_mounts import VolumeMount
 from pyswarm.executors.volume_options import needs_mount
 from pyswarm.executors.volumes import Volumes, anonymous_name
 from pyswarm.ioutil.capabilities import capabilities_to_drop, capability_numbers
 from pyswarm.ioutil.paths import make_directory
+from pyswarm.ioutil.task_identity import SOCKET_TARGET
 from pyswarm.model.parse import tmpfs_options
-from pyswarm.model.specs import ContainerSpec, DNSConfig, Mount
+from pyswarm.model.specs import ContainerSpec, DNSConfig, Mount, VolumeOptions
 from pyswarm.model.states import MountType
 
 WORK = "/run/pyswarm/work"
@@ -53,6 +60,7 @@ PlannedMount: TypeAlias = dict[str, str | bool | int]
 class TaskDirectories:
     """The host's directories for one task."""
 
+    user: User
     volumes: Volumes
     directory: Path
     """The task's own directory on disk."""
@@ -100,7 +108,7 @@ def plan_sandbox(task: TaskContext, directories: TaskDirectories, *, confined: b
             if task.attach is not None
             else ""
         )
-        return SandboxPlan(unprivileged_plan, _host_paths(mounts, directories), names)
+        return SandboxPlan(unprivileged_plan, _host_paths(task, mounts, directories), names)
     drop = capabilities_to_drop(container.capability_add, container.capability_drop)
     has_network = task.attach is not None
     namespaced = IPC_SYSCTLS + (NET_SYSCTLS if has_network else ())
@@ -208,8 +216,11 @@ def _mount(
         case MountType.VOLUME:
             name = mount.source or anonymous_name(task.id, number)
             volume = directories.volumes.ensure(name, mount.volume)
-            subpath = mount.volume.subpath if mount.volume is not None else ""
-            planned |= {"source": volume.path, "subpath": subpath, "volume": name}
+            options = mount.volume or VolumeOptions()
+            if not mount.read_only:
+                covered = "" if options.no_copy else native_path(target)
+                directories.volumes.make_writable(volume, directories.user, covered)
+            planned |= {"source": volume.path, "subpath": options.subpath, "volume": name}
         case MountType.BIND:
             planned |= _bind_options(mount)
         case MountType.TMPFS:
@@ -351,7 +362,9 @@ def resolver_file(container: ContainerSpec, server: str = "") -> str:
 # -- without namespaces
 
 
-def _host_paths(mounts: list[PlannedMount], directories: TaskDirectories) -> dict[str, str]:
+def _host_paths(
+    task: TaskContext, mounts: list[PlannedMount], directories: TaskDirectories
+) -> dict[str, str]:
     """Return the paths of the mounts on the host; a tmpfs is a directory in memory."""
     env: dict[str, str] = {}
     for number, mount in enumerate(mounts, 1):
@@ -359,5 +372,22 @@ def _host_paths(mounts: list[PlannedMount], directories: TaskDirectories) -> dic
         if mount["kind"] == "tmpfs":
             path = directories.memory() / f"tmpfs-{number}"
             make_directory(path)
+            make_private(path, directories.user)
+        elif mount["volume"]:
+            _require_access(path, directories.user, f"the volume {mount['volume']}")
+        elif mount["target"] == SOCKET_TARGET and path.name == task.id:
+            make_private(path, directories.user)
+            _require_access(path, directories.user, "the socket for its grants")
         env[f"PYSWARM_MOUNT_{number}"] = str(path)
     return env
+
+
+def _require_access(path: Path, user: User, what: str) -> None:
+    """Let a task's user reach one of the node's directories. Raises :class:`TaskRejected`."""
+    open_state_directory(path, user)
+    if closed := closed_parents(path, user):
+        raise TaskRejected(
+            f"user {user.uid}:{user.gid} cannot reach {what}, because it may not enter "
+            f"{closed[-1]} and this node lacks CAP_SYS_ADMIN for mounts; allow that user to enter "
+            "it, or use a state directory such as /var/lib/pyswarm"
+        )

@@ -103,6 +103,8 @@ class Launch:
     short."""
     memory_limit: int = 0
     """The bytes of memory to which the supervisor limits the task, if no cgroup does."""
+    own_directory: str = ""
+    """The task's private directory, in which it can start even if its user cannot get there."""
 
     def frame(self) -> bytes:
         """Encode the values for the supervisor."""
@@ -129,6 +131,7 @@ class Launch:
             str(self.grace_s),
             "1" if self.is_reusable else "0",
             str(self.memory_limit),
+            self.own_directory,
             str(len(self.argv)),
             *self.argv,
             str(len(self.check)),

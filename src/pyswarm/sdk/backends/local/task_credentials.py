@@ -36,6 +36,7 @@ from pyswarm.ioutil.paths import make_directory
 from pyswarm.ioutil.task_identity import (
     FILE_NAME,
     FILE_PATH,
+    SOCKET_TARGET,
     ByteStream,
     TaskCredential,
     in_process,
@@ -49,7 +50,6 @@ from pyswarm.runtime.relay import CHUNK_BYTES, Relay, RelayStream
 T = TypeVar("T")
 
 DIRECTORY = "state.sockets"  # in the state directory, where such a name is hidden from tasks
-MOUNT_TARGET = "/run/pyswarm/node"
 
 CONNECTIONS_MAX = 256
 """Further connections of one task wait. A manager refuses fewer, and says why."""
@@ -99,12 +99,14 @@ class TaskCredentials:
             in_process[task.secret] = _InProcessLink(self, task.id, trio_loop())
         else:
             try:
-                (root / f"{task.id}.digests").write_text(" ".join(task.digests), encoding="ascii")
+                digests = root / f"{task.id}.digests"
+                digests.touch(0o600)
+                digests.write_text(" ".join(task.digests), encoding="ascii")
                 if task.id not in self._tasks:
                     self._listen(root, task)
             except OSError as problem:
                 raise TaskRejected(f"the socket for its grants cannot be made: {problem}") from None
-            directories = [str(root / task.id), MOUNT_TARGET]
+            directories = [str(root / task.id), SOCKET_TARGET]
             mounts = (*container.mounts, attrs.evolve(mount, source=directories[0]))
             container = attrs.evolve(container, mounts=mounts)
         data = TaskCredential(task.secret, directories).encode()
@@ -135,7 +137,7 @@ class TaskCredentials:
         can_mount, can_protect = (str(support.get(name)) != str(Support.REJECTED) for name in names)
         if not can_mount or simulated_clock() is not None:
             return None
-        return Mount(MOUNT_TARGET, type=MountType.BIND, read_only=can_protect)
+        return Mount(SOCKET_TARGET, type=MountType.BIND, read_only=can_protect)
 
     async def _directory(self) -> Path:
         """Return the parent of the tasks' directories, which no task can see."""
