@@ -442,5 +442,7 @@ def _waiting_reasons(slots: Iterable[list[Task]]) -> tuple[str, ...]:
         # A new task has no error yet, but its predecessor may have one.
         failed = [task for task in tasks if task.err]
         last = max(failed or tasks, key=lambda task: (_is_live(task), task.status_at))
-        reasons[_error_message(last) or f"{last.name} is {last.state}"] = None
+        note = split_note(last.message)[1] if last.state is TaskState.STARTING else ""
+        progress = f"{last.name} is {last.state}{f': {note}' if note else ''}"
+        reasons[_error_message(last) or progress] = None
     return tuple(reasons)[:5]

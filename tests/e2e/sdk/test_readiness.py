@@ -11,7 +11,15 @@ from functools import partial
 import pytest
 import trio
 
-from pyswarm import Converged, Failed, InvalidArgument, Unavailable, blocking, service_spec
+from pyswarm import (
+    Converged,
+    DeadlineExceeded,
+    Failed,
+    InvalidArgument,
+    Unavailable,
+    blocking,
+    service_spec,
+)
 from pyswarm.executors import CallableExecutor
 from pyswarm.executors.probes import NetworkProbes
 from pyswarm.ioutil.process_table import listening
@@ -171,6 +179,8 @@ def test_a_task_that_clients_cannot_reach_is_not_ready(monkeypatch) -> None:
         socket.create_connection(cluster.address(task, 80), WAIT_S).close()
         for service, case in zip(services, cases, strict=True):
             wait_for_reason(service, *case[4:])
+        with pytest.raises(DeadlineExceeded, match=f"the task listens on 0.0.0.0:{target}"):
+            services[0].wait_converged(timeout=0.1)
 
 
 def test_a_function_that_clients_cannot_reach_is_not_ready() -> None:
