@@ -157,7 +157,7 @@ def serve(port: int, addr: str, peers: list[str], secret: str, folder: str) -> N
     import uvicorn
 
     os.chdir(tempfile.mkdtemp(dir=folder))
-    os.environ.update(PEERS=",".join(peers), ADDR=addr, SECRET=secret)
+    os.environ.update(PEERS=",".join(peers), ADDR=addr, SECRET=secret, FIRST_DEPLOYMENT="1")
     sys.path.append(str(Path(__file__).parents[1] / "examples"))
     import replicated_app as example
 

@@ -4,8 +4,9 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
 from fastapi import FastAPI, Response
+from prometheus_client import generate_latest
 
-from pyswarm import Cluster
+from pyswarm import CallableExecutor, Cluster
 
 
 @dataclass
@@ -26,7 +27,10 @@ async def lifespan(app):
         managers=3,
         secret=os.environ["SECRET"],
         backup=os.getenv("BACKUP"),  # s3://company/app, or a directory that all replicas share
+        bootstrap_expect=None if os.getenv("FIRST_DEPLOYMENT") else 0,
         listen_addr=os.getenv("ADDR"),
+        executor=CallableExecutor({}),
+        own_process=True,
         shared=True,
     )
     async with form as cluster, cluster.singleton("report", report):
@@ -43,6 +47,11 @@ async def ready(response: Response) -> list[str]:
     health = await app.state.cluster.health()
     response.status_code = 200 if health.is_ready else 503
     return [problem.code for problem in health.problems]
+
+
+@app.get("/metrics")
+def metrics() -> Response:
+    return Response(generate_latest(app.state.cluster.collector()), media_type="text/plain")
 
 
 @app.put("/settings/{name}")

@@ -2,7 +2,7 @@
 FROM python:3.13-slim
 COPY pyproject.toml README.md LICENSE /src/
 COPY src /src/src
-RUN pip install --no-cache-dir "/src[cli,backup]" fastapi uvicorn \
+RUN pip install --no-cache-dir "/src[cli,backup,metrics]" fastapi uvicorn \
     && install -d -o 1000 -g 1000 /data /backup
 COPY examples/replicated_app.py examples/deploy/healthcheck.py /app/
 # The application creates its private state directory here. The root of a volume is often not private.

@@ -1,4 +1,5 @@
-# Three replicas of replicated_app.py. Set SECRET, and then run one of these:
+# Three replicas of replicated_app.py. Set SECRET, and for the first time only FIRST_DEPLOYMENT=1, which
+# allows them to found an empty swarm. Then run one of these:
 #
 #   docker compose up --detach --build
 #   docker stack deploy --compose-file compose.yaml app
@@ -18,6 +19,7 @@ services:
       dockerfile: examples/deploy/Dockerfile
     environment:
       PEERS: app
+      FIRST_DEPLOYMENT: ${FIRST_DEPLOYMENT:-}
       BACKUP: ${BACKUP:-/backup}
       SECRET: ${SECRET:?create one with pyswarm.new_secret()}
     volumes:

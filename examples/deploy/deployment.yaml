@@ -3,7 +3,11 @@
 #   kubectl create secret generic app --from-literal=secret="$SECRET"
 #   kubectl create secret generic app-backup --from-literal=BACKUP=s3://company/app \
 #     --from-literal=AWS_REGION=… --from-literal=AWS_ACCESS_KEY_ID=… --from-literal=AWS_SECRET_ACCESS_KEY=…
+#   kubectl create configmap app-first --from-literal=FIRST_DEPLOYMENT=1
 #   kubectl apply -f deployment.yaml
+#   kubectl rollout status deployment/app && kubectl delete configmap app-first
+#
+# Replicas found an empty swarm only while that ConfigMap exists, so a lost state cannot go unnoticed.
 #
 # If two replicas are lost at once, the third waits for a recovery:
 #
@@ -34,6 +38,30 @@ spec:
       port: 80
       targetPort: http
 ---
+# Only the replicas, and pods with the label app-client=true, reach the swarm's port. Egress stays
+# open for DNS and the backup. Narrow the first rule to your ingress controller and your Prometheus.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: app
+spec:
+  podSelector:
+    matchLabels:
+      app: app
+  policyTypes: [Ingress]
+  ingress:
+    - ports:
+        - port: 8000
+    - ports:
+        - port: 2377
+      from:
+        - podSelector:
+            matchLabels:
+              app: app
+        - podSelector:
+            matchLabels:
+              app-client: "true"
+---
 # Draining a node must not evict two voters at once.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -63,7 +91,12 @@ spec:
     metadata:
       labels:
         app: app
+      annotations:
+        prometheus.io/scrape: "true"
+        prometheus.io/port: "8000"
+        prometheus.io/path: /metrics # do not route this path from outside the cluster
     spec:
+      automountServiceAccountToken: false
       # Enough for preStop, open requests, the hand-over of the vote, and the last upload.
       terminationGracePeriodSeconds: 60
       securityContext:
@@ -84,9 +117,20 @@ spec:
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
+          resources:
+            requests:
+              cpu: 250m
+              memory: 256Mi
+            limits:
+              cpu: "2" # one for the server and one for the node, whose heartbeats must not be throttled
+              memory: 512Mi # every replica keeps the whole state in memory
           envFrom:
+            - configMapRef:
+                name: app-first
+                optional: true
             - secretRef:
                 name: app-backup
           env:
@@ -117,6 +161,10 @@ spec:
           volumeMounts:
             - name: state
               mountPath: /data
+            - name: tmp
+              mountPath: /tmp
       volumes:
         - name: state
+          emptyDir: {}
+        - name: tmp
           emptyDir: {}

@@ -18,6 +18,7 @@ spec:
   template:
     spec:
       restartPolicy: Never
+      automountServiceAccountToken: false
       securityContext:
         runAsNonRoot: true
         runAsUser: 1000
@@ -30,8 +31,19 @@ spec:
           command: ["pyswarm", "restore", "$(BACKUP)", "$(TARGET)", "--at", "$(AT)"]
           securityContext:
             allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
+          resources:
+            requests:
+              cpu: 250m
+              memory: 256Mi
+            limits:
+              cpu: "1"
+              memory: 512Mi # as much as a replica
+          volumeMounts:
+            - name: tmp
+              mountPath: /tmp
           envFrom:
             - secretRef:
                 name: app-backup
@@ -45,3 +57,6 @@ spec:
                 secretKeyRef:
                   name: app
                   key: secret
+      volumes:
+        - name: tmp
+          emptyDir: {}

@@ -1,7 +1,11 @@
 # Three replicas of replicated_app.py, each with a disk: the data survives a stop of all of them.
 #
 #   kubectl create secret generic app --from-literal=secret="$SECRET"
+#   kubectl create configmap app-first --from-literal=FIRST_DEPLOYMENT=1
 #   kubectl apply -f statefulset.yaml
+#   kubectl rollout status statefulset/app && kubectl delete configmap app-first
+#
+# Replicas found an empty swarm only while that ConfigMap exists, so a lost state cannot go unnoticed.
 #
 # For a backup as well, create the secret app-backup as in deployment.yaml.
 apiVersion: v1
@@ -30,6 +34,30 @@ spec:
       port: 80
       targetPort: http
 ---
+# Only the replicas, and pods with the label app-client=true, reach the swarm's port. Egress stays
+# open for DNS and the backup. Narrow the first rule to your ingress controller and your Prometheus.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: app
+spec:
+  podSelector:
+    matchLabels:
+      app: app
+  policyTypes: [Ingress]
+  ingress:
+    - ports:
+        - port: 8000
+    - ports:
+        - port: 2377
+      from:
+        - podSelector:
+            matchLabels:
+              app: app
+        - podSelector:
+            matchLabels:
+              app-client: "true"
+---
 # Draining a node must not evict two voters at once.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -56,7 +84,12 @@ spec:
     metadata:
       labels:
         app: app
+      annotations:
+        prometheus.io/scrape: "true"
+        prometheus.io/port: "8000"
+        prometheus.io/path: /metrics # do not route this path from outside the cluster
     spec:
+      automountServiceAccountToken: false
       # Enough for preStop, open requests, the hand-over of the vote, and the last upload.
       terminationGracePeriodSeconds: 60
       securityContext:
@@ -79,9 +112,20 @@ spec:
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
+          resources:
+            requests:
+              cpu: 250m
+              memory: 256Mi
+            limits:
+              cpu: "2" # one for the server and one for the node, whose heartbeats must not be throttled
+              memory: 512Mi # every replica keeps the whole state in memory
           envFrom:
+            - configMapRef:
+                name: app-first
+                optional: true
             - secretRef:
                 name: app-backup
                 optional: true
@@ -113,6 +157,11 @@ spec:
           volumeMounts:
             - name: state
               mountPath: /data
+            - name: tmp
+              mountPath: /tmp
+      volumes:
+        - name: tmp
+          emptyDir: {}
   volumeClaimTemplates:
     - metadata:
         name: state

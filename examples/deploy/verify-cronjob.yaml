@@ -1,5 +1,5 @@
 # Proves every week that each state in the backup of deployment.yaml can be restored. It runs beside the
-# application, downloads the whole backup, and needs as much memory as a replica. Alert on its failed Jobs.
+# application and downloads the whole backup. Alert on its failed Jobs.
 #
 #   kubectl apply -f verify-cronjob.yaml
 #   kubectl create job --from=cronjob/app-verify app-verify-now
@@ -16,6 +16,7 @@ spec:
       template:
         spec:
           restartPolicy: Never
+          automountServiceAccountToken: false
           securityContext:
             runAsNonRoot: true
             runAsUser: 1000
@@ -28,8 +29,19 @@ spec:
               command: ["pyswarm", "backups", "$(BACKUP)", "--verify"]
               securityContext:
                 allowPrivilegeEscalation: false
+                readOnlyRootFilesystem: true
                 capabilities:
                   drop: [ALL]
+              resources:
+                requests:
+                  cpu: 250m
+                  memory: 256Mi
+                limits:
+                  cpu: "1"
+                  memory: 512Mi # as much as a replica
+              volumeMounts:
+                - name: tmp
+                  mountPath: /tmp
               envFrom:
                 - secretRef:
                     name: app-backup
@@ -39,3 +51,6 @@ spec:
                     secretKeyRef:
                       name: app
                       key: secret
+          volumes:
+            - name: tmp
+              emptyDir: {}

@@ -94,6 +94,7 @@ def deploy():
     backup |= {"AWS_REGION": "local", **CREDENTIALS}
     literals = [f"--from-literal={name}={value}" for name, value in backup.items()]
     kubectl("create", "secret", "generic", "app-backup", *literals)
+    kubectl("create", "configmap", "app-first", "--from-literal=FIRST_DEPLOYMENT=1")
     kubectl("apply", "--warnings-as-errors", "-f-", input=yaml.safe_dump_all(manifests()))
 
 
@@ -123,6 +124,30 @@ def crash(names):
     for pid in pids:
         with suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)
+
+
+def metric(name, series):
+    """Scrape a pod as its annotations say, and return the value of a series without labels."""
+    pod = json.loads(kubectl("get", "pod", name, "-ojson"))
+    notes, host = pod["metadata"]["annotations"], pod["status"]["podIP"]
+    url = f"http://{host}:{notes['prometheus.io/port']}{notes['prometheus.io/path']}"
+    lines = until(lambda: http("GET", url)).decode().splitlines()
+    return float(next(line.split()[1] for line in lines if line.startswith(f"{series} ")))
+
+
+def replace_killed_pod(client, *, is_leader):
+    """The swarm must be healthy once the new pod votes, and stay so when the old one is down."""
+    killed, *_ = until(
+        lambda: [pod for pod in pods() if metric(pod, "swarm_manager_leader") == is_leader]
+    )
+    crash([killed])
+    client.check("a killed pod", replaced=[killed])
+    began = healthy_since = time.monotonic()
+    while time.monotonic() < healthy_since + 35:
+        if not all(metric(pod, "pyswarm_swarm_healthy") for pod in pods()):
+            healthy_since = time.monotonic()
+        assert healthy_since < began + 60, "the suggested alert would fire"
+        time.sleep(1)
 
 
 def recover():
@@ -165,6 +190,10 @@ def main():
     until(lambda: http("PUT", f"http://{NODE}:8888/buckets/company/ready", 1))  # a new bucket
     client = Client()
     client.check("the first start")
+    kubectl("delete", "configmap", "app-first")
+
+    for is_leader in (True, False):
+        replace_killed_pod(client, is_leader=is_leader)
 
     before = pods()
     kubectl("rollout", "restart", "deployment/app")

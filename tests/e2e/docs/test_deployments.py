@@ -10,6 +10,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
+import yaml
 
 import pyswarm
 from engines import IMAGE, engine
@@ -74,6 +75,7 @@ class Stack:
         """Deploy, and wait until only this many containers of this release run."""
         app = self.service | {"command": self.command, "deploy": {"replicas": replicas}}
         app["labels"] = {"release": release}
+        app["environment"] = app["environment"] | {"FIRST_DEPLOYMENT": "1" * (release == "first")}
         self.apply(app=app)
 
         def has_converged():
@@ -163,11 +165,23 @@ def test_no_request_fails_through_an_update_and_scaling_on_dockers_swarm_mode(st
     assert sorted(stack.history("stored")[0]) == sorted(stack.history("written"))
 
 
+@pytest.mark.parametrize("name", ["deployment", "statefulset", "restore-job", "verify-cronjob"])
+def test_every_pod_is_confined(name):
+    spec = list(yaml.safe_load_all((DEPLOY / f"{name}.yaml").read_text()))[-1]["spec"]
+    pod = spec.get("jobTemplate", {"spec": spec})["spec"]["template"]["spec"]
+    [container] = pod["containers"]
+    assert pod["automountServiceAccountToken"] is False
+    assert container["securityContext"]["readOnlyRootFilesystem"] is True
+    for bound in ("requests", "limits"):
+        assert container["resources"][bound].keys() == {"cpu", "memory"}
+
+
 @needs("docker-compose")
 def test_compose_accepts_the_file(tmp_path):
     command = ("docker-compose", "-f", DEPLOY / "compose.yaml", "config", "--format=json")
     app = json.loads(run(*command, DOCKER_CONFIG=str(tmp_path)))["services"]["app"]
-    assert app["environment"] == {"PEERS": "app", "BACKUP": "/backup", "SECRET": SECRET}
+    expected = {"PEERS": "app", "BACKUP": "/backup", "SECRET": SECRET, "FIRST_DEPLOYMENT": ""}
+    assert app["environment"] == expected
     assert Path(app["build"]["context"], app["build"]["dockerfile"]).is_file()
 
 
@@ -271,21 +285,21 @@ def test_the_data_survives_compose_down_and_up(tmp_path):
     options = ("--dns=127.0.0.1", "--cgroup-parent=/")
     with engine("docker", has_network=True, options=options) as dockerd:
 
-        def compose(*arguments):
+        def compose(*arguments, **environment):
             files = ("--project-name=shop", "-f", DEPLOY / "compose.yaml", "-f", override)
-            environment = {"DOCKER_HOST": dockerd.address, "DOCKER_CONFIG": str(tmp_path)}
+            environment |= {"DOCKER_HOST": dockerd.address, "DOCKER_CONFIG": str(tmp_path)}
             return run("docker-compose", *files, *arguments, **environment)
 
         def objects(arguments, text=""):
             script = f"echo '{text}' | PYSWARM_SECRET=$SECRET pyswarm --on pyswarm://app object"
             return compose("exec", "-T", "app", "sh", "-c", f"{script} {arguments}")
 
-        def up():
-            compose("up", "--detach", "--no-build", "--pull=never")
+        def up(**environment):
+            compose("up", "--detach", "--no-build", "--pull=never", **environment)
             until(lambda: compose("logs").count("Uvicorn running") == 3)
 
         try:
-            up()
+            up(FIRST_DEPLOYMENT="1")
             objects("apply -f -", "{kind: Setting, name: greeting, spec: {value: hello}}")
             compose("down")
             up()
