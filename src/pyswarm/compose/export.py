@@ -24,6 +24,7 @@ from pyswarm.compose.stack import IMAGE, NAMESPACE, ExportedStack
 from pyswarm.compose.writer import merged_document
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.differences import differences
+from pyswarm.model.image_platforms import OWN_PLATFORMS_LABEL
 from pyswarm.model.images import ImageReference
 from pyswarm.model.label_settings import fields_as_labels
 from pyswarm.model.labels import FrozenDict
@@ -380,7 +381,7 @@ def comparable_spec(spec: ServiceSpec, key: str = "") -> ServiceSpec:
         spec,
         name="",
         task=task,
-        labels=_without(spec.labels, NAMESPACE, IMAGE),
+        labels=_without(spec.labels, NAMESPACE, IMAGE, OWN_PLATFORMS_LABEL),
         endpoint=attrs.evolve(endpoint, ports=ports),
     )
 
@@ -475,7 +476,7 @@ def _deploy(spec: ServiceSpec) -> dict[str, Any]:
         "max_replicas_per_node": task.placement.max_replicas,
     }
     raw = {
-        "labels": _without(spec.labels, NAMESPACE, IMAGE),
+        "labels": _without(spec.labels, NAMESPACE, IMAGE, OWN_PLATFORMS_LABEL),
         "endpoint_mode": _endpoint_mode(spec),
         "resources": _without_empty(resources),
         "restart_policy": _restart(task),

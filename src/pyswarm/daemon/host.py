@@ -48,6 +48,7 @@ from pyswarm.docker.api.host_operations import (
     SwarmLocked,
     pyswarm_wording,
 )
+from pyswarm.docker.registry.resolver import ImageResolver
 from pyswarm.errors import (
     AlreadyExists,
     AlreadyInSwarm,
@@ -112,6 +113,8 @@ class HostConfig:
     plugins: Mapping[str, object] = attrs.field(factory=dict)
     """The node options ``admission``, ``filters``, ``strategy`` and ``ipam``."""
     backup: BackupPolicy | None = None
+    images: ImageResolver | None = None
+    """Resolves the tags of the services that pyswarm's own clients create or update."""
 
 
 class Host:
@@ -370,6 +373,7 @@ class Host:
         """Start a node in the background. Raises the error of its preparation."""
 
         def on_start(member: sdk.Member) -> None:
+            member.images = self.config.images
             self._addresses = _with_bound_port(node_addresses, member)
             self._address_file.save(self._addresses)
             self._log("node.began", node_id=member.node_id, addr=member.addr)

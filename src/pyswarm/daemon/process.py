@@ -22,6 +22,7 @@ from pyswarm.control.server import MakeCluster
 from pyswarm.daemon.control import serving
 from pyswarm.daemon.host import Host, HostConfig, open_host
 from pyswarm.daemon.paths import CONTROL, CONTROL_ADDRESS, api_socket
+from pyswarm.docker.registry.client import LOOPBACK, RegistryClient
 from pyswarm.errors import InvalidArgument
 from pyswarm.ioutil import private_paths
 from pyswarm.ioutil.errorgroups import plain_errors
@@ -81,6 +82,9 @@ async def run_daemon(config: DaemonConfig, make_cluster: MakeCluster) -> None:
     tls = None if config.tls is None else verifying_context(config.tls)
     control = config.control or config.host.state_dir / CONTROL
     config = attrs.evolve(config, addresses=_checked_addresses(config, control))
+    registries = RegistryClient(insecure=(*LOOPBACK, *config.insecure_registries))
+    # Without an engine, images are names of programs on the host, which no registry knows.
+    host_config = attrs.evolve(config.host, images=registries) if config.beside else config.host
     name = config.host.name or socket.gethostname()
     with (
         trio.open_signal_receiver(*SIGNALS, *IGNORED_SIGNALS) as signals,
@@ -90,11 +94,11 @@ async def run_daemon(config: DaemonConfig, make_cluster: MakeCluster) -> None:
         signal.pthread_sigmask(signal.SIG_UNBLOCK, SIGNALS)  # the parent may have blocked them
         startup.enter_context(private_paths.opening_sockets())
         async with (
-            open_host(config.host) as host,
+            open_host(host_config) as host,
             serving(host, control, make_cluster),
             trio.open_nursery() as nursery,
         ):
-            await nursery.start(_serve_engine, host, config, tls)
+            await nursery.start(_serve_engine, host, config, registries, tls)
             startup.close()
             _record_control_socket(control, config.host.state_dir)
             dashboard_address = await nursery.start(_serve_dashboard, host, config, make_cluster)
@@ -143,17 +147,17 @@ def _checked_addresses(config: DaemonConfig, control: Path) -> Sequence[str]:
 async def _serve_engine(
     host: Host,
     config: DaemonConfig,
+    registries: RegistryClient,
     tls: ssl.SSLContext | None,
     *,
     task_status: trio.TaskStatus[None],
 ) -> None:
-    from pyswarm.docker.registry.client import LOOPBACK, RegistryClient
     from pyswarm.docker.server.server import serve
 
     await serve(
         host,
         config.addresses,
-        images=RegistryClient(insecure=(*LOOPBACK, *config.insecure_registries)),
+        images=registries,
         beside=config.beside,
         read_only_addresses=config.read_only_addresses,
         tls=tls,

@@ -19,6 +19,7 @@ from pyswarm.errors import InvalidArgument
 HUB = "docker.io"
 OFFICIAL = "library/"
 LATEST = "latest"
+HOST_IMAGE = "host"  # the default image, which stands for the programs of the node
 NAME_MAX = 255  # the limit of registries for domain and path together
 _path = re.compile(
     r"[a-z0-9]+(?:(?:[._]|__|-+)[a-z0-9]+)*(?:/[a-z0-9]+(?:(?:[._]|__|-+)[a-z0-9]+)*)*"

@@ -24,7 +24,7 @@ from pyswarm.compose.variables import USE_COMPOSE, Dialect
 from pyswarm.docker.registry.dockerconfig import docker_credentials
 from pyswarm.docker.registry.resolver import keep_pinned
 from pyswarm.document.reader import SIZE_MAX
-from pyswarm.errors import InvalidArgument, NotFound
+from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.ioutil.errorgroups import first_error
 from pyswarm.model import ServiceSpec
 from pyswarm.model.differences import Difference
@@ -202,6 +202,12 @@ async def draft_deployment(
     """
     if resolve_image not in get_args(ResolveImage):
         raise InvalidArgument(f"resolve_image must be always, changed or never: {resolve_image!r}")
+    if resolve_image == "always" and backend.images is None:
+        raise FailedPrecondition(
+            "the images cannot be resolved again, because this manager has no image resolver",
+            hint="use a daemon that has a container engine, or call services.resolve_images() in "
+            "the manager's program; otherwise omit the option, and name the images by digest",
+        )
     chosen = await _choose_versions(backend, stack, is_preview)
     if stack.docker_services:
         stack = await backend.read(partial(_keep_docker_deployed_services, stack, chosen))

@@ -310,7 +310,11 @@ class TransactionRequests(ApiObject, target="transactions"):
             spec = changed(current.spec, wanted, network_id=network_id, endpoint=current.endpoint)
             force_resolve = "image" in wanted
         spec, _ = await pin_image(
-            self._store_backend, spec, current=current.spec, force_resolve=force_resolve
+            self._store_backend,
+            spec,
+            current=current.spec,
+            force_resolve=force_resolve,
+            inherits_platforms=isinstance(wanted, ServiceSpec) or "platforms" not in wanted,
         )
         return requests.UpdateService(current.id, current.version, spec)
 

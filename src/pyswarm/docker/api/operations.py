@@ -90,12 +90,10 @@ class CheckDriver:
 
 @frozen
 class PrepareSpec:
-    """Prepare a service's spec: pin the image if the client did not, check templates, encrypt
-    registry credentials. Returns ``(spec, warnings)``."""
+    """Encrypt the registry credentials of a service's spec. Returns ``(spec, warnings)``."""
 
     spec: ServiceSpec
     current: ServiceSpec | None = None
-    image_changed: bool = False
     auth: str = attrs.field(default="", repr=False)
     """The X-Registry-Auth header; "" for none."""
 

@@ -17,7 +17,8 @@ import attrs
 from pyswarm._util.exports import exported_by
 from pyswarm.errors import InvalidArgument, SwarmError
 from pyswarm.model import ServiceSpec
-from pyswarm.model.images import ImageReference
+from pyswarm.model.image_platforms import image_platforms, with_platforms
+from pyswarm.model.images import HOST_IMAGE, ImageReference
 from pyswarm.model.references import with_container
 from pyswarm.model.resources import Platform
 
@@ -66,11 +67,12 @@ async def pin(
 ) -> tuple[ServiceSpec, str]:
     """Return ``spec`` with its image at the current digest, and a warning if that failed.
 
-    An image with a digest stays as it is, and so does an invalid image reference, which the leader
-    refuses later. If the spec's placement names no platforms, it gets the platforms of the image.
+    An image with a digest stays as it is. So do the default image, which no registry has, and an
+    invalid reference, which the leader refuses later. If the spec's placement names no platforms,
+    it gets the platforms of the image.
     """
     container = spec.task.container
-    if resolver is None or container is None:
+    if resolver is None or container is None or container.image == HOST_IMAGE:
         return spec, ""
     try:
         image = ImageReference.parse(container.image)
@@ -101,14 +103,11 @@ def keep_pinned(spec: ServiceSpec, current: ServiceSpec) -> ServiceSpec | None:
         return None
     if wanted.digest or not pinned.digest or not wanted.names_same_as(pinned):
         return None
-    return _with_pinned_image(spec, old.image, current.task.placement.platforms)
+    return _with_pinned_image(spec, old.image, image_platforms(current))
 
 
 def _with_pinned_image(
     spec: ServiceSpec, image: str, platforms: tuple[Platform, ...]
 ) -> ServiceSpec:
-    spec, placement = with_container(spec, image=image), spec.task.placement
-    if placement.platforms or not platforms:
-        return spec
-    placement = attrs.evolve(placement, platforms=platforms)
-    return attrs.evolve(spec, task=attrs.evolve(spec.task, placement=placement))
+    spec = with_container(spec, image=image)
+    return spec if spec.task.placement.platforms else with_platforms(spec, platforms)

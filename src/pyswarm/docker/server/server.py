@@ -59,7 +59,7 @@ from pyswarm.runtime.node import RunningNode
 from pyswarm.sdk.autolock import unlock_key
 from pyswarm.sdk.backends.local.status import managers_of
 from pyswarm.sdk.logs import LogOptions, TaskLine, read_logs
-from pyswarm.sdk.pinning import pin_image
+from pyswarm.sdk.pinning import seal_credentials
 from pyswarm.sdk.streams import Stream
 from pyswarm.sdk.swarm import replace_settings
 from pyswarm.version import version
@@ -225,13 +225,10 @@ class Engine:
     async def _prepare(
         self, operation: operations.PrepareSpec
     ) -> tuple[ServiceSpec, tuple[str, ...]]:
-        member = self.host.member()
         spec = operation.spec
         if operation.auth and spec.task.container is not None:
             spec = with_container(spec, registry_auth=operation.auth)
-        return await pin_image(
-            member, spec, current=operation.current, force_resolve=operation.image_changed
-        )
+        return await seal_credentials(self.host.member(), spec, operation.current)
 
     async def _change_swarm(self, operation: operations.ChangeSwarm) -> Any:
         return await replace_settings(

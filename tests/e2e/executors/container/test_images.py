@@ -12,9 +12,11 @@ import attrs
 import pytest
 import trio
 
+from e2e.executors.container.test_daemon import swarm
 from engines import NAMES_AS_PARAMS, EngineProcess, busybox, engine
-from pyswarm import ContainerExecutor
+from pyswarm import Cluster, ContainerExecutor
 from pyswarm.agent import Exited, TaskRejected
+from pyswarm.docker.client import EngineAddress, EngineClient
 from pyswarm.executors.container import pulls
 from pyswarm.testing.executors import Bench, ShellBehaviours
 from registries import HTPASSWD, NEEDS_REGISTRY, REGISTRY, push, registry
@@ -105,3 +107,32 @@ async def test_an_image_is_pulled_once_with_credentials_and_kept(
         await executor.prepare(again)
         await executor.start(again.id)
         assert await executor.wait(again.id) == Exited(4)
+
+
+async def test_a_daemon_resolves_tags_as_its_clients_ask(
+    an_engine: EngineProcess, tmp_path: Path
+) -> None:
+    with swarm(an_engine, carries_networks=False) as daemon:
+        control = daemon.folder / "state/control.sock"
+        async with registry(tmp_path) as host, Cluster.connect(control) as cluster:
+            file, tag = tmp_path / "stack.yml", f"{host}/app:1"
+            file.write_text(f"services: {{web: {{image: '{tag}', deploy: {{replicas: 0}}}}}}")
+
+            async def deployed(when: str) -> str:
+                stack = await cluster.stacks.deploy("shop", file, resolve_image=when)
+                return (await stack.services())[0].spec.task.container.image
+
+            first = await push(host, "app", "1", "one")
+            assert await deployed("never") == tag
+            assert await deployed("always") == f"{tag}@{first}"
+            second = await push(host, "app", "1", "two")
+            assert await deployed("changed") == f"{tag}@{first}"
+            assert await deployed("always") == f"{tag}@{second}"
+
+            # Docker's clients resolve tags themselves, also when they send credentials.
+            client, path = EngineClient(EngineAddress(daemon.address)), "/services/shop_web"
+            shown = await client.ask("GET", path)
+            shown["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"] = tag
+            version, auth = {"version": shown["Version"]["Index"]}, {"X-Registry-Auth": AUTH}
+            await client.ask("POST", f"{path}/update", version, shown["Spec"], headers=auth)
+            assert (await cluster.services.get("shop_web")).spec.task.container.image == tag
