@@ -1212,13 +1212,27 @@ class Objects(SyncProxy, Generic[S]):
     def list(
         self,
         *,
+        prefix: str = '',
         label: LabelFilter = (),
+        limit: int | None = None,
+        after: str | None = None,
         stale: bool = False,
     ) -> builtins.list[ObjectHandle[S]]:
-        """Return the objects in order of creation. ``label`` is ``key`` or ``key=value``, a
-        list of such alternatives, or a mapping of labels that must all be present.
+        """Return the objects whose names begin with ``prefix``, in order of creation. ``label`` is
+        ``key`` or ``key=value``, a list of such alternatives, or a mapping of labels that must all
+        be present.
+
+        With ``limit`` or ``after``, the result is a page in order of names: at most ``limit``
+        objects that follow the name ``after``, which need not exist. Only the last page is shorter.
+        Each page is a separate read, so use :meth:`cache` for a consistent view.
         """
-    def watch(self, *, name: str | None = None, label: LabelFilter = ()) -> Stream[ObjectChange[S]]:
+    def watch(
+        self,
+        *,
+        name: str | None = None,
+        prefix: str = '',
+        label: LabelFilter = (),
+    ) -> Stream[ObjectChange[S]]:
         """Return a stream with a ``create`` for each existing object, followed by every change.
 
         The objects are listed at the start of an ``async with`` block, or else at the first read.
@@ -1226,21 +1240,22 @@ class Objects(SyncProxy, Generic[S]):
         repeats a change. If changes are no longer available, it resynchronizes and sets
         ``after_gap``.
 
-        ``name`` and ``label`` (as in :meth:`list`) limit it to the matching objects. An object that
-        begins to match is reported as a ``create``, and an object that no longer matches as a
-        ``remove``.
+        ``name``, ``prefix`` and ``label`` (as in :meth:`list`) limit it to the matching objects. An
+        object that begins to match is reported as a ``create``, and an object that no longer
+        matches as a ``remove``.
         """
     def cache(
         self,
         *,
+        prefix: str = '',
         label: LabelFilter = (),
         timeout: float | str | None = None,
         stale: bool = False,
     ) -> Startable[ObjectCache[S]]:
         """Keep the specs in this process during the block, as a mapping that a watch keeps current.
 
-        Reading it needs no ``await`` and no quorum. ``label`` (as in :meth:`list`) limits it to the
-        matching objects. Entering waits for a leader and fills the cache, or raises
+        Reading it needs no ``await`` and no quorum. ``prefix`` and ``label`` (as in :meth:`list`)
+        limit it to the matching objects. Entering waits for a leader and fills the cache, or raises
         ``DeadlineExceeded`` after ``timeout``, in seconds or such as ``"5s"``.
 
         With ``stale``, entering waits at most a second for a leader. It then begins with the node's

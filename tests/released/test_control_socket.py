@@ -3,20 +3,26 @@
 from __future__ import annotations
 
 import ast
+import random
 import subprocess
 import sys
 import textwrap
+from contextlib import AsyncExitStack
 from pathlib import Path
 
 import attrs
 import pytest
+import trio
 
 import pyswarm
+from e2e.sdk.test_calling_styles import daemon
+from e2e.sdk.test_object_filters import Report, change_some, check_lists
 from pyswarm.control import additions
 from pyswarm.control.codec import DEFAULT_PEER_FORMAT
 from pyswarm.control.wire_classes import value_classes
 from pyswarm.model.formats import FORMAT
-from released.test_mixed_versions import FORMATS, HERE, program, release  # noqa: F401 - a fixture
+from released.test_mixed_versions import FORMATS, HERE, Lives, program, release  # noqa: F401
+from swarms import until
 
 PEER = HERE / "socket_peer.py"
 TODAY = Path(pyswarm.__file__).parents[1]
@@ -95,3 +101,38 @@ async def test_old_and_new_interoperate(release: Path, old: str, tmp_path: Path)
         assert await server.line() == "ready"
         async with program(client, PEER, "client", tmp_path, *flags) as user:
             assert await user.line() == "done"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("first_call", ["list", "watch"])
+async def test_filters_survive_a_change_to_an_older_daemon(release, first_call, tmp_path) -> None:  # noqa: F811
+    if FORMATS[release.name] < 3:
+        pytest.skip("this release has no objects")
+    (tmp_path / "new").mkdir()
+    (link := tmp_path / "link.sock").symlink_to(tmp_path / "new" / "control.sock")
+    rng, stored = random.Random(2), {}
+    async with AsyncExitStack() as stack:
+        server = await stack.enter_async_context(program(release, PEER, "daemon", tmp_path / "old"))
+        assert await server.line() == "ready"
+        async with pyswarm.Daemon.connect(tmp_path / "old" / "control.sock") as old:
+            await old.init()
+            for _ in range(3):
+                await change_some(old.cluster, stored, rng)
+        lives = Lives(await stack.enter_async_context(trio.open_nursery()))
+        await lives.begin("new", daemon(tmp_path / "new"))
+        cluster = await stack.enter_async_context(pyswarm.Cluster.connect(link))
+        await lives.end("new")
+        await until(lambda: not cluster.is_leader)  # the client has noticed the end
+        link.unlink()
+        link.symlink_to(tmp_path / "old" / "control.sock")
+
+        # The first call is encoded for the newer daemon.
+        reports, expected = cluster.objects(Report), [name for name in stored if name[0] == "B"]
+        read = {"list": reports.list, "watch": lambda **where: reports.watch(**where).take(99)}
+        assert [one.name for one in await read[first_call](prefix="b")] == expected
+        for _ in range(20):
+            await check_lists(reports, stored, rng)
+        if FORMATS[release.name] >= 5:
+            async with reports.cache(prefix="b") as cache:
+                await cache.sync()
+                assert [*cache] == expected

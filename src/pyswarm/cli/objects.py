@@ -60,14 +60,16 @@ def _print_one(control: str, kind: str, name: str, *, pretty: bool, stale: bool)
         print_inspected([row], go_fields, pretty=pretty)
 
 
-def _print_all(control: str, kind: str | None, *columns: Any, pretty: bool, stale: bool) -> None:
+def _print_all(
+    control: str, kind: str | None, *columns: Any, pretty: bool, stale: bool, **where: Any
+) -> None:
     with connected(control) as cluster:
         stale_option = {"stale": True} if stale else {}  # older daemons do not know the keyword
         kinds = [kind] if kind else cluster.object_kinds(**stale_option)
         rows = [
             obj.to_dict()
             for each_kind in kinds
-            for obj in cluster.objects(_AnySpec, kind=each_kind).list(stale=stale)
+            for obj in cluster.objects(_AnySpec, kind=each_kind).list(stale=stale, **where)
         ]
 
     def status(row: dict[str, Any]) -> str:
@@ -101,18 +103,23 @@ def object_group() -> None:
 
 @object_group.command()
 @click.argument("kind", required=False)
+@click.option("--prefix", default="", help="List only the names that begin with this.")
+@click.option("--limit", type=click.IntRange(1), help="List at most this many, in order of names.")
+@click.option("--after", metavar="NAME", help="List the names that follow this one, in order.")
 @FORMAT
 @STALE
 @CONTROL
 @JSON
-def ls(kind: str | None, stale: bool, control: str, as_json: bool) -> None:
+def ls(kind: str | None, stale: bool, control: str, as_json: bool, **where: Any) -> None:
     """List the objects of KIND, or of all kinds."""
+    if not kind and (where["limit"] or where["after"] is not None):
+        raise click.UsageError("--limit and --after need a KIND, because each kind has its pages.")
 
     def updated(row: dict[str, Any]) -> str:
         who = f" by {Caller(**row['updated_by'])}" if row["updated_by"] else ""
         return format_time(row["updated_at"]) + who
 
-    _print_all(control, kind, updated, pretty=False, stale=stale)
+    _print_all(control, kind, updated, pretty=False, stale=stale, **where)
 
 
 @object_group.command()

@@ -17,10 +17,12 @@ from pyswarm.errors import InvalidArgument, shown
 from pyswarm.model import Config, Lock, Resource, Service, ServiceSpec, Task, TaskSpec, replace
 from pyswarm.model.limits import OBJECT_BYTES, PARTITIONS
 from pyswarm.model.object_codec import check_payload
+from pyswarm.model.object_filter import EVERYTHING, ObjectFilter
 from pyswarm.model.work import WorkRecord
 from pyswarm.node import work_records
 from pyswarm.node.access import LEASE_SECONDS, STEPS, Access
 from pyswarm.node.locks import queue_of
+from pyswarm.node.object_search import ObjectSearch
 from pyswarm.sdk.events import Event
 from pyswarm.sdk.health import Health
 from pyswarm.store import Store
@@ -52,7 +54,10 @@ def _count(seconds: float, *kinds: str) -> Cost:
 
 
 def _visible_objects(access: Access, store: Store, arguments: Arguments) -> float:
-    return OBJECT_S * access.visible_count(store, arguments.get("kind"))
+    where = arguments.get("where", EVERYTHING)
+    kinds = [arguments["kind"]] if "kind" in arguments else access.readable_kinds
+    sizes = (ObjectSearch(kind, where, access).size(store) for kind in kinds)
+    return sum(OBJECT_S * returned + SCAN_S * skipped for returned, skipped in sizes)
 
 
 @attrs.frozen
@@ -96,8 +101,10 @@ def _read_kind(access: Access, store: Store, arguments: Arguments) -> None:
     if arguments.get("owned"):
         raise access.denied("watch what objects own")
     _short_query(access, store, arguments)
-    if len(arguments.get("labels", ())) > 1:
-        arguments["labels"] = ()  # each is tested against every object; the client filters too
+    if not isinstance(where := arguments.get("where", EVERYTHING), ObjectFilter):
+        raise InvalidArgument(f"expected a filter, not {shown(where)}")
+    if len(repr(where)) > QUERY_CHARACTERS_MAX:
+        arguments["where"] = EVERYTHING  # the client applies it in any case
 
 
 def _read_name(access: Access, store: Store, arguments: Arguments) -> None:

@@ -22,6 +22,7 @@ _VALUES_BY_MODULE = {
     "pyswarm.invariants.state": "Violation",
     "pyswarm.machine": "Caller Reason",
     "pyswarm.model.differences": "Difference",
+    "pyswarm.model.object_filter": "ObjectFilter",
     "pyswarm.model.requests": "Fence RequestScope",
     "pyswarm.node.convergence_results": "Blocked Converged Failed Progress",
     "pyswarm.node.stack_diff": "StackChange StackDiff",

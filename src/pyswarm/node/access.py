@@ -8,7 +8,7 @@ refers to, what a removal would cascade to, and whether the credential still exi
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Collection, Generator, Iterable
 from functools import lru_cache
 from types import GeneratorType
 from typing import TYPE_CHECKING, Any
@@ -23,8 +23,8 @@ from pyswarm.model.limits import LOCK_NAME_CHARACTERS, LOCKS, MIB, Limit
 from pyswarm.model.requests import RequestScope
 from pyswarm.node import credentials
 from pyswarm.node.locks import check_fences
-from pyswarm.node.objects import RESERVED_PREFIX, hold_queue, object_name, objects_of, stored_name
-from pyswarm.store import Reader, Store, Transaction
+from pyswarm.node.objects import RESERVED_PREFIX, hold_queue, object_name
+from pyswarm.store import Reader, Transaction
 from pyswarm.store.indexes import OWNABLE_KINDS, SIZE_CLASSES
 
 if TYPE_CHECKING:
@@ -99,27 +99,14 @@ class Access:
         """Return whether it may read a stored object."""
         return self.may_read(resource.spec.kind, object_name(resource))
 
-    def visible(self, store: Store, kind: str | None = None) -> list[Resource]:
-        """Return the objects that it may read, of one kind or of all, in order of creation. Other
-        objects are not looked at."""
-        if kind is not None and self.may_read(kind, "*"):
-            return objects_of(store, kind)
-        found = store.select_named("resource", self._patterns(kind))
-        return [resource for resource in found if self.sees(resource)]  # kinds do not ignore case
+    @property
+    def readable_kinds(self) -> Collection[str]:
+        """The kinds of which it may read some objects."""
+        return self._readable.keys()
 
-    def visible_count(self, store: Store, kind: str | None = None) -> int:
-        """Return how many grants and objects :meth:`visible` looks at."""
-        if kind is not None and self.may_read(kind, "*"):
-            return store.count_selected("resource", "kind", kind)
-        return sum(1 + store.count_named("resource", one) for one in self._patterns(kind))
-
-    def _patterns(self, kind: str | None) -> list[str]:
-        return [
-            stored_name(granted.lower(), pattern)
-            for granted, names in self._readable.items()
-            if kind in (None, granted)
-            for pattern in names.exact
-        ]
+    def readable_names(self, kind: str) -> Collection[str]:
+        """Return the names that it may read, in lower case. A prefix ends with ``*``."""
+        return self._readable[kind].exact if kind in self._readable else ()
 
     def may_lock(self, name: str) -> bool:
         """Return whether it may take this lock. The locks with which pyswarm holds objects follow

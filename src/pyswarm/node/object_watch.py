@@ -12,14 +12,15 @@ application sees no change twice and misses no removal.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any, Literal
 
 from pyswarm.errors import Compacted
 from pyswarm.model import Resource, TaskState, replace
+from pyswarm.model.object_filter import EVERYTHING, ObjectFilter
 from pyswarm.node.history import Position, Relation, compare
-from pyswarm.node.objects import objects_of
+from pyswarm.node.object_search import ObjectSearch
 from pyswarm.store import Change, Commit, Store, Watch
 from pyswarm.store.clock_steps import time_fields
 from pyswarm.store.indexes import OWNABLE_KINDS
@@ -60,8 +61,9 @@ _FAILED = (TaskState.FAILED, TaskState.REJECTED)
 class ObjectCursor:
     """A position in the history of the objects of one kind. With ``owned``, the cursor also reports
     changes of everything that those objects own. With ``is_builtin``, the kind is a built-in kind
-    of the store, such as ``"node"``. With ``access``, it skips the objects which that caller may
-    not read."""
+    of the store, such as ``"node"``. It skips the objects that ``where`` does not select, and
+    those that the caller with ``access`` may not read. It still reports the change by which an
+    object stops matching."""
 
     def __init__(
         self,
@@ -70,10 +72,10 @@ class ObjectCursor:
         owned: bool = False,
         after: Bookmark | None = None,
         is_builtin: bool = False,
+        where: ObjectFilter = EVERYTHING,
         access: Access | None = None,
     ) -> None:
-        self._access = access
-        self._kind = kind
+        self.search: ObjectSearch = ObjectSearch(kind, where, access)
         self._table = kind if is_builtin else "resource"
         self._owned = owned
         origin, self._reported = after or ("", 0)
@@ -100,14 +102,14 @@ class ObjectCursor:
         return self._resume(store, _position_of(self._store, self._watch.version))
 
     def last_change(self, store: Store, epoch: int = 0) -> Bookmark:
-        """Return the bookmark at which this cursor will have delivered every change of its kind in
+        """Return the bookmark at which this cursor will have delivered all its changes in
         ``store``. The cursor reaches that bookmark even if nothing more is committed."""
         log = _log_of(store, epoch)
         is_known = log == self._log and self._reported <= store.version
         version = max(self._reported if is_known else 0, store.recent)
         with closing(store.watch(version, (self._table,))) as watch:
             for commit in _drain(watch):
-                if any(map(self._is_about_kind, commit.changes)):
+                if any(map(self._is_reported, commit.changes)):
                     version = commit.version
         return log, version
 
@@ -161,9 +163,10 @@ class ObjectCursor:
         version."""
         watch = self._open(store, version)
         changes = [change for commit in _drain(watch) for change in commit.changes]
-        objects = {obj.id: obj for obj in self._current(store)}
-        for change in filter(self._is_about_kind, reversed(changes)):
-            if change.old is None:
+        current = self.search.run(store) if self._table == "resource" else store.all(self._table)
+        objects = {obj.id: obj for obj in current}
+        for change in filter(self._is_reported, reversed(changes)):
+            if not self._selects(change.old):
                 objects.pop(change.id, None)
             else:
                 objects[change.id] = change.old
@@ -171,28 +174,22 @@ class ObjectCursor:
         later_updates = [update for change in changes for update in self._updates(store, change)]
         return [*listing, self._bookmark(version), *later_updates, self._bookmark(watch.version)]
 
-    def _current(self, store: Store) -> Iterable[Any]:
-        if self._access is not None:
-            return self._access.visible(store, self._kind)
-        return objects_of(store, self._kind) if self._table == "resource" else store.all(self._kind)
-
     def _bookmark(self, version: int) -> Update:
         assert self._store is not None
         self._reported, position = version, _position_of(self._store, version).up_to(version)
         origin = f"{self._log}@{_stamp_text(self._store, version)}@{position.text}"
         return "at", (origin.rstrip("@"), version)
 
-    def _is_about_kind(self, change: Change) -> bool:
-        if change.kind != self._table:
-            return False
-        if change.kind != "resource":
-            return True
-        subject = change.new or change.old
-        return subject.spec.kind == self._kind and (not self._access or self._access.sees(subject))
+    def _selects(self, obj: Any) -> bool:
+        return obj is not None and (self._table != "resource" or self.search.matches(obj))
+
+    def _is_reported(self, change: Change) -> bool:
+        kind, old, new, _ = change
+        return kind == self._table and (self._selects(new) or self._selects(old))
 
     def _updates(self, store: Store, change: Change) -> Iterator[Update]:
         subject = change.old if change.new is None else change.new
-        if self._is_about_kind(change):
+        if self._is_reported(change):
             yield "remove" if change.new is None else "put", subject
         if self._owned:
             source = change.kind

@@ -95,10 +95,10 @@ if TYPE_CHECKING:
     )
     from pyswarm.node.lookup import (
         find as find,
-        has_label as has_label,
         list_objects as list_objects,
         task_named as task_named,
     )
+    from pyswarm.node.object_search import ObjectSearch as ObjectSearch
     from pyswarm.node.object_watch import (
         Bookmark as Bookmark,
         ObjectCursor as ObjectCursor,
@@ -115,7 +115,6 @@ if TYPE_CHECKING:
         hold_queue as hold_queue,
         object_name as object_name,
         object_problem as object_problem,
-        objects_of as objects_of,
     )
     from pyswarm.node.partitions import count_in_use as count_in_use
     from pyswarm.node.plugins import without_plugin as without_plugin
@@ -290,11 +289,12 @@ else:
                 ERROR_CHARACTERS_MAX HOLD_FRACTION RENEWED RENEW_FRACTION check_lock
                 check_partitions
             """,
-            "pyswarm.node.lookup": "find has_label list_objects task_named",
+            "pyswarm.node.lookup": "find list_objects task_named",
+            "pyswarm.node.object_search": "ObjectSearch",
             "pyswarm.node.object_watch": "Bookmark ObjectCursor ObjectMirror Update",
             "pyswarm.node.objects": """
                 RELEASES_FORMAT RESERVED_PREFIX check_kind controller_lock controller_rank
-                find_object hold_queue object_name object_problem objects_of
+                find_object hold_queue object_name object_problem
             """,
             "pyswarm.node.partitions": "count_in_use",
             "pyswarm.node.plugins": "without_plugin",

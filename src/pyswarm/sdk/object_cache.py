@@ -30,8 +30,8 @@ from pyswarm.ioutil.startable import Closeable
 from pyswarm.ioutil.waiter import checked_timeout, optional_timeout
 from pyswarm.model import Resource, ResourceSpec
 from pyswarm.model.immutable import is_immutable
-from pyswarm.model.labels import Labels
 from pyswarm.model.object_codec import ObjectCodec, decode_status
+from pyswarm.model.object_filter import ObjectFilter
 from pyswarm.model.serializable import Json
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import Backend, with_timeout
@@ -69,9 +69,9 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
     """
 
     def __init__(
-        self, backend: Backend, kind: str, codec: ObjectCodec[S], selects: Callable[[Labels], bool]
+        self, backend: Backend, kind: str, codec: ObjectCodec[S], selects: ObjectFilter
     ) -> None:
-        self._backend, self._kind, self._codec, self._selects = backend, kind, codec, selects
+        self._backend, self._kind, self._codec, self._where = backend, kind, codec, selects
         self._contents = Contents()
         self._stored: dict[str, Resource] = {}  # the selected objects, by name in lower case
         self._position: core.Bookmark = ("", 0)
@@ -118,7 +118,8 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
     @asynccontextmanager
     async def _running(self, timeout: float | str | None, stale: bool) -> AsyncIterator[None]:
         """Fill the cache, and keep it current during the block."""
-        with closing(ObjectUpdates(self._backend, self._kind, stale=stale)) as updates:
+        updates = ObjectUpdates(self._backend, self._kind, stale=stale, where=self._where)
+        with closing(updates):
             deadline = trio.current_time() + (inf if timeout is None else checked_timeout(timeout))
             await self._within(timeout, lambda: self._fill(updates, stale))
             try:
@@ -211,7 +212,7 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
             elif action in ("put", "remove"):
                 key = core.object_name(content).lower()
                 if action == "put":
-                    latest[key] = content if self._selects(content.spec.labels) else None
+                    latest[key] = content if self._where.matches(content) else None
                 # One commit may remove an object and create one of the same name, in either order.
                 elif (known := latest.get(key)) is None or known.id == content.id:
                     latest[key] = None
@@ -243,7 +244,9 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
         requests, began = ObjectRequests(self._backend), self._now()
         while True:
             self._check_following()
-            log, version = await requests._last_change(self._kind, self._position)
+            log, version = await requests._filtered(
+                requests._last_change, self._kind, self._position, where=self._where
+            )
             # Ask for the position again after a while, because the watch may have moved to another
             # swarm or epoch, where it would never reach this one.
             with trio.move_on_after(CONFIRM_EVERY_S):

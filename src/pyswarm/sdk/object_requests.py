@@ -6,10 +6,10 @@ there, and calls the methods here with plain data.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import trio
 
@@ -29,6 +29,7 @@ from pyswarm.errors import (
 from pyswarm.ioutil.observe import log_event
 from pyswarm.model import Resource
 from pyswarm.model.formats import needs_newer_release
+from pyswarm.model.object_filter import EVERYTHING, FILTERS_FORMAT, ObjectFilter
 from pyswarm.model.requests import (
     CreateObject,
     RecordOutcomes,
@@ -43,6 +44,8 @@ from pyswarm.sdk.streams import Stream
 
 if TYPE_CHECKING:
     from pyswarm.store import Store
+
+T = TypeVar("T")
 
 REOPEN_FIRST_S, REOPEN_MAX_S = 0.05, 2.0  # the pauses before a watch that failed is opened again
 
@@ -79,6 +82,11 @@ def has_own_copy(node_id: str, store: Store) -> bool:
     return store.has_swarm and store.node(node_id) is not None
 
 
+def filter_option(backend: Backend, where: ObjectFilter) -> dict[str, Any]:
+    """Return the keyword that passes a filter to the current server, if that can apply it."""
+    return {"where": where} if backend.peer_format >= FILTERS_FORMAT and where != EVERYTHING else {}
+
+
 class ObjectRequests(ApiObject, target="objects"):
     """Reads and writes objects as resources."""
 
@@ -105,24 +113,43 @@ class ObjectRequests(ApiObject, target="objects"):
             return await self._find(kind, name)
         return None
 
+    async def _filtered(
+        self, method: Callable[..., Awaitable[T]], *args: Any, where: ObjectFilter
+    ) -> T:
+        """Call a method with a filter, or without it if the server is of an earlier release."""
+        if options := filter_option(self._backend, where):
+            try:
+                return await method(*args, **options)
+            except FailedPrecondition:
+                if filter_option(self._backend, where):  # otherwise the call has failed over
+                    raise
+        return await method(*args)
+
     @reads(in_any_loop=True)
-    async def _list(self, kind: str, labels: Sequence[str], stale: bool) -> list[Resource]:
-        check_not_worker(self._store_backend, "objects")
-        select = core.objects_of if (access := self._access()) is None else access.visible
-        objects = await self._store_backend.read(lambda store: select(store, kind), stale=stale)
-        if not labels:
-            return objects
-        return [
-            resource
-            for resource in objects
-            if any(core.has_label(resource.spec.labels, label) for label in labels)
-        ]
+    async def _list(
+        self, kind: str, labels: Sequence[str], stale: bool, where: ObjectFilter = EVERYTHING
+    ) -> list[Resource]:
+        """Return the objects that ``where`` selects. Older clients pass only ``labels``."""
+        member = self._store_backend
+        check_not_worker(member, "objects")
+        where = ObjectFilter.of(labels) if labels and where == EVERYTHING else where
+        search = core.ObjectSearch(kind, where, self._access())
+
+        def read(store: Store) -> list[Resource] | None:
+            return search.run(store) if search.prepare(store) else None
+
+        while (found := await member.read(read, stale=stale)) is None:
+            await member.loop.run(trio.lowlevel.checkpoint)
+        return found
 
     @reads(in_any_loop=True)
     async def _list_all(self, stale: bool = False) -> list[Resource]:
         """Return the objects of every kind, except the kinds that pyswarm itself stores."""
         if (access := self._access()) is not None:
-            return await self._store_backend.read(access.visible, stale=stale)
+            searches = [core.ObjectSearch(kind, access=access) for kind in access.readable_kinds]
+            return await self._store_backend.read(
+                lambda store: [found for one in searches for found in one.run(store)], stale=stale
+            )
         objects = await self._store_backend.read(
             lambda store: list(store.all("resource")), stale=stale
         )
@@ -211,17 +238,25 @@ class ObjectRequests(ApiObject, target="objects"):
         await self._store_backend.request(RecordOutcomes(running=tuple(calls)))
 
     @reads
-    async def _last_change(self, kind: str, after: core.Bookmark) -> core.Bookmark:
+    async def _last_change(
+        self, kind: str, after: core.Bookmark, where: ObjectFilter = EVERYTHING
+    ) -> core.Bookmark:
         check_not_worker(self._store_backend, "objects")
         store = await self._store_backend.barrier()
-        cursor = core.ObjectCursor(kind, after=after, access=self._access())
+        cursor = core.ObjectCursor(kind, after=after, where=where, access=self._access())
         return cursor.last_change(store, self._store_backend.epoch)
 
     @streams
     def _updates(
-        self, kind: str, owned: bool, after: core.Bookmark | None = None, stale: bool = False
+        self,
+        kind: str,
+        owned: bool,
+        after: core.Bookmark | None = None,
+        stale: bool = False,
+        where: ObjectFilter = EVERYTHING,
     ) -> Stream[Any]:
-        cursor = core.ObjectCursor(kind, owned=owned, after=after, access=self._access())
+        access = self._access()
+        cursor = core.ObjectCursor(kind, owned=owned, after=after, where=where, access=access)
         # A stream that continues must not go back to the older copy of another manager.
         source = _StoreUpdates(self._store_backend, cursor, stale=stale and after is None)
         return Stream(self._store_backend.loop, source)
@@ -291,9 +326,12 @@ class _StoreUpdates:
                     await trio.sleep(REOPEN_FIRST_S)
                     continue
                 self._cursor.forget()
-            if updates := self._cursor.take(member.store, member.epoch):
+            if not self._cursor.search.prepare(member.store):
+                await trio.lowlevel.checkpoint()
+            elif updates := self._cursor.take(member.store, member.epoch):
                 return updates
-            await member.wait_changed()
+            else:
+                await member.wait_changed()
         return None
 
     def close(self) -> None:
@@ -304,7 +342,8 @@ class ObjectUpdates:
     """The updates of one kind, from a stream that is opened again whenever it fails.
 
     Updates are passed on only together with the bookmark that follows them, so a stream that breaks
-    in the middle of a batch repeats nothing.
+    in the middle of a batch repeats nothing. The reader must apply ``where`` too, since an older
+    server does not.
     """
 
     def __init__(
@@ -315,9 +354,12 @@ class ObjectUpdates:
         owned: bool = False,
         is_builtin: bool = False,
         stale: bool = False,
+        where: ObjectFilter = EVERYTHING,
     ) -> None:
         self._backend = backend
         self._kind = kind
+        self._where = where
+        self._is_filtered = False  # whether the current stream was opened with the filter
         requests = ObjectRequests(backend)
         options: dict[str, Any] = {"stale": True} if stale else {}  # older daemons lack it
         self._open = (
@@ -352,7 +394,10 @@ class ObjectUpdates:
             await trio.sleep(next(pauses))
 
     async def _take_batch(self) -> list[core.Update] | None:
-        self._stream = stream = self._stream or self._open(self._bookmark)
+        if (stream := self._stream) is None:
+            options = filter_option(self._backend, self._where)
+            self._is_filtered = bool(options)
+            self._stream = stream = self._open(self._bookmark, **options)
         while (updates := await stream.take(1000)) is not None:
             self._batch += updates
             if updates[-1][0] == "at":
@@ -374,6 +419,8 @@ class ObjectUpdates:
         """Return whether ``error`` may be temporary, so that the watch should retry. A restarting
         daemon is locked, or not a manager, for a while. On the first attempt, the error is reported
         to the caller instead."""
+        if self._is_filtered and self._backend.peer_format < FILTERS_FORMAT:
+            return True  # the request has failed over to a server that does not know filters
         if isinstance(error, FailedPrecondition | Locked):
             return forwards(self._backend) and self._bookmark is not None
         return isinstance(error, Unavailable | DeadlineExceeded | Cancelled)

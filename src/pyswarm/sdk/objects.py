@@ -8,9 +8,9 @@ not fit the class never breaks a list or a watch.
 from __future__ import annotations
 
 import builtins
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
-from typing import Any, Generic, Literal, TypeVar, cast, overload
+from typing import Any, Generic, Literal, TypeVar, overload
 
 import attrs
 import trio
@@ -35,8 +35,9 @@ from pyswarm.ioutil.waiter import optional_timeout
 from pyswarm.machine import Caller
 from pyswarm.model import Resource
 from pyswarm.model.formats import needs_newer_release
-from pyswarm.model.labels import LabelFilter, Labels, label_matcher
+from pyswarm.model.labels import LabelFilter
 from pyswarm.model.object_codec import ObjectCodec, StoredForm, decode_status, plain_json
+from pyswarm.model.object_filter import ObjectFilter
 from pyswarm.model.parse import parse_duration
 from pyswarm.model.serializable import Json
 from pyswarm.model.strings import trimmed
@@ -463,16 +464,31 @@ class Objects(ApiObject, Generic[S]):
 
     @local(in_any_loop=True)
     async def list(
-        self, *, label: LabelFilter = (), stale: bool = False
+        self,
+        *,
+        prefix: str = "",
+        label: LabelFilter = (),
+        limit: int | None = None,
+        after: str | None = None,
+        stale: bool = False,
     ) -> builtins.list[ObjectHandle[S]]:
-        """Return the objects in order of creation. ``label`` is ``key`` or ``key=value``, a
-        list of such alternatives, or a mapping of labels that must all be present."""
-        alternatives, matches = _label_filters(label)
-        objects = await self._requests._list(self.kind, alternatives, stale)
-        return [self._wrap(resource) for resource in objects if matches(resource.spec.labels)]
+        """Return the objects whose names begin with ``prefix``, in order of creation. ``label`` is
+        ``key`` or ``key=value``, a list of such alternatives, or a mapping of labels that must all
+        be present.
+
+        With ``limit`` or ``after``, the result is a page in order of names: at most ``limit``
+        objects that follow the name ``after``, which need not exist. Only the last page is shorter.
+        Each page is a separate read, so use :meth:`cache` for a consistent view.
+        """
+        where = ObjectFilter.of(label, prefix=prefix, limit=limit, after=after)
+        requests, arguments = self._requests, (self.kind, where.coarse_labels, stale)
+        objects = await requests._filtered(requests._list, *arguments, where=where)
+        return [self._wrap(resource) for resource in where.select(objects)]
 
     @local_stream
-    def watch(self, *, name: str | None = None, label: LabelFilter = ()) -> Stream[ObjectChange[S]]:
+    def watch(
+        self, *, name: str | None = None, prefix: str = "", label: LabelFilter = ()
+    ) -> Stream[ObjectChange[S]]:
         """Return a stream with a ``create`` for each existing object, followed by every change.
 
         The objects are listed at the start of an ``async with`` block, or else at the first read.
@@ -480,21 +496,26 @@ class Objects(ApiObject, Generic[S]):
         repeats a change. If changes are no longer available, it resynchronizes and sets
         ``after_gap``.
 
-        ``name`` and ``label`` (as in :meth:`list`) limit it to the matching objects. An object that
-        begins to match is reported as a ``create``, and an object that no longer matches as a
-        ``remove``.
+        ``name``, ``prefix`` and ``label`` (as in :meth:`list`) limit it to the matching objects. An
+        object that begins to match is reported as a ``create``, and an object that no longer
+        matches as a ``remove``.
         """
-        name = None if name is None else checked_name(name).lower()
-        changes = _ChangeSource(self, name, _label_filters(label)[1])
+        name = None if name is None else checked_name(name)
+        changes = _ChangeSource(self, ObjectFilter.of(label, name=name, prefix=prefix))
         return Stream(self._backend.loop, changes, opens_on_entry=True)
 
     def cache(
-        self, *, label: LabelFilter = (), timeout: float | str | None = None, stale: bool = False
+        self,
+        *,
+        prefix: str = "",
+        label: LabelFilter = (),
+        timeout: float | str | None = None,
+        stale: bool = False,
     ) -> Startable[ObjectCache[S]]:
         """Keep the specs in this process during the block, as a mapping that a watch keeps current.
 
-        Reading it needs no ``await`` and no quorum. ``label`` (as in :meth:`list`) limits it to the
-        matching objects. Entering waits for a leader and fills the cache, or raises
+        Reading it needs no ``await`` and no quorum. ``prefix`` and ``label`` (as in :meth:`list`)
+        limit it to the matching objects. Entering waits for a leader and fills the cache, or raises
         ``DeadlineExceeded`` after ``timeout``, in seconds or such as ``"5s"``.
 
         With ``stale``, entering waits at most a second for a leader. It then begins with the node's
@@ -505,14 +526,14 @@ class Objects(ApiObject, Generic[S]):
             require_current_daemon(self._backend, "a stale cache")
         if self._backend.peer_format < core.RELEASES_FORMAT:
             raise needs_newer_release("cache()", core.RELEASES_FORMAT, "server")
-        block = self._cache(_label_filters(label)[1], timeout, stale)
+        block = self._cache(ObjectFilter.of(label, prefix=prefix), timeout, stale)
         return Startable("Cache", block, self._backend.loop)
 
     @asynccontextmanager
     async def _cache(
-        self, selects: Callable[[Labels], bool], timeout: float | str | None, stale: bool
+        self, where: ObjectFilter, timeout: float | str | None, stale: bool
     ) -> AsyncIterator[ObjectCache[S]]:
-        cache = ObjectCache(self._backend, self.kind, self._codec, selects)
+        cache = ObjectCache(self._backend, self.kind, self._codec, where)
         async with cache._running(timeout, stale):
             yield cache
 
@@ -549,29 +570,13 @@ def checked_name(name: str) -> str:
     return trimmed(name)
 
 
-def _label_filters(label: LabelFilter) -> tuple[list[str], Callable[[Labels], bool]]:
-    """Return a coarse label filter that daemons of every release understand, and the exact
-    predicate to apply to their results. An empty filter selects all objects."""
-    if isinstance(label, Mapping):
-        alternatives = [f"{key}={value}" for key, value in label.items()][:1]
-        matches = label_matcher(label)
-    else:
-        is_list = isinstance(label, Iterable) and not isinstance(label, str)
-        alternatives = [*label] if is_list else [cast("str", label)]
-        matches = label_matcher(alternatives)
-    return alternatives, matches if alternatives else lambda labels: True
-
-
 class _ChangeSource(Generic[S]):
     """The source of :meth:`Objects.watch`."""
 
-    def __init__(
-        self, objects: Objects[S], name: str | None, labels: Callable[[Labels], bool]
-    ) -> None:
+    def __init__(self, objects: Objects[S], where: ObjectFilter) -> None:
         self._objects = objects
-        self._name = name
-        self._has_labels = labels
-        self._updates = ObjectUpdates(objects._backend, objects.kind)
+        self._where = where
+        self._updates = ObjectUpdates(objects._backend, objects.kind, where=where)
         self._mirror = core.ObjectMirror()
         self._changes: list[ObjectChange[S]] = []
         self._has_listed = self._is_resyncing = self._has_unreported_gap = False
@@ -597,7 +602,7 @@ class _ChangeSource(Generic[S]):
             elif update[0] == "list" and self._has_listed:
                 self._is_resyncing = self._has_unreported_gap = True
                 log_event(backend.log_name, "watch.resynchronized", "warning", {"kind": kind})
-            is_excluded = update[0] == "put" and not self._matches(update[1])
+            is_excluded = update[0] == "put" and not self._where.matches(update[1])
             for action, resource in self._mirror.apply(
                 ("remove", update[1]) if is_excluded else update
             ):
@@ -607,11 +612,6 @@ class _ChangeSource(Generic[S]):
                 self._has_unreported_gap = False
                 self._changes.append(change)
         return updates is not None
-
-    def _matches(self, resource: Resource) -> bool:
-        if self._name is not None and core.object_name(resource).lower() != self._name:
-            return False
-        return self._has_labels(resource.spec.labels)
 
     def close(self) -> None:
         self._updates.close()

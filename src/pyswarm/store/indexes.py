@@ -11,7 +11,7 @@ maintained.
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right, insort
+from bisect import bisect_left, insort
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping
 from itertools import count
 from typing import Any
@@ -27,6 +27,8 @@ Bucket = str | dict[str, None]
 FRESH_INSERTS_MAX = 64
 """Up to this many new ids are inserted into the sorted list one by one; with more new ids, the
 whole list is sorted again."""
+
+BUILD_STEP = 5000  # the objects and labels that are indexed in one step, which takes about 10 ms
 
 
 class Index:
@@ -120,36 +122,67 @@ class SlotIndex(Index):
 
 
 class SortedNameIndex(FixedIndex):
-    """Objects in the order of their names, to find them by the beginning of a name."""
+    """The names of all objects in lower case, sorted."""
 
-    __slots__ = ("_entries", "_ranks")
+    __slots__ = ("names",)
 
-    def __init__(self, objects: Iterable[Any]) -> None:
+    def __init__(self, names: Iterable[Any]) -> None:
         super().__init__(_name)
-        self._ranks = count()  # numbers the objects in order of creation
-        self._entries = sorted(map(self._entry, objects))
-
-    def _entry(self, obj: Any) -> tuple[str, str, int]:
-        return obj.spec.name.lower(), obj.id, next(self._ranks)
+        self.names: list[str] = sorted(names)
 
     def add(self, obj: Any) -> None:
-        insort(self._entries, self._entry(obj))
+        insort(self.names, obj.spec.name.lower())
 
     def discard(self, obj: Any) -> None:
-        del self._entries[bisect_left(self._entries, (obj.spec.name.lower(), obj.id))]
+        del self.names[bisect_left(self.names, obj.spec.name.lower())]
 
-    def matches(self, pattern: str) -> range:
-        """Return the positions of a name in lower case, or of a prefix that ends with ``*``."""
-        start = pattern.removesuffix("*")
-        length = len(pattern) + 1 if start == pattern else len(start)
-        end = bisect_right(self._entries, start, key=lambda entry: entry[0][:length])
-        return range(bisect_left(self._entries, (start,)), end)
+    def between(self, start: str, end: str) -> range:
+        """Return the positions of the names from ``start`` up to but excluding ``end``."""
+        return range(bisect_left(self.names, start), bisect_left(self.names, end))
 
-    def matching_ids(self, patterns: Iterable[str]) -> list[str]:
-        """Return the ids of the objects that match any of the patterns, in order of creation."""
-        entries = (self._entries[at] for pattern in patterns for at in self.matches(pattern))
-        ranks = {id: rank for _, id, rank in entries}
-        return sorted(ranks, key=ranks.__getitem__)
+
+class RankIndex(FixedIndex):
+    """Numbers the objects in order of creation. Their times would not do, because the objects of
+    one transaction share a time."""
+
+    __slots__ = ("_numbers", "ranks")
+
+    def __init__(self, ids: Iterable[str]) -> None:
+        super().__init__(lambda obj: ())
+        self._numbers = count()
+        self.ranks: dict[str, int] = dict(zip(ids, self._numbers, strict=False))
+
+    def add(self, obj: Any) -> None:
+        self.ranks[obj.id] = next(self._numbers)
+
+    def discard(self, obj: Any) -> None:
+        del self.ranks[obj.id]
+
+
+class LabelIndex(Index):
+    """Resources by kind, key and value of each label, with None for any value. Its ids are in no
+    particular order. It is built in steps, between which the rows may change."""
+
+    __slots__ = ("_unread",)
+
+    def __init__(self, ids: Iterable[str]) -> None:
+        super().__init__(_labels)
+        self._unread = list(ids)
+
+    def move(self, old: Any, new: Any) -> None:
+        """Update the keys if the labels have changed."""
+        if old.spec.labels != new.spec.labels:
+            self.discard(old)
+            self.add(new)
+
+    def build_step(self, rows: Mapping[str, Any]) -> bool:
+        """Add some of the rows that existed at the start, and return whether none is left."""
+        work = 0
+        while self._unread and work < BUILD_STEP:
+            if (resource := rows.get(self._unread.pop())) is not None:
+                self.add(resource)
+                work += 1 + len(resource.spec.labels)
+        return not self._unread
 
 
 class PrefixIndex:
@@ -218,6 +251,11 @@ def _hostname(node: Node) -> tuple[str, ...]:
 
 def _name(obj: Any) -> tuple[str]:
     return (obj.spec.name.lower(),)
+
+
+def _labels(resource: Resource) -> tuple[tuple[str, str, str | None], ...]:
+    kind, labels = resource.spec.kind, resource.spec.labels
+    return tuple([(kind, key, value) for key in labels for value in (labels[key], None)])
 
 
 NAMED_KINDS = ("service", "network", "secret", "config", "volume", "extension", "resource")

@@ -207,15 +207,34 @@ class Store(Reader):
         """Return ``len(select(…))``, in a time that does not depend on that number."""
         return len(self._tables[kind].index(index).ids(key))
 
-    def select_named(self, kind: str, patterns: Iterable[str]) -> list[Any]:
-        """Return the objects whose names match any of the patterns, in order of creation. A pattern
-        is a name in lower case, or a prefix that ends with ``*``."""
+    def select_between(self, kind: str, start: str, end: str) -> Iterator[Any]:
+        """Yield the objects whose names in lower case lie from ``start`` up to but excluding
+        ``end``, in that order."""
         table = self._tables[kind]
-        return [table.rows[id] for id in table.sorted_names().matching_ids(patterns)]
+        order, by_name = table.sorted_names(), table.index("name")
+        for position in order.between(start, end):
+            for id in by_name.ids(order.names[position]):
+                yield table.rows[id]
 
-    def count_named(self, kind: str, pattern: str) -> int:
-        """Return the number of objects that match a pattern, without looking at them."""
-        return len(self._tables[kind].sorted_names().matches(pattern))
+    def count_between(self, kind: str, start: str, end: str) -> int:
+        """Return how many objects :meth:`select_between` yields, without looking at them."""
+        return len(self._tables[kind].sorted_names().between(start, end))
+
+    def in_creation_order(self, kind: str, objects: Iterable[Any]) -> list[Any]:
+        """Sort some objects of this store."""
+        ranks = self._tables[kind].ranks()
+        return sorted(objects, key=lambda obj: ranks[obj.id])
+
+    def index_labels(self) -> bool:
+        """Build the next part of the index for :meth:`labelled`, and return whether it is
+        complete."""
+        table = self._tables["resource"]
+        return table.labels().build_step(table.rows)
+
+    def labelled(self, kind: str, key: str, value: str | None) -> Collection[str]:
+        """Return the ids of the resources of an application's kind that have this label, with any
+        value if that is None. Some are missing until :meth:`index_labels` has returned True."""
+        return self._tables["resource"].labels().ids((kind, key, value))
 
     # -- earlier states
 

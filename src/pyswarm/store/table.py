@@ -6,11 +6,21 @@ Rows are in order of creation, which is the same on every manager and kept by sn
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Iterable, Mapping
-from typing import Any
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, TypeVar, cast
 
 from pyswarm.store.change import Change
-from pyswarm.store.indexes import LAZY_INDEXES, Index, PrefixIndex, SortedNameIndex, eager_indexes
+from pyswarm.store.indexes import (
+    LAZY_INDEXES,
+    Index,
+    LabelIndex,
+    PrefixIndex,
+    RankIndex,
+    SortedNameIndex,
+    eager_indexes,
+)
+
+X = TypeVar("X", bound=Index)
 
 
 class Table:
@@ -40,11 +50,21 @@ class Table:
 
     def sorted_names(self) -> SortedNameIndex:
         """Return the index of the names in their order, built on first use."""
-        index = self._indexes.get("sorted names")
-        if not isinstance(index, SortedNameIndex):
-            index = self._indexes["sorted names"] = SortedNameIndex(self.rows.values())
+        return self._special("sorted names", SortedNameIndex, self.index("name").buckets)
+
+    def ranks(self) -> Mapping[str, int]:
+        """Return a number for each id, which grows in order of creation."""
+        return self._special("ranks", RankIndex, self.rows).ranks
+
+    def labels(self) -> LabelIndex:
+        """Return the index of the labels of resources, which may not be complete yet."""
+        return self._special("labels", LabelIndex, self.rows)
+
+    def _special(self, name: str, build: Callable[[Any], X], source: Iterable[Any]) -> X:
+        if name not in self._indexes:
+            self._indexes[name] = build(source)
             self._active = tuple(self._indexes.values())
-        return index
+        return cast("X", self._indexes[name])
 
     def ids_with_prefix(self, prefix: str) -> list[str]:
         """Return the ids that start with ``prefix``, sorted."""

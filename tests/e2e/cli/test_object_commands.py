@@ -66,6 +66,19 @@ def test_objects_are_applied_printed_edited_and_removed(cluster, run):
     assert databases.list() == []
 
 
+def test_a_list_is_filtered_and_paged(cluster, run):
+    for name in "eu-b", "us", "EU-a", "eu-c":
+        cluster.objects(Database).create(name, Database(1))
+
+    def listed(*words):
+        return run("ls", "--format", "{{.Name}}", *words).split()
+
+    assert listed("--prefix", "eu-") == ["eu-b", "EU-a", "eu-c"]
+    assert listed("Database", "--limit", "2") == ["EU-a", "eu-b"]
+    assert listed("Database", "--prefix", "eu-", "--after", "eu-b") == ["eu-c"]
+    assert "need a KIND" in run("ls", "--limit", "2", code=2)
+
+
 @pytest.mark.parametrize(
     ("old", "new", "message"),
     [

@@ -47,6 +47,21 @@ async def test_the_objects_of_other_tenants_cost_nothing():
 
 
 @pytest.mark.usefixtures("costly_objects")
+async def test_a_filter_or_page_costs_only_what_it_selects():
+    async with manager_and_task() as (_, cluster, limited):
+        reports = limited.objects(Report)
+
+        async def use():
+            async with reports.watch(name="eu-7"), reports.cache(label="on") as cache:
+                assert len(cache) == len(await reports.list(prefix="eu-o")) == 1
+                assert len(await reports.list(limit=2, after="eu-3")) == 2
+
+        await fill(cluster, "eu", 200)
+        await reports.create("eu-on", Report(), labels={"on": "1"})
+        assert await seconds_for(use, 2) < 1
+
+
+@pytest.mark.usefixtures("costly_objects")
 async def test_the_changes_of_other_tenants_delay_no_call():
     async def read_events():
         async for _ in limited.events():
