@@ -10,14 +10,12 @@ from __future__ import annotations
 
 from pyswarm.model import Node, PortConfig, PublishMode, Service, Task
 from pyswarm.model.formats import format_of
+from pyswarm.model.label_settings import PROXY_LABEL
 from pyswarm.model.session import Backend, Frontend, Traffic
 from pyswarm.store import Change, Reader
 
 TRAFFIC_FORMAT = 2
 """The first message format with traffic. Nodes that read only older ones forward nothing."""
-
-PROXY_LABEL = "pyswarm.proxy_protocol"
-"""Service label: with ``v2``, its tasks get the client's address by the PROXY protocol."""
 
 
 def ingress_ports(ports: tuple[PortConfig, ...]) -> tuple[PortConfig, ...]:

@@ -29,6 +29,9 @@ TIMEZONE = "pyswarm.schedule.timezone"
 OVERLAP = "pyswarm.schedule.overlap"
 """What happens if a run is due while the previous run has not ended."""
 
+PROXY_LABEL = "pyswarm.proxy_protocol"
+"""With ``v2``, the service's tasks get the client's address by the PROXY protocol."""
+
 OVERLAPS = ("skip", "replace", "allow")
 
 SETTINGS: tuple[str, ...] = (

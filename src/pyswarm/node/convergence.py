@@ -141,7 +141,7 @@ class ConvergenceWatcher:
         if running := _all_running(view, service):
             self._progress = Progress(len(running), len(running), _budget_reasons(view, service))
             return Converged(service, running)
-        slots = _by_slot(view.tasks_of_service(service.id))
+        slots = by_slot(view.tasks_of_service(service.id))
         if isinstance(service.spec.mode, Replicated):
             keys = [key for key, tasks in slots.items() if updatable(tasks, service)]
             count = service.spec.mode.replicas
@@ -178,7 +178,7 @@ class ConvergenceWatcher:
         iteration = status.iteration if status is not None else 0
         tasks = [t for t in view.tasks_of_service(service.id) if t.job_iteration == iteration]
         done = [task for task in tasks if task.state is TaskState.COMPLETE]
-        slots = _by_slot(tasks)
+        slots = by_slot(tasks)
         if isinstance(mode, ReplicatedJob):
             total = mode.total_completions
             wanted = mode.max_concurrent if total is None else total
@@ -231,7 +231,7 @@ class ConvergenceWatcher:
                 reasons.append(START_FIRST_HINT)
         if stuck.ended:
             return Failed(
-                service, "; ".join([_describe_ended(stuck.ended), *reasons]), tuple(stuck.ended)
+                service, "; ".join([describe_ended(stuck.ended), *reasons]), tuple(stuck.ended)
             )
         if not reasons:
             return None
@@ -299,7 +299,7 @@ def repeated_failure(
     database. Slots that currently have a running task count only with ``even_running``.
     """
     states = (TaskState.REJECTED,) if only_rejected else (TaskState.REJECTED, TaskState.FAILED)
-    for tasks in _by_slot(view.tasks_of_service(service.id)).values():
+    for tasks in by_slot(view.tasks_of_service(service.id)).values():
         if not even_running and any(task.state is TaskState.RUNNING for task in tasks):
             continue
         current = [task for task in tasks if task.spec_version == service.spec_version]
@@ -322,10 +322,12 @@ def monitor_time_left(outcome: Outcome, now: float, period: float | None = None)
     return min(period, max(0.0, max(start_times, default=0.0) + period - now))
 
 
-def _by_slot(tasks: Iterable[Task]) -> dict[Key, list[Task]]:
+def by_slot(tasks: Iterable[Task]) -> dict[Key, list[Task]]:
+    """Group tasks by slot. Slot 0 of a replicated job is one slot, on whichever nodes it ran."""
     slots: dict[Key, list[Task]] = {}
     for task in tasks:
-        slots.setdefault(slot_key(task), []).append(task)
+        key = (task.slot, "" if task.has_slot_number else task.node_id)
+        slots.setdefault(key, []).append(task)
     return slots
 
 
@@ -338,8 +340,8 @@ def _all_running(view: Reader, service: Service) -> tuple[Task, ...]:
     tasks, running = view.tasks_of_service(service.id), TaskState.RUNNING
     live = [task for task in tasks if task.desired_state <= running]
     slots = dict.fromkeys([task.slot for task in tasks])
-    by_slot = {task.slot: task for task in live if task.state is running}
-    if not len(live) == len(by_slot) == len(slots) == service.spec.mode.replicas:
+    per_slot = {task.slot: task for task in live if task.state is running}
+    if not len(live) == len(per_slot) == len(slots) == service.spec.mode.replicas:
         return ()
     samples = {  # tasks that are equal in these fields have the same result
         (
@@ -352,7 +354,7 @@ def _all_running(view: Reader, service: Service) -> tuple[Task, ...]:
     }
     outdated = Outdated(service)
     if all(_is_seen_running(view, task) and not outdated(task, view) for task in samples.values()):
-        return tuple([by_slot[slot] for slot in slots])
+        return tuple([per_slot[slot] for slot in slots])
     return ()
 
 
@@ -413,7 +415,7 @@ def _needs_spare_room(view: Reader, service: Service, unplaced: list[Task]) -> b
     )
 
 
-def _describe_ended(tasks: Iterable[Task]) -> str:
+def describe_ended(tasks: Iterable[Task]) -> str:
     """Explain in one sentence why tasks ended and are not restarted."""
     reasons = dict.fromkeys(
         _error_message(task)

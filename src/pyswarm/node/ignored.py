@@ -19,6 +19,7 @@ from pyswarm.model import (
     NetworkSpec,
     PublishMode,
     ReplicatedJob,
+    RestartCondition,
     Service,
     ServiceSpec,
 )
@@ -40,6 +41,13 @@ def ignored_in_service(spec: ServiceSpec, *, has_mesh: bool) -> Iterator[str]:
                 f"service {spec.name}: the published port {number}/{port.protocol} is not opened, "
                 "because this node's network has no sockets; start the node with listen_addr"
             )
+    yield from ignored_by_any_swarm(spec)
+    if any(network.driver_options for network in spec.task.networks):
+        yield f"service {spec.name}: driver options of its network attachments are ignored"
+
+
+def ignored_by_any_swarm(spec: ServiceSpec) -> Iterator[str]:
+    """Yield a warning for each setting of a service that Docker's managers ignore too."""
     for preference in spec.task.placement.preferences:
         if level_of(preference) is None:
             yield (
@@ -50,8 +58,23 @@ def ignored_in_service(spec: ServiceSpec, *, has_mesh: bool) -> Iterator[str]:
         yield f"service {spec.name}: rollback settings are ignored for a job"
     elif spec.rollback is not None and spec.rollback.failure_action is FailureAction.ROLLBACK:
         yield f"service {spec.name}: a failed rollback cannot be rolled back, and pauses instead"
-    if any(network.driver_options for network in spec.task.networks):
-        yield f"service {spec.name}: driver options of its network attachments are ignored"
+
+
+def ignored_by_docker(spec: ServiceSpec, view: Reader) -> Iterator[str]:
+    """Yield a warning for a job whose restart limit Docker's managers do not keep. They refill a
+    failed slot whenever another task of the job ends, and never count a global job's attempts."""
+    mode, policy = spec.mode, spec.task.restart
+    if policy is None or not isinstance(mode, ReplicatedJob | GlobalJob):
+        return
+    if isinstance(mode, ReplicatedJob):
+        is_affected = (mode.total_completions or mode.max_concurrent) > 1
+    else:
+        is_affected = bool(policy.max_attempts) or view.count("node") > 1
+    if is_affected and (policy.max_attempts or policy.condition is RestartCondition.NONE):
+        yield (
+            f"service {spec.name}: Docker does not keep to the restart policy of a job that is "
+            "global or has several tasks; remove the job once it has failed"
+        )
 
 
 def without_nodes(spec: ServiceSpec, view: Reader) -> Iterator[str]:

@@ -22,7 +22,7 @@ from pyswarm.model.requests import (
 )
 from pyswarm.node.context import Context
 from pyswarm.node.lookup import check_version, free_id
-from pyswarm.node.rotations import by_name, predecessors_of
+from pyswarm.node.rotations import check_not_rotated, predecessors_of
 from pyswarm.secretstore import (
     Kind,
     already_exists_error,
@@ -69,11 +69,8 @@ def _create(
             owner=replaced[0].owner,
             has_recorded_origin=replaced[0].has_recorded_origin,
         )
-    elif not tx.by_name(kind, spec.name) and (rotated := by_name(tx, kind, spec.name)):
-        raise AlreadyExists(
-            f"{kind} {spec.name} already exists, and was rotated to {rotated.spec.name}",
-            hint=f"rotate it again to change its content, or remove {rotated.spec.name} first",
-        )
+    else:
+        check_not_rotated(tx, kind, spec.name)
     try:
         written: Secret | Config = tx.create(created, Reason(f"create-{kind}", (spec.name,)))
     except AlreadyExists:  # the conflict is in the name, since the id is new

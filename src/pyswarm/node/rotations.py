@@ -13,6 +13,7 @@ from typing import Any
 
 import attrs
 
+from pyswarm.errors import AlreadyExists
 from pyswarm.model import Config, Predecessors, Secret, Service, ServiceSpec
 from pyswarm.model.limits import recorded_names
 from pyswarm.model.references import (
@@ -154,6 +155,15 @@ def by_name(view: Reader, kind: str, name: str) -> Any:
     if found is None and kind in ("secret", "config"):
         return current_version(view, kind, rotated_versions(view, kind, name))
     return found
+
+
+def check_not_rotated(view: Reader, kind: str, name: str) -> None:
+    """Raise ``AlreadyExists`` if the name of a new secret or config stands for a rotated one."""
+    if not view.by_name(kind, name) and (rotated := by_name(view, kind, name)):
+        raise AlreadyExists(
+            f"{kind} {name} already exists, and was rotated to {rotated.spec.name}",
+            hint=f"rotate it again to change its content, or remove {rotated.spec.name} first",
+        )
 
 
 def with_current_versions(

@@ -351,6 +351,9 @@ class DrainWatcher:
                 stuck |= {t.id: waits[t.id] for t in tasks if t.id in of_service}
         reasons = _awaited_replacements(view, tasks) | _failing_replacements(view, tasks)
         reasons |= waits | stuck
+        for task in tasks:  # only Docker's managers leave a job's task on a drained node
+            if task.desired_state is TaskState.COMPLETE:
+                reasons.setdefault(task.id, "stays until it has completed its part of a job")
         self._remaining = {
             core.short_task_name(task, names): reasons.get(task.id, "is about to stop")
             for task in tasks

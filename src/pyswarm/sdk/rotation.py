@@ -198,7 +198,7 @@ async def _migrate_service(
         return
     update = service.spec.update
     is_monitored = update is not None and update.failure_action is FailureAction.ROLLBACK
-    watcher = core.ConvergenceWatcher(service, backend.make_scheduler, monitored=is_monitored)
+    watcher = backend.convergence_watcher(service, monitored=is_monitored)
     try:
         # A read barrier, so that this member's store contains the update.
         await backend.read(lambda view: None)

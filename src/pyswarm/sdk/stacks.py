@@ -23,7 +23,7 @@ from pyswarm.errors import (
 )
 from pyswarm.ioutil.clock import loop_entropy
 from pyswarm.ioutil.waiter import optional_timeout
-from pyswarm.model import Config, Network, Secret, Service
+from pyswarm.model import Config, Network, Secret, Service, Task, TaskState
 from pyswarm.model.requests import (
     CreateConfig,
     CreateSecret,
@@ -231,9 +231,7 @@ class _StackWatcher:
         self, services: tuple[Service, ...], backend: StoreBackend, *, monitored: bool
     ) -> None:
         self._watchers = {
-            service.spec.name: core.ConvergenceWatcher(
-                service, backend.make_scheduler, monitored=monitored
-            )
+            service.spec.name: backend.convergence_watcher(service, monitored=monitored)
             for service in services
         }
         self._monitored = monitored
@@ -332,7 +330,7 @@ async def remove_stack(backend: StoreBackend, name: str, timeout: float | None) 
 
     def tasks_are_gone(view: Reader) -> bool | None:
         tasks = (task for id in ids for task in view.tasks_of_service(id))
-        return None if any(not core.is_on_down_node(view, task) for task in tasks) else True
+        return all(_is_gone(view, task) for task in tasks) or None
 
     def timeout_error() -> SwarmError:
         return DeadlineExceeded(
@@ -345,6 +343,13 @@ async def remove_stack(backend: StoreBackend, name: str, timeout: float | None) 
         await backend.request(
             Together(tuple(RemoveNetwork(network.id) for network in stack.networks))
         )
+
+
+def _is_gone(view: Reader, task: Task) -> bool:
+    """Return whether a task of a removed service need not be waited for. Docker never removes the
+    ended tasks of a job."""
+    is_kept = task.state > TaskState.RUNNING and task.desired_state is not TaskState.REMOVE
+    return is_kept or core.is_on_down_node(view, task)
 
 
 async def _read_files(stacks: Stacks, arguments: dict[str, Any]) -> None:

@@ -83,7 +83,7 @@ class UpdateSource:
     def __init__(self, backend: StoreBackend, service: Service) -> None:
         self._backend = backend
         self._id = service.id
-        self._watcher = core.ConvergenceWatcher(service, backend.make_scheduler, monitored=True)
+        self._watcher = backend.convergence_watcher(service, monitored=True)
         self._last: UpdateStep | None = None
 
     async def open(self) -> None:

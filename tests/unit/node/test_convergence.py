@@ -15,11 +15,13 @@ from pyswarm.model import (
     NodeDescription,
     NodeState,
     Replicated,
+    ReplicatedJob,
     RestartCondition,
     RestartPolicy,
     Service,
     ServiceSpec,
     Task,
+    TaskOrigin,
     TaskSpec,
     TaskState,
     UpdateState,
@@ -156,3 +158,13 @@ def test_removed_service_and_timeout_give_descriptive_errors() -> None:
     watcher.check(store_of(service(2), task(1), task(2, state=TaskState.READY)))
     assert "1 of 2 tasks" in str(watcher.timeout_error(3.0))
     assert watcher.timeout_error(3.0).details == {"wanted": 2, "done": 1}
+
+
+def test_attempts_of_a_job_on_different_nodes_count_together() -> None:
+    limited = TaskSpec(container=ContainerSpec("new"), restart=RestartPolicy(max_attempts=1))
+    job = Service("s", ServiceSpec("job", limited, ReplicatedJob(1, 1)), spec_version=5)
+    ended = {"state": TaskState.FAILED, "desired_state": TaskState.SHUTDOWN, "spec": limited}
+    ended |= {"job_iteration": 0, "is_in_replicated_job": True}
+    first = task(0, **ended, node_id="other")
+    second = task(0, **ended, origin=TaskOrigin.RESTARTED, created_at=1.0)
+    assert isinstance(ConvergenceWatcher(job).check(store_of(job, first, second)), Failed)

@@ -42,7 +42,7 @@ from pyswarm.sdk import core
 from pyswarm.sdk.backends.support import Feature, Unsupported
 
 if TYPE_CHECKING:
-    from pyswarm.model import Config, NetworkSpec, Node, Sealed, Secret, ServiceSpec, Swarm
+    from pyswarm.model import Config, NetworkSpec, Node, Sealed, Secret, Service, ServiceSpec, Swarm
     from pyswarm.model.requests import RequestScope
     from pyswarm.sdk.recovery_plan import Recovery
     from pyswarm.sdk.status import Status
@@ -305,10 +305,18 @@ class StoreBackend(Backend, Protocol):
         default ``DeadlineExceeded``.
         """
 
+    def convergence_watcher(self, seen: Service, *, monitored: bool) -> core.ConvergenceWatcher:
+        """Return the watcher that decides when a wait for a service ends."""
+        return core.ConvergenceWatcher(seen, self.make_scheduler, monitored=monitored)
+
     # -- writing
 
     async def request(self, body: Any, *, timeout: float | None = None) -> Any:
         """Send a request to the leader and return its result. Raises the leader's typed error."""
+
+    def is_unchanged(self, wanted: ServiceSpec, current: ServiceSpec) -> bool:
+        """Return whether the swarm would store ``wanted`` as ``current``."""
+        return wanted == current
 
     def ignored_settings(self, spec: ServiceSpec | NetworkSpec) -> tuple[str, ...]:
         """Return a warning for each setting in ``spec`` that will have no effect."""

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from pyswarm.docker.api.convert.objects import (
-    attached_network_of as attached,
+    _common_fields,
     config_of as config,
     network_of as network,
     node_of as node,
@@ -16,7 +16,7 @@ from pyswarm.docker.api.convert.objects import (
     service_of as service,
 )
 from pyswarm.docker.api.convert.task_objects import TaskConverter
-from pyswarm.model import Task
+from pyswarm.model import IPAMConfig, IPAMOptions, Network, NetworkSpec, Task
 
 __all__ = ["attached", "config", "network", "node", "recorded", "secret", "service", "task"]
 
@@ -31,3 +31,36 @@ def recorded(name: str) -> Any:
 
 def task(data: Any) -> Task:
     return TaskConverter().read(data, None)
+
+
+def attached(data: Any) -> Network:
+    """Convert a network from a task's attachment."""
+    spec, state = data.get("Spec") or {}, data.get("DriverState") or {}
+    requested, allocated = spec.get("IPAMOptions") or {}, data.get("IPAMOptions") or {}
+    driver_config = spec.get("DriverConfiguration") or {}
+    return Network(
+        **_common_fields(data),
+        spec=NetworkSpec(
+            name=spec.get("Name", ""),
+            labels=spec.get("Labels") or {},
+            driver=state.get("Name") or driver_config.get("Name") or "overlay",
+            driver_options=driver_config.get("Options") or {},
+            ipv6=spec.get("IPv6Enabled", False),
+            internal=spec.get("Internal", False),
+            attachable=spec.get("Attachable", False),
+            ingress=spec.get("Ingress", False),
+            ipam=IPAMOptions(
+                (requested.get("Driver") or {}).get("Name", ""),
+                _ranges_of(requested.get("Configs")),
+            ),
+        ),
+        ipam=_ranges_of(allocated.get("Configs")),
+        driver_state=state.get("Options") or {},
+    )
+
+
+def _ranges_of(configs: Any) -> tuple[IPAMConfig, ...]:
+    return tuple(
+        IPAMConfig(config.get("Subnet", ""), config.get("Range", ""), config.get("Gateway", ""))
+        for config in configs or ()
+    )

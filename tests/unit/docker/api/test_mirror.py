@@ -20,6 +20,7 @@ from pyswarm.docker.api.client import (
     parts_to_fetch,
 )
 from pyswarm.docker.api.client.patch import merge_change
+from pyswarm.docker.api.client.task_variables import with_variables
 from pyswarm.env import Rng
 from pyswarm.errors import (
     FailedPrecondition,
@@ -216,6 +217,16 @@ def test_an_update_without_a_change_writes_what_was_read(mirror: Mirror) -> None
         call = call_for(UpdateService(service.id, service.version, service.spec), mirror)
         said = mirror.said("service", service.id)
         assert said is not None and call.body == said["Spec"]
+
+
+def test_the_variables_that_the_client_adds_are_hidden(mirror: Mirror) -> None:
+    service = mirror.store.by_name("service", "full")
+    said = mirror.said("service", service.id)
+    assert with_variables(said["Spec"], said["Spec"]) == said["Spec"]  # they would restart it
+    written = with_variables(said["Spec"], None)
+    assert "PYSWARM_TASK_SLOT=" in "".join(written["TaskTemplate"]["ContainerSpec"]["Env"])
+    mirror.take({SwarmPart("service", "id", service.id): [{**said, "Spec": written}]}, 2.0)
+    assert mirror.store.service(service.id) == service
 
 
 def test_merge_change_preserves_unknown_fields() -> None:

@@ -9,6 +9,8 @@ from pyswarm.docker.api.client.calls import (
     Call as Call,
     call_for as call_for,
     comparison_call as comparison_call,
+    is_same_service as is_same_service,
+    job_stopping_call as job_stopping_call,
 )
 from pyswarm.docker.api.client.mirror import Mirror as Mirror
 from pyswarm.docker.api.client.read_set import (

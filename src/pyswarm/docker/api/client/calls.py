@@ -13,7 +13,13 @@ from typing import Any
 
 import attrs
 
-from pyswarm.docker.api.client.mirror import HIDDEN_LABELS, ORIGIN_LABEL, VERSION_LABEL, Mirror
+from pyswarm.docker.api.client.mirror import (
+    AUTOSCALED_LABEL,
+    HIDDEN_LABELS,
+    ORIGIN_LABEL,
+    VERSION_LABEL,
+    Mirror,
+)
 from pyswarm.docker.api.client.patch import merge_change
 from pyswarm.docker.api.client.secret_digests import DIGEST_LABEL, secret_digest
 from pyswarm.docker.api.convert import show_config, show_secret, show_service_spec
@@ -29,12 +35,15 @@ from pyswarm.errors import (
     OutOfSequence,
     Unimplemented,
 )
-from pyswarm.model import Config, Secret, ServiceSpec, requests
+from pyswarm.model import Config, ReplicatedJob, Secret, Service, ServiceSpec, requests
 from pyswarm.model.auth import sealed_auth
+from pyswarm.model.draining import DRAIN_ORDER, DRAIN_PACE, FORCED, MAINTENANCE, with_labels
 from pyswarm.model.grants import GRANTS_LABEL
-from pyswarm.model.label_settings import own_settings
+from pyswarm.model.label_settings import PROXY_LABEL, check_settings, own_settings
 from pyswarm.model.labels import NAMESPACE, Labels, no_labels
 from pyswarm.model.limits import recorded_names
+from pyswarm.model.policies import TAINT_PREFIX
+from pyswarm.model.probes import has_probe
 from pyswarm.model.shares import SHARE_PREFIX, shares_as_labels
 
 AUTH_HEADER = "X-Registry-Auth"
@@ -107,6 +116,8 @@ def _update_service(request: requests.UpdateService, mirror: Mirror) -> Call:
         )
     _check_settings(request.spec, shares_as_labels(service.spec).labels)
     old, new = show_service_spec(service.spec), show_service_spec(request.spec)
+    if request.reason:  # a request of its own would replace the spec that a rollback restores
+        new["Labels"] = {**new["Labels"], AUTOSCALED_LABEL: "true"}
     return Call(
         *("POST", path, "service", request.service_id),
         query=query,
@@ -121,15 +132,48 @@ def _check_settings(spec: ServiceSpec, current_labels: Labels = no_labels) -> No
         raise Unimplemented(
             "a Docker swarm cannot give grants to its tasks", hint="leave the grants out"
         )
-    for name, value in own_settings(spec.labels).items():
-        if current_labels.get(name) != value:
-            raise Unimplemented(f"a Docker swarm does not have the setting {name}")
-    for name, value in shares_as_labels(spec).labels.items():
-        if name.startswith(SHARE_PREFIX) and current_labels.get(name) != value:
+    if has_probe(spec):
+        raise Unimplemented(
+            "a Docker swarm has no TCP or HTTP probes", hint="use a health check command"
+        )
+    labels = _changed_labels(shares_as_labels(spec).labels, current_labels)
+    for name in labels:
+        if name.startswith(SHARE_PREFIX):
             raise Unimplemented(
                 "a Docker swarm cannot reserve a share of a generic resource",
                 hint="reserve whole units",
             )
+        if name == PROXY_LABEL or name in own_settings(labels):
+            raise Unimplemented(f"a Docker swarm does not have the setting {name}")
+    check_settings(attrs.evolve(spec, labels=labels))  # only misspelt settings are left
+
+
+def _changed_labels(labels: Labels, current: Labels) -> dict[str, str]:
+    """Return the labels that a request sets. Those that another client has set are left alone."""
+    return {name: value for name, value in labels.items() if current.get(name) != value}
+
+
+def is_same_service(wanted: ServiceSpec, current: ServiceSpec) -> bool:
+    """Return whether an update would change nothing. The engine's JSON fills in defaults, and its
+    managers drop a mount's consistency. They never return credentials, so those always count."""
+    documents = show_service_spec(wanted), show_service_spec(current)
+    for document in documents:
+        for mount in document["TaskTemplate"].get("ContainerSpec", {}).get("Mounts", ()):
+            mount.pop("Consistency", None)
+    return documents[0] == documents[1] and not _auth_header(wanted)
+
+
+def job_stopping_call(job: Service, mirror: Mirror) -> Call:
+    """Return a call that stops the tasks of a job, by starting a run that has none. Docker's
+    managers leave them running if the job is only removed."""
+    spec = _current_json(mirror, "service", job.id, job.version)["Spec"]
+    if isinstance(job.spec.mode, ReplicatedJob):
+        spec = {**spec, "Mode": {"ReplicatedJob": {"MaxConcurrent": 0, "TotalCompletions": 0}}}
+    else:
+        nowhere = {"Constraints": ["node.id==none"]}
+        spec = {**spec, "TaskTemplate": {**spec["TaskTemplate"], "Placement": nowhere}}
+    path = f"/services/{job.id}/update"
+    return Call("POST", path, "service", job.id, {"version": job.version}, spec)
 
 
 def _auth_header(spec: ServiceSpec) -> dict[str, str]:
@@ -143,6 +187,11 @@ def _auth_header(spec: ServiceSpec) -> dict[str, str]:
 
 
 def _create_network(request: requests.CreateNetwork, mirror: Mirror) -> Call:
+    if any(config.reserved for config in request.spec.ipam.configs):
+        raise Unimplemented(
+            "a Docker swarm does not reserve single addresses of a network",
+            hint="give the network an ip_range that excludes them",
+        )
     return Call("POST", "/networks/create", "network", body=show_network_request(request.spec))
 
 
@@ -226,12 +275,22 @@ def _update_node(request: requests.UpdateNode, mirror: Mirror) -> Call:
     assert node is not None
     if request.spec.membership is not node.spec.membership:
         raise InvalidArgument("the membership of a node cannot be changed")
+    # Every drain of Docker is a forced one, and nothing there would remove that label afterwards.
+    spec = request.spec
+    if spec.labels.get(DRAIN_PACE) == FORCED:
+        spec = with_labels(spec, {DRAIN_PACE: None})
+    for name in _changed_labels(spec.labels, node.spec.labels):
+        if name.startswith(TAINT_PREFIX):
+            raise Unimplemented(
+                "a Docker swarm has no taints",
+                hint="label the node, and keep other services off it with a constraint",
+            )
+        if name.startswith((DRAIN_ORDER, DRAIN_PACE, MAINTENANCE)):
+            raise Unimplemented(f"a Docker swarm does not have the setting {name}")
     return Call(
         *("POST", f"/nodes/{request.node_id}/update", "node", request.node_id),
         query={"version": request.version},
-        body=merge_change(
-            document["Spec"], show_node_spec(node.spec), show_node_spec(request.spec)
-        ),
+        body=merge_change(document["Spec"], show_node_spec(node.spec), show_node_spec(spec)),
     )
 
 

@@ -15,10 +15,9 @@ import attrs
 
 from pyswarm.docker.api.client.read_set import ALL_KINDS, SwarmPart
 from pyswarm.docker.api.client.secret_digests import DIGEST_LABEL
+from pyswarm.docker.api.client.task_variables import without_variables
 from pyswarm.docker.api.convert.objects import (
-    NODE_LOCAL_NETWORKS,
     Json,
-    attached_network_of,
     config_of,
     network_of,
     node_of,
@@ -44,6 +43,9 @@ object that is nobody's version has its own name here."""
 
 HIDDEN_LABELS = (DIGEST_LABEL, ORIGIN_LABEL, VERSION_LABEL)
 
+AUTOSCALED_LABEL = "org.pyswarm.autoscaled"
+"""Marks a service whose number of replicas an autoscaler has chosen. Handles do not show it."""
+
 
 def _without_hidden_labels(payload: Secret | Config) -> Secret | Config:
     labels = payload.spec.labels
@@ -58,6 +60,14 @@ def _without_hidden_labels(payload: Secret | Config) -> Secret | Config:
         version_of="" if names or first_name == spec.name else first_name,
         has_recorded_origin=VERSION_LABEL in labels,
     )
+
+
+def _as_written(spec: Json) -> Json:
+    """Return a service's spec without the variables and the label that this client adds."""
+    labels = {**(spec.get("Labels") or {})}
+    labels.pop(AUTOSCALED_LABEL, None)
+    template = without_variables(spec.get("TaskTemplate") or {})
+    return {**spec, "Labels": labels, "TaskTemplate": template}
 
 
 _READERS: dict[str, Callable[[Json], Any]] = {
@@ -195,21 +205,20 @@ class Mirror:
     def _with_mounts(self, kind: str, data: Json, draft: Draft) -> Any:
         if kind == "task":
             return self._convert_task(data, draft)
-        return service_of(data, self.store.service(data["ID"]))
+        specs = {key: _as_written(data[key]) for key in SPEC_KEYS if data.get(key)}
+        service = service_of({**data, **specs}, self.store.service(data["ID"]))
+        is_autoscaled = AUTOSCALED_LABEL in (data["Spec"].get("Labels") or {})
+        return attrs.evolve(service, is_autoscaled=is_autoscaled)
 
     def _convert_task(self, data: Json, draft: Draft) -> Any:
         service_id = data.get("ServiceID", "")
         services = draft["service"]
         service = services[service_id] if service_id in services else self.store.service(service_id)
-        for attachment in data.get("NetworksAttachments") or ():
-            network = attachment.get("Network") or {}
-            # The engine's list of swarm networks omits `host` and `bridge`.
-            if (network.get("Spec") or {}).get("Name") in NODE_LOCAL_NETWORKS:
-                draft["network"].setdefault(network["ID"], attached_network_of(network))
         swarm = next(iter(draft["swarm"].values()), None)
         if swarm is None and self.store.has_swarm:
             swarm = self.store.swarm
         default_log_driver = swarm.spec.default_log_driver if swarm is not None else None
+        data = {**data, "Spec": without_variables(data.get("Spec") or {})}
         return self._tasks.read(self._with_networks(data, service_id), service, default_log_driver)
 
     def _with_networks(self, data: Json, service_id: str) -> Json:

@@ -32,13 +32,10 @@ from pyswarm.errors import InvalidArgument
 from pyswarm.model import (
     Config,
     EndpointSpec,
-    IPAMConfig,
-    IPAMOptions,
     JobStatus,
     ManagerStatus,
     Membership,
     Network,
-    NetworkSpec,
     Node,
     NodeDescription,
     NodeState,
@@ -60,7 +57,6 @@ from pyswarm.model.objects import VXLAN_OPTION, Endpoint
 Json = Mapping[str, Any]
 E = TypeVar("E", bound=Enum)
 
-NODE_LOCAL_NETWORKS = ("host", "bridge")  # networks of each node that services may ask for by name
 _ROLLING_BACK = (
     UpdateState.ROLLBACK_STARTED,
     UpdateState.ROLLBACK_PAUSED,
@@ -166,39 +162,6 @@ def network_of(data: Json) -> Network:
         updated_at=time_of(data.get("Created")),
         ipam=spec.ipam.configs if ipam.get("Config") else (),
         driver_state=state,
-    )
-
-
-def attached_network_of(data: Json) -> Network:
-    """Convert a network from a task's attachment, the only place where some networks appear."""
-    spec, state = data.get("Spec") or {}, data.get("DriverState") or {}
-    requested, allocated = spec.get("IPAMOptions") or {}, data.get("IPAMOptions") or {}
-    driver_config = spec.get("DriverConfiguration") or {}
-    return Network(
-        **_common_fields(data),
-        spec=NetworkSpec(
-            name=spec.get("Name", ""),
-            labels=spec.get("Labels") or {},
-            driver=state.get("Name") or driver_config.get("Name") or "overlay",
-            driver_options=driver_config.get("Options") or {},
-            ipv6=spec.get("IPv6Enabled", False),
-            internal=spec.get("Internal", False),
-            attachable=spec.get("Attachable", False),
-            ingress=spec.get("Ingress", False),
-            ipam=IPAMOptions(
-                (requested.get("Driver") or {}).get("Name", ""),
-                _ranges_of(requested.get("Configs")),
-            ),
-        ),
-        ipam=_ranges_of(allocated.get("Configs")),
-        driver_state=state.get("Options") or {},
-    )
-
-
-def _ranges_of(configs: Any) -> tuple[IPAMConfig, ...]:
-    return tuple(
-        IPAMConfig(config.get("Subnet", ""), config.get("Range", ""), config.get("Gateway", ""))
-        for config in configs or ()
     )
 
 

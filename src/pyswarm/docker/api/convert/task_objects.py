@@ -21,6 +21,7 @@ from pyswarm.model import (
     LogDriver,
     NetworkAttachment,
     PortConfig,
+    ReplicatedJob,
     Service,
     Task,
     TaskSpec,
@@ -82,6 +83,7 @@ class TaskConverter:
             log_driver=spec.log_driver or default_log_driver,
             assigned_generic=_generic_of(data.get("GenericResources")),
             job_iteration=None if iteration is None else iteration.get("Index", 0),
+            is_in_replicated_job=service is not None and type(service.spec.mode) is ReplicatedJob,
         )
 
     def _spec(self, data: Json, service: Service | None) -> TaskSpec:

@@ -26,9 +26,12 @@ from pyswarm.docker.api.client import (
     call_for,
     comparison_call,
     has_matching_digest,
+    is_same_service,
+    job_stopping_call,
     parts_to_fetch,
 )
 from pyswarm.docker.api.client.refusals import LEADERLESS
+from pyswarm.docker.api.client.task_variables import VARIABLES_SINCE, with_variables
 from pyswarm.docker.api.convert.payloads import payload_of, unsealed
 from pyswarm.docker.registry.resolver import ImageResolver
 from pyswarm.env import Rng, system_entropy
@@ -46,21 +49,42 @@ from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.loops import TrioLoop, trio_loop
 from pyswarm.ioutil.observe import log_event
 from pyswarm.ioutil.outcomes import note_write, uncertain_refusal, with_unknown_outcome
-from pyswarm.model import Config, NetworkSpec, Node, Role, Sealed, Secret, ServiceSpec, Swarm
-from pyswarm.model.requests import CreateService, Step, Together
+from pyswarm.model import (
+    Config,
+    NetworkSpec,
+    Node,
+    Role,
+    Sealed,
+    Secret,
+    Service,
+    ServiceSpec,
+    Swarm,
+    TaskState,
+)
+from pyswarm.model.requests import (
+    CreateConfig,
+    CreateSecret,
+    CreateService,
+    RemoveService,
+    Step,
+    Together,
+)
 from pyswarm.node.admission import Admission
 from pyswarm.node.batch import error_details, resolve_references
-from pyswarm.node.convergence import Blocked
+from pyswarm.node.convergence import ConvergenceWatcher
+from pyswarm.node.ignored import ignored_by_any_swarm, ignored_by_docker, without_nodes
+from pyswarm.node.rotations import check_not_rotated
 from pyswarm.node.stack_record import save_undo_plan
 from pyswarm.runtime.log_broker import LogSource
 from pyswarm.scheduler import Constraint, Scheduler
 from pyswarm.scheduler.policy import MakeScheduler
 from pyswarm.sdk.backends.docker.adapters import SINCE, EngineImageResolver, TaskLogs
+from pyswarm.sdk.backends.docker.convergence import DockerConvergenceWatcher
 from pyswarm.sdk.backends.docker.engine import SwarmEngine
 from pyswarm.sdk.backends.docker.watch import ChangeWatcher
 from pyswarm.sdk.backends.protocols import StoreBackend, with_timeout
 from pyswarm.sdk.backends.support import DOCKER, MAY_WRITE, READ_ONLY
-from pyswarm.sdk.handles import CHANGE_ATTEMPTS
+from pyswarm.sdk.handles import CHANGE_ATTEMPTS, retry_on_conflict
 from pyswarm.sdk.status import ManagerState, Status
 from pyswarm.sdk.swarm import plan
 from pyswarm.store import Store
@@ -82,6 +106,7 @@ LEADERLESS_RETRY_S = 10.0
 RETRY_S = 0.25
 
 SUBNET_S = 2.0  # how long a new network may take to get its subnet
+JOB_STOP_S = 10.0  # how long the removal of a job waits for the managers to stop its tasks
 
 
 class DockerBackend(StoreBackend):
@@ -91,9 +116,16 @@ class DockerBackend(StoreBackend):
     health_timeout_s = 8.0  # enough to list the tasks of a large swarm
 
     def __init__(
-        self, engine: SwarmEngine, info: Mapping[str, Any], nursery: trio.Nursery, *, write: bool
+        self,
+        engine: SwarmEngine,
+        info: Mapping[str, Any],
+        nursery: trio.Nursery,
+        *,
+        write: bool,
+        is_pyswarm: bool = False,
     ) -> None:
         self.engine = engine
+        self.is_pyswarm = is_pyswarm  # whether a pyswarm daemon stands in for Docker
         self.info = info  # the engine's description of its node at the time of connecting
         self.loop: TrioLoop = trio_loop()
         self.nursery = nursery
@@ -291,13 +323,16 @@ class DockerBackend(StoreBackend):
                         if self.clock.monotonic() - answered_at > OUTAGE_TOLERANCE_S:
                             raise
                         result = None
-                    if result is not None and not _is_premature(result):
+                    if result is not None:
                         return result
                     elapsed = self.clock.monotonic() - began
                     with trio.move_on_after(max(POLL_S, elapsed * POLL_SHARE)):
                         await changed.wait()
 
         return await with_timeout(wait, timeout, late)
+
+    def convergence_watcher(self, seen: Service, *, monitored: bool) -> DockerConvergenceWatcher:
+        return DockerConvergenceWatcher(seen, self.clock.monotonic, monitored=monitored)
 
     # -- writing
 
@@ -353,9 +388,19 @@ class DockerBackend(StoreBackend):
                 if text not in existing and not Constraint.parse(text).is_swarms:
                     raise Unimplemented(f"a Docker swarm does not know constraints like {text!r}")
         call = call_for(body, self.mirror)
-        return adapt_to_version(call, self.engine.client.api, self.mirror.said(call.kind, call.id))
+        api, current = self.engine.client.api, self.mirror.said(call.kind, call.id)
+        # A pyswarm daemon sets the variables itself, and some have other values there.
+        needs_variables = api >= VARIABLES_SINCE and not self.is_pyswarm
+        if isinstance(spec, ServiceSpec) and call.body is not None and needs_variables:
+            call = attrs.evolve(call, body=with_variables(call.body, current and current["Spec"]))
+        return adapt_to_version(call, api, current)
 
     async def _apply_change(self, body: Any) -> Any:
+        if isinstance(body, CreateSecret | CreateConfig) and not body.replaces:
+            kind = "secret" if isinstance(body, CreateSecret) else "config"
+            await self.read(lambda store: check_not_rotated(store, kind, body.spec.name))
+        if isinstance(body, RemoveService) and not self.is_pyswarm:
+            await retry_on_conflict(lambda: self._stop_job(body.service_id))
         call = self._api_call(body)
         document = await self._send(call) or {}
         note_write()
@@ -370,6 +415,27 @@ class DockerBackend(StoreBackend):
                 await trio.sleep(RETRY_S / 10)
                 await self.fetch((part,))
         return self.store.need(call.kind, id)
+
+    async def _stop_job(self, service_id: str) -> None:
+        """If the service is a job that may have unfinished tasks, have the managers stop them."""
+
+        def is_stopped(store: Store) -> bool | None:
+            tasks = store.tasks_of_service(service_id)
+            unfinished = (task for task in tasks if task.state <= TaskState.RUNNING)
+            return all(task.desired_state > TaskState.COMPLETE for task in unfinished) or None
+
+        def unfinished_job(store: Store) -> Service | None:
+            job = store.service(service_id)
+            if job is None or job.job_status is None:
+                return None
+            is_finished = is_stopped(store) and ConvergenceWatcher(job).check(store)
+            return None if is_finished else job
+
+        if (job := await self.read(unfinished_job)) is not None:
+            await self._send(job_stopping_call(job, self.mirror))
+            note_write()
+            with trio.move_on_after(JOB_STOP_S):
+                await self.wait_until(is_stopped)
 
     async def _send(self, call: Call) -> Any:
         """Send a call, and retry it if that is safe. An update names the version that it replaces,
@@ -404,8 +470,17 @@ class DockerBackend(StoreBackend):
         document = self.mirror.said(call.kind, call.id)
         return document is not None and document.get("Spec") == call.body
 
+    def is_unchanged(self, wanted: ServiceSpec, current: ServiceSpec) -> bool:
+        return is_same_service(wanted, current)
+
     def ignored_settings(self, spec: ServiceSpec | NetworkSpec) -> tuple[str, ...]:
-        return ()  # Docker decides what it supports
+        if isinstance(spec, NetworkSpec):
+            return ()
+        return (
+            *ignored_by_any_swarm(spec),
+            *(() if self.is_pyswarm else ignored_by_docker(spec, self.store)),
+            *without_nodes(spec, self.store),
+        )
 
     def check_driver(self, name: str) -> None:
         """Do nothing: the managers report a driver that they lack."""
@@ -467,18 +542,6 @@ def _read_everything(store: Store) -> Store:
     """Return the store, in a query that makes the mirror fetch everything."""
     store.count("task")
     return store
-
-
-def _is_premature(outcome: Any) -> bool:
-    """Return whether an outcome is ``Blocked`` although a node has room for the waiting tasks.
-    Docker's scheduler will place them a moment later."""
-    outcomes = outcome if isinstance(outcome, tuple) else (outcome,)
-    return any(
-        explanation.ranking
-        for outcome in outcomes
-        if isinstance(outcome, Blocked)
-        for explanation in outcome.explanations
-    )
 
 
 def check_is_manager(info: Mapping[str, Any], address: object) -> None:

@@ -76,9 +76,10 @@ async def docker_swarm(
     try:
         info = await engine.info()
         check_is_manager(info, address)
+        is_pyswarm = await engine.is_pyswarm()
         with plain_errors():
             async with trio.open_nursery() as nursery:
-                backend = DockerBackend(engine, info, nursery, write=write)
+                backend = DockerBackend(engine, info, nursery, write=write, is_pyswarm=is_pyswarm)
                 await backend.fetch(EVERYTHING)
                 nursery.start_soon(backend.watcher.run)
                 try:

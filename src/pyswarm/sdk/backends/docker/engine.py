@@ -11,19 +11,23 @@ import json
 import math
 import os
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 import trio
 
 from pyswarm.docker.api.client import Call, SwarmPart, error_from_response, has_kind
 from pyswarm.docker.api.client.refusals import LEADERLESS as LEADERLESS_MARK, NO_LEADER
+from pyswarm.docker.api.system import ENGINE
 from pyswarm.docker.client.addresses import EngineAddress
 from pyswarm.docker.client.engine import EngineClient, EngineRefusal
 from pyswarm.errors import InvalidArgument, NotFound, SwarmError, Unavailable
 from pyswarm.ioutil.outcomes import uncertain_refusal
 from pyswarm.model.strings import trimmed
+from pyswarm.node.networks import PREDEFINED
 
 OLDEST = (1, 24)  # the first API version with swarm services (Docker 1.12)
+SCOPES_SINCE = (1, 31)  # the first API version that can look up a network in the swarm's scope
 API_VERSION = "DOCKER_API_VERSION"
 
 ANSWER_BYTES_MAX = 1024 * 1024 * 1024  # a list of a few hundred thousand tasks
@@ -63,6 +67,7 @@ class SwarmEngine:
         self._connection_limiter = trio.CapacityLimiter(
             SLOW_CONNECTIONS_MAX if address.is_slow else math.inf
         )
+        self._predefined: dict[str, Any] = {}
 
     @property
     def address(self) -> EngineAddress:
@@ -74,6 +79,11 @@ class SwarmEngine:
         info = await self.ask("GET", "/info")
         swarm_info: Mapping[str, Any] = info.get("Swarm") or {}
         return swarm_info
+
+    async def is_pyswarm(self) -> bool:
+        """Return whether the engine is a pyswarm daemon that serves the Engine API."""
+        version = await self.ask("GET", "/version")
+        return bool((version.get("Platform") or {}).get("Name") == ENGINE)
 
     async def fetch_parts(self, parts: Sequence[SwarmPart]) -> dict[SwarmPart, list[Any]]:
         """Fetch these parts of the swarm. Tasks are read first, so that the objects they refer to
@@ -121,8 +131,19 @@ class SwarmEngine:
         documents = await self.ask("GET", f"/{part.kind}s")
         if part.kind == "network":
             networks = [network for network in documents or () if network.get("Scope") == "swarm"]
+            networks += await self._predefined_networks()
             return [network for network in networks if part.by != "id" or network["Id"] == part.key]
         return documents or []
+
+    async def _predefined_networks(self) -> list[Any]:
+        """Return the swarm's ``host`` and ``bridge``, which never change. The list of networks has
+        the node's own networks of these names in their place, with other IDs."""
+        for name in PREDEFINED if self.client.api >= SCOPES_SINCE else ():
+            if name not in self._predefined:
+                with suppress(NotFound):
+                    network = await self.ask("GET", f"/networks/{name}", {"scope": "swarm"})
+                    self._predefined[name] = network
+        return [*self._predefined.values()]
 
     async def send(self, call: Call) -> Any:
         """Send a change."""
