@@ -106,6 +106,7 @@ LEADERLESS_RETRY_S = 10.0
 RETRY_S = 0.25
 
 SUBNET_S = 2.0  # how long a new network may take to get its subnet
+NETWORK_REMOVAL_S = 15.0  # a stopping container keeps a network for its grace period of 10 s
 JOB_STOP_S = 10.0  # how long the removal of a job waits for the managers to stop its tasks
 
 
@@ -407,14 +408,20 @@ class DockerBackend(StoreBackend):
         id = call.id or document.get("ID") or document.get("Id", "")
         part = SwarmPart(call.kind) if call.kind == "swarm" else SwarmPart(call.kind, "id", id)
         await self.fetch((part,))
+        if call.kind == "network":
+            await self._wait_for_network(part, is_removed=call.method == "DELETE")
         if call.id or call.kind == "swarm":
             return self.store.get(call.kind, id)
         # Another client may remove the new object at once, which then raises ``NotFound``.
-        with trio.move_on_after(SUBNET_S):
-            while call.kind == "network" and not self.store.need("network", id).ipam:
+        return self.store.need(call.kind, id)
+
+    async def _wait_for_network(self, part: SwarmPart, *, is_removed: bool) -> None:
+        """Wait until a new network has its subnet, or a removed one is gone. The engine lists a
+        removed network until it has deleted its own copy."""
+        with trio.move_on_after(NETWORK_REMOVAL_S if is_removed else SUBNET_S):
+            while (network := self.store.network(part.key)) and (is_removed or not network.ipam):
                 await trio.sleep(RETRY_S / 10)
                 await self.fetch((part,))
-        return self.store.need(call.kind, id)
 
     async def _stop_job(self, service_id: str) -> None:
         """If the service is a job that may have unfinished tasks, have the managers stop them."""
