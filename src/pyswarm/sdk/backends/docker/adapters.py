@@ -16,21 +16,25 @@ from pyswarm.errors import SwarmError, Unavailable
 from pyswarm.model.images import ImageReference
 from pyswarm.model.resources import Platform
 from pyswarm.runtime.log_broker import LineSink, LogQuery
+from pyswarm.store import Store
 
 
 class TaskLogs:
     """Replaces a node's :class:`~pyswarm.runtime.log_broker.LogBroker`."""
 
-    def __init__(self, client: EngineClient) -> None:
+    def __init__(self, client: EngineClient, store: Store) -> None:
         self._client = client
+        self._store = store
 
     async def fetch(self, node_id: str, addr: str, query: LogQuery, put: LineSink) -> None:
         """Call ``await put(lines)`` for lines as they arrive. Raises the reason if some cannot be
         read."""
+        task = self._store.task(query.task_id)
+        container = task and task.spec.container
         lines = read_lines(
             self._client,
             f"/tasks/{query.task_id}/logs",
-            is_terminal=False,
+            is_terminal=bool(container and container.tty),
             since=query.since,
             follow=query.follow,
             tail=query.tail,

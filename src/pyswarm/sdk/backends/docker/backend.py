@@ -134,8 +134,8 @@ class DockerBackend(StoreBackend):
         self.images: ImageResolver | None = (
             EngineImageResolver(engine.client) if engine.client.api >= SINCE else None
         )
-        self.log_broker: LogSource = TaskLogs(engine.client)
         self.mirror: Mirror = Mirror()
+        self.log_broker: LogSource = TaskLogs(engine.client, self.mirror.store)
         self.may_write = write
         self.clock: SystemClock = SystemClock()
         self.watcher: ChangeWatcher = ChangeWatcher(
