@@ -72,6 +72,7 @@ BACKLOG_BYTES_MAX = CALL_BYTES.maximum
 """How far a manager reads ahead of a caller's budget, to find the renewals among its frames."""
 FRAME_OVERHEAD_BYTES = 512  # a frame takes about as long to receive as this many further bytes
 BACKLOG_PAUSE_S = 0.05  # the pause in reading while the backlog is full
+CANCEL_BYTES_MAX = 11  # with a call number of 64 bits
 
 WAITING_ANSWERS_MAX = 64
 """No further call starts while more answers wait, or a burst would reach the limit of calls."""
@@ -285,8 +286,9 @@ class _GrantedItems:
 
 class GuardedFrames(Frames):
     """The frames of a limited caller. They wait undecoded in a backlog until the caller has paid
-    for them, except those that renew or release a lease. In a frame with too many values, the error
-    replaces everything after the call's number."""
+    for them, except those that renew or release a lease. A cancellation also takes effect at once,
+    or a write that was given up under a lock could begin after the release. In a frame with too
+    many values, the error replaces everything after the call's number."""
 
     def __init__(self, stream: ByteStream, guard: Guard) -> None:
         super().__init__(stream, bytes_max=REQUEST_BYTES_MAX)
@@ -301,21 +303,31 @@ class GuardedFrames(Frames):
 
     async def dispatch(self, handle: Callable[[list[Any], int], None]) -> None:
         backlog, waiting = trio.open_memory_channel[bytes](inf)
+        cancelled = set[int]()  # the calls whose cancellations are in the backlog
 
         async def work_off() -> None:
             async for data in waiting:
                 if self.paced_answers.statistics().tasks_waiting > WAITING_ANSWERS_MAX:
                     async with self.paced_answers:
                         pass
-                handle(await self._decode(data, self._guard.work), len(data))
+                match frame := await self._decode(data, self._guard.work):
+                    case [Op.CALL, int(number), *_] if number in cancelled:
+                        continue
+                    case [Op.CANCEL, int(number)]:
+                        cancelled.discard(number)
+                handle(frame, len(data))
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(work_off)
             while (data := await self._read_packed()) is not None:
                 if self._may_overtake(data):
                     handle(await self._decode(data, self._guard.leases), len(data))
-                else:
-                    backlog.send_nowait(data)
+                    continue
+                backlog.send_nowait(data)
+                match self._unpack(data) if len(data) <= CANCEL_BYTES_MAX else None:
+                    case [Op.CANCEL, int(number)] as frame:
+                        cancelled.add(number)
+                        handle(frame, len(data))
             nursery.cancel_scope.cancel()
 
     async def aclose(self) -> None:

@@ -152,6 +152,24 @@ async def test_a_renewal_passes_the_calls_that_its_client_has_not_sent_yet(monke
                 nursery.start_soon(call)
 
 
+async def test_a_release_does_not_pass_a_write_that_was_cancelled_before_it(monkeypatch):
+    async with manager_and_task() as (swarm, cluster, limited):
+        calls = await flood_with_calls(limited, monkeypatch)
+        async with trio.open_nursery() as nursery:
+            async with limited.lock("reports/x"), trio.open_nursery() as writing:
+                for call in calls[:100]:
+                    nursery.start_soon(call)
+                await swarm.advance("100ms")
+                writing.start_soon(limited.objects(Report).create, "eu-late", Report())
+                await swarm.advance("100ms")
+                for call in calls[100:]:
+                    nursery.start_soon(call)
+                await swarm.advance("100ms")
+                writing.cancel_scope.cancel()
+            assert await cluster.objects(Report).list() == await cluster.locks.list() == []
+        assert await cluster.objects(Report).list() == []
+
+
 async def test_a_caller_at_its_limit_of_calls_keeps_its_locks(monkeypatch):
     monkeypatch.setattr(server, "CALLS_MAX", 4)
     async with manager_and_task() as (swarm, _, limited):
