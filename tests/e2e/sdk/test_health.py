@@ -176,6 +176,28 @@ async def test_a_manager_with_a_full_disk_rejects_writes_at_once(managers) -> No
         await full.configs.create("second", b"data")
 
 
+async def test_a_task_leaves_a_manager_with_a_full_disk() -> None:
+    send, receive = trio.open_memory_channel(1)
+
+    async def connect(task):
+        async with Cluster.connect() as cluster:
+            await send.send(cluster)
+            await trio.sleep_forever()
+
+    async with LocalSwarm(3, 0, images={"connect": connect}, virtual_time=True) as swarm:
+        await swarm.managers[0].services.create("s", image="connect", grants=Grants(locks=["job"]))
+        client = await receive.receive()
+        (full,) = (manager for manager in swarm.managers if manager.node_id == client.node_id)
+        disk = swarm._states[swarm.name_of(full)].disk
+        disk.is_full = True
+        await next(one for one in swarm.managers if one is not full).configs.create("c", b"data")
+        await trio.sleep(4)
+        with trio.fail_after(5):
+            async with client.lock("job"):
+                assert client.node_id != full.node_id
+        disk.is_full = False
+
+
 @pytest.mark.long
 async def test_health_answers_through_every_connection_to_a_frozen_daemon(tmp_path, monkeypatch):
     control, engine = f"unix://{tmp_path}/control.sock", f"unix://{tmp_path}/engine.sock"

@@ -251,8 +251,10 @@ class ClientServer:
         return member.node.halted is None and member.is_manager and member.store.has_swarm
 
     def has_leader(self) -> bool:
-        """Return whether the node can serve clients, and knows a leader."""
-        return self.can_serve() and not lacks_leader(self._member.node.machine)
+        """Return whether the node can serve clients, and can write through a leader."""
+        machine = self._member.node.machine
+        has_disk = machine.manager is not None and not machine.manager.disk_error
+        return has_disk and self.can_serve() and not lacks_leader(machine)
 
     def manager_addresses(self) -> list[str]:
         """Return the addresses of the managers that the node knows."""
