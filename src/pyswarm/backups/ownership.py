@@ -2,7 +2,8 @@
 
 :func:`classify` relates the head to the leader's swarm, and :data:`VERDICTS` has the decision for
 each kind of head. A swarm that was superseded earlier is reinstated if its location proves to be
-its own, because that verdict must then have come from another location.
+its own, because that verdict must then have come from another location. That does not apply to a
+verdict that :func:`is_final`, since a swarm also finds its own records where its backup used to be.
 """
 
 from __future__ import annotations
@@ -15,7 +16,9 @@ import attrs
 from pyswarm.backups import layout
 from pyswarm.backups.founding import SILENCE_S
 from pyswarm.backups.layout import Record
-from pyswarm.errors import FailedPrecondition, SwarmError, Unavailable
+from pyswarm.backups.reader import Reader
+from pyswarm.backups.requests import Procedure
+from pyswarm.errors import DamagedBackup, FailedPrecondition, SwarmError, Unavailable, WrongSecret
 from pyswarm.node.formation import PeerState
 from pyswarm.node.history import Position, Relation, compare
 from pyswarm.node.leadership import UNUSED_COPY, UNUSED_COPY_HINT
@@ -139,6 +142,17 @@ def decide(kind: Head, activity: Activity, *, is_superseded: bool) -> Verdict:
     if is_superseded and kind not in (Head.OWN, Head.UNUSED_COPY):
         return Verdict.YIELD
     return VERDICTS[kind][list(Activity).index(activity)]
+
+
+def is_final(kind: Head, owner: str, reader: Reader) -> Procedure[bool]:
+    """Return whether ``owner`` was superseded at a location that it has written itself. It never
+    has if the first record is a restore's copy. Without that record, the safe answer is yes."""
+    if kind is not Head.SUCCESSOR:
+        return kind is Head.OWN_AHEAD
+    try:
+        return owner not in (yield from reader.read(1)).record.former_owners
+    except (DamagedBackup, WrongSecret):
+        return True
 
 
 def obstacle(verdict: Verdict, kind: Head, activity: Activity, head: Record) -> SwarmError:

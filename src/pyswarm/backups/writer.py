@@ -50,7 +50,7 @@ from pyswarm.model.replicas import has_stopped
 from pyswarm.node.checks import CHECKS_FORMAT
 from pyswarm.node.formation import has_data
 from pyswarm.node.inputs import NodeInput, Reinstate, Supersede
-from pyswarm.node.leadership import is_superseded
+from pyswarm.node.leadership import is_finally_superseded, is_superseded
 from pyswarm.node.manager import Manager
 from pyswarm.node.membership import manager_addresses
 from pyswarm.node.snapshots import LOG_BYTES_MAX
@@ -305,10 +305,8 @@ class Writer:
         """Write new entries and heartbeats. Ends only if the swarm is superseded, and the other
         procedures must then be ended too."""
         steps = {"records": (self._append_when_due, RETRY_MAX_S)}
-        try:
+        with suppress(Superseded):
             yield from self.duties.run(steps, (Superseded,))
-        except Superseded as error:
-            self._tell(Supersede(error.message))
 
     def _append_when_due(self) -> Procedure[float]:
         began = self._now()
@@ -391,10 +389,16 @@ class Writer:
                 activity = Activity.WRITING
         kind = self._classify(head)
         verdict = ownership.decide(kind, activity, is_superseded=was_replaced(manager))
-        if verdict is Verdict.HOLD:
-            self._tell(Supersede("the backup is a copy from a restore", is_by_copy=True))
+        if is_finally_superseded(manager.store, manager.replica):
+            verdict = Verdict.YIELD
         if verdict is not Verdict.WRITE:
-            raise ownership.obstacle(verdict, kind, activity, head)
+            error = ownership.obstacle(verdict, kind, activity, head)
+            if verdict is Verdict.HOLD:
+                self._tell(Supersede("the backup is a copy from a restore", is_by_copy=True))
+            elif verdict is Verdict.YIELD:
+                is_final = yield from ownership.is_final(kind, self._owner, self._reader)
+                self._tell(Supersede(error.message, is_final=is_final))
+            raise error
         if manager.leadership is not None and manager.leadership.write_refusal() is not None:
             self._tell(Reinstate())
 

@@ -719,6 +719,9 @@ class Swarm(Serializable):
         default=(), repr=False, metadata=since(7)
     )
     """In a clone, the original's keys for the digests of payloads that were rotated and deleted."""
+    final_epoch: int | None = attrs.field(default=None, repr=False, metadata=since(7))
+    """The ``superseded_epoch``, if it was replaced at its own backup location. Finding its records
+    at a former location then does not reinstate it."""
 
     def token_time(self, now: float) -> float:
         """Return the time from which fencing tokens are made when the swarm's time is ``now``.

@@ -148,6 +148,7 @@ class Supersede:
 
     reason: str
     is_by_copy: bool = False
+    is_final: bool = False  # whether no location can reinstate the swarm
 
 
 @frozen

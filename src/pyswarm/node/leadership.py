@@ -115,11 +115,12 @@ FORMING = "the swarm is still forming: too few replicas have joined it to store 
 _ALLOWED_WHILE_FORMING = JoinNode | UpdateNode | LeaveNode | RemoveNode | InternalBody
 
 SUPERSEDED_FORMAT = 5
+FINAL_FORMAT = 7  # the format that introduced ``Swarm.final_epoch``
 SUPERSEDED = "this swarm accepts no writes, because its backup has continued without it"
 SUPERSEDED_HINT = (
-    "if its backup location was changed, change it back; otherwise its state may have writes that "
-    "exist nowhere else, so take a single backup of it before you choose the swarm to keep, as "
-    "the reference on backups describes"
+    "if its backup location was changed to a copy, change it back; otherwise its state may have "
+    "writes that exist nowhere else, so take a single backup of it before you choose the swarm to "
+    "keep, as the reference on backups describes"
 )
 UNUSED_COPY = (
     "this swarm accepts no writes while its backup location holds a restored copy, from which no "
@@ -388,7 +389,7 @@ class Leadership:
             return FailedPrecondition(UNUSED_COPY, hint=UNUSED_COPY_HINT)
         return superseded_error() if self.is_superseded else None
 
-    def supersede(self, reason: str, *, is_by_copy: bool) -> None:
+    def supersede(self, reason: str, *, is_by_copy: bool, is_final: bool) -> None:
         """Refuse further writes, because the backup has continued without this swarm."""
         is_known = self._has_unused_copy if is_by_copy else self.is_superseded
         self._has_unused_copy = is_by_copy
@@ -396,6 +397,8 @@ class Leadership:
             hint = UNUSED_COPY_HINT if is_by_copy else SUPERSEDED_HINT
             self._out.observe("backup.superseded", "critical", reason=reason, hint=hint)
             self._set_superseded(self.is_superseded or not is_by_copy)
+        if is_final and self._store.swarm.format >= FINAL_FORMAT:
+            self._queue.append(Work(partial(_finalize, self._replica.epoch), _ignore_outcome))
 
     def reinstate(self) -> None:
         """Accept writes again, because the backup location belongs to this swarm."""
@@ -859,6 +862,11 @@ def is_superseded(store: Store, replica: Replica) -> bool:
     return store.has_swarm and replica.epoch == store.swarm.superseded_epoch
 
 
+def is_finally_superseded(store: Store, replica: Replica) -> bool:
+    """Return whether no backup location can reinstate the swarm."""
+    return store.has_swarm and replica.epoch == store.swarm.final_epoch
+
+
 def superseded_error() -> FailedPrecondition:
     """Return the error for a write to a swarm that was replaced."""
     return FailedPrecondition(SUPERSEDED, hint=SUPERSEDED_HINT)
@@ -866,6 +874,11 @@ def superseded_error() -> FailedPrecondition:
 
 def _supersede(epoch: int | None, tx: Transaction) -> None:
     tx.update(replace(tx.swarm, superseded_epoch=epoch), Reason("superseded"))
+
+
+def _finalize(epoch: int, tx: Transaction) -> None:
+    if tx.swarm.final_epoch != epoch:
+        tx.update(replace(tx.swarm, final_epoch=epoch), Reason("superseded"))
 
 
 def _advance_tokens(token_time: float, tx: Transaction) -> None:

@@ -260,9 +260,9 @@ class NodeMachine:
             case PeerSeen(position, has_leader):
                 if self.manager is not None:
                     self.manager.forks.meet(position, is_led=has_leader)
-            case Supersede(reason, is_by_copy):
-                if self.manager is not None and self.manager.leadership is not None:
-                    self.manager.leadership.supersede(reason, is_by_copy=is_by_copy)
+            case Supersede(reason, is_by_copy, is_final):
+                if self.manager is not None and (leadership := self.manager.leadership) is not None:
+                    leadership.supersede(reason, is_by_copy=is_by_copy, is_final=is_final)
             case Reinstate():
                 if self.manager is not None and self.manager.leadership is not None:
                     self.manager.leadership.reinstate()

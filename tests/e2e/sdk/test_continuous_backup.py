@@ -216,6 +216,27 @@ async def test_a_replaced_swarm_stays_superseded_at_an_empty_location(tmp_path):
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("cause", ["takeover", "takeover after a copy", "old disk"])
+async def test_a_replaced_swarm_stays_superseded_at_its_former_location(tmp_path, cause):
+    former, copy = (BackupPolicy(tmp_path / name, secret=SECRET) for name in ("former", "copy"))
+    async with node(tmp_path, "first", former):
+        pass
+    await with_configs(tmp_path, "a")
+    if cause == "takeover after a copy":
+        pyswarm.restore(policy(tmp_path), copy)
+        for name in "trial", "first":
+            async with node(tmp_path, name, copy):
+                pass
+    if cause == "old disk":
+        shutil.copytree(tmp_path / "first", tmp_path / "new")
+    async with node(tmp_path, "new") as cluster:
+        await cluster.configs.create("b", b"x")
+    for backup in policy(tmp_path), former:
+        async with node(tmp_path, "first", backup) as cluster:
+            await assert_refuses_writes(cluster, "take a single backup")
+
+
+@pytest.mark.long
 @pytest.mark.release
 async def test_replicas_without_disks_undo_a_deployment_with_an_unused_copy(tmp_path):
     copy = BackupPolicy(tmp_path / "copy", secret=SECRET)
