@@ -28,6 +28,10 @@ NOT_DELETED = (
     "the store answers 404 Not Found, but keeps the objects; "
     "for an S3 gateway without bulk deletes, set AWS_DISABLE_BULK_DELETE=true"
 )
+STILL_STORED = (
+    "the store confirms a delete, but keeps the objects; check its retention rules, and any cache "
+    "or gateway in between"
+)
 
 _CLIENT_OPTIONS = re.compile(
     r"allow_(http|invalid_certificates)|(connect_|read_)?timeout|user_agent|randomize_addresses"
@@ -158,6 +162,9 @@ class CloudStore:
             except FileNotFoundError:  # GCS and Azure report a missing object, and obstore stops
                 for name in names:
                     _delete_one(client, name)
+            else:
+                if names and _exists(client, names[-1]):
+                    raise OSError(STILL_STORED)
 
     def explain(self, error: BaseException | None) -> tuple[str, bool]:
         text = "" if error is None else _plain_text(error)
@@ -201,9 +208,16 @@ def _delete_one(client: Any, name: str) -> None:
     with suppress(FileNotFoundError):
         client.delete(name)
         return
-    with suppress(FileNotFoundError):
-        client.get(name)
+    if _exists(client, name):
         raise NotImplementedError(NOT_DELETED)
+
+
+def _exists(client: Any, name: str) -> bool:
+    try:
+        client.get(name)
+    except FileNotFoundError:
+        return False
+    return True
 
 
 def _place(settings: Settings, profile: Profile) -> dict[str, str]:

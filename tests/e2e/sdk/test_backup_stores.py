@@ -310,6 +310,27 @@ def test_a_delete_that_is_answered_with_404_fails_unless_the_object_is_gone(refu
     assert "AWS_DISABLE_BULK_DELETE" in cause and is_refusal
 
 
+@pytest.mark.parametrize("scheme", ["s3", "gs"])
+def test_a_delete_that_is_confirmed_fails_unless_the_object_is_gone(refusing, scheme):
+    bucket = Bucket({"kept": b"x"})
+
+    def answer(request):
+        if request.command == "GET":
+            return bucket(request)
+        keys = "".join(f"<Deleted><Key>{name}</Key></Deleted>" for name in ("gone", "kept"))
+        return request.answer(200, f"<DeleteResult>{keys}</DeleteResult>".encode())
+
+    refusing.fault = answer
+    google = {"base_url": refusing.url, "bearer_token": "made-up"}
+    options = google if scheme == "gs" else {**S3_KEYS, "endpoint": refusing.url}
+    store = CloudStore(BackupPolicy(f"{scheme}://bucket", options=options))
+    with pytest.raises(OSError, match="keeps the objects") as caught:
+        store.delete(["gone", "kept"], 5.0)
+    assert not store.explain(caught.value)[1]  # a cache may only need a moment
+    bucket.clear()
+    store.delete(["gone", "kept"], 5.0)
+
+
 def serve_tls(server: Proxy, ca: RootCA) -> None:
     key, identity = create_key(), Identity("store", Role.WORKER, "tests")
     certificate = ca.sign(create_csr(key), identity, time.time(), hosts="127.0.0.1")
