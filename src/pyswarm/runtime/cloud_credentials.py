@@ -46,6 +46,8 @@ class Profile:
 
     region: str = ""
     endpoint: str = ""
+    former_endpoint: str = ""
+    """The endpoint that releases before 1.0 took from it."""
     is_readable: bool = False
     advice: str = ""
     """Why a profile that exists is not used. The host may have other credentials."""
@@ -74,11 +76,12 @@ def read_profile(settings: Settings) -> Profile:
         ) from None
     services = session.full_config.get("services", {}).get(profile.get("services"), {})
     endpoint = services.get("s3", {}).get("endpoint_url") or profile.get("endpoint_url", "")
+    former_endpoint = "" if _has_aws_credentials(settings) else endpoint
     if (settings.first(_NO_ENDPOINTS) or profile.get(_NO_ENDPOINTS, "")).lower() == "true":
         endpoint = ""
     if endpoint and not settings.first(*ENDPOINTS["s3"]):
         check_endpoint(endpoint, "endpoint_url in the AWS profile")
-    return Profile(profile.get("region", ""), endpoint, is_readable=True)
+    return Profile(profile.get("region", ""), endpoint, former_endpoint, is_readable=True)
 
 
 def find_credentials(settings: Settings, profile: Profile) -> dict[str, object]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import threading
 from collections.abc import Iterator, Sequence
@@ -14,6 +15,7 @@ from pyswarm.backups.policy import BackupPolicy
 from pyswarm.backups.requests import PAGE_NAMES, STALL_S
 from pyswarm.errors import FailedPrecondition, InvalidArgument
 from pyswarm.ioutil import internals
+from pyswarm.ioutil.observe import log_event
 from pyswarm.runtime.cloud_credentials import (
     METADATA_DISABLED,
     Profile,
@@ -61,8 +63,11 @@ class CloudStore:
         self._clients: dict[float, Any] = {}
         self._lock = threading.Lock()
         settings = Settings(policy.location, policy.options)
-        self._place, self._advice = _place(settings, read_profile(settings)), ""
+        profile = read_profile(settings)
+        self._place, self._advice = _place(settings, profile), ""
         self._client(2 * STALL_S)
+        if settings.scheme == "s3":
+            _warn_if_moved(policy.location, settings, profile)
 
     def _client(self, limit_s: float) -> Any:
         """Return a client that closes a silent connection soon after ``limit_s``. A blocking call
@@ -231,6 +236,21 @@ def _place(settings: Settings, profile: Profile) -> dict[str, str]:
     if region and settings.scheme == "s3" and "region" not in settings.given:
         place["region"] = region
     return place
+
+
+def _warn_if_moved(location: str, settings: Settings, profile: Profile) -> None:
+    """Log a warning if earlier releases chose another endpoint. Looking for a backup there would
+    send signed requests to a host that the settings no longer name."""
+    present = settings.first(*ENDPOINTS["s3"]) or profile.endpoint
+    former = os.environ.get("AWS_ENDPOINT_URL_S3") or settings.first("endpoint")
+    former = former or profile.former_endpoint
+    if present.rstrip("/") != former.rstrip("/"):
+        present, former = (re.sub("//[^/]*@", "//", url) or "AWS" for url in (present, former))
+        reason = (
+            f"{location} is at {present}, but releases before 1.0 used {former} with these "
+            'settings; if the backup is there, give that endpoint as options["endpoint"]'
+        )
+        log_event("backup", "backup.moved", "warning", {"reason": _plain_text(reason)})
 
 
 def _client_options(settings: Settings, timeout_s: float) -> dict[str, object]:

@@ -177,6 +177,35 @@ def test_a_key_file_is_read_when_it_appears_and_after_a_refusal(server, arrange)
         assert provide()["access_key_id"] == key
 
 
+def endpoint_warnings(caplog, **options):
+    caplog.clear()
+    CloudStore(BackupPolicy("s3://bucket/app", options=options))
+    return [one.fields["reason"] for one in caplog.records if one.event == "backup.moved"]
+
+
+def test_an_option_that_used_to_lose_against_a_variable_is_a_warning(server, arrange, caplog):
+    arrange({**KEYS, "AWS_ENDPOINT_URL": "URL/other"}, {})
+    assert endpoint_warnings(caplog, endpoint=server.url) == []
+    arrange({"AWS_ENDPOINT_URL_S3": "http://name:hunter2@127.0.0.1:9"}, {})
+    assert endpoint_warnings(caplog) == []
+    (warning,) = endpoint_warnings(caplog, endpoint=server.url)
+    assert server.url in warning and "http://127.0.0.1:9" in warning and "hunter2" not in warning
+
+
+@pytest.mark.long
+def test_a_profile_that_used_to_give_another_endpoint_is_a_warning(server, arrange, caplog):
+    pytest.importorskip("boto3")
+    write_profile(server)
+    assert endpoint_warnings(caplog) == []
+    assert endpoint_warnings(caplog, **OPTION_KEYS, endpoint=server.url) == []
+    (warning,) = endpoint_warnings(caplog, **OPTION_KEYS)
+    assert f"is at {server.url}/profile, but" in warning
+    arrange({"AWS_IGNORE_CONFIGURED_ENDPOINT_URLS": "true"}, {})
+    assert endpoint_warnings(caplog, **OPTION_KEYS) == []
+    (warning,) = endpoint_warnings(caplog)
+    assert "is at AWS, but" in warning
+
+
 def test_renewed_variables_change_the_key_but_never_the_endpoint(server, arrange):
     arrange({**KEYS, "AWS_ENDPOINT_URL": "URL/first"}, {})
     store = CloudStore(BackupPolicy("s3://bucket/app"))
