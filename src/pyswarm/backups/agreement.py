@@ -14,6 +14,7 @@ from pyswarm.model.formats import format_of
 from pyswarm.node.manager import Manager
 
 BACKUPS_FORMAT = 5  # earlier leaders write no backup, which is reported as `older-leader`
+WARNING_FORMAT = 7  # the first format whose managers know `backup-differs`
 
 _ADVICE = "give all managers the same backup location"
 
@@ -27,6 +28,12 @@ def has_backup(node: Node | None) -> bool:
 def _other_leader(manager: Manager) -> Node | None:
     is_follower = manager.leader is not None and manager.replica.leader != manager.replica.id
     return manager.store.node(manager.leader.node_id) if manager.leader and is_follower else None
+
+
+def has_older_leader(manager: Manager | None) -> bool:
+    """Return whether the leader's release would show ``backup-differs`` as an error."""
+    leader = _other_leader(manager) if manager is not None else None
+    return leader is not None and format_of(leader.description) < WARNING_FORMAT
 
 
 def missing_location(manager: Manager) -> tuple[str, str] | None:

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from pyswarm.agent.abilities import ReportsOutages
-from pyswarm.backups.agreement import missing_location
+from pyswarm.backups.agreement import has_older_leader, missing_location
 from pyswarm.backups.writer import was_replaced
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model.faults import (
@@ -52,10 +52,12 @@ class SelfCheck:
         healthy."""
         self._since = {fault: self._since.get(fault, now) for fault in self._problems()}
         self._log_wrong_clock(now)
+        # A rolling upgrade waits for health after each manager, and has the leader last.
+        differs_s = ROLLOUT_S if has_older_leader(self._node.machine.manager) else REPORT_AFTER_S
         lasting = [
             ("backup" if code == BACKUP_DIFFERS and now - since >= ROLLOUT_S else code, message)
             for (code, message), since in self._since.items()
-            if now - since >= REPORT_AFTER_S
+            if now - since >= (differs_s if code == BACKUP_DIFFERS else REPORT_AFTER_S)
         ]
         outage = self._executor.outage if self._executor is not None else ""
         return fault_labels({OUTAGE_CODE: outage, **_by_code(lasting)})

@@ -13,7 +13,9 @@ import pyswarm
 from e2e.sdk.test_continuous_backup import backed_up, names, node, policy
 from e2e.sdk.test_forming import SECRET, replicas, until_voters
 from pyswarm import BackupPolicy, Cluster
+from pyswarm.backups import agreement
 from pyswarm.cli import backups
+from pyswarm.model.formats import FORMAT
 from pyswarm.runtime import backup_stream, self_check
 from pyswarm.sdk.backends.local import startup
 from swarms import until
@@ -44,6 +46,8 @@ async def test_a_replica_with_another_location_or_none_is_a_problem(tmp_path, mo
         for cluster in group.running.values():
             await until(partial(reports, cluster, ("backup-differs", "warning")))
         with monkeypatch.context() as patch:
+            patch.setattr(agreement, "WARNING_FORMAT", FORMAT + 1)  # the leader is now older
+            await until(partial(reports, group.running[0]))
             patch.setattr(self_check, "ROLLOUT_S", 0.0)
             await until(partial(reports, group.running[0], ("backup", "error")))
         await group.stop(0)
