@@ -215,6 +215,8 @@ class Contention(GroupPlacement):
             groups = self._groups_of(service_id)  # the trial may have given up kept room
             waiting = [task for group in groups for task in group.tasks.values()]
             will_fit = self._set_room_aside(groups, decisions, NO_LIMIT)
+            if len(groups) > 1 and self._try_reserved_nodes(groups, decisions):
+                return
             is_incomplete = len(members) < (size or NO_LIMIT)
             may_stay = _is_stuck_update(members, waiting) or _is_within_budget(
                 self.policy(service_id), members, waiting
@@ -240,6 +242,45 @@ class Contention(GroupPlacement):
             self.due[group.key] = group
             self._place(group, list(group.in_order().values()), trial)
             self._place_on_kept_nodes(group, returning[group], trial)
+        if self._keep_or_undo(groups, trial, decisions):
+            return True
+        self.preassigned_due = preassigned_due
+        self._restore_kept(chain.from_iterable(returning.values()), decisions)
+        return False
+
+    def _try_reserved_nodes(self, groups: Sequence[TaskGroup], decisions: list[Decision]) -> bool:
+        """Place all tasks of a gang on the nodes that they have reserved, or none of them.
+
+        If the tasks differ, giving each its best node can fail although another arrangement fits.
+        The gang would then hold its reservations for ever, with nothing left to wait for.
+        """
+        reservations, preassigned_due = self.reservations, dict(self.preassigned_due)
+        waiting = [(group, task) for group in groups for task in group.in_order().values()]
+        if not all(reservations.is_in_force(task.id) for _, task in waiting):
+            return False
+        service_id, trial = groups[0].service_id, list[Decision]()
+
+        def is_own(task: Task) -> bool:
+            return is_placeholder(task) and task.service_id == service_id
+
+        for group, task in waiting:
+            info = without(self.by_id[reservations.reserved[task.id]], is_own)
+            group.counts = self.counts_of(service_id)
+            self.note_full_labels(group)
+            if self.rejected_by(info, group) is not None:
+                break
+            self._assign(task, info, group.shape, MESSAGE_ASSIGNED, trial)
+            if not group.tasks:
+                self.close(group)
+        if self._keep_or_undo(groups, trial, decisions):
+            return True
+        self.preassigned_due = preassigned_due
+        return False
+
+    def _keep_or_undo(
+        self, groups: Sequence[TaskGroup], trial: list[Decision], decisions: list[Decision]
+    ) -> bool:
+        """Accept the tentative placements of a gang if they are complete, and else undo them."""
         if not any(group.tasks for group in groups):
             decisions += trial
             self._release(trial)
@@ -247,8 +288,6 @@ class Contention(GroupPlacement):
         for old, _ in trial:
             self.untrack(self.tasks[old.id])
             self._wait_in_group(old)
-        self.preassigned_due = preassigned_due
-        self._restore_kept(chain.from_iterable(returning.values()), decisions)
         return False
 
     def _groups_of(self, service_id: str) -> list[TaskGroup]:
@@ -264,7 +303,8 @@ class Contention(GroupPlacement):
         them need to wait only for tasks that are stopping."""
         policy, placeholders = groups[0].policy, dict[str, Task]()
         may_preempt, may_backfill = self._may_preempt(groups[0]), self._may_backfill(groups)
-        if not (may_preempt or may_backfill or policy.is_gang or self.reservations.owners):
+        may_reserve = may_preempt or may_backfill or policy.is_gang or self.reservations.owners
+        if not may_reserve and not any(map(self._running_predecessor, groups[0].tasks.values())):
             return False
         waiting = [(group, task) for group in groups for task in group.in_order().values()]
         if not policy.is_gang:
@@ -351,6 +391,8 @@ class Contention(GroupPlacement):
         """Return whether any task that :class:`Backfill` expects to end may hold room, or keep it
         during a restart."""
         group = groups[0]
+        if any(other.shape != group.shape for other in groups):
+            return True  # the search may find an arrangement of a gang that fits at once
         may_end = self.jobs or self.reservations.kept or self.latest_arrival > group.age
         return group.shape.dynamic and bool(may_end or self._may_preempt(group))
 
@@ -383,8 +425,8 @@ class Contention(GroupPlacement):
         return {id: node_id for id, node_id in node_ids.items() if node_id in self.by_id}
 
     def _running_predecessor(self, task: Task) -> Task | None:
-        """Return the task that ``task`` replaces, unless it has been told to stop. A gang's update
-        stops it only once ``task`` has a node or a reservation."""
+        """Return the task that ``task`` replaces, unless it has been told to stop. It is then
+        stopped only once ``task`` has a node or a reservation."""
         old = self.tasks.get(task.replaces)
         return old if old is not None and old.desired_state <= TaskState.COMPLETE else None
 

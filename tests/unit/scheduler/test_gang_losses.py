@@ -25,3 +25,23 @@ def test_a_gang_stops_when_its_task_on_a_drained_node_fails():
     scheduler.upsert_task(replace(leaving, state=TaskState.FAILED))
     stopped = [one.new for one in scheduler.schedule(2.0) if one.new.id == staying.id]
     assert [task.desired_state for task in stopped] == [TaskState.SHUTDOWN]
+
+
+def test_a_gang_of_unequal_tasks_is_placed_if_only_one_arrangement_fits():
+    """Spreading the two small tasks would leave no room for the large one."""
+    nodes = [node("a", cpus=2), node("b", cpus=2)]
+    small, large = (service("gang", reserve_cpu=n, replicas=3, gang=True) for n in (1, 2))
+    tasks = [one.task for one in plan(nodes, [small]).assignments]
+    tasks[-1] = replace(tasks[-1], spec=large.task, spec_version=2)
+    scheduler = Scheduler()
+    scheduler.upsert_service(Service(tasks[0].service_id, large))
+    for one in nodes:
+        scheduler.upsert_node(one)
+    for task in tasks:
+        scheduler.upsert_task(replace(task, node_id="", state=TaskState.PENDING))
+    placed = sorted((one.new for one in scheduler.schedule(1.0)), key=lambda task: task.slot)
+    assert [(task.node_id, task.reserved_on) for task in placed] == [
+        ("a", ""),
+        ("a", ""),
+        ("b", ""),
+    ]
