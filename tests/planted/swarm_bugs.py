@@ -329,6 +329,7 @@ def waits_for_a_slot_without_a_place(patch: Patch) -> None:
         return SlotPhase.DIRTY if found is SlotPhase.UNPLACED and is_old else found, since
 
     patch.setattr(Rollout, "phase", careless)
+    patch.setattr("pyswarm.orchestrator.rollout._order_of", lambda key, *_: (False, "", key))
 
 
 @scenario("capacity")

@@ -110,6 +110,8 @@ def _check_budget(
             is_paced = lost_on and is_draining(lost_on) and paces(lost_on, service)
             is_lost = is_invalid_node(lost_on) and not is_paced
             if _is_stop(other) and (is_lost or other.because.code == "evicted"):
+                if other is not change and other.new.slot == change.new.slot:
+                    return  # the task had a running replacement
                 serving[other.new.slot] = None
     if replicas - len(serving) > limit:
         text = (
@@ -144,7 +146,7 @@ def _check_parallelism(view: Reader, service: Service, change: Change) -> Iterat
             # The update begins a slot afresh once it has lost its node and finds no other.
             afresh = [t.created_at for t in slot if t.origin is TaskOrigin.CREATED]
             until = inf if task.node_id else change.new.updated_at
-            if wanted and not has_run and not any(task.created_at < at < until for at in afresh):
+            if wanted and not has_run and not any(task.created_at <= at < until for at in afresh):
                 emptied[task.slot] = None
     if change.new.slot in emptied and len(emptied) > update.parallelism:
         text = f"the update of {service.spec.name} has emptied the slots {sorted(emptied)}"

@@ -60,9 +60,10 @@ def _is_stalled(view: Reader, service: Service) -> bool:
     if limit is not None and sum(map(is_unplaceable, live)) >= limit:
         return False
     waiting = [task for task in live if task.origin is TaskOrigin.UPDATED and is_unplaceable(task)]
-    stopped_for = sum(bool(task.replaces) for task in waiting)
+    replaced = [task.replaces for task in waiting if task.replaces]
+    has_more = any(task.id not in replaced for task in old)  # a gang's members wait for room
     is_stop_first = config.order is UpdateOrder.STOP_FIRST
-    return bool(is_stop_first and old and stopped_for < max(config.parallelism, 1))
+    return is_stop_first and has_more and len(replaced) < max(config.parallelism, 1)
 
 
 def is_paused(view: Reader, node_id: str) -> bool:

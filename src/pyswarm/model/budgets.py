@@ -1,6 +1,6 @@
 """Disruption budgets: how many replicas of a service may be unavailable because of planned work.
 
-Updates, rollbacks, drains, rebalances and preemption all ask :func:`budget_of`. It reads nothing
+Updates, rollbacks, drains, rebalances and preemption all ask a :class:`Budget`. It reads nothing
 but the service's tasks and their nodes, so these operations need not know of each other, and a new
 leader gives the same answer as the previous leader.
 """
@@ -121,7 +121,14 @@ def slot_of(task: Task) -> int | str:
 def budget_of(
     limit: int, replicas: int, tasks: Iterable[Task], node_of: Callable[[str], Node | None]
 ) -> Budget:
-    """Return the state of a budget of ``limit`` for a service with these tasks.
+    """Return the state of a budget of ``limit`` for a service with these tasks."""
+    return Budget(limit, replicas, available_slots(tasks, node_of))
+
+
+def available_slots(
+    tasks: Iterable[Task], node_of: Callable[[str], Node | None]
+) -> dict[int | str, dict[str, None]]:
+    """Return the slots that are available, each with the ids of the tasks that serve in it.
 
     A slot is available if it has a running, healthy task on a ready node. A task on probation does
     not count, or each start in a crash loop would let planned work stop a replica that works.
@@ -131,4 +138,4 @@ def budget_of(
         node = node_of(task.node_id) if task.takes_traffic and not task.is_on_probation else None
         if node is not None and node.state is NodeState.READY:
             available.setdefault(slot_of(task), {})[task.id] = None
-    return Budget(limit, replicas, available)
+    return available

@@ -352,6 +352,9 @@ class Task(Serializable):
     is_on_probation: bool = attrs.field(default=False, metadata=since(6))
     """Whether the task follows a crash, and has not yet run for the ``monitor`` period of its
     service's updates. Until then, it is unavailable as far as the service's budget is concerned."""
+    incumbent: str = attrs.field(default="", metadata=since(7))
+    """The id of the task that held the slot when this task was created to replace it. It is empty
+    for a slot's first task, and for tasks from before storage format 7."""
 
     @property
     def name(self) -> str:

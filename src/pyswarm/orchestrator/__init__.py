@@ -10,9 +10,9 @@ reconciler keeps its remaining work queued, and its ``wake_at`` returns 0.0 to a
 An object that is *set aside* made a reconciler fail, and is hidden from the reconcilers (see
 :mod:`pyswarm.node.supervisor`).
 
-Read ``task`` first (how a task is created, and when a slot is alive), then ``replicated``,
-``restart``, ``update`` (rolling updates), ``allocate`` (addresses and ports) and ``reaper``.
-``reasons`` lists the reasons for every write.
+Read ``task`` first (how a task is built, and when a slot is alive) and ``slot`` (how one task
+replaces another), then ``replicated``, ``restart``, ``update`` (rolling updates), ``allocate``
+(addresses and ports) and ``reaper``. ``reasons`` lists the reasons for every write.
 """
 
 from __future__ import annotations

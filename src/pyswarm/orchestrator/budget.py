@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from pyswarm.model.budgets import (
     MAX_UNAVAILABLE,
     Budget,
-    budget_of,
+    available_slots,
     max_unavailable,
     rollback_config,
     slot_of,
@@ -28,45 +28,81 @@ NodeOf = Callable[[str], Node | None]
 _DEFAULT = UpdateConfig()
 
 
-def current_budget(view: Reader, service: Service, *, is_graceful: bool = False) -> Budget | None:
-    """Return the state of a service's budget; None if nothing limits the service. In a graceful
-    drain, the update parallelism stands in for a missing budget."""
-    if not is_graceful and MAX_UNAVAILABLE not in service.spec.labels:
-        return None
-    return _budget(service, view.tasks_of_service(service.id), view.node, is_graceful)
+def service_budget(
+    service: Service, tasks: Collection[Task], node_of: NodeOf, *, is_graceful: bool = False
+) -> Budget | None:
+    """Return the state of the budget of a service with these tasks; None if nothing limits it. In a
+    graceful drain, the update parallelism stands in for a missing budget."""
+    return _budget(service, available_slots(tasks, node_of), len(_occupied(tasks)), is_graceful)
 
 
-def about_to_stop(view: Reader, service: Service, *, only_with_room: bool = False) -> list[Task]:
-    """Return the members of a gang that stop once their successors have a node or a reservation.
+class BudgetTracker:
+    """Keeps the state of one service's budget, and reads only the slots that have changed."""
+
+    __slots__ = ("_available", "_changed", "_occupied")
+
+    def __init__(self) -> None:
+        self._available: dict[int | str, dict[str, None]] = {}
+        self._occupied: dict[int | str, None] = {}
+        self._changed: dict[tuple[int, str], None] | None = None  # None before the first reading
+
+    def touch(self, key: tuple[int, str]) -> None:
+        """Note that a task of this slot has changed, or the node of such a task."""
+        if self._changed is not None:
+            self._changed[key] = None
+
+    def budget(self, view: Reader, service: Service, *, is_graceful: bool = False) -> Budget | None:
+        """Return the same as :func:`service_budget`. The result is valid until the next call."""
+        if not is_graceful and MAX_UNAVAILABLE not in service.spec.labels:
+            return None
+        tasks = view.tasks_of_service(service.id) if self._changed is None else []
+        for slot, node_id in self._changed or ():
+            self._available.pop(slot or node_id, None)
+            self._occupied.pop(slot or node_id, None)
+            tasks += view.tasks_of_slot(service.id, slot, node_id)
+        self._changed = {}
+        self._available |= available_slots(tasks, view.node)
+        self._occupied |= _occupied(tasks)
+        return _budget(service, self._available, len(self._occupied), is_graceful)
+
+
+def after_claims(
+    view: Reader, service: Service, budget: Budget | None, *, only_with_room: bool = False
+) -> Budget | None:
+    """Return a budget without the members of a gang that stop once their candidates have room.
 
     These members still take traffic, but must already count against the budget. A gang's waiting
     tasks are placed all at once, so all of them would be blocked if another replacement used up the
-    budget and one member could not stop. ``only_with_room`` leaves out the members whose successors
+    budget and one member could not stop. ``only_with_room`` leaves out the members whose candidates
     have found no room.
     """
-    if not policy_of(service.spec).is_gang:
-        return []
-    awaited = (
-        view.task(task.replaces)
+    if budget is None or not policy_of(service.spec).is_gang:
+        return budget
+    claimed = {
+        task.replaces
         for task in view.tasks_of_service(service.id)
         if task.replaces and task.desired_state is TaskState.READY
         if not (only_with_room and task.err and not task.reserved_on)
-    )
-    return [old for old in awaited if old is not None and old.takes_traffic]
+    }
+    available = {slot: ids for slot, ids in budget.available.items() if not claimed >= ids.keys()}
+    return Budget(budget.limit, budget.replicas, available)
+
+
+def _occupied(tasks: Iterable[Task]) -> dict[int | str, None]:
+    return {slot_of(task): None for task in tasks if task.desired_state <= TaskState.RUNNING}
 
 
 def _budget(
-    service: Service, tasks: Collection[Task], node_of: NodeOf, is_graceful: bool
+    service: Service, available: dict[int | str, dict[str, None]], occupied: int, is_graceful: bool
 ) -> Budget | None:
     spec = service.spec
-    live = {slot_of(task): None for task in tasks if task.desired_state <= TaskState.RUNNING}
-    replicas = spec.mode.replicas if isinstance(spec.mode, Replicated) else len(live)
+    replicas = spec.mode.replicas if isinstance(spec.mode, Replicated) else occupied
     if (limit := max_unavailable(spec, replicas)) is not None:
-        return budget_of(limit, replicas, tasks, node_of)
+        return Budget(limit, replicas, available)
     # Parallelism only limits the rate of a drain, so slots that will never be restarted do not
     # count as unavailable.
     parallelism = (spec.update or _DEFAULT).parallelism if is_graceful else 0
-    return budget_of(parallelism, len(live), tasks, node_of) if parallelism else None
+    return Budget(parallelism, occupied, available) if parallelism else None
 
 
 def budget_waits(service: Service, tasks: Collection[Task], node_of: NodeOf) -> dict[str, str]:
@@ -82,7 +118,7 @@ def budget_waits(service: Service, tasks: Collection[Task], node_of: NodeOf) -> 
     is_any_graceful = any(map(is_graceful, (*nodes.values(), *left)))
     if not is_any_graceful and MAX_UNAVAILABLE not in service.spec.labels:
         return {}
-    if (budget := _budget(service, tasks, node_of, is_any_graceful)) is None:
+    if (budget := service_budget(service, tasks, node_of, is_graceful=is_any_graceful)) is None:
         return {}
     has_budget = MAX_UNAVAILABLE in service.spec.labels
     limit = "the budget max_unavailable" if has_budget else "the update parallelism"

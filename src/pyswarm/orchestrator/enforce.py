@@ -5,10 +5,10 @@ their constraints, their reservations, and the generic resources they hold. It r
 that no longer fit, and the orchestrator replaces them elsewhere. If a node shrank, its older tasks
 stay. Paused and drained nodes are left alone.
 
-A task passes if the node meets the constraints that the task was created with, or the service's
-current constraints. So relaxing a constraint never loses a task, and stricter constraints are
-applied by the rolling update instead. If a replicated service has a budget, the tasks that
-violate its constraints are not rejected, but leave as in a drain (see ``leaving``).
+A task passes if the node meets the service's current constraints, so relaxing a constraint never
+loses a task. Stricter constraints are applied by the rolling update: until that has finished, the
+constraints that the task was created with are sufficient too. If a replicated service has a budget,
+the tasks that violate its constraints are not rejected, but leave as in a drain (see ``leaving``).
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from __future__ import annotations
 from pyswarm.env import Rng
 from pyswarm.model.backoff import NODE_UNFIT
 from pyswarm.model.budgets import MAX_UNAVAILABLE
-from pyswarm.model.objects import Node, Task
+from pyswarm.model.objects import Node, Service, Task
 from pyswarm.model.replace import replace
 from pyswarm.model.states import Availability, TaskState
 from pyswarm.orchestrator.fit import is_allowed_on
@@ -97,9 +97,9 @@ def unfit_tasks(view: Reader, node: Node) -> list[Task]:
     tasks = [
         task
         for task in view.tasks_of_node(node.id)
-        if _has_requirements(task)
-        and TaskState.ASSIGNED <= task.desired_state <= TaskState.COMPLETE
+        if TaskState.ASSIGNED <= task.desired_state <= TaskState.COMPLETE
         and TaskState.ASSIGNED <= task.state < TaskState.COMPLETE
+        and _has_requirements(task, view.service(task.service_id))
     ]
     if not tasks:
         return []
@@ -107,7 +107,7 @@ def unfit_tasks(view: Reader, node: Node) -> list[Task]:
     return [task for task in tasks if not (_fits(view, node, task) and free.take(task))]
 
 
-def _has_requirements(task: Task) -> bool:
+def _has_requirements(task: Task, service: Service | None) -> bool:
     """Return whether the task needs anything that its node could lose; most tasks do not."""
     spec = task.spec
     reserved = spec.resources.reservations
@@ -116,6 +116,7 @@ def _has_requirements(task: Task) -> bool:
         or reserved.memory_bytes
         or task.assigned_generic
         or spec.placement.constraints
+        or (service is not None and service.spec.task.placement.constraints)
     )
 
 

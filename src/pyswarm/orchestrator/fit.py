@@ -38,12 +38,19 @@ def meets_constraints(node: Node, constraints: Sequence[str]) -> bool:
     return parsed is None or all(constraint.matches(node) for constraint in parsed)
 
 
+def has_finished_update(service: Service) -> bool:
+    """Return whether the service's last update or rollback has dealt with all of its tasks."""
+    return service.update_status is not None and service.update_status.state.has_ended
+
+
 def is_allowed_on(node: Node, task: Task, service: Service | None) -> bool:
-    """Return whether a placed task's node meets the constraints that the task was created with, or
-    its service's current constraints."""
-    if meets_constraints(node, task.spec.placement.constraints):
+    """Return whether a placed task's node meets its service's current constraints. Until an update
+    has finished, the constraints that the task was created with are sufficient too."""
+    if service is not None and meets_constraints(node, service.spec.task.placement.constraints):
         return True
-    return service is not None and meets_constraints(node, service.spec.task.placement.constraints)
+    if service is not None and has_finished_update(service):
+        return False
+    return meets_constraints(node, task.spec.placement.constraints)
 
 
 def neighbours_fit(view: Reader, service: Service, node: Node) -> bool:

@@ -23,7 +23,7 @@ instead, because many nodes may come back together.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 
 import attrs
 
@@ -38,6 +38,7 @@ from pyswarm.orchestrator.backlog import Backlog, service_order
 from pyswarm.orchestrator.fit import may_change_fit, meets_constraints, neighbours_fit
 from pyswarm.orchestrator.leaving import serves_drain
 from pyswarm.orchestrator.reasons import because
+from pyswarm.orchestrator.slot import change_slot
 from pyswarm.orchestrator.task import (
     Outdated,
     has_ended,
@@ -48,7 +49,6 @@ from pyswarm.orchestrator.task import (
     may_hold_node,
     new_task,
     updatable,
-    with_desired,
     with_late_admission,
 )
 from pyswarm.scheduler.neighbours import on_neighbours
@@ -231,13 +231,12 @@ def _reconcile_node(
     node = tx.node(node_id) if node_id else None
     tasks = tx.tasks_of_slot(service.id, 0, node_id)
     if node is None:
-        for task in tasks:
-            tx.delete("task", task.id, because("node-unfit", node_id))
+        change_slot(tx, because("node-unfit", node_id), stop=tasks, desired=None)
         return
     if not wants_task_on(tx, service, node, tasks):
         if serves_drain(tx, service, node):
             tasks = [t for t in tasks if is_unplaced(t) and t.origin is not TaskOrigin.RESTARTED]
-        _shut_down(tx, tasks, node_id)
+        change_slot(tx, because("node-unfit", node_id), stop=tasks)
         return
     if node.spec.availability is not Availability.ACTIVE:
         return
@@ -252,14 +251,12 @@ def _reconcile_node(
         if MAX_UNAVAILABLE in service.spec.labels and any(task.takes_traffic for task in stale):
             _update_again(tx, service, status, node_id)
             return
-        reason = because("spec-outdated", node_id)
-        for task in stale:
-            if task.desired_state < TaskState.SHUTDOWN:
-                tx.update(with_desired(task, TaskState.SHUTDOWN), reason)
+        change_slot(tx, because("spec-outdated", node_id), stop=stale)
         if len(stale) < len(current):
             return
     task = new_task(tx, approved_service(service, tx), rng, node_id=node_id)
-    tx.create(with_late_admission(tx, service, task), because("node-joined", node_id))
+    task = with_late_admission(tx, service, task)
+    change_slot(tx, because("node-joined", node_id), create=task, is_vacant=True)
 
 
 def _update_again(tx: Transaction, service: Service, ended: UpdateStatus, node_id: str) -> None:
@@ -270,10 +267,3 @@ def _update_again(tx: Transaction, service: Service, ended: UpdateStatus, node_i
         status = UpdateStatus(UpdateState.UPDATING, "update in progress", tx.now)
     status = attrs.evolve(status, held_at=ended.held_at, resumed_at=ended.resumed_at)
     tx.update(replace(service, update_status=status), because("update-again", node_id))
-
-
-def _shut_down(tx: Transaction, tasks: Iterable[Task], node_id: str) -> None:
-    for task in tasks:
-        if task.desired_state < TaskState.SHUTDOWN:
-            reason = because("node-unfit", node_id)
-            tx.update(with_desired(task, TaskState.SHUTDOWN), reason)

@@ -25,6 +25,7 @@ from pyswarm.orchestrator.reasons import because
 from pyswarm.orchestrator.replicated import WRITES_PER_TASK
 from pyswarm.orchestrator.runs import Run, SlotState, slot_state
 from pyswarm.orchestrator.schedules import has_never_run, may_overlap
+from pyswarm.orchestrator.slot import change_slot
 from pyswarm.orchestrator.task import (
     has_ended,
     is_invalid_node,
@@ -32,7 +33,6 @@ from pyswarm.orchestrator.task import (
     new_task,
     should_restart,
     tasks_of_slot,
-    with_desired,
     with_late_admission,
 )
 from pyswarm.store import Changes, Reader, Transaction
@@ -214,7 +214,7 @@ def _current_tasks(tx: Transaction, service: Service, iteration: int) -> list[Ta
             if tx.room <= 0:
                 return None
             reason = because("job-iteration-old", iteration)
-            tx.update(with_desired(task, TaskState.REMOVE), reason)
+            change_slot(tx, reason, stop=[task], desired=TaskState.REMOVE)
     return current
 
 
@@ -248,7 +248,7 @@ def _create(
     assert service.job_status is not None
     task = new_task(tx, service, rng, slot=slot, node_id=node_id, desired=TaskState.COMPLETE)
     task = with_late_admission(tx, service, task) if node_id else task
-    tx.create(task, because("job-slot-free", service.job_status.iteration))
+    change_slot(tx, because("job-slot-free", service.job_status.iteration), create=task)
 
 
 def _fill_node(tx: Transaction, service: Service, node_id: str, rng: Rng) -> None:
@@ -260,10 +260,8 @@ def _fill_node(tx: Transaction, service: Service, node_id: str, rng: Rng) -> Non
         task for task in tx.tasks_of_slot(service.id, 0, node_id) if task.job_iteration == iteration
     ]
     if is_invalid_node(node):
-        for task in tasks:
-            if task.desired_state <= TaskState.COMPLETE and not has_ended(task):
-                reason = because("node-unfit", node_id)
-                tx.update(with_desired(task, TaskState.SHUTDOWN), reason)
+        unfinished = [task for task in tasks if not has_ended(task)]
+        change_slot(tx, because("node-unfit", node_id), stop=unfinished)
         return
     assert node is not None
     if not _takes_jobs(node, service) or _is_satisfied(tasks):

@@ -17,6 +17,7 @@ from pyswarm.model.policies import policy_of
 from pyswarm.model.specs import Global, Replicated
 from pyswarm.model.states import Availability, NodeState, TaskState
 from pyswarm.orchestrator.fit import is_allowed_on
+from pyswarm.orchestrator.slot import Slot
 
 if TYPE_CHECKING:
     from pyswarm.store import Reader
@@ -70,9 +71,8 @@ def holds_gang_together(view: Reader, service: Service, task: Task, node: Node) 
         return False
     if task.state is TaskState.RUNNING:
         return True
-    members = [t for t in view.tasks_of_service(service.id) if t.desired_state <= TaskState.RUNNING]
-    is_spare = any(t.slot == task.slot and t.created_at < task.created_at for t in members)
-    return not is_spare and any(member.takes_traffic for member in members)
+    is_incumbent = Slot.of(view, task).incumbent == task
+    return is_incumbent and any(t.takes_traffic for t in view.tasks_of_service(service.id))
 
 
 def stays_for_now(view: Reader, service: Service, task: Task, node: Node | None) -> bool:

@@ -1,32 +1,33 @@
-"""Moves: a running task gets a successor on another node, and is shut down once the successor runs.
+"""Moves: a running task gets a candidate on another node, and is shut down once the candidate runs.
 
 A task moves for one of two reasons. Either it must leave its node and the order is start-first
 (:mod:`~pyswarm.orchestrator.leaving`), or a rebalance request has marked it with a destination node
 (``move_to``). The swarm never rebalances without such a request.
 
 All state is in the tasks, so a new leader continues where the previous leader stopped. The
-successor names the task that it ``takes_over`` from, and both tasks run in the meantime. When the
-successor is observed running (and healthy, if it has a health check), the old task is shut down.
+candidate of a move names the task that it ``takes_over`` from. If an update has already given the
+slot a candidate, that one serves the drain too.
 
 A drain is *paced* if it is graceful or the service has a disruption budget. It then moves only as
 many tasks at once as the budget allows (:mod:`~pyswarm.orchestrator.budget`). If its order is
 stop-first, each task is restarted as soon as the budget allows. A member of a gang with a budget
-stops only once its successor has a node or a reservation, because a successor that cannot be placed
+stops only once its candidate has a node or a reservation, because a successor that cannot be placed
 would stop the whole gang. A task whose node no longer meets its constraints is treated as drained.
 
 A rebalance moves as many tasks of a service at once as the ``parallelism`` of its updates and its
-budget allow, and none during an update. If a successor fails, or its node has no room any more, all
-marks are removed: every task then stays where it is, moved or not. After a drain, a successor that
-failed is followed by another successor, after a longer delay each time. A forced drain stops the
-old task instead.
+budget allow, and none during an update. If a candidate fails, or its node has no room any more, all
+marks are removed: every task then stays where it is, moved or not. The candidate of a drain is
+restarted until one runs. A forced drain stops the incumbent after the first failure instead.
 """
 
 from __future__ import annotations
 
+from enum import IntEnum
+from typing import NamedTuple
+
 from pyswarm.env import Rng
-from pyswarm.model.backoff import ended_by_itself, failures_in_row
-from pyswarm.model.budgets import MAX_UNAVAILABLE, Budget
-from pyswarm.model.defaults import restart_delay
+from pyswarm.model.backoff import ended_by_itself
+from pyswarm.model.budgets import MAX_UNAVAILABLE, Budget, available_slots
 from pyswarm.model.draining import DRAIN_PACE, FORCED, is_draining, is_graceful
 from pyswarm.model.objects import Node, Service, Task
 from pyswarm.model.policies import policy_of, untolerated
@@ -34,9 +35,9 @@ from pyswarm.model.replace import replace
 from pyswarm.model.states import Availability, TaskOrigin, TaskState
 from pyswarm.orchestrator.approval import service_for_successor
 from pyswarm.orchestrator.backlog import Backlog
-from pyswarm.orchestrator.budget import about_to_stop, current_budget
+from pyswarm.orchestrator.budget import BudgetTracker, after_claims
 from pyswarm.orchestrator.fit import may_change_fit
-from pyswarm.orchestrator.gangs import prepare_successor
+from pyswarm.orchestrator.gangs import keeps_old_spec, prepare_successor
 from pyswarm.orchestrator.leaving import (
     holds_gang_together,
     is_paced,
@@ -46,27 +47,74 @@ from pyswarm.orchestrator.leaving import (
 from pyswarm.orchestrator.reasons import because
 from pyswarm.orchestrator.restart import continuing_wait, restart, why_stopped
 from pyswarm.orchestrator.rollout import settings
+from pyswarm.orchestrator.slot import Slot, change_slot, has_room
 from pyswarm.orchestrator.task import (
+    Outdated,
     has_ended,
     is_replicated,
+    is_running,
     is_unplaced,
+    is_updating as is_updating,
     is_wanted,
     new_task,
     successor_origin,
-    with_desired,
 )
 from pyswarm.store import Change, Changes, Reader, Transaction
 
 
-class Moves:
-    """Creates the successors of tasks that are to move, and shuts the old tasks down once their
-    successors run."""
+class _Step(IntEnum):
+    """The steps of a move for which a slot may have to wait, in the order of their precedence."""
 
-    __slots__ = ("_due", "_leaving")
+    RELEASE = 1  # stop a member of a gang whose candidate has room
+    STOP = 2  # stop the incumbent, and restart it elsewhere
+    RESERVE = 3  # give a member of a gang a candidate that starts after it has stopped
+    START = 4  # give the incumbent a candidate that starts beside it
+    REBALANCE = 5  # do the same, on the node that a rebalance has chosen
+
+
+class _Request(NamedTuple):
+    """A slot's next step, with all that the budget's answer depends on. So if one slot is refused,
+    the other slots with the same request need not ask."""
+
+    step: _Step
+    is_paced: bool = False
+    is_graceful: bool = False
+    takes_traffic: bool = False
+    is_available: bool = False
+
+
+class _ServiceMoves:
+    """The slots of one service whose tasks may have to move; a cache of these tasks."""
+
+    __slots__ = ("budget", "moving", "queues", "slots", "touched")
+
+    def __init__(self) -> None:
+        self.slots: dict[int, None] = {}
+        self.touched: Backlog[int] = Backlog()  # slots to read again
+        self.moving: dict[int, None] = {}  # slots whose successor does not run yet
+        self.queues: dict[_Request, Backlog[int]] = {}
+        self.budget = BudgetTracker()
+
+    def touch(self, number: int) -> None:
+        self.slots[number] = None
+        self.touched.add(number)
+        self.budget.touch((number, ""))
+
+    def forget(self, number: int) -> None:
+        self.slots.pop(number, None)
+        self.moving.pop(number, None)
+        for queue in self.queues.values():
+            queue.discard(number)
+
+
+class Moves:
+    """Creates candidates for the tasks that are to move, and promotes them once they run."""
+
+    __slots__ = ("_due", "_services")
     watches: frozenset[str] = frozenset({"service", "node", "task"})
 
     def __init__(self) -> None:
-        self._leaving: dict[str, dict[str, None]] = {}  # service -> tasks that may have to move
+        self._services: dict[str, _ServiceMoves] = {}
         self._due: Backlog[str] = Backlog()  # services to check
 
     @classmethod
@@ -74,8 +122,8 @@ class Moves:
         """Create the reconciler, tracking every task that may have to move."""
         self = cls()
         for task in view.tasks():
-            if task.move_to or task.takes_over or _must_leave(view, task):
-                self._track(task)
+            if is_wanted(task) and (task.move_to or task.takes_over or _must_leave(view, task)):
+                self._touch(task)
         return self
 
     def wake_at(self) -> float | None:
@@ -88,95 +136,97 @@ class Moves:
             if change.kind == "task":
                 self._on_task(tx, change)
             elif change.kind == "service":
-                if change.id in self._leaving:
-                    self._due.add(change.id)
-                if _has_budget_and_new_constraints(change):
-                    self._track_leaving(tx, tx.tasks_of_service(change.id))
+                self._on_service(tx, change)
             elif change.kind == "node" and may_change_fit(change.old, change.new):
-                self._track_leaving(tx, tx.tasks_of_node(change.id))
-            if change.kind == "node" and self._leaving:
-                # Its tasks may now stay, or count differently against their budgets.
-                ids = (task.service_id for task in tx.tasks_of_node(change.id))
-                self._due.update(id for id in ids if id in self._leaving)
+                self._touch_affected(tx, tx.tasks_of_node(change.id))
         while self._due and tx.room > 0 and (service_id := self._due.pop()) is not None:
-            self._check(tx, service_id, rng)
+            service = tx.service(service_id)
+            if service is None or not is_replicated(service):
+                del self._services[service_id]
+            elif not self._check(tx, service, rng):
+                self._due.add(service_id)
+            elif not self._services[service_id].slots:
+                del self._services[service_id]
 
     def _on_task(self, tx: Transaction, change: Change) -> None:
-        new: Task | None = change.new
-        if (service_id := (new or change.old).service_id) in self._leaving:
-            self._due.add(service_id)  # any task can change the budget, or end a replacement
-        if new is not None and (new.move_to or new.takes_over):
-            self._track(new)
-        elif new is not None and change.old is None and new.state >= TaskState.ASSIGNED:
-            self._track_leaving(tx, [new])  # a fleet has adopted an existing task
+        task: Task = change.new or change.old
+        if task.service_id in self._services or task.move_to or task.takes_over:
+            self._touch(task)  # any task can change the budget
+        elif change.old is None and task.state >= TaskState.ASSIGNED:
+            self._touch_affected(tx, [task])  # a fleet has adopted an existing task
 
-    def _track_leaving(self, view: Reader, tasks: list[Task]) -> None:
+    def _on_service(self, tx: Transaction, change: Change) -> None:
+        if (moves := self._services.get(change.id)) is not None:
+            moves.touched.update(moves.slots)
+            self._due.add(change.id)
+        if _has_budget_and_new_constraints(change):
+            self._touch_affected(tx, tx.tasks_of_service(change.id))
+
+    def _touch_affected(self, view: Reader, tasks: list[Task]) -> None:
+        """Touch the tasks that must leave, or that may count differently against a budget now."""
         for task in tasks:
-            if _must_leave(view, task):
-                self._track(task)
+            if task.service_id in self._services or _must_leave(view, task):
+                self._touch(task)
 
-    def _track(self, task: Task) -> None:
-        if task.service_id:
-            self._due.add(task.service_id)
-            if is_wanted(task):
-                self._keep_watching(task)
+    def _touch(self, task: Task) -> None:
+        if task.service_id not in self._services:
+            self._services[task.service_id] = _ServiceMoves()
+        self._services[task.service_id].touch(task.slot)
+        self._due.add(task.service_id)
 
     # -- one service
 
-    def _check(self, tx: Transaction, service_id: str, rng: Rng) -> None:
-        service = tx.service(service_id)
-        tracked = [tx.task(task_id) for task_id in self._leaving.pop(service_id, ())]
-        tasks = [task for task in tracked if task is not None and is_wanted(task)]
-        if service is None or not is_replicated(service) or not tasks:
+    def _check(self, tx: Transaction, service: Service, rng: Rng) -> bool:
+        """Take all steps that the budget allows. Return False if the turn is full."""
+        moves = self._services[service.id]
+        if policy_of(service.spec).is_gang:  # the steps of its members depend on each other
+            moves.touched.update(moves.slots)
+        while tx.room > 0 and (number := moves.touched.pop()) is not None:
+            self._review(tx, service, number, rng)
+        for request, queue in sorted(moves.queues.items()):
+            while tx.room > 0 and (number := queue.first()) is not None:
+                slot = _slot(tx, service, number)
+                is_current = _request(tx, service, slot) == request
+                if is_current and not _take_step(tx, service, slot, request, moves, rng):
+                    break
+                self._review(tx, service, number, rng)
+        return tx.room > 0
+
+    def _review(self, tx: Transaction, service: Service, number: int, rng: Rng) -> None:
+        """Take the steps of a slot that need no permission, and queue it for the next one."""
+        _settle(tx, service, _slot(tx, service, number), rng)
+        self._end_rebalance(tx, service, _slot(tx, service, number))
+        moves, slot = self._services[service.id], _slot(tx, service, number)
+        moves.forget(number)
+        moves.budget.touch((number, ""))
+        if _counts_as_move(slot):
+            moves.moving[number] = None
+        if (request := _request(tx, service, slot)) is not None:
+            moves.queues.setdefault(request, Backlog()).add(number)
+        if any(t.move_to or _is_taking_over(t) or _must_leave(tx, t) for t in slot.live):
+            moves.slots[number] = None
+
+    def _end_rebalance(self, tx: Transaction, service: Service, slot: Slot) -> None:
+        """Remove the mark of a task that can no longer move. If its candidate has failed or found
+        no room, remove all marks, so that the other tasks stay where they are too."""
+        old = slot.incumbent
+        if old is None or not old.move_to or _must_leave(tx, old):
             return
-        for task in tasks:
-            if task.takes_over:
-                self._take_over(tx, service, task)
-        tasks.sort(key=lambda task: (task.slot, task.id))
-        pace = _Pace(tx, service, sum(_is_moving(tx, task) for task in tasks))
-        for task in tasks:
-            current = tx.task(task.id)
-            if current is None or not is_wanted(current) or has_ended(current):
-                continue
-            node = tx.node(current.node_id)
-            if node is not None and must_leave(current, service, node):
-                self._keep_watching(current)
-                _drain(tx, service, current, node, pace, rng)
-            elif _is_replaced_by_update(tx, current):
-                self._keep_watching(current)
-            elif current.move_to:
-                self._keep_watching(current)
-                if attempts := successors(tx, current):
-                    _end_if_failed(tx, attempts[-1])
-                elif node is not None and _keeps_its_tasks(node, service):
-                    tx.update(replace(current, move_to=""), because("move-dropped", node.id))
-                elif not is_updating(service) and pace.may_rebalance():
-                    pace.note_move()
-                    _move(tx, service, current, rng)
+        if slot.candidate is not None and not slot.is_moving:
+            return
+        if not (attempts := successors(tx, old)):
+            if (node := tx.node(old.node_id)) is not None and _keeps_its_tasks(node, service):
+                tx.update(replace(old, move_to=""), because("move-dropped", node.id))
+        elif not is_wanted(attempts[-1]):
+            reason = because("move-failed", old.service_name, old.slot)
+            for service_id, moves in self._services.items():
+                for number in moves.slots:
+                    for task in filter(is_wanted, tx.tasks_of_slot(service_id, number)):
+                        tx.update(replace(task, move_to=""), reason)
 
-    def _keep_watching(self, task: Task) -> None:
-        """Continue watching a task, without checking it again now."""
-        self._leaving.setdefault(task.service_id, {})[task.id] = None
 
-    def _take_over(self, tx: Transaction, service: Service, task: Task) -> None:
-        """Shut the old task down if its successor runs. Shut the successor down instead if it is
-        unplaced and the old task no longer has to move."""
-        old = tx.task(task.takes_over)
-        if task.state < TaskState.RUNNING:
-            is_needed = (
-                old is None
-                or not is_wanted(old)
-                or bool(old.move_to)
-                or must_leave(old, service, tx.node(old.node_id))
-            )
-            can_start = task.state is not TaskState.NEW and not task.replaces
-            if is_needed or (can_start and _is_placeable(tx, task)):
-                self._keep_watching(task)
-            else:
-                reason = because("move-failed", task.service_name, task.slot)
-                tx.update(with_desired(task, TaskState.SHUTDOWN), reason)
-        elif task.state is TaskState.RUNNING and old is not None and is_wanted(old):
-            tx.update(with_desired(old, TaskState.SHUTDOWN), because("moved", task.node_id))
+def _slot(view: Reader, service: Service, number: int) -> Slot:
+    return Slot(view.tasks_of_slot(service.id, number))
 
 
 def _must_leave(view: Reader, task: Task) -> bool:
@@ -196,166 +246,159 @@ def _has_budget_and_new_constraints(change: Change) -> bool:
     return bool(change.old.spec.task.placement != change.new.spec.task.placement)
 
 
-class _Pace:
-    """Decides how many more tasks of one service may leave their nodes now."""
+def successors(view: Reader, task: Task) -> list[Task]:
+    """Return the tasks that a move has created to take over from ``task``, oldest first."""
+    return [other for other in Slot.of(view, task).tasks if other.takes_over == task.id]
 
-    def __init__(self, tx: Transaction, service: Service, moving: int) -> None:
-        self._tx, self._service, self._moving = tx, service, moving
-        self._budgets: dict[bool, Budget | None] = {}  # by whether the drain is graceful
 
-    def _budget(self, node: Node | None) -> Budget | None:
-        if (key := is_graceful(node)) not in self._budgets:
-            self._budgets[key] = current_budget(self._tx, self._service, is_graceful=key)
-        return self._budgets[key]
+def _is_taking_over(task: Task) -> bool:
+    return bool(task.takes_over) and task.state < TaskState.RUNNING
 
-    def may_stop(self, task: Task, node: Node) -> bool:
-        budget = self._budget(node) if is_paced(task, self._service, node) else None
-        if budget is None:
-            return True
-        claimed = about_to_stop(self._tx, self._service, only_with_room=True)
-        return budget.allows_stopping([task] if task in claimed else [task, *claimed])
 
-    def may_move(self, task: Task, node: Node) -> bool:
-        budget = self._budget(node) if is_paced(task, self._service, node) else None
-        return budget is None or self._moving < budget.moves_max
+def _counts_as_move(slot: Slot) -> bool:
+    """Return whether a move waits for its new task to run. One that has found no node, and whose
+    incumbent has stopped anyway, is only a missing replica, and may stay so for ever."""
+    task = slot.incumbent
+    if task is None or not _is_taking_over(task):
+        return slot.is_moving
+    return slot.is_moving or not (is_unplaced(task) and task.err)
 
-    def may_rebalance(self) -> bool:
-        budget, parallelism = self._budget(None), settings(self._service).parallelism
-        is_full = 0 < parallelism <= self._moving
-        return not is_full and (budget is None or self._moving < budget.moves_max)
 
-    def note_stop(self) -> None:
-        self._budgets.clear()
+def _settle(tx: Transaction, service: Service, slot: Slot, rng: Rng) -> None:
+    """Promote the candidate of a move, or withdraw a candidate that cannot complete the move."""
+    old, new = slot.incumbent, slot.candidate
+    if old is None or new is None:
+        return
+    is_drain = _must_leave(tx, old)
+    if is_running(new, tx):
+        if slot.is_moving:
+            change_slot(tx, because("moved", new.node_id), stop=[old])
+    elif _must_leave(tx, new):
+        restart(tx, service, new, rng)
+    elif (is_drain or slot.is_moving) and _has_wrong_spec(tx, service, old, new):
+        change_slot(tx, because("superseded"), stop=[new])
+    elif slot.is_moving and not is_drain and not _can_finish(tx, old, new):
+        change_slot(tx, because("move-failed", new.service_name, new.slot), stop=[new])
 
-    def note_move(self) -> None:
-        self._moving += 1
+
+def _has_wrong_spec(view: Reader, service: Service, old: Task, new: Task) -> bool:
+    """Return whether a later update or a pause has changed the spec with which ``old`` moves."""
+    if new.spec == old.spec or (is_updating(service) and not Outdated(service)(new, view)):
+        return False
+    return Outdated(service_for_successor(service, old, view))(new, view)
+
+
+def _can_finish(view: Reader, old: Task, new: Task) -> bool:
+    """Return whether the candidate of a rebalance, or of a drain that has ended, is likely to
+    run. It then has a node, or may still get the node that it was created for."""
+    if has_ended(new) or new.replaces:
+        return False
+    if new.state > TaskState.PENDING:
+        return True
+    may_wait = new.state is TaskState.PENDING or bool(old.move_to)
+    return may_wait and not new.err and (not new.node_id or view.node(new.node_id) is not None)
+
+
+def _request(view: Reader, service: Service, slot: Slot) -> _Request | None:
+    """Return the request for the next step of a slot's move; None if it has none to take now."""
+    if (old := slot.incumbent) is None or (node := view.node(old.node_id)) is None:
+        return None
+    if not must_leave(old, service, node):
+        may_move = slot.candidate is None and not has_ended(old) and not is_updating(service)
+        return _Request(_Step.REBALANCE, is_paced=True) if old.move_to and may_move else None
+    if (step := _drain_step(view, service, slot, node)) is None:
+        return None
+    paced, is_available = is_paced(old, service, node), bool(available_slots([old], view.node))
+    return _Request(step, paced, is_graceful(node), old.takes_traffic, is_available)
+
+
+def _drain_step(view: Reader, service: Service, slot: Slot, node: Node) -> _Step | None:
+    """Return the next step of a slot whose incumbent must leave ``node``."""
+    old, new = slot.incumbent, slot.candidate
+    assert old is not None
+    if new is not None and slot.is_moving and slot.reserves_first:
+        return _Step.RELEASE if has_room(new, view) else None
+    if waits_for_successor(view, service, old, node) and not _is_forced_out(slot, node):
+        return _Step.START if new is None else None
+    if slot.is_moving or not holds_gang_together(view, service, old, node):
+        return _Step.STOP
+    # If the candidate of an update finds no room, the gang moves with its old spec first.
+    is_displaced = new is not None and new.origin is TaskOrigin.UPDATED and is_unplaced(new)
+    may_begin = new is None or (is_displaced and keeps_old_spec(view, service, old))
+    return _Step.RESERVE if may_begin else None
+
+
+def _is_forced_out(slot: Slot, node: Node) -> bool:
+    """Return whether the drain is forced, and a candidate has already failed."""
+    if not is_draining(node) or node.spec.labels.get(DRAIN_PACE) != FORCED:
+        return False
+    return any(t.failed_before or t.crash_counts_until or ended_by_itself(t) for t in slot.attempts)
+
+
+def _take_step(
+    tx: Transaction, service: Service, slot: Slot, request: _Request, moves: _ServiceMoves, rng: Rng
+) -> bool:
+    """Take the requested step. Return False if the budget or the parallelism does not allow it."""
+    old, step = slot.incumbent, request.step
+    assert old is not None
+    budget = None
+    if request.is_paced:
+        budget = moves.budget.budget(tx, service, is_graceful=request.is_graceful)
+    if step is _Step.RELEASE:
+        return _release(tx, slot, budget)
+    unclaimed = after_claims(tx, service, budget, only_with_room=True)
+    if step is _Step.STOP:
+        return restart(tx, service, old, rng, unclaimed)
+    if budget is not None and len(moves.moving) >= budget.moves_max:
+        return False
+    if step is _Step.RESERVE and unclaimed is not None and not unclaimed.allows_stopping([old]):
+        return False
+    if step is _Step.REBALANCE:
+        if 0 < settings(service).parallelism <= len(moves.moving):
+            return False
+        _rebalance(tx, service, old, rng)
+    else:
+        _drain(tx, service, old, rng, reserves_first=step is _Step.RESERVE)
+    return True
+
+
+def _release(tx: Transaction, slot: Slot, budget: Budget | None) -> bool:
+    """Stop a member of a gang whose candidate has room, if the budget allows it."""
+    old, new = slot.incumbent, slot.candidate
+    assert old is not None and new is not None
+    if not change_slot(tx, why_stopped(tx, old), stop=[old], budget=budget):
+        return False
+    new = replace(new, start_after=max(tx.now, new.start_after))
+    if old.desired_state is TaskState.READY:
+        new = continuing_wait(tx, new, old)
+    tx.update(new, because("restart", old.id))
+    return True
 
 
 def _drain(
-    tx: Transaction, service: Service, task: Task, node: Node, pace: _Pace, rng: Rng
+    tx: Transaction, service: Service, task: Task, rng: Rng, *, reserves_first: bool
 ) -> None:
-    """Take the next step for a task that must leave its node."""
-    successor = next(filter(is_wanted, successors(tx, task)), None)
-    if successor is not None and successor.replaces:
-        if _has_room(successor) and pace.may_stop(task, node):
-            tx.update(with_desired(task, TaskState.SHUTDOWN), why_stopped(tx, task))
-            successor = replace(successor, start_after=tx.now)
-            if task.desired_state is TaskState.READY:
-                successor = continuing_wait(tx, successor, task)
-            tx.update(successor, because("restart", task.id))
-            pace.note_stop()
-    elif waits_for_successor(tx, service, task, node) and not _is_forced_out(tx, task, node):
-        if not (successor or _is_replaced_by_update(tx, task)) and pace.may_move(task, node):
-            pace.note_move()
-            _replace_drained(tx, service, task, rng)
-    elif successor is None and holds_gang_together(tx, service, task, node):
-        if pace.may_move(task, node) and pace.may_stop(task, node):
-            template = prepare_successor(tx, service, task)
-            if not _is_replaced_by_update(tx, task):
-                pace.note_move()
-                _replace_drained(tx, template, task, rng, stops_first=True)
-    elif pace.may_stop(task, node):
-        restart(tx, service, task, tx.now, rng)
-        pace.note_stop()
-
-
-def _is_forced_out(view: Reader, task: Task, node: Node) -> bool:
-    """Return whether the drain is forced, and a successor of the task has already failed."""
-    if not is_draining(node) or node.spec.labels.get(DRAIN_PACE) != FORCED:
-        return False
-    slot = view.tasks_of_slot(task.service_id, task.slot)
-    later = (other for other in slot if other.created_at > task.created_at)
-    return any(other.failed_before or ended_by_itself(other) for other in later)
-
-
-def _has_room(task: Task) -> bool:
-    return bool(task.reserved_on) or task.state > TaskState.PENDING
-
-
-def successors(tx: Reader, task: Task) -> list[Task]:
-    """Return the tasks that were created to take over from ``task``, oldest first."""
-    siblings = tx.tasks_of_slot(task.service_id, task.slot)
-    return [other for other in siblings if other.takes_over == task.id]
-
-
-def _is_replaced_by_update(tx: Reader, task: Task) -> bool:
-    """Return whether a start-first update has already created a successor of this task."""
-    return any(
-        other.created_at > task.created_at
-        and other.takes_over != task.id
-        and is_wanted(other)
-        and not has_ended(other)
-        for other in tx.tasks_of_slot(task.service_id, task.slot)
-    )
-
-
-def _replace_drained(
-    tx: Transaction, service: Service, task: Task, rng: Rng, *, stops_first: bool = False
-) -> None:
-    """Give a task of a drained node a successor, with a delay if earlier successors have failed."""
-    attempts = successors(tx, task)
-    failed = failures_in_row(attempts[-1]) if attempts else 0
-    delay = restart_delay(task.spec.restart, failed) if attempts else 0.0
-    successor = new_task(
+    """Give a task that must leave its node a candidate."""
+    candidate = new_task(
         tx,
         prepare_successor(tx, service, task),
         rng,
         slot=task.slot,
         desired=TaskState.READY,
         origin=TaskOrigin.CREATED if task.running_at else successor_origin(task, service),
-        start_after=tx.now + delay,
-        replaces=task.id if stops_first else "",
-        failed_before=failed,
+        start_after=tx.now,
+        replaces=task.id if reserves_first else "",
         takes_over=task.id,
         succeeds=[task],
     )
     is_drained = is_draining(tx.node(task.node_id))
-    tx.create(successor, because("drained" if is_drained else "unfit", task.node_id))
+    change_slot(tx, because("drained" if is_drained else "unfit", task.node_id), create=candidate)
 
 
-def _is_moving(view: Reader, task: Task) -> bool:
-    """Return whether the task is a successor that does not run yet. One that has found no node,
-    and whose old task has stopped anyway, is only a missing replica, and may stay so for ever."""
-    if not task.takes_over or task.state >= TaskState.RUNNING:
-        return False
-    old = view.task(task.takes_over)
-    return (old is not None and is_wanted(old)) or not (is_unplaced(task) and task.err)
-
-
-def is_updating(service: Service) -> bool:
-    """Return whether an update or rollback is replacing the service's tasks."""
-    return service.update_status is not None and service.update_status.state.is_under_way
-
-
-def _move(tx: Transaction, service: Service, task: Task, rng: Rng) -> None:
-    """Give a marked task its successor."""
+def _rebalance(tx: Transaction, service: Service, task: Task, rng: Rng) -> None:
+    """Give a marked task its candidate."""
     service = service_for_successor(service, task, tx)
-    successor = new_task(
+    candidate = new_task(
         tx, service, rng, slot=task.slot, node_id=task.move_to, takes_over=task.id, succeeds=[task]
     )
-    tx.create(successor, because("rebalanced", task.node_id))
-
-
-def _is_placeable(tx: Reader, task: Task) -> bool:
-    """Return whether the task has a node, or may still get the node that it was created for."""
-    if task.state > TaskState.PENDING:
-        return True
-    return not task.err and (not task.node_id or tx.node(task.node_id) is not None)
-
-
-def _end_if_failed(tx: Transaction, last: Task) -> None:
-    """End the rebalance if the successor of a marked task has failed, or found no room."""
-    if has_ended(last) or not is_wanted(last) or not _is_placeable(tx, last):
-        if is_wanted(last):
-            reason = because("move-failed", last.service_name, last.slot)
-            tx.update(with_desired(last, TaskState.SHUTDOWN), reason)
-        _stop_rebalance(tx, last)
-
-
-def _stop_rebalance(tx: Transaction, failed: Task) -> None:
-    """Clear ``move_to`` on all tasks, so that the tasks that have not moved yet stay where they
-    are."""
-    reason = because("move-failed", failed.service_name, failed.slot)
-    for task in tx.tasks():
-        if task.move_to and is_wanted(task):
-            tx.update(replace(task, move_to=""), reason)
+    change_slot(tx, because("rebalanced", task.node_id), create=candidate)

@@ -17,6 +17,7 @@ from pyswarm.model.policies import policy_of, with_slot_nodes
 from pyswarm.model.states import TaskState
 from pyswarm.orchestrator.gangs import prepare_successor
 from pyswarm.orchestrator.reasons import because
+from pyswarm.orchestrator.slot import change_slot
 from pyswarm.orchestrator.task import is_wanted, new_task, predecessor, successor_origin
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.policy import MakeScheduler
@@ -89,7 +90,8 @@ class Placer:
             if policies and self.scheduler.policy(new.service_id).is_sticky:
                 sticky[new.service_id] = None
             if policies and decision.evicted:
-                evicted.append(tx.update(new, because("evicted", new.err)))
+                change_slot(tx, because("evicted", new.err), stop=[new])
+                evicted.append(new)
             elif new.state is TaskState.ASSIGNED:
                 tx.update(new, CONFIRMED if decision.old.node_id else PLACED)
             else:
@@ -138,7 +140,7 @@ def _requeue(tx: Transaction, task: Task, now: float, rng: Rng) -> None:
         return
     template = prepare_successor(tx, service, task)
     siblings = tx.tasks_of_slot(task.service_id, task.slot) if task.job_iteration is None else ()
-    # An update may have added a successor.
+    # The slot's other live task, if it has one, holds the slot now.
     if not any(map(is_wanted, siblings)):
         successor = new_task(
             tx,
@@ -151,7 +153,7 @@ def _requeue(tx: Transaction, task: Task, now: float, rng: Rng) -> None:
             replaces=predecessor(siblings, tx) or task.id,
             succeeds=[task],
         )
-        tx.create(successor, because("requeued"))
+        change_slot(tx, because("requeued"), create=successor)
 
 
 def _record_slot_nodes(tx: Transaction, service_id: str) -> None:

@@ -5,9 +5,10 @@ for removal once the task has stopped, or if it never reached a node. And it lim
 each slot keeps, the running one included: to the swarm's history limit, or to ``max_attempts`` + 1
 if the restart policy has a limit.
 
-Tasks from which restart attempts are counted against ``max_attempts`` are never deleted. Of the
-other ended tasks, the oldest are deleted first. During a rolling update, the tasks that the update
-created are deleted last, because its progress is read from them.
+The limit must not change what the reconcilers decide. So the tasks that hold a slot are never
+deleted, even if they have ended, and neither are those from which restart attempts are counted, or
+from which a rolling update in progress reads the slot's phase. Of the other ended tasks, the oldest
+are deleted first.
 
 Swarm collects tasks for 250 ms to delete them in batches; here a turn is a batch already. The
 completed tasks of a job are its results: they stay until the job is removed or has run several more
@@ -19,18 +20,21 @@ from __future__ import annotations
 from pyswarm.env import Rng
 from pyswarm.model.defaults import TASK_HISTORY
 from pyswarm.model.objects import Service, Swarm, Task
-from pyswarm.model.states import TaskOrigin, TaskState, UpdateState
+from pyswarm.model.states import TaskOrigin, TaskState
 from pyswarm.orchestrator.backlog import Backlog
 from pyswarm.orchestrator.reasons import because
+from pyswarm.orchestrator.slot import Slot, change_slot
 from pyswarm.orchestrator.task import (
     DEFAULT_POLICY,
     attempts_used,
     has_ended,
     is_job,
     is_pinned,
+    is_unplaced,
+    is_updating,
     reported_at,
     tasks_of_slot,
-    with_desired,
+    updatable,
 )
 from pyswarm.store import Change, Changes, Reader, Transaction
 
@@ -40,13 +44,15 @@ SlotName = tuple[str, int, str]  # service id, slot, and node id (global service
 class Reaper:
     """Deletes removed tasks, and history beyond its limit."""
 
-    __slots__ = ("_deleted_services", "_removed", "_slots")
+    __slots__ = ("_deleted_services", "_over_limit", "_removed", "_slots")
     watches: frozenset[str] = frozenset({"swarm", "service", "task"})
 
     def __init__(self) -> None:
         self._deleted_services: dict[str, None] = {}  # services whose tasks are not all marked yet
         self._removed: Backlog[str] = Backlog()  # tasks marked for removal
         self._slots: Backlog[SlotName] = Backlog()  # slots that may exceed their limit
+        # By service, the slots that exceed their limit because its update needs their tasks.
+        self._over_limit: dict[str, dict[SlotName, None]] = {}
 
     @classmethod
     def rebuild(cls, view: Reader, now: float) -> Reaper:
@@ -69,8 +75,9 @@ class Reaper:
         """Process tasks that were created, ended or lost their service, and changed limits."""
         for change in changed:
             if change.kind == "task":
-                if change.new is not None and _is_relevant(change):
-                    self._queue(tx, change.new)
+                new = change.new
+                if new is not None and (_is_relevant(change) or new.service_id in self._over_limit):
+                    self._queue(tx, new)
             elif change.kind == "service":
                 self._on_service(tx, change)
             elif change.kind == "swarm":
@@ -103,6 +110,7 @@ class Reaper:
     def _on_service(self, tx: Transaction, change: Change) -> None:
         old: Service | None = change.old
         new: Service | None = change.new
+        self._slots.update(self._over_limit.pop(change.id, ()))
         if new is None:
             self._deleted_services[change.id] = None
         elif old is not None and _max_attempts(old) != _max_attempts(new):
@@ -126,8 +134,8 @@ class Reaper:
                     continue
                 if tx.room <= 0:
                     return
-                marked = with_desired(task, TaskState.REMOVE)
-                self._queue(tx, tx.update(marked, because("service-removed")))
+                change_slot(tx, because("service-removed"), stop=[task], desired=TaskState.REMOVE)
+                self._queue(tx, tx.need("task", task.id))
             del self._deleted_services[service_id]
 
     def _delete_removed(self, tx: Transaction) -> None:
@@ -138,9 +146,32 @@ class Reaper:
 
     def _trim(self, tx: Transaction) -> None:
         while tx.room > 0 and (name := self._slots.first()) is not None:
-            if not _trim_slot(tx, name):
+            if not self._trim_slot(tx, name):
                 return
             self._slots.discard(name)
+
+    def _trim_slot(self, tx: Transaction, name: SlotName) -> bool:
+        """Delete a slot's history beyond its limit. Return False if the turn is full."""
+        service = tx.service(name[0])
+        tasks = tasks_of_slot(tx, service, *name[1:]) if service is not None else []
+        if len(tasks) < 2 or service is None:
+            return True
+        limit = history_limit(tx, service)
+        if is_job(service):
+            tasks = [task for task in tasks if task.state is not TaskState.COMPLETE]
+        if limit is None or len(tasks) <= limit:
+            return True
+        slot = Slot(tasks)
+        for_update = _needed_for_update(service, slot)
+        needed = [*_needed_for_restarts(service, slot), *for_update]
+        ended = [task for task in tasks if _is_history(task) and task.id not in needed]
+        if for_update and len(tasks) - len(ended) > limit:
+            self._over_limit.setdefault(service.id, {})[name] = None
+        for task in sorted(ended, key=reported_at)[: len(tasks) - limit]:
+            if tx.room <= 0:
+                return False
+            tx.delete("task", task.id, because("history", limit))
+        return True
 
 
 def _is_relevant(change: Change) -> bool:
@@ -173,47 +204,30 @@ def history_limit(reader: Reader, service: Service) -> int | None:
     return None if limit < 0 else max(limit, 1)
 
 
-def _trim_slot(tx: Transaction, name: SlotName) -> bool:
-    """Delete a slot's history beyond its limit. Return False if the turn is full."""
-    service = tx.service(name[0])
-    tasks = tasks_of_slot(tx, service, *name[1:]) if service is not None else []
-    if len(tasks) < 2 or service is None:
-        return True
-    limit = history_limit(tx, service)
-    if is_job(service):
-        tasks = [task for task in tasks if task.state is not TaskState.COMPLETE]
-    if limit is None or len(tasks) <= limit:
-        return True
-    needed = _needed_for_restarts(service, tasks)
-    ended = [task for task in tasks if _is_history(task) and task.id not in needed]
-    ended.sort(key=lambda task: (_counts_for_update(task, service), reported_at(task)))
-    for task in ended[: len(tasks) - limit]:
-        if tx.room <= 0:
-            return False
-        tx.delete("task", task.id, because("history", limit))
-    return True
+def _needed_for_restarts(service: Service, slot: Slot) -> list[str]:
+    """Return the ids of the tasks that hold a slot, and of those that count as restart attempts."""
+    needed = slot.live if is_job(service) else updatable(slot.tasks, service)
+    if attempts := _max_attempts(service):
+        newest = slot.tasks[-1]
+        needed = [*needed, newest, *attempts_used(newest, slot.tasks)[:attempts]]
+    return [task.id for task in needed]
 
 
-def _needed_for_restarts(service: Service, tasks: list[Task]) -> list[str]:
-    """Return the ids of the tasks from which a slot's restart attempts are counted."""
-    attempts = _max_attempts(service)
-    if not attempts:
+def _needed_for_update(service: Service, slot: Slot) -> list[str]:
+    """Return the ids of the tasks from which an update in progress reads the slot's phase: its
+    latest task there, and the predecessors of that task while it has no node."""
+    status = service.update_status
+    if status is None or not is_updating(service):
         return []
-    newest = max(reversed(tasks), key=lambda task: task.created_at)
-    return [task.id for task in (newest, *attempts_used(newest, tasks)[:attempts])]
+    for task in reversed(slot.tasks):
+        is_recent = max(task.created_at, task.start_after) >= status.started_at
+        if task.origin is TaskOrigin.UPDATED and is_recent:
+            predecessors = [task.replaces, slot.incumbent_of(task)] if is_unplaced(task) else []
+            return [task.id, *predecessors]
+    return []
 
 
 def _is_history(task: Task) -> bool:
     """Return whether the task ended, or was shut down before it reached a node."""
     is_abandoned = task.state < TaskState.ASSIGNED and task.desired_state > TaskState.RUNNING
     return has_ended(task) or (is_abandoned and task.desired_state is not TaskState.COMPLETE)
-
-
-def _counts_for_update(task: Task, service: Service) -> bool:
-    """Return whether a rolling update in progress reads its progress from this task."""
-    status = service.update_status
-    if status is None or task.origin is not TaskOrigin.UPDATED:
-        return False
-    if status.state not in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED):
-        return False
-    return task.spec_version == service.spec_version and task.created_at >= status.started_at

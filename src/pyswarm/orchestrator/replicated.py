@@ -22,14 +22,8 @@ from pyswarm.model.states import TaskState
 from pyswarm.orchestrator.approval import approved_service
 from pyswarm.orchestrator.backlog import ServiceBacklog
 from pyswarm.orchestrator.reasons import because
-from pyswarm.orchestrator.task import (
-    is_replicated,
-    is_wanted,
-    may_hold_node,
-    new_task,
-    updatable,
-    with_desired,
-)
+from pyswarm.orchestrator.slot import change_slot
+from pyswarm.orchestrator.task import is_replicated, is_wanted, may_hold_node, new_task, updatable
 from pyswarm.scheduler.shape import levels_of
 from pyswarm.store import Change, Changes, Reader, Transaction
 
@@ -145,7 +139,8 @@ def _create(tx: Transaction, service: Service, slots: list[int], rng: Rng) -> in
     for count, slot in enumerate(slots):
         if tx.room <= 0:
             return count
-        tx.create(new_task(tx, service, rng, slot=slot), because("replica-missing", slot))
+        task = new_task(tx, service, rng, slot=slot)
+        change_slot(tx, because("replica-missing", slot), create=task, is_vacant=True)
     return len(slots)
 
 
@@ -161,10 +156,8 @@ def _remove(
                 continue  # the reaper deletes it
             if tx.room <= 0:
                 return False
-            if code == "slot-dead" and not may_hold_node(task):
-                tx.delete("task", task.id, reason)
-            else:
-                tx.update(with_desired(task, TaskState.REMOVE), reason)
+            is_gone = code == "slot-dead" and not may_hold_node(task)
+            change_slot(tx, reason, stop=[task], desired=None if is_gone else TaskState.REMOVE)
     return True
 
 

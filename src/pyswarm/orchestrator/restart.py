@@ -18,6 +18,9 @@ the update's ``monitor`` period. Its end is written to the task, so budgets need
 The first tasks of a service that starts after other services wait in the same way (see
 ``depends_on``).
 
+An incumbent with a candidate gets no successor, because the candidate takes its place. A failed
+candidate is restarted here too, so that nothing else has to remember its failures.
+
 If a drain is start-first or paced, :mod:`~pyswarm.orchestrator.moves` replaces the tasks. A task
 that waits for its start leaves a drained node at once, and its successor continues the wait.
 
@@ -27,18 +30,16 @@ the node accepts no tasks or no longer fits.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from itertools import chain
-
 from pyswarm.env import Rng
 from pyswarm.machine import Reason
 from pyswarm.model.backoff import NODE_UNFIT, crash_counts_until, ended_by_itself, failures_in_row
-from pyswarm.model.budgets import MAX_UNAVAILABLE, PROBATION_FORMAT
+from pyswarm.model.budgets import MAX_UNAVAILABLE, PROBATION_FORMAT, Budget
 from pyswarm.model.defaults import OLD_TASK_TIMEOUT, monitor, restart_delay
 from pyswarm.model.objects import Node, Service, Task
 from pyswarm.model.replace import replace
 from pyswarm.model.states import Availability, NodeState, TaskOrigin, TaskState
 from pyswarm.model.stopping import grace_period_of
+from pyswarm.orchestrator.approval import service_for_successor
 from pyswarm.orchestrator.backlog import Backlog
 from pyswarm.orchestrator.deadlines import Deadlines
 from pyswarm.orchestrator.depends_on import awaited_services
@@ -47,21 +48,21 @@ from pyswarm.orchestrator.gangs import prepare_successor, stop_rest_of_gang
 from pyswarm.orchestrator.leaving import must_leave, serves_drain, stays_for_now
 from pyswarm.orchestrator.reasons import because
 from pyswarm.orchestrator.schedules import may_overlap
+from pyswarm.orchestrator.slot import Slot, change_slot, has_room
 from pyswarm.orchestrator.task import (
-    Outdated,
     has_ended,
     has_stopped,
     is_invalid_node,
     is_job,
     is_pinned,
     is_unplaced,
+    is_updating,
     is_wanted,
     new_task,
     resources_to_keep,
     should_restart,
     successor_origin,
     tasks_of_slot,
-    with_desired,
 )
 from pyswarm.scheduler.failures import failures_to_record
 from pyswarm.store import Change, Changes, Reader, Transaction
@@ -154,9 +155,6 @@ class Restarts:
             stays_for_now(tx, service, task, node) or serves_drain(tx, service, node)
         )
         if task.desired_state is TaskState.READY:
-            if _is_lost_in_advance(tx, task):  # the update or drain that created it tries again
-                tx.update(with_desired(task, TaskState.SHUTDOWN), why_stopped(tx, task))
-                return
             leaves = _is_drained(node) and not stays and not has_ended(task)
             if not leaves and not self._may_start(tx, task, now):
                 return
@@ -164,10 +162,10 @@ class Restarts:
         if service is None:
             return  # the reaper removes it
         if has_ended(task) or (task.node_id and is_invalid_node(node) and not stays):
-            restart(tx, service, task, now, rng)
+            restart(tx, service, task, rng)
         elif task.desired_state is TaskState.READY:
             desired = TaskState.COMPLETE if is_job(service) else TaskState.RUNNING
-            tx.update(with_desired(task, desired), because("start"))
+            tx.change(task, because("start"), desired_state=desired)
         elif task.is_on_probation and task.state is TaskState.RUNNING:
             if now < (ends_at := task.running_at + monitor(service.spec.update)):
                 self._delays.set(task.id, ends_at)
@@ -188,8 +186,12 @@ class Restarts:
         old = tx.task(task.replaces) if task.replaces else None
         if old is None or has_stopped(old, tx):
             return True
-        if not is_wanted(old):  # a gang's update stops the old task only once its successor fits
-            until = _waits_since(task) + grace_period_of(old) + OLD_TASK_TIMEOUT
+        if is_wanted(old):  # a member of a gang stops only once its candidate has room
+            if not is_unplaced(task) and not has_room(task, tx):
+                return True  # the candidate has failed or lost its node, and must be replaced
+        else:
+            told_at = max(task.created_at, task.start_after)
+            until = told_at + grace_period_of(old) + OLD_TASK_TIMEOUT
             if now >= until:
                 return True
             self._delays.set(task.id, until)
@@ -197,42 +199,95 @@ class Restarts:
         return False
 
 
-def restart(tx: Transaction, service: Service, task: Task, now: float, rng: Rng) -> None:
-    """Shut the task down, and create its successor if the policy wants one."""
+def restart(
+    tx: Transaction, service: Service, task: Task, rng: Rng, budget: Budget | None = None
+) -> bool:
+    """Shut the task down, and create its successor if the slot needs one. Return False if the
+    ``budget`` does not allow that."""
     node = tx.node(task.node_id) if task.node_id else None
     if not _is_policy_applicable(tx, service, task, node):
-        return
-    is_moved = not has_ended(task) and (_is_drained(node) or must_leave(task, service, node))
-    was_waiting = is_moved and task.desired_state is TaskState.READY
-    ended = tx.update(with_desired(task, TaskState.SHUTDOWN), why_stopped(tx, task))
+        return True
+    tasks = tasks_of_slot(tx, service, task.slot, task.node_id)
+    slot = Slot([other for other in tasks if other.job_iteration == task.job_iteration])
+    if not change_slot(tx, why_stopped(tx, task), stop=[task], budget=budget):
+        return False
     if not _allows_successor(tx, service, node):
-        return
-    siblings = tasks_of_slot(tx, service, task.slot, task.node_id)
-    if task.job_iteration is not None:
-        siblings = [other for other in siblings if other.job_iteration == task.job_iteration]
+        return True
+    old, new = slot.incumbent, slot.candidate
+    if old is not None and new is not None and task.id != old.id:
+        if task.id == new.id:
+            _restart_candidate(tx, service, slot, rng)
+        return True
     template = prepare_successor(tx, service, task)
-    siblings = [other for other in siblings if tx.task(other.id) is not None]
-    kept_room = resources_to_keep(tx, [task])
-    if (existing := _successor(tx, service, task, siblings)) is not None:
-        if kept_room is not None and is_unplaced(existing) and existing.kept_room is None:
-            existing = tx.update(replace(existing, kept_room=kept_room), why_stopped(tx, task))
-        if existing.takes_over == existing.replaces == task.id and has_stopped(ended, tx):
-            # The member of a gang was lost before its move, so the gang must not run without it.
-            tx.update(replace(existing, replaces=""), why_stopped(tx, task))
-        return
-    if not was_waiting and not should_restart(ended, siblings):
-        if not ended_by_itself(task):
-            stop_rest_of_gang(tx, service, ended)
-        return
+    if new is not None and tx.task(new.id) is not None:  # a gang may just have deleted it
+        _hand_over(tx, task, new)
+    elif _wants_successor(tx, service, task, slot):
+        successor, reason = _successor(tx, service, template, task, slot, rng)
+        change_slot(tx, reason, create=successor, is_vacant=new is None)
+    elif not ended_by_itself(task):
+        stop_rest_of_gang(tx, service, task)
+    return True
+
+
+def _hand_over(tx: Transaction, old: Task, new: Task) -> None:
+    """Let a candidate that does not run yet take the place of its incumbent."""
+    if is_unplaced(new) and new.kept_room is None:
+        new = replace(new, kept_room=resources_to_keep(tx, [old]))
+    is_stop_first_update = new.desired_state is TaskState.READY and not new.takes_over
+    if new.replaces == old.id and has_stopped(old, tx) and not is_stop_first_update:
+        # The incumbent was lost, and not stopped for this task, so a gang must not run without it.
+        new = replace(new, replaces="")
+    tx.update(new, why_stopped(tx, old))
+
+
+def _restart_candidate(tx: Transaction, service: Service, slot: Slot, rng: Rng) -> None:
+    """Give a candidate that was just shut down a successor in the same role, if it needs one."""
+    old, task = slot.incumbent, slot.candidate
+    assert old is not None and task is not None
+    if (slot.is_moving or slot.reserves_first) and not ended_by_itself(task):
+        return  # the move or the update begins the slot again
+    is_drain = slot.is_moving and must_leave(old, service, tx.node(old.node_id))
+    if not is_drain:  # a drain tries again whatever the restart policy says
+        if slot.is_moving and task.origin is not TaskOrigin.UPDATED:
+            return  # a rebalance gives up
+        if slot.reserves_first and not is_updating(service):
+            return  # a paused update must not stop the incumbent for a spec that has failed
+        if not _wants_successor(tx, service, task, slot):
+            return
+    template = service_for_successor(service, old if is_drain else task, tx)
+    successor, reason = _successor(tx, service, template, task, slot, rng)
+    if is_drain:
+        successor = replace(successor, origin=TaskOrigin.CREATED, takes_over=old.id)
+    if slot.reserves_first:
+        successor = replace(successor, replaces=old.id)
+    change_slot(tx, reason, create=successor)
+
+
+def _wants_successor(view: Reader, service: Service, task: Task, slot: Slot) -> bool:
+    """Return whether a task is replaced. Leaving a node before the start is no restart."""
+    is_waiting = task.desired_state is TaskState.READY
+    return (is_waiting and _is_moved(view, service, task)) or should_restart(task, slot.tasks)
+
+
+def _is_moved(view: Reader, service: Service, task: Task) -> bool:
+    node = view.node(task.node_id)
+    return not has_ended(task) and (_is_drained(node) or must_leave(task, service, node))
+
+
+def _successor(
+    tx: Transaction, service: Service, template: Service, task: Task, slot: Slot, rng: Rng
+) -> tuple[Task, Reason]:
+    """Build the successor of ``task`` from ``template``, and return it with its reason."""
+    node, now, is_moved = tx.node(task.node_id), tx.now, _is_moved(tx, service, task)
     is_planned = is_moved or (
         node is not None
         and (node.state is NodeState.DISCONNECTED or (_is_drained(node) and not is_pinned(service)))
     )
     # A successor that names its predecessor preempts only within budgets.
-    is_failure = has_stopped(ended, tx) and task.err != NODE_UNFIT
+    is_failure = has_stopped(task, tx) and task.err != NODE_UNFIT
     # Failures of another spec do not count.
-    is_current = task.spec_version == service.spec_version
-    failed = failures_in_row(task) if is_current else 0
+    is_same_spec = task.spec_version == template.spec_version
+    failed = failures_in_row(task) if is_same_spec else 0
     delay = 0.0 if is_planned else restart_delay(task.spec.restart, failed)
     origin = successor_origin(task, service)
     successor = new_task(
@@ -247,18 +302,18 @@ def restart(tx: Transaction, service: Service, task: Task, now: float, rng: Rng)
         replaces="" if is_failure and origin is TaskOrigin.RESTARTED else task.id,
         failures=()
         if is_pinned(service)
-        else failures_to_record(siblings, service.spec_version, now),
+        else failures_to_record(slot.tasks, service.spec_version, now),
         failed_before=failed,
-        crash_counts_until=crash_counts_until(task) if is_current else 0.0,
+        crash_counts_until=crash_counts_until(task) if is_same_spec else 0.0,
         succeeds=[task],
-        kept_room=kept_room,
+        kept_room=resources_to_keep(tx, [task]),
     )
-    if is_current and _needs_probation(tx, service, task):
+    if is_same_spec and _needs_probation(tx, service, task):
         successor = replace(successor, is_on_probation=True)
-    if was_waiting:
+    if is_moved and task.desired_state is TaskState.READY:
         successor = continuing_wait(tx, successor, task)
     reason = ("retry", failed, round(delay)) if failed > 1 else ("restart", task.id)
-    tx.create(successor, because(*reason))
+    return successor, because(*reason)
 
 
 def _needs_probation(view: Reader, service: Service, task: Task) -> bool:
@@ -299,22 +354,6 @@ def _is_drained(node: Node | None) -> bool:
     return node is not None and node.spec.availability is Availability.DRAIN
 
 
-def _is_lost_in_advance(view: Reader, task: Task) -> bool:
-    """Return whether a task has ended or lost its node before the task that it replaces was told to
-    stop. That can happen in a gang, whose old tasks wait for room and for the budget."""
-    old = view.task(task.replaces) if task.replaces else None
-    if old is None or not is_wanted(old) or has_stopped(old, view):
-        return False
-    return has_ended(task) or bool(task.node_id and is_invalid_node(view.node(task.node_id)))
-
-
-def _waits_since(task: Task) -> float:
-    """Return when the task's predecessor was told to stop. An update or a drain may have done that
-    after the task was created."""
-    is_later = task.origin is TaskOrigin.UPDATED or task.takes_over
-    return task.start_after if is_later else task.created_at
-
-
 def _is_over(task: Task) -> bool:
     """Return whether the task was shut down, or has completed its part of a job."""
     desired = task.desired_state
@@ -345,18 +384,6 @@ def _is_policy_applicable(view: Reader, service: Service, task: Task, node: Node
             return False  # complete, or of an earlier iteration: the job reconciler decides
     # The reconciler that put a task on a node also shuts it down when the node becomes invalid.
     return not (is_pinned(service) and is_invalid_node(node)) or serves_drain(view, service, node)
-
-
-def _successor(view: Reader, service: Service, task: Task, siblings: Sequence[Task]) -> Task | None:
-    """Return the live successor that a start-first update or a move has given ``task`` while it
-    was still running, or None. It may have an earlier spec than the service."""
-    others = [other for other in siblings if is_wanted(other) and not has_ended(other)]
-    if not others:
-        return None
-    outdated = Outdated(service)
-    current = [other for other in others if not outdated(other, view)]
-    later = (other for other in others if other.created_at > task.created_at)
-    return next(chain(current, later), None)
 
 
 def _allows_successor(view: Reader, service: Service, node: Node | None) -> bool:

@@ -1,12 +1,12 @@
 """The state of one rolling update: the phase of each slot, which slot is next, and when the update
 ends.
 
-A slot is DIRTY if it has several live tasks, or a single outdated task. When the update *starts* a
-slot, it creates a task of the new spec there, or keeps an existing task of the new spec. The
-slot is BUSY until that task has *come up*, which means that it was seen running or that it ended
-without ever running. Then the slot is UP, and for ``delay`` seconds it still counts against
-``parallelism``. When no slot is dirty, busy or delayed, the final monitoring period begins. It
-lasts ``monitor`` seconds, or ``delay`` + 1 seconds if ``delay`` is at least ``monitor``.
+A slot is DIRTY if it has an outdated live task. When the update *starts* a slot, it creates a task
+of the new spec there, or keeps an existing one. The slot is BUSY until that task has *come up*,
+which means that it was seen running or that it ended without ever running. Then the slot is UP, and
+for ``delay`` seconds it still counts against ``parallelism``. When no slot is dirty, busy or
+delayed, the final monitoring period begins. It lasts ``monitor`` seconds, or ``delay`` + 1 seconds
+if ``delay`` is at least ``monitor``.
 
 An update never completes while a slot has a live task of an earlier spec. A slot that is UP is
 *behind* if its new task has failed in a start-first update, so that the old task still runs. The
@@ -20,9 +20,8 @@ until a new task has run for a few seconds.
 A dirty slot whose task has no node or no address is UNPLACED. Nothing runs there, so it gets a task
 of the new spec at once, outside ``parallelism``, and the update counts its failure but does not
 wait. A busy slot does block the update when its new task cannot be placed, because the new spec
-may fit nowhere, and continuing would stop every task. If the slot's previous node was lost, or
-drained in a way that would have stopped its task anyway, and no old task is left, the slot becomes
-UNPLACED instead.
+may fit nowhere, and continuing would stop every task. If the slot would be empty without the update
+too, because its old task has failed or lost its node, it becomes UNPLACED instead.
 
 A stop-first update also draws on the service's budget (:mod:`~pyswarm.orchestrator.budget`), and
 shares its parallelism with graceful drains. When the budget is used up, the update starts only
@@ -42,7 +41,7 @@ from heapq import heapify, heappop, heappush
 import attrs
 
 from pyswarm.model.backoff import ended_by_itself
-from pyswarm.model.budgets import MAX_UNAVAILABLE, rollback_config
+from pyswarm.model.budgets import MAX_UNAVAILABLE, Budget, rollback_config
 from pyswarm.model.defaults import UPDATE_TRIAL, monitor
 from pyswarm.model.draining import is_draining, is_graceful, paces, starts_first
 from pyswarm.model.label_settings import pause_after
@@ -58,9 +57,10 @@ from pyswarm.model.states import (
     UpdateState,
 )
 from pyswarm.orchestrator.approval import awaits_approval
-from pyswarm.orchestrator.budget import about_to_stop, current_budget
+from pyswarm.orchestrator.budget import BudgetTracker, after_claims
 from pyswarm.orchestrator.deadlines import Deadlines
 from pyswarm.orchestrator.global_ import occupants, wants_task_on
+from pyswarm.orchestrator.slot import Slot
 from pyswarm.orchestrator.task import (
     Outdated,
     has_ended,
@@ -81,9 +81,10 @@ FINAL_SLACK = 1.0
 ``monitor``."""
 
 Key = tuple[int, str]
-Order = tuple[str, Key]
-"""The sort key of a slot in an update. The order can decide which task gets freed resources, so the
-slots of a global service are sorted by host name and not by their random node ids."""
+Order = tuple[bool, str, Key]
+"""The sort key of a slot in an update. Slots without a node come last, since they cannot test a
+spec. The order can decide which task gets freed resources, so the slots of a global service are
+sorted by host name and not by their random node ids."""
 _DEFAULT = UpdateConfig()
 
 
@@ -137,22 +138,20 @@ def progress(service: Service, reader: Reader) -> tuple[int, int]:
     return status.slots_done, status.slots_total
 
 
-def _lost_its_node(task: Task, slot: list[Task], service: Service, reader: Reader) -> bool:
-    """Return whether a new task is unplaced because its predecessor's node was drained or lost, so
-    that the slot would be empty without the update too."""
+def _is_empty_anyway(task: Task, tasks: list[Task], service: Service, reader: Reader) -> bool:
+    """Return whether a new task has found no node, and its slot would be empty without the update
+    too."""
     if task.state is not TaskState.PENDING or not task.err:
+        return False
+    if (slot := Slot(tasks)).candidate is not None:
         return False
     if task.replaces:
         return _is_lost(reader.task(task.replaces), service, reader)
-    # A task does not name a predecessor whose node was already lost when the task was created. That
-    # is the newest other task, or the task that a move or an earlier update had failed to replace.
-    earlier = sorted((t for t in slot if t is not task), key=lambda other: other.created_at)
-    held = [t for t in earlier if t.running_at or not _is_planned_replacement(t)]
-    return any(_is_lost(old, service, reader) for old in (*earlier[-1:], *held[-1:]))
-
-
-def _is_planned_replacement(task: Task) -> bool:
-    return bool(task.takes_over) or task.origin is TaskOrigin.UPDATED
+    # The update has stopped nothing for this task. If the slot has never had a node either, the
+    # task is the only one with which the update can test its spec.
+    old = reader.task(slot.incumbent_of(task))
+    has_failed = old is not None and bool(old.running_at or ended_by_itself(old))
+    return has_failed or _is_lost(old, service, reader)
 
 
 def _is_lost(old: Task | None, service: Service, reader: Reader) -> bool:
@@ -163,11 +162,6 @@ def _is_lost(old: Task | None, service: Service, reader: Reader) -> bool:
     if node is not None and is_draining(node) and not is_global(service):
         return not (starts_first(node, service) or paces(node, service))
     return is_invalid_node(node)
-
-
-def _was_withdrawn(task: Task, slot: list[Task]) -> bool:
-    """Return whether a new task was shut down before the task that it was to replace."""
-    return not is_wanted(task) and any(t.id == task.replaces and is_wanted(t) for t in slot)
 
 
 def _is_drained_gracefully(tasks: list[Task], reader: Reader) -> bool:
@@ -192,15 +186,18 @@ def _is_process(task: Task) -> bool:
     return task.container_id == task.id
 
 
-def _order_of(key: Key, reader: Reader) -> Order:
+def _order_of(key: Key, tasks: list[Task], reader: Reader) -> Order:
     node = reader.node(key[1]) if key[1] else None
-    return node.hostname if node is not None else "", key
+    live = list(filter(is_wanted, tasks))
+    has_no_node = bool(live) and all(map(is_unplaced, live))
+    return has_no_node, node.hostname if node is not None else "", key
 
 
 class Rollout:
     """The state of one service's update; a cache of its tasks."""
 
     __slots__ = (
+        "_budget",
         "_delayed",
         "_dirty",
         "_drained",
@@ -233,6 +230,7 @@ class Rollout:
         self._pause_after = pause_after(service.spec) if awaits_approval(service) else 0
         self._new: dict[Key, None] = {}  # slots of the new spec, as long as the update may pause
         self._drained: dict[Key, None] = {}  # slots that a graceful drain has made unavailable
+        self._budget = BudgetTracker()
         self._is_gang = policy_of(service.spec).is_gang
         self._restoring: dict[Key, None] = {}  # lost members of a gang that keep their old spec
         slots: dict[Key, list[Task]] = {}
@@ -258,6 +256,7 @@ class Rollout:
     def refresh(self, key: Key, reader: Reader) -> None:
         """Read the tasks of one slot again."""
         tasks = reader.tasks_of_slot(self.service.id, *key)
+        self._budget.touch(key)
         self._dirty.pop(key, None)
         self._unplaced.pop(key, None)
         self._classify_slot(key, tasks, reader)
@@ -275,12 +274,12 @@ class Rollout:
         self._restoring.pop(key, None)
         if len(tasks) > 1 and _is_drained_gracefully(tasks, reader):
             self._drained[key] = None
-        if self._is_gang and any(map(self._restores_gang, tasks)):
+        if self._is_gang and self._restores_gang(Slot(tasks)):
             phase, self._restoring[key] = SlotPhase.BUSY, None
         if phase is SlotPhase.DIRTY:
-            self._dirty[key] = _order_of(key, reader)
+            self._dirty[key] = _order_of(key, tasks, reader)
         elif phase is SlotPhase.UNPLACED:
-            self._unplaced[key] = _order_of(key, reader)
+            self._unplaced[key] = _order_of(key, tasks, reader)
         elif phase is SlotPhase.BUSY:
             self.busy[key] = None
         elif phase is SlotPhase.UP:
@@ -298,12 +297,15 @@ class Rollout:
             if phase is not SlotPhase.DIRTY and any(t.spec_version == version for t in tasks):
                 self._new[key] = None
 
-    def _restores_gang(self, task: Task) -> bool:
-        """Return whether a task brings a lost member of a gang back with its old spec, and does not
-        run yet; see :mod:`~pyswarm.orchestrator.gangs`."""
-        is_old = task.spec_version != self.service.spec_version
-        is_starting = is_wanted(task) and task.state < TaskState.RUNNING and not task.failed_before
-        return is_old and is_starting and task.created_at >= self.started_at
+    def _restores_gang(self, slot: Slot) -> bool:
+        """Return whether a task brings a member of a gang back with its old spec, and still needs
+        the update to wait; see :mod:`~pyswarm.orchestrator.gangs`. It does so until it has a node,
+        or until it runs if it is a candidate, which the update would withdraw."""
+        task = slot.candidate or slot.incumbent
+        if task is None or task.spec_version == self.service.spec_version:
+            return False
+        is_waiting = is_unplaced(task) or (slot.is_moving and task.state < TaskState.RUNNING)
+        return is_waiting and task.created_at >= self.started_at
 
     def _is_on_trial(self, task: Task) -> bool:
         return task.state is TaskState.RUNNING and _is_process(task) and self.has_created(task)
@@ -316,7 +318,7 @@ class Rollout:
     def phase(self, tasks: list[Task], reader: Reader) -> tuple[SlotPhase, float]:
         """Return the phase of a slot with these tasks and, if it is UP, since when."""
         for task in reversed(tasks):
-            if not self.owns(task, reader) or _was_withdrawn(task, tasks):
+            if not self.owns(task, reader):
                 continue
             # If a task lost its node before it ran, the update waits for its successor.
             awaits_successor = is_wanted(task) and not ended_by_itself(task)
@@ -328,19 +330,20 @@ class Rollout:
                     return SlotPhase.UP, running_since
                 return SlotPhase.UP, max(running_since, task.start_after)
             if is_wanted(task):
-                is_empty = all(map(is_unplaced, filter(is_wanted, tasks)))
-                is_lost = is_empty and _lost_its_node(task, tasks, self.service, reader)
-                return SlotPhase.UNPLACED if is_lost else SlotPhase.BUSY, 0.0
+                is_empty = _is_empty_anyway(task, tasks, self.service, reader)
+                return SlotPhase.UNPLACED if is_empty else SlotPhase.BUSY, 0.0
         live = live_tasks(tasks, self.service, reader)
-        has_outdated = any(self.outdated(task, reader) for task in live)
-        if len(live) > 1:  # a moving task and its successor count as one
-            ids = {task.id for task in live}
-            live = [task for task in live if task.takes_over not in ids]
-        if len(live) > 1 or has_outdated:
+        if any(self.outdated(task, reader) for task in live):
             # Until an update is approved, only its first slots may get the new spec.
-            is_unplaced_slot = not self._pause_after and all(map(is_unplaced, live))
+            is_unplaced_slot = not self._pause_after and all(map(self._lacks_node, live))
             return SlotPhase.UNPLACED if is_unplaced_slot else SlotPhase.DIRTY, 0.0
         return SlotPhase.SETTLED, 0.0
+
+    def _lacks_node(self, task: Task) -> bool:
+        """Return whether a task counts as unplaced. That includes a member of a gang that has
+        failed before its start: until it is replaced, no other task of the gang gets a node."""
+        is_rejected = task.desired_state is TaskState.READY and has_ended(task)
+        return is_unplaced(task) or (self._is_gang and is_rejected)
 
     def _old_and_new(self, tasks: list[Task], reader: Reader) -> tuple[list[Task], list[Task]]:
         """Return the outdated live tasks of a slot, and its other live tasks."""
@@ -354,45 +357,44 @@ class Rollout:
         old, new = self._old_and_new(tasks, reader)
         if not old or not all(is_running(other, reader) for other in new):
             return False
-        return bool(new) or not self._is_new_failure(task)
+        return bool(new) or not self._is_new_failure(task, tasks)
 
-    def _is_new_failure(self, task: Task) -> bool:
+    def _is_new_failure(self, task: Task, tasks: list[Task]) -> bool:
         """Return whether a task of this update has ended by itself since it was last resumed."""
         status = self.service.update_status
         # The user who resumed the update knew of earlier failures.
         is_known = status is not None and 0.0 < status.resumed_at >= reported_at(task)
-        is_own = self.has_created(task) or self._replaces_unplaced(task) or self._may_block(task)
-        return ended_by_itself(task) and is_own and not is_known
+        return ended_by_itself(task) and not is_known and self._is_monitored(task, Slot(tasks))
 
-    def _replaces_unplaced(self, task: Task) -> bool:
-        """Return whether this update created the task for an UNPLACED slot."""
-        is_first = task.origin is TaskOrigin.CREATED and not task.takes_over
-        is_new = task.spec_version == self.service.spec_version
-        return is_first and is_new and 0.0 < task.queued_at < self.started_at <= task.created_at
-
-    def _may_block(self, task: Task) -> bool:
-        """Return whether a task of the new spec that the update did not create, such as a new
-        replica, may use up the budget before the update can find out that the spec is broken. The
-        restarts after a slot's first crash do not count again."""
-        service = self.service
-        if MAX_UNAVAILABLE not in service.spec.labels or is_rollback(service):
+    def _is_monitored(self, task: Task, slot: Slot) -> bool:
+        """Return whether the update answers for a failure of the task."""
+        if self.has_created(task):
+            return True
+        if task.takes_over or not self._is_new(task):
             return False
-        is_first = not (task.takes_over or task.failed_before or task.crash_counts_until)
-        is_new = task.spec_version == service.spec_version and task.created_at >= self.started_at
-        return is_first and is_new and self.settings.order is UpdateOrder.STOP_FIRST
+        # The update gives an UNPLACED slot an ordinary task, which differs from a new replica's
+        # only in having had an incumbent.
+        if task.origin is TaskOrigin.CREATED and slot.incumbent_of(task):
+            return True
+        # Any other task of a broken spec, such as a new replica, may use up the budget before the
+        # update has a failure of its own. Further crashes in the same slot do not count again.
+        has_budget = MAX_UNAVAILABLE in self.service.spec.labels
+        is_stop_first = self.settings.order is UpdateOrder.STOP_FIRST
+        is_retry = task.failed_before or task.crash_counts_until
+        return has_budget and is_stop_first and not is_retry and not is_rollback(self.service)
 
     @property
     def is_paused_for_approval(self) -> bool:
         """Whether the update starts no more slots until somebody resumes it."""
         return bool(self._pause_after and self._dirty and len(self._new) >= self._pause_after)
 
+    def _is_new(self, task: Task) -> bool:
+        """Return whether the task has the new spec, and was created since the update began."""
+        return task.spec_version == self.service.spec_version and task.created_at >= self.started_at
+
     def has_created(self, task: Task) -> bool:
         """Return whether this update created the task."""
-        return (
-            task.origin is TaskOrigin.UPDATED
-            and task.spec_version == self.service.spec_version
-            and task.created_at >= self.started_at
-        )
+        return task.origin is TaskOrigin.UPDATED and self._is_new(task)
 
     def owns(self, task: Task, reader: Reader) -> bool:
         """Return whether this update created the task, or kept it for its slot."""
@@ -405,15 +407,15 @@ class Rollout:
         kept = has_served and task.created_at <= self.started_at <= task.start_after
         return kept and not self.outdated(task, reader)
 
-    def has_failed(self, task: Task) -> bool:
-        """Return whether the task counts as a failure of this update.
+    def has_failed(self, task: Task, tasks: list[Task]) -> bool:
+        """Return whether one of a slot's ``tasks`` counts as a failure of this update.
 
         That is the case if this update created it or may be blocked by it, and it ended by itself,
         either before it ran or within ``monitor`` seconds of starting. A task that was lost with
         its node is no failure, and neither is a task that was told to stop, whatever its node
         reports afterwards.
         """
-        if not is_wanted(task) or not self._is_new_failure(task):
+        if not is_wanted(task) or not self._is_new_failure(task, tasks):
             return False
         assert self.settings.monitor is not None
         return not task.running_at or reported_at(task) - task.running_at <= self.settings.monitor
@@ -432,31 +434,31 @@ class Rollout:
         if self.is_paused_for_approval or self._restoring or self._trial_ends_at(now) is not None:
             return None
         while self._heap:
-            if self._dirty.get(key := self._heap[0][1]) == self._heap[0]:
+            if self._dirty.get(key := self._heap[0][-1]) == self._heap[0]:
                 return self._first_within_budget(key, reader)
             heappop(self._heap)
         return None if self.busy or self.up else next(iter(self.unplaced_slots()), None)
 
+    def budget(self, reader: Reader) -> Budget | None:
+        """Return the budget that limits which slots may start; None if nothing limits them."""
+        if self.settings.order is UpdateOrder.START_FIRST:
+            return None
+        budget = self._budget.budget(reader, self.service, is_graceful=bool(self._drained))
+        return after_claims(reader, self.service, budget)
+
     def _first_within_budget(self, first: Key, reader: Reader) -> Key | None:
         """Return the first dirty slot whose tasks the budget allows to stop."""
-        if self.settings.order is UpdateOrder.START_FIRST:
+        if (budget := self.budget(reader)) is None or budget.left:
             return first
-        budget = current_budget(reader, self.service, is_graceful=bool(self._drained))
-        if budget is None:
-            return first
-        claimed = about_to_stop(reader, self.service)
-        if budget.left > len(claimed):
-            return first
-        for _, key in sorted(self._dirty.values()):
-            tasks = reader.tasks_of_slot(self.service.id, *key)
-            stopped = [task for task in tasks if task.takes_traffic and self.outdated(task, reader)]
-            if not stopped or budget.allows_stopping([*stopped, *claimed]):
+        unavailable = (key for key in self._dirty if (key[0] or key[1]) not in budget.available)
+        for key in sorted(unavailable, key=self._dirty.__getitem__):
+            if budget.allows_stopping(reader.tasks_of_slot(self.service.id, *key)):
                 return key
         return None
 
     def unplaced_slots(self) -> list[Key]:
         """Return the UNPLACED slots, in the order of the update."""
-        return [key for _, key in sorted(self._unplaced.values())]
+        return sorted(self._unplaced, key=self._unplaced.__getitem__)
 
     @property
     def is_waiting_for_tasks(self) -> bool:

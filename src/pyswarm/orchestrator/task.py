@@ -26,7 +26,7 @@ from pyswarm.orchestrator.conditions import (
     is_pinned as is_pinned,
     is_unplaced as is_unplaced,
 )
-from pyswarm.orchestrator.fit import meets_constraints
+from pyswarm.orchestrator.fit import has_finished_update, meets_constraints
 from pyswarm.scheduler.group import queued_at
 from pyswarm.scheduler.neighbours import on_neighbours
 from pyswarm.scheduler.node import is_invalid_node as is_invalid_node
@@ -55,6 +55,11 @@ def is_replicated(service: Service) -> bool:
 def is_global(service: Service) -> bool:
     """Return whether the service keeps a task running on every node that fits."""
     return isinstance(service.spec.mode, Global)
+
+
+def is_updating(service: Service) -> bool:
+    """Return whether an update or rollback is replacing the service's tasks."""
+    return service.update_status is not None and service.update_status.state.is_under_way
 
 
 def tasks_of_slot(reader: Reader, service: Service, slot: int, node_id: str) -> list[Task]:
@@ -113,9 +118,9 @@ def new_task(
     succeeds: Sequence[Task] = (),
     kept_room: KeptRoom | None = None,
 ) -> Task:
-    """Build a NEW task from the service's current spec; the caller writes it. The task starts later
-    if the service waits for other services. It inherits the queue position of the tasks that it
-    ``succeeds``."""
+    """Build a NEW task from the service's current spec, for :func:`~.slot.change_slot`. The task
+    starts later if the service waits for other services. It inherits the queue position of the
+    tasks that it ``succeeds``, the first of which is its incumbent."""
     if service.after:
         desired = TaskState.READY
     spec = service.spec.task
@@ -147,6 +152,7 @@ def new_task(
         kept_room=kept_room,
         crash_counts_until=crash_counts_until,
         is_in_replicated_job=is_job(service) and not is_pinned(service),
+        incumbent=succeeds[0].id if succeeds else "",
     )
 
 
@@ -322,10 +328,13 @@ class Outdated:
         difference = self.distance(task)
         if difference == self.PLACEMENT:
             node = reader.node(task.node_id) if task.node_id else None
-            # As in Swarm, a task that still fits stays, even if other constraints changed.
-            return node is None or not meets_constraints(
-                node, service.spec.task.placement.constraints
-            )
+            if node is None:
+                return True
+            # As in Swarm, a task that still fits stays, even if other constraints changed. Once the
+            # update is over, the enforcer deals with it like with any other task.
+            is_enforced = bool(task.slot) and has_finished_update(service)
+            constraints = service.spec.task.placement.constraints
+            return not is_enforced and not meets_constraints(node, constraints)
         has_image = TaskState.READY <= task.state <= TaskState.RUNNING
         return difference == self.DIFFERENT or (difference == self.CREDENTIALS and not has_image)
 
@@ -380,8 +389,3 @@ def successor_origin(task: Task, service: Service) -> TaskOrigin:
     is_of_update = task.origin is TaskOrigin.UPDATED and task.spec_version == service.spec_version
     has_come_up = task.running_at or ended_by_itself(task)
     return TaskOrigin.UPDATED if is_of_update and not has_come_up else TaskOrigin.RESTARTED
-
-
-def with_desired(task: Task, desired: TaskState) -> Task:
-    assert desired >= task.desired_state, "a desired state never goes back"
-    return replace(task, desired_state=desired)

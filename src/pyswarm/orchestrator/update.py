@@ -4,11 +4,11 @@ When a service's spec changes, its tasks become outdated. This reconciler replac
 slot, as the update settings say (see ``rollout``), counts the new tasks that fail, and then
 continues, pauses or rolls back. All state is in the service's ``update_status`` and the tasks.
 
-Stop-first: the new task is READY, and the old tasks are shut down in the same turn; the restart
-reconciler starts the new task when the old task has stopped. Start-first: the new task starts at
-once, and the old tasks are shut down when it runs. If the new task fails, the old tasks keep
-running until a later task of the new spec runs in the slot. A slot that already has a task of the
-new spec keeps that task, and its other tasks are shut down.
+Stop-first: the new task is READY, and the old task is shut down in the same turn; the restart
+reconciler starts the new task when the old task has stopped. Start-first: the new task is the
+slot's candidate (see ``slot``) and starts at once, and the incumbent is shut down when a candidate
+runs. A candidate that a later change has made outdated or unnecessary is withdrawn at once. A slot
+that already has a task of the new spec keeps that task.
 
 A gang must stay complete, so its old task is shut down only when the new task has a node or a
 reservation. If the new spec fits nowhere, all old tasks keep running.
@@ -29,17 +29,19 @@ import attrs
 
 from pyswarm.env import Rng
 from pyswarm.errors import SwarmError
+from pyswarm.model.budgets import Budget
 from pyswarm.model.limits import truncated
-from pyswarm.model.objects import KeptRoom, Node, Service, Task, UpdateStatus
+from pyswarm.model.objects import Node, Service, Task, UpdateStatus
 from pyswarm.model.policies import policy_of
 from pyswarm.model.replace import replace
 from pyswarm.model.states import FailureAction, TaskOrigin, TaskState, UpdateOrder, UpdateState
 from pyswarm.orchestrator.backlog import service_order
-from pyswarm.orchestrator.budget import current_budget
+from pyswarm.orchestrator.budget import service_budget
 from pyswarm.orchestrator.deadlines import Deadlines
 from pyswarm.orchestrator.reasons import because
 from pyswarm.orchestrator.rollbacks import rollback_record
 from pyswarm.orchestrator.rollout import Key, Rollout, is_rollback, live_tasks
+from pyswarm.orchestrator.slot import Slot, change_slot, has_room
 from pyswarm.orchestrator.task import (
     Outdated,
     has_ended,
@@ -53,7 +55,6 @@ from pyswarm.orchestrator.task import (
     predecessor,
     resources_to_keep,
     slot_key,
-    with_desired,
 )
 from pyswarm.store import Change, Changes, Reader, Transaction
 
@@ -74,7 +75,7 @@ def admit_unchanged(tx: Transaction, service: Service) -> Service:
 class Updates:
     """Replaces outdated tasks with tasks of their service's current spec."""
 
-    __slots__ = ("_admit", "_deadlines", "_due", "_held", "_rollouts", "_touched", "_unread")
+    __slots__ = ("_admit", "_candidates", "_deadlines", "_due", "_rollouts", "_touched", "_unread")
     watches: frozenset[str] = frozenset({"service", "node", "task"})
 
     def __init__(self, admit: AdmitRollback = admit_unchanged) -> None:
@@ -83,7 +84,7 @@ class Updates:
         self._unread: dict[str, None] = {}  # services whose tasks must all be read again
         self._touched: dict[str, dict[Key, None]] = {}  # by service: slots to read again
         self._due: dict[str, None] = {}  # services to reconcile
-        self._held: dict[str, None] = {}  # gangs in which an old task waits only for the budget
+        self._candidates: dict[str, dict[Key, None]] = {}  # by service: slots with a candidate
         self._deadlines: Deadlines[str] = Deadlines()
 
     @classmethod
@@ -104,15 +105,15 @@ class Updates:
         """Process changed services, slots and nodes, and deadlines that have passed."""
         for change in changed:
             if change.kind == "task":
-                self._on_task(change)
-                if change.new is None or not is_wanted(change.new):
-                    self._on_task_gone(tx, change.new or change.old)
+                task = change.new or change.old
+                if task.service_id in self._rollouts or task.service_id in self._candidates:
+                    self._touch(task)
+                if change.new is None or not is_wanted(task):
+                    self._on_task_gone(tx, task)
             elif change.kind == "service":
                 self._on_service(change)
             elif change.kind == "node":
                 self._on_node(tx, change)
-            if self._held and change.kind != "task":
-                self._due |= self._held
         for service_id in self._deadlines.pop_due(now):
             self._due[service_id] = None
         for service_id in sorted(self._due, key=lambda key: service_order(tx, key)):
@@ -128,6 +129,8 @@ class Updates:
         if new is None or is_job(new):
             self._forget(change.id)
             return
+        if new.id in self._candidates:
+            self._due[new.id] = None
         rollout = self._rollouts.get(new.id)
         if rollout is not None and _is_same_update(rollout.service, new):
             rollout.service = new
@@ -135,22 +138,6 @@ class Updates:
         if change.old is None or (rollout is None and _is_ignored_change(change.old, new)):
             return  # a new service has only one spec, and an ignored change outdates no task
         self._unread[new.id] = self._due[new.id] = None
-
-    def _on_task(self, change: Change) -> None:
-        old: Task | None = change.old
-        new: Task | None = change.new
-        task = change.old if new is None else new
-        has_started = (
-            new is not None
-            and new.state is TaskState.RUNNING
-            and (old is None or old.state is not TaskState.RUNNING)
-            and new.origin is not TaskOrigin.CREATED
-        )
-        may_have_room = task.desired_state is TaskState.READY and task.origin is TaskOrigin.UPDATED
-        if has_started or may_have_room or task.service_id in self._rollouts:
-            self._touch(task)
-        elif task.service_id in self._held:
-            self._due[task.service_id] = None
 
     def _on_task_gone(self, tx: Transaction, gone: Task) -> None:
         """Queue the service for a full check if stopping or deleting a task has left an ended,
@@ -168,9 +155,8 @@ class Updates:
         if old is not None and new is not None and _is_equivalent(old, new):
             return
         for task in tx.tasks_of_node(change.id):
-            if task.service_id in self._rollouts:
+            if task.service_id in self._rollouts or task.service_id in self._candidates:
                 self._touch(task)
-                continue
             service = tx.service(task.service_id)
             if service is None or is_job(service) or service.update_status is not None:
                 continue
@@ -178,15 +164,14 @@ class Updates:
                 self._unread[service.id] = self._due[service.id] = None
 
     def _touch(self, task: Task) -> None:
-        if task.service_id:
-            self._touched.setdefault(task.service_id, {})[slot_key(task)] = None
-            self._due[task.service_id] = None
+        self._touched.setdefault(task.service_id, {})[slot_key(task)] = None
+        self._due[task.service_id] = None
 
     def _forget(self, service_id: str) -> None:
         self._rollouts.pop(service_id, None)
         self._unread.pop(service_id, None)
         self._touched.pop(service_id, None)
-        self._held.pop(service_id, None)
+        self._candidates.pop(service_id, None)
         self._due.pop(service_id, None)
         self._deadlines.discard(service_id)
 
@@ -207,9 +192,7 @@ class Updates:
                 self._due[service_id] = None
                 return True
             touched = {slot_key(task): None for task in tasks}
-        self._held.pop(service_id, None)
-        if held := _stop_outdated(tx, service, touched):
-            self._touched[service_id], self._held[service_id] = held, None
+        self._settle_candidates(tx, service, touched)
         rollout = self._current_rollout(tx, service, touched, now)
         if rollout is None:
             self._rollouts.pop(service_id, None)
@@ -231,6 +214,22 @@ class Updates:
             rollout.refresh(key, tx)
         self._complete_or_wait(tx, rollout, now)
         return True
+
+    def _settle_candidates(
+        self, tx: Transaction, service: Service, touched: dict[Key, None]
+    ) -> None:
+        """Promote or withdraw the candidates of these slots, and remember those that remain."""
+        remaining, outdated = self._candidates.pop(service.id, {}), Outdated(service)
+        if remaining and policy_of(service.spec).is_gang:
+            touched |= remaining  # they may wait for the budget, which depends on all slots
+        for key in sorted(touched):
+            tasks = tx.tasks_of_slot(service.id, *key)
+            if len(tasks) > 1 and not _settle(tx, service, Slot(tasks), outdated):
+                remaining[key] = None
+            else:
+                remaining.pop(key, None)
+        if remaining:
+            self._candidates[service.id] = remaining
 
     def _current_rollout(
         self, tx: Transaction, service: Service, touched: dict[Key, None], now: float
@@ -372,8 +371,8 @@ def _complete(tx: Transaction, service: Service, status: UpdateStatus, now: floa
 
 def _is_up_to_date(service: Service, tasks: list[Task]) -> bool:
     """Return whether the service obviously needs no update: none is in progress, every task is of
-    the current spec, and no slot has two live tasks. For a new leader, nearly all services are in
-    this state.
+    the current spec, and no slot has a candidate. For a new leader, nearly all services are in this
+    state.
     """
     status = service.update_status
     if status is not None and status.state.is_under_way:
@@ -383,90 +382,57 @@ def _is_up_to_date(service: Service, tasks: list[Task]) -> bool:
     for task in tasks:
         if not task.spec_version or task.spec_version != service.spec_version:
             return False
-        if is_wanted(task) and not task.takes_over:  # otherwise it may be moving
+        if is_wanted(task):
             wanted[slot_key(task)] = None
             count += 1
     return len(wanted) == count
 
 
-def _stop_outdated(tx: Transaction, service: Service, keys: dict[Key, None]) -> dict[Key, None]:
-    """Shut down old tasks in slots where a task of the new spec now runs beside them. Return the
-    slots of a gang whose old tasks wait for the budget."""
-    outdated, held = Outdated(service), dict[Key, None]()
-    for key in sorted(keys):
-        tasks = [task for task in tx.tasks_of_slot(service.id, *key) if is_wanted(task)]
-        if len(tasks) < 2 or _withdraw_needless(tx, tasks, outdated):
-            continue
-        if len(tasks := _stop_abandoned(tx, tasks, outdated)) < 2:
-            continue
-        running = [
-            task
-            for task in tasks
-            if is_running(task, tx)
-            and task.origin is not TaskOrigin.CREATED
-            and not outdated(task, tx)
-        ]
-        if not running:
-            if not _stop_predecessors(tx, service, tasks):
-                held[key] = None
-            _stop_superseded(tx, tasks, outdated)
-            continue
-        newest = max(running, key=lambda task: task.created_at)
-        # A task that waited for a node when the update began may have found a suitable node since
-        # then.
-        is_updated = newest.origin is TaskOrigin.UPDATED
-        for task in tasks:
-            if task.created_at < newest.created_at:
-                is_replaced = is_updated or outdated(task, tx)
-            elif task.takes_over == newest.id:
-                continue  # a drain would create it again at once
-            else:  # a rollback may have kept a task that is older than the task it replaces
-                is_replaced = task.created_at <= newest.start_after and outdated(task, tx)
-            if is_replaced:
-                reason = because("update-old-task", newest.id)
-                tx.update(with_desired(task, TaskState.SHUTDOWN), reason)
-    return held
+def _settle(tx: Transaction, service: Service, slot: Slot, outdated: Outdated) -> bool:
+    """Promote or withdraw the candidate of an update. Return False if it must keep waiting."""
+    old, new = slot.incumbent, slot.candidate
+    if old is None or new is None:
+        return True
+    if len(slot.live) > 2:
+        change_slot(tx, because("superseded"), stop=slot.surplus)
+    if slot.is_moving:
+        return True
+    is_old_current, is_new_current = not outdated(old, tx), not outdated(new, tx)
+    is_needless = is_old_current and old.takes_traffic and is_running(old, tx)
+    if is_running(new, tx) and (is_new_current or not is_needless):
+        return change_slot(tx, because("update-old-task", new.id), stop=[old])
+    if is_needless:
+        return change_slot(tx, because("update-needless", old.id), stop=[new])
+    if is_new_current:
+        return _make_room(tx, service, slot, old, new)
+    if is_old_current and old.desired_state is TaskState.READY:
+        return False  # when the update reaches the slot, it also ends the incumbent's delay
+    return change_slot(tx, because("superseded"), stop=[new])
 
 
-def _withdraw_needless(tx: Transaction, tasks: list[Task], outdated: Outdated) -> bool:
-    """Shut down a new task that has found no room, if the task that it was to replace meets the
-    service's constraints again. Return whether it did."""
-    old, new, *more = sorted(tasks, key=lambda task: task.created_at)
-    is_waiting = is_unplaced(new) and bool(new.err) and not (new.reserved_on or new.takes_over)
-    if more or not is_waiting or new.origin is not TaskOrigin.UPDATED or not old.takes_traffic:
+def _make_room(tx: Transaction, service: Service, slot: Slot, old: Task, new: Task) -> bool:
+    """Stop an incumbent before its candidate runs, if that is due. Return whether it was.
+
+    The scheduler lets a candidate reserve the room of the task that it ``replaces``. A stop-first
+    gang relies on that. A start-first candidate without room may do the same while its incumbent
+    does not run either, or a broken service could be corrected only with spare room.
+    """
+    if is_start_first := new.desired_state is TaskState.RUNNING:
+        may_take_room = is_unplaced(new) and bool(new.err) and old.state < TaskState.RUNNING
+        if (replaces := old.id if may_take_room else "") != new.replaces:
+            new = tx.change(new, because("update-slot", new.slot or new.node_id), replaces=replaces)
+    if new.replaces != old.id:
         return False
-    if old.spec_version == new.spec_version or outdated(old, tx) or outdated(new, tx):
+    if (is_start_first or _stops_only_with_room(tx, service)) and not has_room(new, tx):
         return False
-    tx.update(with_desired(new, TaskState.SHUTDOWN), because("update-needless", old.id))
+    budget = service_budget(service, tx.tasks_of_service(service.id), tx.node)
+    if not change_slot(tx, because("update-old-task", new.id), stop=[old], budget=budget):
+        return False
+    if not is_start_first:  # the time limit for the stop begins now
+        slowest = predecessor((task for task in slot.tasks if task.id != new.id), tx)
+        new = replace(new, start_after=max(tx.now, new.start_after), replaces=slowest or old.id)
+        tx.update(new, because("update-slot", new.slot))
     return True
-
-
-def _stop_abandoned(tx: Transaction, tasks: list[Task], outdated: Outdated) -> list[Task]:
-    """Undo a replacement that was rolled back while the task before it still runs. Return the
-    slot's other live tasks.
-
-    The rollback may not reach the slot for a long time, and may need the replacement's resources.
-    """
-    oldest = min(tasks, key=lambda task: task.created_at)
-    if not oldest.takes_traffic or outdated(oldest, tx):
-        return tasks
-    abandoned = [task for task in tasks if not task.takes_over and outdated(task, tx)]
-    _stop(tx, abandoned, oldest)
-    return [task for task in tasks if task not in abandoned]
-
-
-def _stop_superseded(tx: Transaction, tasks: list[Task], outdated: Outdated) -> None:
-    """Finish a start-first replacement whose update was superseded before its new task ran.
-
-    The current update may not reach the slot for a long time, and may need the old task's
-    resources.
-    """
-    for new in tasks:
-        if is_running(new, tx):  # the update's task, or a successor of it
-            others = [task for task in tasks if task.id != new.takes_over]  # `moves` stops that one
-            older = [task for task in others if task.created_at < new.created_at]
-            current = filter(None, (tx.task(task.id) for task in older if outdated(task, tx)))
-            _stop(tx, list(current), new)
 
 
 def _update_slot(tx: Transaction, rollout: Rollout, key: Key, now: float, rng: Rng) -> None:
@@ -474,24 +440,22 @@ def _update_slot(tx: Transaction, rollout: Rollout, key: Key, now: float, rng: R
     service = rollout.service
     tasks = tx.tasks_of_slot(service.id, *key)
     live = live_tasks(tasks, service, tx)
-    up_to_date = [
-        task
-        for task in live
-        if is_wanted(task) and not has_ended(task) and not rollout.outdated(task, tx)
-    ]
-    if up_to_date:
-        _keep_task(tx, rollout, key, live, up_to_date, now)
+    wanted = list(filter(is_wanted, live))
+    if up_to_date := [t for t in wanted if not has_ended(t) and not rollout.outdated(t, tx)]:
+        _keep_task(tx, rollout, key, wanted, up_to_date, now)
         return
-    reason = because("update-slot", key[0] or key[1])
     start_first = rollout.settings.order is UpdateOrder.START_FIRST
-    # An unplaced old task serves no traffic, and would compete with the new task for resources.
-    replaced = list(filter(is_unplaced, live)) if start_first else live
-    waits_for = "" if start_first else predecessor(tasks, tx)
-    stops_only_with_room = _stops_only_with_room(tx, service)
-    if stops_only_with_room and not start_first:
-        # The slot's live task may not have started yet, because an older task is still stopping.
-        waits_for = predecessor(filter(is_wanted, live), tx) or waits_for
-    kept_room = resources_to_keep(tx, replaced)
+    if start_first:
+        # Tasks that are unplaced or have ended would only compete with the new task for resources.
+        replaced, waits_for = [t for t in wanted if is_unplaced(t) or has_ended(t)], ""
+        kept_room = resources_to_keep(tx, replaced)
+    else:
+        replaced, waits_for = wanted, predecessor(tasks, tx)
+        kept_room = resources_to_keep(tx, wanted)
+        if _stops_only_with_room(tx, service):
+            # The slot's live task may not have started yet, because an older one is still stopping.
+            waits_for = predecessor(wanted, tx) or waits_for
+            replaced = [task for task in wanted if task.id != waits_for]
     new = new_task(
         tx,
         service,
@@ -502,46 +466,24 @@ def _update_slot(tx: Transaction, rollout: Rollout, key: Key, now: float, rng: R
         origin=TaskOrigin.UPDATED,
         start_after=now,
         replaces=waits_for,
-        succeeds=list(filter(is_wanted, live)),
-        kept_room=_unless_in_use(tx, kept_room) if start_first else kept_room,
+        succeeds=wanted,
+        kept_room=kept_room,
     )
-    tx.create(new, reason)
-    if stops_only_with_room:
-        replaced = [task for task in replaced if task.id != new.replaces]
-    _stop(tx, replaced, new)
+    if not wanted:  # an ended task that is not restarted holds the slot
+        new = replace(new, incumbent=live[0].id)
+    _replace(tx, replaced, new, rollout.budget(tx))
 
 
-def _unless_in_use(view: Reader, room: KeptRoom | None) -> KeptRoom | None:
-    """Return the room that a start-first task may keep. A gang's stop-first update also keeps the
-    room of a task that has not been told to stop, and start-first would never free that room."""
-    holder = None if room is None else view.task(room.task_id)
-    return None if holder is not None and is_wanted(holder) else room
+def _replace(tx: Transaction, old: list[Task], new: Task, budget: Budget | None = None) -> None:
+    reason = because("update-slot", new.slot or new.node_id)
+    stop_reason = because("update-old-task", new.id)
+    change_slot(tx, reason, create=new, stop=old, stop_reason=stop_reason, budget=budget)
 
 
 def _stops_only_with_room(view: Reader, service: Service) -> bool:
     """Return whether an old task keeps running until its successor has a node or a reservation."""
     is_gang = policy_of(service.spec).is_gang
     return is_gang and view.has_swarm and view.swarm.format >= RESERVATIONS_FORMAT
-
-
-def _stop_predecessors(tx: Transaction, service: Service, tasks: list[Task]) -> bool:
-    """Stop the tasks of a gang whose successors, among the slot's live ``tasks``, have a node or a
-    reservation. Return False if the budget does not allow that yet."""
-    for task in tasks:
-        old = [other for other in tasks if other.id == task.replaces]
-        has_room = bool(task.reserved_on) or task.state > TaskState.PENDING
-        if task.takes_over:
-            continue  # `moves` stops the old task
-        if old and not has_ended(task) and (has_room or not _stops_only_with_room(tx, service)):
-            if (budget := current_budget(tx, service)) and not budget.allows_stopping(old):
-                return False
-            _stop(tx, old, task)
-            if task.desired_state is TaskState.READY:  # the time limit for the stop begins now
-                slot = tx.tasks_of_slot(service.id, *slot_key(task))
-                slowest = predecessor((other for other in slot if other.id != task.id), tx)
-                waiting = replace(task, start_after=tx.now, replaces=slowest or task.replaces)
-                tx.update(waiting, because("update-slot", task.slot))
-    return True
 
 
 def _replace_unplaced(tx: Transaction, service: Service, key: Key, rng: Rng) -> None:
@@ -561,8 +503,7 @@ def _replace_unplaced(tx: Transaction, service: Service, key: Key, rng: Rng) -> 
         succeeds=old,
         kept_room=resources_to_keep(tx, old),
     )
-    tx.create(new, because("update-slot", key[0] or key[1]))
-    _stop(tx, old, new)
+    _replace(tx, old, new)
 
 
 def _keep_task(
@@ -573,7 +514,7 @@ def _keep_task(
     up_to_date: list[Task],
     now: float,
 ) -> None:
-    """Keep the slot's task of the new spec and shut down the others.
+    """Keep the slot's task of the new spec and shut down the other.
 
     With start-first, an older running task keeps running until the kept task runs too. In a gang it
     keeps running until the kept task has a node or a reservation.
@@ -591,23 +532,15 @@ def _keep_task(
         replaces=predecessor(others, tx) if follows else keep.replaces,
     )
     if start_first and waits:
-        kept = replace(kept, replaces="", kept_room=_unless_in_use(tx, kept.kept_room))
-        kept = with_desired(kept, TaskState.RUNNING)
-    kept = tx.update(kept, because("update-slot", key[0] or key[1]))
+        kept = replace(kept, desired_state=TaskState.RUNNING, replaces="")
+        if kept.kept_room is not None and any(t.id == kept.kept_room.task_id for t in others):
+            kept = replace(kept, kept_room=None)  # start-first would never free that room
     if start_first and not is_running(kept, tx):
-        others = [
-            task for task in others if task.state is not TaskState.RUNNING or task in up_to_date
-        ]
+        others = [task for task in others if task.state is not TaskState.RUNNING]
     if needs_room and follows:
         others = [task for task in others if task.id != kept.replaces]
-    _stop(tx, others, kept)
-
-
-def _stop(tx: Transaction, tasks: list[Task], successor: Task) -> None:
-    for task in tasks:
-        if task.desired_state < TaskState.SHUTDOWN:
-            reason = because("update-old-task", successor.id)
-            tx.update(with_desired(task, TaskState.SHUTDOWN), reason)
+    if change_slot(tx, because("update-old-task", kept.id), stop=others, budget=rollout.budget(tx)):
+        tx.update(kept, because("update-slot", key[0] or key[1]))
 
 
 def _count_failures(
@@ -621,11 +554,12 @@ def _count_failures(
     if action is FailureAction.CONTINUE:
         return True
     counted = dict.fromkeys(status.failed)
+    slots = (tx.tasks_of_slot(service.id, *key) for key in sorted(keys))
     failed = [
         task
-        for key in sorted(keys)
-        for task in tx.tasks_of_slot(service.id, *key)
-        if rollout.has_failed(task) and task.id not in counted
+        for tasks in slots
+        for task in tasks
+        if rollout.has_failed(task, tasks) and task.id not in counted
     ]
     for task in failed:
         counted[task.id] = None

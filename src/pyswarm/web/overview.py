@@ -11,13 +11,13 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final
 
 from pyswarm.model import Node, NodeState, Resources, Service, Task, TaskState, UpdateState
-from pyswarm.model.budgets import MAX_UNAVAILABLE, budget_of, max_unavailable, slot_of
+from pyswarm.model.budgets import MAX_UNAVAILABLE
 from pyswarm.model.draining import is_draining
 from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.resources import UNIT
-from pyswarm.model.specs import MODE_WORDS, Replicated
+from pyswarm.model.specs import MODE_WORDS
 from pyswarm.node.explain import service_note
-from pyswarm.orchestrator.budget import budget_waits
+from pyswarm.orchestrator.budget import budget_waits, service_budget
 from pyswarm.orchestrator.diagnosis import ServiceSummary, service_state, summarize
 from pyswarm.orchestrator.event_messages import describe_error, describe_problem
 from pyswarm.orchestrator.task import is_job, may_hold_node
@@ -114,16 +114,9 @@ class Overview:
             if waits := budget_waits(service, tasks, self._nodes.get):
                 row["note"] = row["note"] or next(iter(waits.values()))
             if MAX_UNAVAILABLE in service.spec.labels:
-                row["budget"] = self._budget_use(service, tasks)
+                row["budget"] = str(service_budget(service, tasks, self._nodes.get) or "")
             self._set("service", id, row)
         self._outdated.clear()
-
-    def _budget_use(self, service: Service, tasks: Collection[Task]) -> str:
-        mode = service.spec.mode
-        live = {slot_of(task) for task in tasks if task.desired_state <= TaskState.RUNNING}
-        replicas = mode.replicas if isinstance(mode, Replicated) else len(live)
-        limit = max_unavailable(service.spec, replicas)
-        return "" if limit is None else str(budget_of(limit, replicas, tasks, self._nodes.get))
 
     def pending_tasks(self) -> dict[str, str]:
         """Return the id of one task without a node for each service that has this problem."""

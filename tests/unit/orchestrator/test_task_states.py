@@ -498,7 +498,8 @@ def test_room_that_a_gang_gives_up_in_a_second_update_goes_to_the_next_task():
     batch = swarm.create(service_spec("batch", image="v1", reserve_cpu=CPUS))
     swarm.run(0.5)
     assert swarm.latest(2).reserved_on == "n1"
-    swarm.change(swarm.web, image="v3")
+    two_at_once = attrs.evolve(swarm.service(swarm.web).spec.update, parallelism=2)
+    swarm.change(swarm.web, image="v3", update=two_at_once)
     assert [task.reserved_on for task in swarm.live(batch, TaskState.PENDING)] == ["n1"]
 
 
@@ -795,3 +796,19 @@ def test_a_rebalance_does_not_wait_for_the_successor_of_a_lost_task_that_has_no_
     rebalance(swarm, "n5")
     swarm.run(5)
     assert not any(task.move_to for task in swarm.serving())
+
+
+def test_the_budget_check_does_not_blame_an_update_for_a_gang_that_is_lost_in_the_same_turn():
+    keys = {"update_order": "start-first", "max_unavailable": 0}
+    swarm = Swarm(twins=True, reserve_cpu=CPUS, gang=True, **keys)
+    swarm.change(swarm.web, image="v2")
+    swarm.run(0.25)
+
+    def work(tx):
+        tx.update(reported(swarm.latest(), TaskState.RUNNING, tx.now), WHY)
+        tx.update(replace(tx.node(swarm.latest(2).node_id), state=NodeState.DOWN), WHY)
+
+    swarm.report(swarm.latest(3), TaskState.FAILED)
+    pause_all(swarm)
+    swarm.turn(work)
+    assert not swarm.serving()

@@ -1,0 +1,92 @@
+"""The roles of a slot's tasks, with and without the stored incumbent, and how they change."""
+
+import pytest
+
+from pyswarm.env import Rng
+from pyswarm.model import Availability, TaskState, UpdateConfig, UpdateOrder, replace
+from pyswarm.model.budgets import budget_of
+from pyswarm.orchestrator.slot import Slot, change_slot
+from pyswarm.orchestrator.task import new_task
+
+from .harness import WHY, Program, ReconcilerHarness, make_spec
+
+WEB = "service-web"
+
+
+def begin(format=7):
+    """Return a swarm in which a start-first update has had one failure, and waits for its retry."""
+    world = ReconcilerHarness(2)
+    world.turn(lambda tx: tx.update(replace(tx.swarm, format=format), WHY))
+    world.programs["missing"] = Program(rejected=True)
+    world.create(make_spec(update=UpdateConfig(order=UpdateOrder.START_FIRST)))
+    world.run(1)
+    world.change(WEB, image="missing")
+    world.run(1)
+    return world
+
+
+def roles(world):
+    slot = Slot(world.tasks(WEB))
+    return slot.incumbent, slot.candidate
+
+
+@pytest.mark.parametrize("format", [6, 7])
+def test_a_failed_task_that_waits_for_its_retry_is_the_candidate(format):
+    world = begin(format)
+    old, failed, waiting = world.tasks(WEB)
+    assert waiting.state is TaskState.REJECTED
+    assert roles(world) == (old, waiting)
+    assert Slot(world.tasks(WEB)).attempts == [failed, waiting]
+    stored = old.id if format == 7 else ""
+    assert [task.incumbent for task in world.tasks(WEB)] == ["", stored, stored]
+
+
+def test_the_stored_incumbent_decides_between_tasks_of_the_same_age():
+    old, new = (replace(task, created_at=1.0) for task in roles(begin()))
+    assert Slot([new, old]).incumbent == old
+
+
+def test_the_candidate_takes_the_place_of_an_incumbent_that_fails():
+    world = begin()
+    old, new = roles(world)
+    world.report(old, TaskState.FAILED)
+    assert roles(world) == (world.store.task(new.id), None)
+
+
+def test_a_new_task_withdraws_the_candidate():
+    world = begin()
+    old, new = roles(world)
+    tx = world.store.fork(world.now)
+    change_slot(tx, WHY, create=new_task(tx, world.service(WEB), Rng(5), slot=1, succeeds=[new]))
+    slot = Slot.of(tx, old)
+    assert (slot.live[0], len(slot.live), slot.candidate.incumbent) == (old, 2, old.id)
+    assert tx.task(new.id).desired_state is TaskState.SHUTDOWN
+
+
+def test_nothing_changes_if_the_budget_refuses():
+    world = begin()
+    old, _ = roles(world)
+    tx = world.store.fork(world.now)
+    new, budget = new_task(tx, world.service(WEB), Rng(5), slot=1), budget_of(0, 1, [old], tx.node)
+    assert not change_slot(tx, WHY, create=new, stop=[old], budget=budget)
+    assert tx.is_empty
+
+
+@pytest.mark.parametrize("is_drained", [False, True])
+def test_a_new_leader_withdraws_the_surplus_tasks_of_an_earlier_release(is_drained):
+    world = begin(6)
+    if is_drained:
+        world.node(roles(world)[0].node_id, availability=Availability.DRAIN)
+    old, new = roles(world)
+    tx = world.store.begin(world.store.version + 1, world.now)
+    for number in range(3):
+        tx.create(replace(new, id=f"extra-{number}", takes_over=old.id if number else ""), WHY)
+    world.store.install(tx)
+    world.rebuild()
+    world.run(0.1)
+    live = Slot(world.tasks(WEB)).live
+    assert live[0] == old
+    assert len(live) <= 2
+    world.change(WEB, image="app:2")
+    world.run(5)
+    assert [task.spec.container.image for task in Slot(world.tasks(WEB)).live] == ["app:2"]
