@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from planted.swarms import Swarm, scenario
 from planted.table import Patch, planted
+from pyswarm.machine import Reason
 from pyswarm.model import Task, replace
 from pyswarm.model.draining import DRAIN_PACE, GRACEFUL
+from pyswarm.orchestrator import restart
 from pyswarm.orchestrator.rollout import Rollout, SlotPhase
+from pyswarm.orchestrator.slot import Slot
 from pyswarm.scheduler import Scheduler
-from pyswarm.store import Reader
+from pyswarm.store import Reader, Transaction
 
 
 @scenario("planned")
@@ -20,7 +25,7 @@ def an_update_is_wider_than_the_budget(swarm: Swarm) -> None:
 @planted(an_update_is_wider_than_the_budget, finds=r"budgets: .* \(update-old-task\)")
 def updates_without_asking_the_budget(patch: Patch) -> None:
     """An update looks only at its own parallelism."""
-    patch.setattr(Rollout, "_first_within_budget", lambda self, first, reader: first)
+    patch.setattr(Rollout, "budget", lambda self, reader: None)
 
 
 @scenario("planned", workers=1)
@@ -34,7 +39,7 @@ def a_node_with_all_replicas_is_drained(swarm: Swarm) -> None:
 @planted(a_node_with_all_replicas_is_drained, finds=r"budgets: .* \(node-lost\)")
 def drains_without_asking_the_budget(patch: Patch) -> None:
     """A paced drain stops all tasks at once."""
-    patch.setattr("pyswarm.orchestrator.moves._Pace.may_stop", lambda self, task, node: True)
+    patch.setattr("pyswarm.orchestrator.moves.is_paced", lambda task, service, node: False)
 
 
 @scenario("planned")
@@ -94,3 +99,31 @@ def a_gang_without_restarts_loses_a_node(swarm: Swarm) -> None:
 def keeps_a_gang_whose_member_is_not_replaced(patch: Patch) -> None:
     """The other members run on after a drain."""
     patch.setattr("pyswarm.orchestrator.restart.stop_rest_of_gang", lambda *_: None)
+
+
+@scenario("planned")
+def a_start_first_update_has_a_missing_image(swarm: Swarm) -> None:
+    swarm.create("planned-web", update_order="start-first", restart_delay=2)
+    swarm.update("planned-web", image="missing")
+    swarm.world.run(4.0)
+
+
+@planted(a_start_first_update_has_a_missing_image, finds="restart delay")
+def retries_a_failed_task_at_once(patch: Patch) -> None:
+    """A successor starts without the restart delay."""
+    patch.setattr(restart, "restart_delay", lambda policy, failures: 0.0)
+
+
+@planted(a_start_first_update_has_a_missing_image, finds="two live tasks")
+def gives_a_failed_candidate_two_successors(patch: Patch) -> None:
+    """A failed candidate is replaced a second time, by code that bypasses ``change_slot``."""
+    change_slot = restart.change_slot
+
+    def twice(tx: Transaction, reason: Reason, **changes: Any) -> bool:
+        result = change_slot(tx, reason, **changes)
+        if (task := changes.get("create")) is not None:
+            tx.create(replace(task, id=task.id[::-1]), reason)
+        return result
+
+    patch.setattr(restart, "change_slot", twice)
+    patch.setattr(Slot, "surplus", [])

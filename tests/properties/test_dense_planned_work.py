@@ -13,13 +13,13 @@ import pytest
 from pyswarm.env import Rng
 from pyswarm.errors import SwarmError
 from pyswarm.invariants import state
-from pyswarm.invariants.planned import check_planned_work
 from pyswarm.invariants.waits import check_waits
 from pyswarm.model import NodeState, Resources, TaskState, replace, requests
 from pyswarm.model.resources import NANO, ResourceRequirements
-from pyswarm.node import nodes, rebalancing, services
+from pyswarm.node import nodes, rebalancing, services, settings
 from pyswarm.node.context import Context
 from pyswarm.orchestrator.leases import Leases
+from pyswarm.sim import executor
 from pyswarm.sim.workloads.planned import PlannedChanges
 from pyswarm.sim.workloads.services import Workload
 from unit.orchestrator.harness import WHY, Program, ReconcilerHarness
@@ -31,6 +31,7 @@ HANDLERS = {
     requests.RemoveService: services.remove_service,
     requests.UpdateNode: nodes.update_node,
     requests.RemoveNode: nodes.remove_node,
+    requests.UpdateSwarm: settings.update_swarm,
     requests.MoveTasks: rebalancing.move_tasks,
 }
 
@@ -46,19 +47,25 @@ class History(ReconcilerHarness):
 
     def __init__(self, seed, is_tight):
         rng = self.rng = Rng(seed)
-        super().__init__(2 + rng.below(4), twins=False, seed=seed, ingress=False)
-        prepare, stop = rng.choice((0.05, 0.2)), rng.choice((0.05, 0.3, 1))
-        self.programs["simulated"] = Program(prepare=prepare, start=0.05, stop=stop)
-        self.node_ids = [node.id for node in self.store.nodes()]
-        self.turn(lambda tx: offer_cpus(tx, self.node_ids))
-        self.is_tight, self.joined = is_tight, len(self.node_ids)
         world = SimpleNamespace(
             observers=[], managers=lambda: [None], request=lambda _, body, __: self.ask(body)
         )
         self.planned, self.plain = PlannedChanges(world, rng), Workload(world, rng)
+        super().__init__(2 + rng.below(4), twins=False, seed=seed, ingress=False)
+        prepare, stop = rng.choice((0.05, 0.2)), rng.choice((0.05, 0.3, 1))
+        good = Program(prepare=prepare, start=0.05, stop=stop)
+        self.programs = {
+            "simulated": good,
+            executor.MISSING: attrs.evolve(good, rejected=True),
+            executor.SLOW: attrs.evolve(good, prepare=rng.choice((4, 40))),
+            executor.CRASHING: attrs.evolve(good, ends_after=0.3, exit_code=1),
+        }
+        self.node_ids = [node.id for node in self.store.nodes()]
+        self.turn(lambda tx: offer_cpus(tx, self.node_ids))
+        self.is_tight, self.joined = is_tight, len(self.node_ids)
 
     def _installed(self, commit):
-        assert not [*check_planned_work(self.store, commit)]
+        assert not self.planned._check(self.store, commit)
         self.is_checked = False
 
     def ask(self, body):
@@ -142,11 +149,11 @@ class History(ReconcilerHarness):
 
 
 # Each of these seeds has found a fault.
-@pytest.mark.parametrize("seed", [1284, 1502, 2823, 2868, 2938])
+@pytest.mark.parametrize("seed", [9200002, 9200014, 9200026, 9200132, 9200958])
 def test_planned_work_keeps_its_rules_and_converges(seed):
     assert History(seed, is_tight=False).play() == []
 
 
-@pytest.mark.parametrize("seed", [20791, 21250, 21726, 23682])
+@pytest.mark.parametrize("seed", [9200019, 9200023, 9200051, 9200081])
 def test_gangs_on_few_and_changing_nodes_keep_the_rules_and_converge(seed):
     assert History(seed, is_tight=True).play() == []

@@ -3,7 +3,7 @@
 Processes end with their node: after a crash no task runs, and the executor knows of no task.
 Durations and failures are drawn from the seed; a task whose command is ``("exit", "3")`` ends at
 once with that code (``("exit", "3", "1.5")`` after 1.5 s), and ``("sleep", "10")`` succeeds after
-ten seconds.
+ten seconds. The images in :data:`BAD_IMAGES` are missing, slow to prepare, or crash.
 """
 
 from __future__ import annotations
@@ -22,6 +22,10 @@ from pyswarm.agent import (
 )
 from pyswarm.env import Rng
 from pyswarm.errors import SwarmError
+
+BAD_IMAGES = MISSING, SLOW, CRASHING = "missing", "slow", "crashing"
+SLOW_S = 20.0  # the time to prepare the slow image
+CRASHES_AFTER_S = 0.3
 
 
 @attrs.frozen(kw_only=True)
@@ -118,9 +122,10 @@ class SimulatedExecutor:
         match effect.operation:
             case Operation.PREPARE:
                 delay = faults.prepare_max_s * rng.random()
-                if faults.rejects and rng.chance(faults.rejects):
-                    return delay, None, TaskRejected("No such image: simulated")
-                return delay, None, None
+                image = _image(effect)
+                if image == MISSING or (faults.rejects and rng.chance(faults.rejects)):
+                    return delay, None, TaskRejected(f"No such image: {image}")
+                return SLOW_S if image == SLOW else delay, None, None
             case Operation.START:
                 delay = faults.start_max_s * rng.random()
                 if faults.fails_to_start and rng.chance(faults.fails_to_start):
@@ -145,6 +150,13 @@ class SimulatedExecutor:
             return float(command[2]) if command[2:] else 0.001, Exited(int(command[1])), None
         if command[:1] == ("sleep",):
             return float(command[1]), Exited(0), None
+        if _image(effect) == CRASHING:
+            return CRASHES_AFTER_S, Exited(1), None
         if running.ends_at is None:
             return float("inf"), Exited(0), None
         return max(running.ends_at - now, 0.001), Exited(running.exit_code), None
+
+
+def _image(effect: Perform) -> str:
+    container = effect.task.spec.container
+    return "" if container is None else container.image

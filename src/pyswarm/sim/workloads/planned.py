@@ -1,8 +1,9 @@
 """Updates, drains, rebalances, scaling, preemption and clean stops, all on the same services.
 
 A workload for :class:`~pyswarm.sim.simulation.Simulation` (``workload="planned"``). The services
-have budgets, limits per zone, spread preferences and priorities, and some are gangs.
-:mod:`pyswarm.invariants.planned` has the rules.
+have budgets, limits per zone, spread preferences and priorities, and some are gangs. Their images
+may be missing, slow or crashing, their constraints change, and the task history may be short.
+:mod:`pyswarm.invariants.planned` and :mod:`pyswarm.invariants.slots` have the rules.
 """
 
 from __future__ import annotations
@@ -11,22 +12,38 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any
 
+import attrs
+
+from pyswarm.env import Rng
 from pyswarm.invariants.planned import check_planned_work
-from pyswarm.invariants.state import Violation
+from pyswarm.invariants.slots import SlotChecker
+from pyswarm.invariants.state import Violation, is_unplaceable, wanted_tasks
 from pyswarm.model import Availability, Replicated, Service, TaskState, service_spec
 from pyswarm.model.draining import DRAIN_ORDER, DRAIN_PACE, FORCED, GRACEFUL
 from pyswarm.model.policies import policy_of
-from pyswarm.model.requests import CreateService, MoveTasks, RemoveService
+from pyswarm.model.references import with_container
+from pyswarm.model.requests import (
+    CreateService,
+    MoveTasks,
+    RemoveService,
+    UpdateService,
+    UpdateSwarm,
+)
 from pyswarm.node.rebalancing import plan_moves
+from pyswarm.sim.executor import BAD_IMAGES
 from pyswarm.sim.workloads.policies import PolicyWorkload
 from pyswarm.sim.workloads.services import activations, node_update, service_update
-from pyswarm.sim.world import SimulatedHost
+from pyswarm.sim.world import SimulatedHost, World
 from pyswarm.store import Commit, Store
 
 PREFIX = "planned-"
 SERVICES_MAX = 3
 REPLICAS_MAX = 6
 ZONES = ("a", "b", "c")
+GOOD_IMAGE = "simulated"
+IMAGES = (*(GOOD_IMAGE,) * 4, *BAD_IMAGES)
+ORDERS = ("stop-first", "stop-first", "start-first")
+HISTORY_LIMITS = (1, 1, 2, 5)
 STOPPED_S = (1.0, 8.0)  # how long a node stays away after a clean stop
 DRAINS: tuple[dict[str, str], ...] = (
     {},
@@ -40,12 +57,18 @@ DRAINS: tuple[dict[str, str], ...] = (
 class PlannedChanges(PolicyWorkload):
     """Random planned work that leaves the hosts alone, as a part of a combined history."""
 
+    def __init__(self, world: World, rng: Rng, *, every_s: float = 0.8) -> None:
+        super().__init__(world, rng, every_s=every_s)
+        self._slots = SlotChecker()
+
     def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
-        services = (*(self._create, self._update) * 3, self._scale, self._roll_back)
-        return (*services, *(self._drain,) * 3, self._activate, self._label, self._rebalance)
+        updates = (*(self._update,) * 4, self._constrain, self._roll_back, self._resume)
+        services = (*(self._create,) * 3, *updates, self._scale, self._limit_history)
+        nodes = (*(self._drain,) * 3, self._activate, *(self._label,) * 2)
+        return (*services, *nodes, self._rebalance)
 
     def _check(self, store: Store, commit: Commit) -> Iterable[Violation]:
-        return check_planned_work(store, commit)
+        return [*check_planned_work(store, commit), *self._slots.check(store, commit)]
 
     def rewind(self, version: int, commits: Sequence[Commit]) -> None:
         """Also check the commits after ``version`` again."""
@@ -53,9 +76,9 @@ class PlannedChanges(PolicyWorkload):
         self._checked = min(self._checked, version)
 
     def mend(self, host: SimulatedHost, store: Store) -> bool:
-        """End all drains, and remove the services whose lost tasks are not restarted."""
-        removals = (RemoveService(s.id) for s in _own(store) if _has_no_restarts(s))
-        return self._send_repairs(host, [*activations(store.nodes()), *removals])
+        """End all drains, and correct or remove the services that cannot converge."""
+        corrections = filter(None, (_correction(store, service) for service in _own(store)))
+        return self._send_repairs(host, [*activations(store.nodes()), *corrections])
 
     def _service(self, store: Store) -> Service | None:
         services = _own(store)
@@ -69,7 +92,7 @@ class PlannedChanges(PolicyWorkload):
         is_gang = rng.chance(0.25)
         spec = service_spec(
             f"{PREFIX}{self._name_count}",
-            image="simulated",
+            image=rng.choice(IMAGES) if rng.chance(0.3) else GOOD_IMAGE,
             command=("run", "1"),
             replicas=2 + rng.below(REPLICAS_MAX - 1),
             reserve_cpu=rng.choice((0, 0, 1, 2)),
@@ -77,7 +100,9 @@ class PlannedChanges(PolicyWorkload):
             restart_condition="none" if is_gang and rng.chance(0.5) else "any",
             update_monitor=0.5,
             update_parallelism=rng.choice((1, 1, 2, 3)),
-            update_order=rng.choice(("stop-first", "stop-first", "start-first")),
+            update_order=rng.choice(ORDERS),
+            update_failure_action=rng.choice(("pause", "rollback", "continue")),
+            rollback_order=rng.choice(ORDERS),
             preferences=["spread=node.labels.zone"] if rng.chance(0.5) else [],
             priority=rng.choice((0, 0, 1)),
             gang=is_gang,
@@ -85,6 +110,28 @@ class PlannedChanges(PolicyWorkload):
             max_replicas_per={"zone": 1 + rng.below(3)} if rng.chance(0.4) else None,
         )
         return CreateService(spec)
+
+    def _update(self, store: Store) -> Any:
+        if (service := self._service(store)) is None:
+            return None
+        image, command = self._rng.choice(IMAGES), ("run", str(self._rng.below(1000)))
+        spec = with_container(service.spec, image=image, command=command)
+        return service_update(service, task=spec.task)
+
+    def _constrain(self, store: Store) -> Any:
+        if (service := self._service(store)) is None:
+            return None
+        zone = self._rng.choice(ZONES)
+        return _with_constraints(service, self._rng.choice(((), (f"node.labels.zone!={zone}",))))
+
+    def _resume(self, store: Store) -> Any:
+        service = self._service(store)
+        return None if service is None else UpdateService(service.id, service.version, resume=True)
+
+    def _limit_history(self, store: Store) -> Any:
+        swarm, limit = store.swarm, self._rng.choice(HISTORY_LIMITS)
+        spec = attrs.evolve(swarm.spec, task_history_retention_limit=limit)
+        return UpdateSwarm(swarm.version, spec)
 
     def _scale(self, store: Store) -> Any:
         service = self._service(store)
@@ -144,6 +191,21 @@ def _own(store: Store) -> list[Service]:
     return [service for service in store.services() if service.spec.name.startswith(PREFIX)]
 
 
-def _has_no_restarts(service: Service) -> bool:
-    policy = service.spec.task.restart
-    return policy is not None and str(policy.condition) == "none"
+def _with_constraints(service: Service, constraints: tuple[str, ...]) -> UpdateService:
+    task = service.spec.task
+    placement = attrs.evolve(task.placement, constraints=constraints)
+    return service_update(service, task=attrs.evolve(task, placement=placement))
+
+
+def _correction(store: Store, service: Service) -> RemoveService | UpdateService | None:
+    """Return the request that lets a service converge, if it needs one."""
+    task, status = service.spec.task, service.update_status
+    if task.restart is not None and str(task.restart.condition) == "none":
+        return RemoveService(service.id)  # its lost tasks are not restarted
+    if task.container is not None and task.container.image != GOOD_IMAGE:
+        return service_update(service, task=with_container(service.spec, image=GOOD_IMAGE).task)
+    if task.placement.constraints and any(map(is_unplaceable, wanted_tasks(store, service))):
+        return _with_constraints(service, ())
+    if status is not None and status.state.is_paused:
+        return UpdateService(service.id, service.version, resume=True)
+    return None
