@@ -180,6 +180,7 @@ if TYPE_CHECKING:
     from pyswarm.orchestrator.moves import successors as successors
     from pyswarm.orchestrator.reasons import sentence as sentence
     from pyswarm.orchestrator.rollout import Rollout as Rollout
+    from pyswarm.orchestrator.slot import Slot as Slot
     from pyswarm.orchestrator.task import (
         has_ended as has_ended,
         is_on_down_node as is_on_down_node,
@@ -320,6 +321,7 @@ else:
             "pyswarm.orchestrator.moves": "successors",
             "pyswarm.orchestrator.reasons": "sentence",
             "pyswarm.orchestrator.rollout": "Rollout",
+            "pyswarm.orchestrator.slot": "Slot",
             "pyswarm.orchestrator.task": """
                 has_ended is_on_down_node is_unplaced is_wanted may_hold_node slot_key tasks_of_slot
             """,

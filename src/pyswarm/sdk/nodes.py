@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import builtins
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Any, ClassVar, Unpack
 from uuid import uuid4
@@ -42,6 +42,7 @@ from pyswarm.model.draining import (
     FORCED,
     GRACEFUL,
     drained,
+    starts_first,
     with_labels,
     with_maintenance,
     without_maintenance,
@@ -316,7 +317,7 @@ class DrainWatcher:
         self._id = node.id
         self._version = node.version
         self._name = node.hostname or node.id
-        self._remaining: dict[str, str] = {}  # tasks and why they stay, by name
+        self._view: Reader | None = None  # that of the last check, for the reasons of a timeout
 
     def check(self, view: Reader) -> bool | None:
         """Return True if the node is empty, or None if it may still become empty.
@@ -331,18 +332,49 @@ class DrainWatcher:
             return None  # this manager has not applied the drain yet
         if node.spec.availability is not Availability.DRAIN:
             raise FailedPrecondition(f"node {self._name} is {node.spec.availability}, not drained")
-        is_down = node.state is NodeState.DOWN
-        tasks = [task for task in view.tasks_of_node(self._id) if core.may_hold_node(task)]
-        tasks = [
-            task for task in tasks if task.service_id and (core.is_wanted(task) or not is_down)
-        ]
-        if not tasks:
+        self._view = view
+        if (first := next(self._remaining(view), None)) is None:
             return True
-        # Global tasks stay until the replicated tasks have left, so ignore them until then.
-        if any(task.slot for task in tasks):
-            tasks = [task for task in tasks if task.slot or not core.is_wanted(task)]
+        if first.slot and not _may_be_stuck(view, first):
+            return None  # the usual case, which needs no reasons
+        reasons, are_all_stuck = self._reasons(view)
+        if are_all_stuck:
+            raise FailedPrecondition(
+                f"node {self._name} is not empty: {_summary(reasons)}",
+                hint="make room for them, or drain the node with the order stop-first and by force",
+                details={"tasks": tuple(reasons)},
+            )
+        return None
+
+    def timeout_error(self, timeout: float) -> DeadlineExceeded:
+        """Return the error for a timeout."""
+        reasons = {} if self._view is None else self._reasons(self._view)[0]
+        return DeadlineExceeded(
+            f"node {self._name} is not empty after {timeout:g} s: {_summary(reasons)}",
+            hint="wait longer, make room for them, or force the drain with the order stop-first",
+            details={"tasks": tuple(reasons)},
+        )
+
+    def _remaining(self, view: Reader) -> Iterator[Task]:
+        """Yield the tasks that the drain waits for. Global tasks stay until the replicated tasks
+        have left, so they are ignored until then."""
+        node = view.node(self._id)
+        is_down = node is None or node.state is NodeState.DOWN
+        has_replicated, of_global = False, []
+        for task in filter(core.may_hold_node, view.tasks_of_node(self._id)):
+            if task.service_id and (core.is_wanted(task) or not is_down):
+                if task.slot:
+                    has_replicated = True
+                    yield task
+                else:
+                    of_global.append(task)
+        yield from (task for task in of_global if not (has_replicated and core.is_wanted(task)))
+
+    def _reasons(self, view: Reader) -> tuple[dict[str, str], bool]:
+        """Return why each task stays, by its name, and whether none of them can leave."""
+        tasks = list(self._remaining(view))
         stuck = _obstacles(view, tasks, self._make_scheduler)
-        names, waits = {node.id: self._name}, dict[str, str]()
+        names, waits = {self._id: self._name}, dict[str, str]()
         for service in filter(None, map(view.service, {t.service_id: None for t in tasks})):
             of_service = core.budget_waits(service, view.tasks_of_service(service.id), view.node)
             waits |= {id: f"stays, as {reason}" for id, reason in of_service.items()}
@@ -354,32 +386,27 @@ class DrainWatcher:
         for task in tasks:  # only Docker's managers leave a job's task on a drained node
             if task.desired_state is TaskState.COMPLETE:
                 reasons.setdefault(task.id, "stays until it has completed its part of a job")
-        self._remaining = {
-            core.short_task_name(task, names): reasons.get(task.id, "is about to stop")
-            for task in tasks
+        by_name = {
+            core.short_task_name(t, names): reasons.get(t.id, "is about to stop") for t in tasks
         }
-        if len(stuck) == len(tasks):
-            raise FailedPrecondition(
-                f"node {self._name} is not empty: {self._reasons()}",
-                hint="make room for them, or drain the node with the order stop-first and by force",
-                details={"tasks": tuple(self._remaining)},
-            )
-        return None
+        return by_name, len(stuck) == len(tasks)
 
-    def timeout_error(self, timeout: float) -> DeadlineExceeded:
-        """Return the error for a timeout."""
-        return DeadlineExceeded(
-            f"node {self._name} is not empty after {timeout:g} s: {self._reasons()}",
-            hint="wait longer, make room for them, or force the drain with the order stop-first",
-            details={"tasks": tuple(self._remaining)},
-        )
 
-    def _reasons(self) -> str:
-        descriptions = [f"{name} {reason}" for name, reason in self._remaining.items()]
-        more = (
-            [f"and {len(descriptions) - SHOWN_MAX} more"] if len(descriptions) > SHOWN_MAX else []
-        )
-        return "; ".join([*descriptions[:SHOWN_MAX], *more])
+def _summary(reasons: dict[str, str]) -> str:
+    descriptions = [f"{name} {reason}" for name, reason in reasons.items()]
+    more = [f"and {len(descriptions) - SHOWN_MAX} more"] if len(descriptions) > SHOWN_MAX else []
+    return "; ".join([*descriptions[:SHOWN_MAX], *more])
+
+
+def _may_be_stuck(view: Reader, task: Task) -> bool:
+    """Return False if a replicated task is certainly not stuck. Only a replacement without a node
+    can hold it for good, or a budget of 0 in the order stop-first."""
+    service, node = view.service(task.service_id), view.node(task.node_id)
+    if service is None or node is None or not core.is_wanted(task):
+        return False
+    if max_unavailable(service.spec, 1) == 0 and not starts_first(node, service):
+        return True
+    return any(map(core.is_unplaced, view.tasks_of_service(service.id)))
 
 
 def _obstacles(
@@ -389,13 +416,13 @@ def _obstacles(
     waiting: dict[str, list[Task]] = {}  # unscheduled successors, by service id
     queued: dict[str, list[str]] = {}  # tasks that get a successor only after those, by service id
     for task in filter(core.is_wanted, tasks):
-        slot = view.tasks_of_slot(task.service_id, task.slot) if task.slot else []
-        successors = [t for t in slot if core.is_wanted(t) and t.created_at > task.created_at]
-        waiting.setdefault(task.service_id, []).extend(filter(core.is_unplaced, successors))
-        if not successors:
+        candidate = core.Slot.of(view, task).candidate if task.slot else None
+        if candidate is None or candidate.id == task.id:
             queued.setdefault(task.service_id, []).append(task.id)
+        elif core.is_unplaced(candidate):
+            waiting.setdefault(task.service_id, []).append(candidate)
     obstacles: dict[str, str] = {}
-    for unplaced in filter(None, waiting.values()):
+    for unplaced in waiting.values():
         if reasons := [
             obstacle.reason for obstacle in core.lasting_obstacles(view, unplaced, make_scheduler)
         ]:
@@ -429,12 +456,7 @@ def _awaited_replacements(view: Reader, tasks: list[Task]) -> dict[str, str]:
 def _failing_replacements(view: Reader, tasks: list[Task]) -> dict[str, str]:
     """Return, by task id, the latest failure of the replacements that tasks wait for."""
     staying = [task for task in tasks if task.slot and core.is_wanted(task)]
-    attempts = (
-        other
-        for task in staying
-        for other in view.tasks_of_slot(task.service_id, task.slot)
-        if other.created_at > task.created_at
-    )
+    attempts = (other for task in staying for other in core.Slot.of(view, task).attempts)
     failed = sorted(filter(ended_by_itself, attempts), key=lambda task: task.created_at)
     errors = {task.service_id: task.err or task.message for task in failed}
     return {
