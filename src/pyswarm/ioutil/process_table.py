@@ -28,7 +28,7 @@ usage_below: Callable[[int], Usage] = _table.usage_below
 host_cpu_seconds: Callable[[], float] = _table.host_cpu_seconds
 task_processes: Callable[[int, str], list[int]] = _table.task_processes
 
-logger = logging.getLogger("pyswarm.executor")
+logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
 
 def signal_each(pids: Iterable[int], number: int) -> list[int]:

@@ -86,7 +86,11 @@ _PROVIDERS = {
     ),
 }
 
-ENDPOINTS = {"s3": ("endpoint_url_s3", "endpoint"), "gs": ("base_url",), "az": ("endpoint",)}
+ENDPOINTS: dict[str, tuple[str, ...]] = {
+    "s3": ("endpoint_url_s3", "endpoint"),
+    "gs": ("base_url",),
+    "az": ("endpoint",),
+}
 """The settings that name a store's endpoint, in order of precedence."""
 
 _hiding = threading.Lock()

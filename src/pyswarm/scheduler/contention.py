@@ -244,7 +244,7 @@ class Contention(GroupPlacement):
             self._place_on_kept_nodes(group, returning[group], trial)
         if self._keep_or_undo(groups, trial, decisions):
             return True
-        self.preassigned_due = preassigned_due
+        self.preassigned_due: dict[str, None] = preassigned_due
         self._restore_kept(chain.from_iterable(returning.values()), decisions)
         return False
 

@@ -32,7 +32,7 @@ class RunningCallbacks:
 
     def __init__(self) -> None:
         self.calls: dict[Callback, None] = {}
-        self.changed = RepeatingEvent()  # set when a call has ended or is overdue
+        self.changed: RepeatingEvent = RepeatingEvent()  # set when a call ends or is overdue
         self.on_overdue: Callable[[], object] = nothing
 
     def overdue(self) -> tuple[int, ...]:

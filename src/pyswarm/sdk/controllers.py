@@ -545,7 +545,7 @@ class Controller(Singleton):
     def _note_call_failure(
         self, resource: Resource, error: Exception, *, is_repeat: bool = False
     ) -> None:
-        self.last_error = error
+        self.last_error: Exception | None = error
         if not is_repeat:
             text = truncated(exception_text(error), ERROR_CHARACTERS_MAX)
             self._log_call("controller.failed", resource, error=text, exc=error)

@@ -89,7 +89,7 @@ class LeaseSupervisor(Supervisor):
         self.received: list[int] = []
         self.commands: bytes = b""
         self.socket: socket.socket = socket.socket(fileno=CONTROL)
-        self.sources = select.poll()
+        self.sources: select.poll = select.poll()
         self.watchdog: subprocess.Popen[bytes] | None = None
         self.grace_ends: float = NEVER
         self.interruption: int = 0  # a signal that may have ended the main process
