@@ -125,7 +125,8 @@ async def test_health_says_how_to_complete_a_rollback(cls, finalize):
             db = await cluster.objects(Database).create("orders", Database())
         await db.remove()
         await swarm.advance("11m")
-        [problem] = (await cluster.health()).problems
+        problem, controller = (await cluster.health()).problems
+        assert (problem.code, controller.code) == ("object-stuck", "work-failing")
         assert "Database orders has been waiting for its finalizer for 11 min" in problem.message
         assert "pass a `finalize` function" in problem.message
         assert "object rm --force" in problem.message
