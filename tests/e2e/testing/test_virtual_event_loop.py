@@ -433,7 +433,7 @@ def example(tmp_path):
 
 @pytest.mark.long
 def test_the_failover_operator_never_has_two_primaries(example):
-    """The guide's race shows within a few seeds, so 10 of the example's 100 would find it."""
+    """Ten of the example's 100 seeds keep this test quick."""
     output = run_pytest("pytest --swarm-seeds=10", example)
     assert "= 10 passed in " in output, output
 
@@ -447,7 +447,11 @@ def test_the_race_in_the_guide_is_caught_and_replayed(example):
     assert old in operator.read_text()
     operator.write_text(operator.read_text().replace(old, new))
 
-    output = run_pytest("pytest -x", example)
+    # About one seed in a hundred shows the race, and a change of timing moves it to other seeds.
+    seed = re.search(r"(?m)^pytest .* (--swarm-seed=\d+)$", guide)[1]
+    output = run_pytest(f"pytest {seed}", example)
+    if "= 1 passed in " in output:
+        output = run_pytest("pytest -x --swarm-seeds=1000", example)
     failure = re.search(r"AssertionError: version \d+ has the primaries .*", output)[0]
     replayed = run_pytest(re.search(r"(?m)^pytest .* --swarm-seed=\d+$", output)[0], example)
     assert failure in replayed and "= 1 failed in " in replayed
