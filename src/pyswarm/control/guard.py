@@ -59,7 +59,7 @@ Run = Callable[[Any, Any, Any], Any]  # calls a method with its arguments and ke
 
 CONNECTIONS = Limit("connections to one manager", 128, "share one connection in each process")
 STREAMS = Limit("watches and streams", 512, "watch a whole kind, in place of single objects")
-"""Every commit wakes every stream and every call that waits."""
+"""A commit may wake all of them."""
 ALL_STREAMS = Limit("streams of all credentials and tasks", WATCHES_MAX * 4 // 5, STREAMS.hint)
 """The other watches of a manager's store are kept for callers with full rights."""
 CALLS = Limit("calls in progress", 2048, "wait for an answer")

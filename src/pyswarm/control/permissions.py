@@ -226,6 +226,11 @@ def _lock_list(access: Access, store: Store, arguments: Arguments) -> None:
         _lock_name(access, store, arguments)
 
 
+def _lock_list_cost(access: Access, store: Store, arguments: Arguments) -> float:
+    name = arguments.get("name")
+    return SCAN_S * (store.count("lock") if name is None else len(queue_of(store, name)))
+
+
 def _seen_locks(access: Access, locks: Sequence[Lock]) -> list[Lock]:
     return [lock for lock in locks if _sees_lock(access, lock)]
 
@@ -318,7 +323,7 @@ METHODS: Mapping[str, Permission] = {
     "objects._remove": Permission(_by_id("write")),
     "transactions._commit": Permission(_transaction),
     # Locks.
-    "locks.list": Permission(_lock_list, _seen_locks, search_cost=_count(SCAN_S, "lock")),
+    "locks.list": Permission(_lock_list, _seen_locks, search_cost=_lock_list_cost),
     "locks._records": Permission(_lock_list, _seen_records, search_cost=_records_cost),
     "locks._check_grant": Permission(_planned_lease),
     "locks._acquire": Permission(_new_lease, cost=_acquire_cost),

@@ -33,12 +33,14 @@ class ObjectSearch:
         self.kind = kind
         self.where = where
         self._access = None if access is None or access.may_read(kind, "*") else access
+        self.is_whole: bool = where == EVERYTHING and self._access is None
+        """Whether it finds every object of the kind."""
 
     def matches(self, resource: Resource) -> bool:
         """Return whether the search selects this object."""
-        if resource.spec.kind != self.kind or not self.where.matches(resource):
+        if resource.spec.kind != self.kind:
             return False
-        return self._access is None or self._access.sees(resource)
+        return self.where.matches(resource) and (not self._access or self._access.sees(resource))
 
     def prepare(self, store: Store) -> bool:
         """Build the next part of the index that :meth:`run` needs, and return whether it is ready.
@@ -48,7 +50,7 @@ class ObjectSearch:
     def run(self, store: Store) -> list[Resource]:
         """Return the objects in order of creation, or a page in order of names."""
         where = self.where
-        if where == EVERYTHING and self._access is None:
+        if self.is_whole:
             return objects_of(store, self.kind)
         while not self.prepare(store):
             pass

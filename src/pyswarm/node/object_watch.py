@@ -20,7 +20,9 @@ from pyswarm.errors import Compacted
 from pyswarm.model import Resource, TaskState, replace
 from pyswarm.model.object_filter import EVERYTHING, ObjectFilter
 from pyswarm.node.history import Position, Relation, compare
+from pyswarm.node.listeners import Interest, Topic, is_report_due
 from pyswarm.node.object_search import ObjectSearch
+from pyswarm.node.objects import stored_name
 from pyswarm.store import Change, Commit, Store, Watch
 from pyswarm.store.clock_steps import time_fields
 from pyswarm.store.indexes import OWNABLE_KINDS
@@ -50,10 +52,6 @@ Update = tuple[str, Any]
 - ``("source", name)``: the kind of object whose change caused the next ``owned``.
 - ``("at", bookmark)``: the updates so far are complete up to this position. It ends every batch.
 """
-
-BOOKMARK_EVERY = 100
-"""A cursor reports its position after this many unrelated log entries. Otherwise the position of an
-idle watch would drop out of the history, although it has missed nothing."""
 
 _FAILED = (TaskState.FAILED, TaskState.REJECTED)
 
@@ -113,6 +111,21 @@ class ObjectCursor:
                     version = commit.version
         return log, version
 
+    def interest(self, store: Store) -> Interest | None:
+        """Return the commits of ``store`` for which a cursor without updates must be woken, or None
+        for all of them."""
+        if self._owned or self._table != "resource" or store is not self._store:
+            return None
+        kind, name = self.search.kind, self.search.where.name
+        topic: Topic = ("kind", kind) if name is None else ("name", stored_name(kind, name).lower())
+        return Interest(topic, None if self.search.is_whole else self._is_reported, self._reported)
+
+    def skip_to(self, version: int) -> None:
+        """Pass over the commits up to ``version``, which were not of interest. They may have left
+        the history by now, and that must not count as a gap."""
+        if self._watch is not None:
+            self._watch.skip_to(version)
+
     def forget(self) -> None:
         """Give up the position, so that the next updates are a listing."""
         self.close()
@@ -153,8 +166,7 @@ class ObjectCursor:
         # A long backlog is taken in parts. Each part is long enough for a bookmark to be due.
         changes = (change for commit in watch.take() for change in commit.changes)
         updates = [update for change in changes for update in self._updates(store, change)]
-        is_due = watch.version >= self._reported + BOOKMARK_EVERY
-        if updates or is_due or self._reported < min(store.recent, watch.version):
+        if updates or is_report_due(self._reported, watch.version, store.recent):
             updates.append(self._bookmark(watch.version))
         return updates
 

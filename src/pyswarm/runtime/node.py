@@ -51,7 +51,7 @@ from pyswarm.ioutil.loops import trio_loop
 from pyswarm.ioutil.observe import Counters, Observer, SafeObserver, log_event
 from pyswarm.ioutil.outcomes import note_write, uncertain_refusal, with_unknown_outcome
 from pyswarm.ioutil.temporary import has_temporary_directory
-from pyswarm.ioutil.waiter import RepeatingEvent, Waiter
+from pyswarm.ioutil.waiter import Waiter
 from pyswarm.machine import Effect
 from pyswarm.model import Request, Sealed
 from pyswarm.model.requests import RequestScope
@@ -82,6 +82,7 @@ from pyswarm.node import (
 )
 from pyswarm.node.calls import HandOver
 from pyswarm.node.inputs import take_next_input
+from pyswarm.node.listeners import Interest, Listeners
 from pyswarm.node.manager import DISK_KEY, MANAGER_COUNT_KEY
 from pyswarm.node.messages import ForwardRequest, RaftPacket
 from pyswarm.node.turn import APPLIED_KEY, Answer, recorded_answer
@@ -178,7 +179,7 @@ class RunningNode:
         """The common prefix of this run's request ids; a number follows it."""
         self._request_numbers = count(1)
         self._concurrency = ConcurrencyHint()
-        self._change_listeners: dict[Callable[[], None], None] = {}
+        self._listeners = Listeners()
         self._sealer: tuple[Any, Sealer] | None = None
         self._bridge: ExecutorBridge | None = None
         self.began: trio.Event = trio.Event()
@@ -452,8 +453,6 @@ class RunningNode:
         """
         store = self.machine.store
         watch = store.watch(after, kinds)
-        changes = RepeatingEvent()
-        self._change_listeners[changes.set] = None
         try:
             while True:
                 while commits := watch.take():
@@ -465,21 +464,22 @@ class RunningNode:
                     raise Compacted(
                         "a snapshot replaced the store: list the objects and start a new watch"
                     )
-                await changes.wait()
+                await self.wait_changed()
         finally:
-            del self._change_listeners[changes.set]
             watch.close()
 
-    async def wait_changed(self) -> None:
-        """Wait until the next commit is installed here, or the node halts or is demoted."""
+    async def wait_changed(self, interest: Interest | None = None) -> int:
+        """Wait until the next commit of ``interest`` is installed here, or the node halts or is
+        demoted. Return a version below which no commit of this wait was of interest."""
         if self.halted is not None:
-            return
-        changes = RepeatingEvent()
-        self._change_listeners[changes.set] = None
+            return 0
+        waiter = Waiter()
+        self._listeners.add(wake := waiter.answer, interest)
         try:
-            await changes.wait()
+            version: int = await waiter.wait()
+            return version
         finally:
-            del self._change_listeners[changes.set]
+            self._listeners.remove(wake, interest)
 
     def seal(self, data: bytes) -> Sealed:
         """Seal a payload under the swarm's key, before it enters a request."""
@@ -563,9 +563,12 @@ class RunningNode:
                 self._send(f"{effect.node_id} {effect.addr}", effect.message)
             case PersistLog():
                 self._persist(effect.ready, effect.seat)
-            case Published():
+            case Published(commit):
                 self._follow_revocations()
-                self._notify_listeners()
+                if commit is None or self.machine.manager is None:
+                    self._listeners.wake_all()
+                else:
+                    self._listeners.on_commit(commit, self.machine.manager.store.recent)
             case Perform():
                 self.bridge.perform(effect)
             case TrafficChanged(update):
@@ -584,7 +587,7 @@ class RunningNode:
                 self.keys.request_wrap(effect)
             case DropLog():
                 self._disk.drop_log()
-                self._notify_listeners()  # a demoted manager installs no further commit
+                self._listeners.wake_all()  # a demoted manager installs no further commit
             case Observed(event, fields, level):
                 log_event(self.machine.config.description.hostname, event, level, fields)
                 self.observer.event(event, fields)
@@ -594,10 +597,6 @@ class RunningNode:
                 pass
             case _:
                 raise AssertionError(f"nobody performs {effect!r}")
-
-    def _notify_listeners(self) -> None:
-        for listener in tuple(self._change_listeners):
-            listener()
 
     def _send(self, to: str, message: Any) -> None:
         """Send a message of the machine. ``to`` is a node id and an address, joined by a space."""
@@ -674,7 +673,7 @@ class RunningNode:
             error = Cancelled(f"the node has stopped: {halted.reason}")
             waiter.answer(None, with_unknown_outcome(error))
         self._loop.deliver_answers()
-        self._notify_listeners()
+        self._listeners.wake_all()
 
     # -- lifecycle --------------------------------------------------------------------------
 

@@ -92,8 +92,9 @@ class Locks(ApiObject, target="locks"):
         check_not_worker(self._store_backend, "locks")
 
         def read_locks(store: Store) -> builtins.list[Lock]:
-            matching = (lock for lock in store.all("lock") if name in (None, lock.name))
-            return sorted(matching, key=lambda lock: lock.name)
+            if name is None:
+                return sorted(store.all("lock"), key=lambda lock: lock.name)
+            return store.select("lock", "queue", name)
 
         return await self._store_backend.read(read_locks, stale=stale)
 
@@ -210,7 +211,7 @@ class Locks(ApiObject, target="locks"):
             holders = [one for one in store.select("lock", "queue", lock.name) if one.is_held]
             return lock, core.count_in_use(holders)
 
-        return await self._store_backend.wait_until(read_share)
+        return await self._store_backend.wait_until(read_share, topic=("id", id))
 
     @reads
     async def _wait_granted(self, id: str, version: int) -> int:
@@ -224,7 +225,7 @@ class Locks(ApiObject, target="locks"):
                 return 0 if store.version >= version else None
             return lock.token or None
 
-        return await self._store_backend.wait_until(read_token)
+        return await self._store_backend.wait_until(read_token, topic=("id", id))
 
     @reads
     async def _wait_outranked(self, name: str, rank: int) -> None:
@@ -233,7 +234,8 @@ class Locks(ApiObject, target="locks"):
         await self._store_backend.wait_until(
             lambda store: (
                 any(lock.rank > rank for lock in store.select("lock", "queue", name)) or None
-            )
+            ),
+            topic=("queue", name),
         )
 
     def __repr__(self) -> str:

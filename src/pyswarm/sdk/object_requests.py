@@ -196,7 +196,7 @@ class ObjectRequests(ApiObject, target="objects"):
             resource: Resource | None = store.get("resource", id)
             return (resource,) if resource is None or resource.version != version else None
 
-        return (await member.wait_until(read))[0]
+        return (await member.wait_until(read, topic=("id", id)))[0]
 
     @writes(in_any_loop=True)
     async def _set_finalizer(self, kind: str, enabled: bool, version: int = 1) -> None:
@@ -330,6 +330,8 @@ class _StoreUpdates:
                 await trio.lowlevel.checkpoint()
             elif updates := self._cursor.take(member.store, member.epoch):
                 return updates
+            elif interest := self._cursor.interest(member.store):
+                self._cursor.skip_to(await member.wait_changed(interest) - 1)
             else:
                 await member.wait_changed()
         return None

@@ -42,8 +42,8 @@ the cost for a busy swarm to about 1 % of a core."""
 CHANGE_MEMORY_BYTES = 200  # the minimum memory of an uncompressed change and its old object
 
 WATCHES_MAX = 10_000
-"""The maximum number of open watches. Each commit wakes all of them, so this limits the duration of
-a commit."""
+"""The maximum number of open watches. A commit may concern all of them, so this limits its
+duration."""
 
 
 class CommitHistory:
@@ -142,7 +142,11 @@ class CommitHistory:
         if after < self.compacted:
             raise self.compacted_error(after)
         self._watches[watch] = None
-        return self._dropped + bisect_right(self._versions, after)
+        return self.cursor_after(after)
+
+    def cursor_after(self, version: int) -> int:
+        """Return the cursor of the first commit after a version that is not compacted."""
+        return self._dropped + bisect_right(self._versions, version)
 
     def close(self, watch: Watch) -> None:
         self._watches.pop(watch, None)
@@ -222,6 +226,13 @@ class Watch:
             self._cursor += len(commits)
             if (taken := self._selected(commits)) or len(commits) < count:
                 return taken
+
+    def skip_to(self, version: int) -> None:
+        """Leave out the commits up to ``version``, even if the history no longer has them."""
+        if version > self.version:
+            self.version = version
+            if version >= self._history.compacted:
+                self._cursor = self._history.cursor_after(version)
 
     def _selected(self, commits: list[Commit]) -> list[Commit]:
         if commits[0].version <= self.version:  # the watch began at a version in the future

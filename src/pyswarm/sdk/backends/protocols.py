@@ -44,6 +44,7 @@ from pyswarm.sdk.backends.support import Feature, Unsupported
 if TYPE_CHECKING:
     from pyswarm.model import Config, NetworkSpec, Node, Sealed, Secret, Service, ServiceSpec, Swarm
     from pyswarm.model.requests import RequestScope
+    from pyswarm.node.listeners import Interest, Topic
     from pyswarm.sdk.recovery_plan import Recovery
     from pyswarm.sdk.status import Status
     from pyswarm.sdk.streams import Stream
@@ -288,8 +289,9 @@ class StoreBackend(Backend, Protocol):
     async def wait_ready(self, timeout: float | None) -> None:
         """Wait until there is a leader and the node is ready. Raises ``DeadlineExceeded``."""
 
-    async def wait_changed(self) -> None:
-        """Wait for the next commit, or for the backend's end."""
+    async def wait_changed(self, interest: Interest | None = None) -> int:
+        """Wait for the next commit, or for the backend's end. With ``interest``, other commits may
+        be skipped. Return a version below which no commit of this wait was of interest."""
 
     async def wait_until(
         self,
@@ -297,9 +299,10 @@ class StoreBackend(Backend, Protocol):
         *,
         timeout: float | None = None,
         late: Callable[[], SwarmError] | None = None,
+        topic: Topic | None = None,
     ) -> T:
-        """Call the query ``look`` with the store after each commit, and return its first result
-        that is not None.
+        """Call the query ``look`` with the store after each commit, or at least after those of
+        ``topic``, and return its first result that is not None.
 
         After ``timeout`` seconds, the error that the function ``late`` returns is raised, by
         default ``DeadlineExceeded``.

@@ -73,6 +73,7 @@ from pyswarm.node.admission import Admission
 from pyswarm.node.batch import error_details, resolve_references
 from pyswarm.node.convergence import ConvergenceWatcher
 from pyswarm.node.ignored import ignored_by_any_swarm, ignored_by_docker, without_nodes
+from pyswarm.node.listeners import Interest, Topic
 from pyswarm.node.rotations import check_not_rotated
 from pyswarm.node.stack_record import save_undo_plan
 from pyswarm.runtime.log_broker import LogSource
@@ -248,8 +249,9 @@ class DockerBackend(StoreBackend):
     async def barrier(self) -> Store:
         return await self.read(_read_everything)
 
-    async def wait_changed(self) -> None:
+    async def wait_changed(self, interest: Interest | None = None) -> int:
         await self.watcher.wait_changed()
+        return 0
 
     async def fetch(self, parts: Iterable[SwarmPart]) -> None:
         """Fetch parts of the swarm again. Raises ``Unavailable`` if no answer comes in time."""
@@ -311,6 +313,7 @@ class DockerBackend(StoreBackend):
         *,
         timeout: float | None = None,
         late: Callable[[], SwarmError] | None = None,
+        topic: Topic | None = None,
     ) -> T:
         async def wait() -> T:
             answered_at = self.clock.monotonic()

@@ -28,6 +28,7 @@ from pyswarm.node.ignored import (
     ignored_limits,
     without_nodes,
 )
+from pyswarm.node.listeners import Interest, Topic
 from pyswarm.node.machine import NOT_A_MANAGER
 from pyswarm.node.plugins import scheduler_for
 from pyswarm.runtime.backup import Backup, Image
@@ -314,11 +315,11 @@ class Member(NodeBackend):
 
         return await self.loop.evaluate(read_copy)
 
-    async def wait_changed(self) -> None:
+    async def wait_changed(self, interest: Interest | None = None) -> int:
         if self.replaced is not None and self.is_rejoining:
             await self.replaced.wait()
-        else:
-            await self.node.wait_changed()
+            return 0
+        return await self.node.wait_changed(interest)
 
     async def wait_until(
         self,
@@ -326,11 +327,12 @@ class Member(NodeBackend):
         *,
         timeout: float | None = None,
         late: Callable[[], SwarmError] | None = None,
+        topic: Topic | None = None,
     ) -> T:
         async def wait() -> T:
             while (result := look(self.node.store)) is None:
                 self.check_alive()
-                await self.node.wait_changed()
+                await self.node.wait_changed(Interest(topic) if topic else None)
             return result
 
         return await with_timeout(wait, timeout, late)
