@@ -8,14 +8,16 @@ made, :mod:`pyswarm.daemon.shared` as soon as another process has taken over the
 from __future__ import annotations
 
 import os
-from collections import deque
+from collections import OrderedDict, defaultdict, deque
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from math import inf
 from typing import Any
 
 import msgpack
 import trio
 
+from pyswarm.control.call_limits import CallLimits, Group, group_of
 from pyswarm.control.codec import peer_format
 from pyswarm.control.frames import (
     ANSWER_BYTES_MAX,
@@ -35,12 +37,14 @@ from pyswarm.errors import (
     Unavailable,
     WriteOutcome,
     decode_error,
+    encode_error,
 )
 from pyswarm.ioutil import fork
 from pyswarm.ioutil.clock import SystemClock, boot_time, loop_entropy
 from pyswarm.ioutil.errorgroups import run_alongside
 from pyswarm.ioutil.outcomes import uncertain_refusal
 from pyswarm.ioutil.paths import checked_path
+from pyswarm.ioutil.waiter import Wakeup
 from pyswarm.model.formats import CALLS_FORMAT, FORMAT
 from pyswarm.model.limits import invalid_string
 from pyswarm.model.strings import trimmed
@@ -49,29 +53,43 @@ SCHEME = "unix://"
 
 CLOCK_DELAY_S = 0.5  # the swarm's time may seem this far behind only because of an answer's delay
 
+STALLED_S = 30.0
+"""A queue of calls is refused once it has not moved for this long, since the calls in progress may
+never end. The timeout of a request is shorter."""
+
 CONNECTION_LOST = "the connection to the daemon was lost"
 
 
 class _PendingCall:
     """A call that waits for its answer."""
 
-    def __init__(self, op: Op, data: bytes, is_write: bool, is_renewal: bool) -> None:
-        self.op = op
+    def __init__(self, frame: list[Any], data: bytes, is_write: bool) -> None:
+        self.op: Op = frame[0]
+        self.number: int = frame[1]
         self.data = data
+        self.group = group_of(frame, len(data)) if self.op == Op.CALL else None
         self.is_write = is_write
-        self.is_renewal = is_renewal
+        self.is_renewal = tuple(frame[2:4]) == RENEWAL
         self.sent_at: float | None = None  # when it was first sent, by the boot clock
         self.formats: list[int] = []  # the format of each daemon that it was sent to
-        self.answered = trio.Event()
+        self.is_answered = False
+        self.changed = Wakeup()
+        self.items: list[Any] = []  # those of a stream that have come ahead of the answer
         self.answer: list[Any] | None = None
         self.failure: Unavailable | None = None  # why there is no answer, if that is known
+
+    def finish(self) -> None:
+        """End the caller's wait, with or without an answer."""
+        self.is_answered = True
+        self.changed.wake()
 
 
 class Connection:
     """A logical connection to a daemon, which continues on a new socket when its socket closes.
 
-    Calls wait for the next socket while there is none. When a socket closes, open streams raise
-    ``Unavailable``. So do the calls without an answer, unless ``repeats_calls`` is set.
+    Calls wait for the next socket while there is none, and in a queue while the daemon's limit is
+    reached. When a socket closes, open streams raise ``Unavailable``. So do the calls without an
+    answer, unless ``repeats_calls`` is set.
     """
 
     def __init__(self, *, repeats_calls: bool = False, lost: str = CONNECTION_LOST) -> None:
@@ -84,6 +102,8 @@ class Connection:
         self._next_number = 0
         self._outgoing: trio.MemorySendChannel[bytes | None] | None = None  # to the current socket
         self._renewals: deque[bytes] = deque()  # these are sent first; None in `_outgoing` wakes
+        self._limits = CallLimits(inf, inf)
+        self._queues: dict[Group, OrderedDict[int, _PendingCall]] = defaultdict(OrderedDict)
         self._needs_socket = trio.Event()
         self._is_closed = False
         self._denial: SwarmError | None = None  # set once the client's credential has ended
@@ -113,8 +133,8 @@ class Connection:
     # -- frames
 
     def send_call(self, op: Op, *content: Any, number: int = 0, is_write: bool = False) -> int:
-        """Send a call; :meth:`answer` returns its outcome. Calls arrive in order, except that the
-        renewals of leases go first.
+        """Send a call; :meth:`answer` returns its outcome. The calls of one group arrive in order,
+        and the renewals of leases go first.
 
         Raises ``InvalidArgument`` for a call that cannot be sent; the connection stays usable.
         """
@@ -128,13 +148,13 @@ class Connection:
             self._next_number += 1
             number = self._next_number
         try:
-            data = msgpack.packb([op, number, *content])
+            data = msgpack.packb(frame := [op, number, *content])
         except UnicodeEncodeError as error:
             raise invalid_string(error) from None
         except OverflowError:
             raise InvalidArgument("a number is too large: integers must fit into 64 bits") from None
         CALL_BYTES.check(len(data))
-        pending = self._pending[number] = _PendingCall(op, data, is_write, content[:2] == RENEWAL)
+        pending = self._pending[number] = _PendingCall(frame, data, is_write)
         if op == Op.OPEN:
             self._streams.add(number)
         self._enqueue(pending)
@@ -143,21 +163,66 @@ class Connection:
     def _enqueue(self, pending: _PendingCall) -> None:
         if self._outgoing is None:
             self._needs_socket.set()
+            return
+        pending.answer = None  # a deferred error says nothing about this attempt
+        if pending.group is None:
+            self._send(pending)
         else:
-            if pending.sent_at is None:
-                pending.sent_at = boot_time()
-            pending.answer = None  # a deferred error says nothing about this attempt
-            pending.formats.append(self.peer_format)
-            if pending.is_renewal:
-                self._renewals.append(pending.data)
-            self._outgoing.send_nowait(None if pending.is_renewal else pending.data)
+            self._queues[pending.group][pending.number] = pending
+            self._send_queued()
+
+    def _send_queued(self) -> None:
+        """Send the calls that the daemon has room for."""
+        for group, queue in self._queues.items():
+            while queue:
+                pending = next(iter(queue.values()))
+                if not self._limits.admit(pending.number, group, len(pending.data)):
+                    break
+                self._send(queue.pop(pending.number))
+
+    def _send(self, pending: _PendingCall) -> None:
+        assert self._outgoing is not None
+        if pending.sent_at is None:
+            pending.sent_at = boot_time()
+        pending.formats.append(self.peer_format)
+        if pending.is_renewal:
+            self._renewals.append(pending.data)
+        self._outgoing.send_nowait(None if pending.is_renewal else pending.data)
+
+    async def _refuse_stalled_calls(self) -> None:
+        while True:
+            first = {group: next(iter(queue)) for group, queue in self._queues.items() if queue}
+            await trio.sleep(STALLED_S)
+            for group, number in first.items():
+                if number in self._queues[group]:
+                    error = self._limits.exceeded(group)
+                    for pending in self._queues.pop(group).values():
+                        is_repeated = pending.is_write and pending.sent_at is not None
+                        refusal = uncertain_refusal(error) if is_repeated else error
+                        pending.answer = [Op.FAIL, pending.number, encode_error(refusal)]
+                        pending.finish()
+
+    async def take(self, number: int) -> list[Any] | None:
+        """Return the next items of a stream, or None at its end. If the caller is cancelled, the
+        next call continues its request."""
+        if number not in self._pending:
+            self.send_call(Op.TAKE, number=number)
+        pending = self._pending[number]
+        while not pending.items and not pending.is_answered:
+            await pending.changed.wait()
+        items: list[Any] | None = pending.items
+        pending.items = []
+        if not items:
+            (items,) = await self.answer(number, cancels_call=False)
+        return items
 
     async def answer(self, number: int, *, cancels_call: bool = True) -> list[Any]:
         """Wait for the outcome. Cancelling the wait cancels the call, unless ``cancels_call`` is
         false: then the caller may wait again."""
         pending = self._pending[number]
         try:
-            await pending.answered.wait()
+            while not pending.is_answered:
+                await pending.changed.wait()
         except trio.Cancelled:
             if cancels_call:
                 self.send_notice(Op.CANCEL, number)
@@ -184,7 +249,9 @@ class Connection:
 
     def send_notice(self, op: Op, number: int) -> None:
         """Notify the daemon that a call was cancelled, or that a stream was closed."""
-        self._pending.pop(number, None)
+        if (pending := self._pending.pop(number, None)) and pending.group is not None:
+            self._queues[pending.group].pop(number, None)
+            self._limits.release(number)
         self._streams.discard(number)
         if self._outgoing is not None:
             self._outgoing.send_nowait(msgpack.packb([op, number]))
@@ -237,7 +304,7 @@ class Connection:
 
     async def wait_for_call(self) -> None:
         """Wait until a call needs a socket."""
-        if all(pending.answered.is_set() for pending in self._pending.values()):
+        if all(pending.is_answered for pending in self._pending.values()):
             self._needs_socket = trio.Event()
             await self._needs_socket.wait()
 
@@ -246,7 +313,7 @@ class Connection:
         self._outgoing, queued = trio.open_memory_channel[bytes | None](float("inf"))
         self._renewals.clear()
         for pending in self._pending.values():
-            if not pending.answered.is_set():
+            if not pending.is_answered:
                 self._enqueue(pending)
         self.established.set()
 
@@ -256,10 +323,14 @@ class Connection:
                     await frames.write_packed(self._renewals.popleft())
                 if data is not None:
                     await frames.write_packed(data)
+                # A cancellation makes room only now, or the calls that are cancelled along with
+                # it would be sent one after the other.
+                self._send_queued()
 
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(send)
+                nursery.start_soon(self._refuse_stalled_calls)
                 while (frame := await frames.read()) is not None:
                     self._handle_frame(frame)
                 nursery.cancel_scope.cancel()
@@ -270,6 +341,7 @@ class Connection:
 
     def _disconnected(self) -> None:
         self._outgoing = None
+        self._queues.clear()
         if self.node_info is not None:  # the node is no longer known to be the leader
             self.node_info = [*self.node_info[:3], False, *self.node_info[4:]]
         self.leaderless_pulses = 0
@@ -278,30 +350,29 @@ class Connection:
             self.fail_calls()
         for number, pending in self._pending.items():
             if pending.op == Op.TAKE:
-                pending.answered.set()
-            elif pending.op == Op.OPEN and not pending.answered.is_set():
+                pending.finish()
+            elif pending.op == Op.OPEN and not pending.is_answered:
                 self._streams.add(number)
 
     def fail_calls(self, reason: Unavailable | None = None) -> None:
         """Make the calls that are waiting raise ``Unavailable``."""
         self._needs_socket = trio.Event()
+        self._queues.clear()
         for pending in self._pending.values():
             pending.failure = reason
-            pending.answered.set()
+            pending.finish()
 
     @property
     def has_deferred_errors(self) -> bool:
         """Whether calls have failed because the server has no leader. Their callers keep waiting,
         so that the calls can be repeated on the next socket."""
-        return any(
-            pending.answer and not pending.answered.is_set() for pending in self._pending.values()
-        )
+        return any(pending.answer and not pending.is_answered for pending in self._pending.values())
 
     def deliver_deferred_errors(self) -> None:
         """Raise the deferred errors to their callers, because there is no better server."""
         for pending in self._pending.values():
             if pending.answer is not None:
-                pending.answered.set()
+                pending.finish()
 
     def close(self) -> None:
         """End the connection permanently."""
@@ -328,11 +399,18 @@ class Connection:
                 self.managers = content[1]
         elif op == Op.END:
             self.end(decode_error(content[0]))
-        elif (pending := self._pending.get(number)) is not None:
+        elif (pending := self._pending.get(number)) is None:
+            return  # the call was cancelled
+        elif op == Op.ITEMS:
+            pending.items += content[0]
+            pending.changed.wake()
+        else:
+            self._limits.release(number)
+            self._send_queued()
             pending.answer = frame
             is_deferred = op == Op.FAIL and content[1:] == [True] and pending.op == Op.CALL
             if not is_deferred:
-                pending.answered.set()
+                pending.finish()
 
     def _repeated_writes(self) -> list[Any]:
         """Return the optional last field of the handshake: the call number and age of each write
@@ -365,6 +443,8 @@ class Connection:
             )
         self.node_info = _with_clock_offset(handshake[2], self._clock)
         self.peer_format = peer_format(handshake[3:])
+        # An earlier release does not state its limits, which depend on the kind of server.
+        self._limits = CallLimits(*(handshake[4] if len(handshake) > 4 else (inf, inf)))
 
 
 def _with_clock_offset(info: list[Any] | None, clock: SystemClock) -> list[Any] | None:

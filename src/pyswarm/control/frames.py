@@ -1,9 +1,9 @@
 """Frames on the control socket: four bytes of length, then a msgpack array.
 
 The first frame each way is the handshake: ``["pyswarm-control", version, format]`` from the client,
-and ``["pyswarm-control", version, about, format]`` from the daemon. The format says which fields
-the sender knows, and ``about`` describes the daemon's node. Then the client makes numbered calls,
-and the daemon answers them::
+and ``["pyswarm-control", version, about, format, limits]`` from the daemon. The format says which
+fields the sender knows, ``about`` describes the daemon's node, and :mod:`.call_limits` explains the
+limits. Then the client makes numbered calls, and the daemon answers them::
 
     client                                          daemon
     [CALL, n, target, method, self, args, kwargs]   [DONE, n, value, self, about] | [FAIL, n, error]
@@ -20,17 +20,18 @@ call fails because the server has no leader, the server appends ``True`` to the 
 which tells the client that another server may succeed. ``[END, 0, error]`` is the last frame to a
 client whose credential has ended.
 
-A stream's items are sent only on request (``TAKE``), so a slow reader delays nobody else. A frame
-that is too large, late or not an array ends the connection.
+A stream's items are sent only on request (``TAKE``), so a slow reader delays nobody else. From
+format 7 on, a limited number of ``[ITEMS, n, items]`` may precede the answer, which spares most of
+these requests. A frame that is too large, late or not an array ends the connection.
 """
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from enum import IntEnum
 from math import inf
-from typing import Any
+from typing import Any, Protocol, runtime_checkable
 
 import msgpack
 import trio
@@ -41,6 +42,7 @@ from pyswarm.model.limits import Limit
 
 MAGIC = "pyswarm-control"
 VERSION = 1
+ITEMS_FORMAT = 7  # the first format whose clients know `Op.ITEMS`
 
 HEAD = struct.Struct(">I")
 
@@ -82,16 +84,26 @@ class Op(IntEnum):
     FAIL = 7
     PULSE = 8
     END = 9
+    ITEMS = 10
 
 
 class BadFrame(Exception):
     """The peer sent data that is not a frame of this version."""
 
 
-def is_lease_call(frame: list[Any], size: int) -> bool:
+def is_lease_call(frame: Sequence[Any], size: int) -> bool:
     """Return whether a frame of ``size`` bytes renews or releases a lease."""
     is_small_call = frame[0] == Op.CALL and size <= LEASE_CALL_BYTES_MAX
     return is_small_call and tuple(frame[2:4]) in (RENEWAL, RELEASE)
+
+
+@runtime_checkable
+class BufferedStream(Protocol):
+    """A stream that can accept data without waiting."""
+
+    def send_nowait(self, data: bytes, /) -> bool:
+        """Send data. Return False if some of it is left for the next ``send_all``."""
+        ...
 
 
 class Frames:
@@ -106,6 +118,9 @@ class Frames:
         self.paced_answers: trio.Lock = trio.Lock()
         """The queue of a limited caller's answers. Pulses and the answers to renewals go past."""
         self._buffer = bytearray()
+        self.buffered: BufferedStream | None = (
+            stream if isinstance(stream, BufferedStream) else None
+        )
 
     @property
     def unanswered_at(self) -> float:

@@ -6,17 +6,21 @@ size and time of frames. A disconnected client's calls are cancelled.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, Protocol
 
+import msgpack
 import trio
 
+from pyswarm.control.call_limits import CallLimits, group_of
 from pyswarm.control.codec import Wire, peer_format
 from pyswarm.control.frames import (
     HANDSHAKE_S,
+    HEAD,
     IDLE_PULSE_S,
+    ITEMS_FORMAT,
     MAGIC,
     PULSE_S,
     REQUEST_BYTES_MAX,
@@ -56,15 +60,22 @@ from pyswarm.sdk.swarm import own_node
 if TYPE_CHECKING:
     from pyswarm.control.guard import Guard
 
-CALLS_MAX = 1024  # calls and streams on one connection; a web application has one per viewer
-# The limit for the total size of the calls in flight on one connection.
-REQUESTS_BYTES_MAX = 2 * REQUEST_BYTES_MAX
+CALLS_MAX = 1024
+"""The limit on the streams of one connection, and on each group of its calls. A web application may
+have one stream per viewer."""
+REQUESTS_BYTES_MAX = 2 * REQUEST_BYTES_MAX  # the total size of the calls in one such group
+UNANSWERED_FACTOR = 6
+"""A connection ends if it has so many times ``CALLS_MAX`` frames in progress. That allows for all
+groups and streams, and for calls that are being cancelled or refused."""
 APPLICATION_FACTOR = 64
 """How much higher those two limits are for an application's own node, since the application has a
 single connection for all its work, and may start thousands of calls at once."""
 
 ITEMS_MAX = 500
 """The number of items that are encoded or sent before other tasks get a turn."""
+
+AHEAD_FRAMES, AHEAD_BYTES = 256, 128 * 1024
+"""How much of a stream is sent before its reader has to ask again."""
 
 DISCONNECT_ERRORS = (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError)
 """The errors that end a connection which the client did not close cleanly."""
@@ -120,6 +131,7 @@ class ControlServer:
     ) -> None:
         self._limit_factor = APPLICATION_FACTOR if is_for_application else 1
         self._manager = manager
+        self._batches = _BatchEncoder()
         self._sessions: dict[_ClientSession, None] = {}
         self._host = host
         self._host_methods = host_methods
@@ -146,6 +158,7 @@ class ControlServer:
             frames,
             self._limit_factor,
             guard,
+            self._batches,
         )
         self._sessions[client] = None
         try:
@@ -167,6 +180,23 @@ def _call_method(method: Any, args: Any, kwargs: Any) -> Any:
     return method(*args, **kwargs)
 
 
+class _BatchEncoder:
+    """Encodes the batches of all streams. The watchers of one change are woken in a row and get the
+    same tuple, so remembering the last one is enough to encode that change once."""
+
+    def __init__(self) -> None:
+        self._last: tuple[object, int, bytes] = (None, 0, b"")
+
+    def packed(self, wire: Wire, items: Sequence[Any]) -> bytes:
+        """Return the encoded list of the items."""
+        last_items, format, data = self._last
+        if items is not last_items or format != wire.peer_format:
+            data = wire.packed([*items])
+            if isinstance(items, tuple) and len(data) <= AHEAD_BYTES:
+                self._last = items, wire.peer_format, data
+        return data
+
+
 class _ClientSession:
     """One connection."""
 
@@ -179,10 +209,11 @@ class _ClientSession:
         frames: Frames,
         limit_factor: int,
         guard: Guard | None,
+        batches: _BatchEncoder,
     ) -> None:
         self._guard = guard
-        self._calls_max = CALLS_MAX * limit_factor
-        self._bytes_max = REQUESTS_BYTES_MAX * limit_factor
+        self._batches = batches
+        self._limits = CallLimits(CALLS_MAX * limit_factor, REQUESTS_BYTES_MAX * limit_factor)
         self._manager = manager
         self._host = host
         self._host_methods = host_methods
@@ -194,10 +225,10 @@ class _ClientSession:
         self._wire = (Wire if guard is None else guard.wire_class)(self._handle, trusted=False)
         self._calls: dict[int, trio.CancelScope] = {}
         self._running = 0
-        self._bytes = 0
         self._streams: dict[int, Stream[Any]] = {}
         self._last_description: Any = None
         self._described_at = -inf
+        self._items_sent_at = -inf
         self._nursery: trio.Nursery | None = None
 
     async def run(self, *, only_if_known: bool) -> None:
@@ -250,7 +281,8 @@ class _ClientSession:
             self._ages = {int(number): float(age) for number, age in repeated}
         except (TypeError, ValueError, OverflowError):
             raise BadFrame("the handshake has a malformed list of repeated calls") from None
-        await self._send([MAGIC, VERSION, self._changed_description(), FORMAT])
+        limits = [self._limits.calls_max, self._limits.bytes_max]
+        await self._send([MAGIC, VERSION, self._changed_description(), FORMAT, limits])
         if handshake[:2] != [MAGIC, VERSION]:
             raise BadFrame("the handshake is for a different protocol version")
         async with trio.open_nursery() as nursery:
@@ -265,16 +297,17 @@ class _ClientSession:
 
     async def _send_pulses(self, manager: ServingManager) -> None:
         is_task = self._guard is not None and self._guard.access.caller.via == VIA_TASK
-        sent_at, had_leader = -inf, False
+        sent_at, last = -inf, None
         while True:
             await trio.sleep(PULSE_S)
-            now = trio.current_time()
-            is_idle = self._frames.received_at < sent_at > now - IDLE_PULSE_S + PULSE_S / 2
-            if is_task and is_idle and had_leader and manager.has_leader():
-                continue
-            sent_at, had_leader = now, manager.has_leader()
+            now, has_leader = trio.current_time(), manager.has_leader()
             addresses = [] if is_task else manager.manager_addresses()  # a task asks its node
-            await self._send([Op.PULSE, 0, had_leader, addresses])
+            pulse = [Op.PULSE, 0, has_leader, addresses]
+            is_idle = self._frames.received_at < sent_at > now - IDLE_PULSE_S + PULSE_S / 2
+            is_busy = self._items_sent_at > now - PULSE_S / 2  # items are a sign of life too
+            if pulse != last or not has_leader or not (is_busy or (is_task and is_idle)):
+                sent_at, last = now, pulse
+                await self._send(pulse)
 
     def _handle_frame(self, nursery: trio.Nursery, frame: list[Any], size: int) -> None:
         if len(frame) < 2 or not isinstance(frame[1], int):
@@ -283,23 +316,22 @@ class _ClientSession:
         if op in (Op.CANCEL, Op.CLOSE):
             if (cancelled := self._calls.pop(number, None)) is not None:
                 cancelled.cancel()
+                self._limits.release(number)
             if op == Op.CLOSE and (stream := self._streams.pop(number, None)) is not None:
                 nursery.start_soon(stream.aclose)
         elif op in (Op.CALL, Op.OPEN, Op.TAKE):
             if number in self._calls:
                 raise BadFrame(f"call {number} is already in flight")
-            if self._running >= 2 * self._calls_max:
+            if self._running >= UNANSWERED_FACTOR * self._limits.calls_max:
                 raise BadFrame("too many unanswered calls")
             scope = self._calls[number] = trio.CancelScope()
             self._count(1, size)
             job: Any = self._next_items if op == Op.TAKE else self._call
             is_urgent = is_lease_call(frame, size)
             needs_room = op != Op.TAKE and not is_urgent
-            if needs_room and not self._has_room():
-                job, rest = self._refuse, []
-            elif rest and isinstance(rest[0], SwarmError):  # the frame was refused
+            if rest and isinstance(rest[0], SwarmError):  # the frame was refused
                 job = self._outcome_frame
-            elif needs_room and self._guard and (refusal := self._guard.lack_of_room()):
+            elif needs_room and (refusal := self._lack_of_room(frame, size)):
                 job, rest = self._outcome_frame, [refusal]
             elif op == Op.OPEN:
                 job, rest = self._outcome_frame, [self._open(number, rest)]
@@ -309,17 +341,22 @@ class _ClientSession:
 
     def _count(self, calls: int, size: int) -> None:
         """Count a call that begins, or with negative numbers, one that has ended."""
-        self._running, self._bytes = self._running + calls, self._bytes + size
+        self._running += calls
         if self._guard is not None:
             self._guard.calls += calls
             self._guard.call_bytes += size
 
-    def _has_room(self) -> bool:
-        """Whether another call is accepted; the one just read is counted."""
-        calls = self._running + len(self._streams)
-        if calls > self._calls_max:  # a stream with a call in flight counts once
-            calls -= sum(number in self._calls for number in self._streams)
-        return calls <= self._calls_max and self._bytes <= self._bytes_max
+    def _lack_of_room(self, frame: list[Any], size: int) -> ResourceExhausted | None:
+        """Admit a call or a stream, or return the error if it is one too many."""
+        limits = self._limits
+        if frame[0] == Op.CALL and not limits.admit(frame[1], group := group_of(frame, size), size):
+            return limits.exceeded(group)
+        if frame[0] == Op.OPEN and len(self._streams) >= limits.calls_max:
+            return ResourceExhausted(
+                f"this connection has reached its limit of {limits.calls_max} watches and streams",
+                hint="close some of them, or open another connection",
+            )
+        return None if self._guard is None else self._guard.lack_of_room()
 
     async def _answer(
         self,
@@ -338,6 +375,7 @@ class _ClientSession:
                 self._count(-1, -size)
             if self._calls.get(number) is scope:
                 del self._calls[number]
+                self._limits.release(number)
             if self._has_retired():
                 self.send_away()  # the outcome may only say that this node is no longer a manager
             elif answer and self._guard is not None and not is_urgent:
@@ -383,13 +421,6 @@ class _ClientSession:
         return answer
 
     # -- methods
-
-    async def _refuse(self, number: int, *rest: Any) -> list[Any]:
-        raise ResourceExhausted(
-            f"more than {self._calls_max} calls and streams, or {self._bytes_max} bytes of "
-            "calls are in flight on one connection",
-            hint="wait for an answer, or open another connection",
-        )
 
     async def _call(
         self,
@@ -450,6 +481,9 @@ class _ClientSession:
         stream = self._streams.get(number)
         if stream is None:
             return [None]
+        # A limited caller is paced by its requests, so it gets nothing ahead of them.
+        if self._guard is None and self._wire.peer_format >= ITEMS_FORMAT:
+            await self._send_ahead(number, stream)
         items = await stream.take(ITEMS_MAX)
         if items is None:
             self._streams.pop(number, None)
@@ -457,6 +491,29 @@ class _ClientSession:
         if self._guard is not None:
             await self._guard.wait_to_send(items)
         return [[self._wire.encode(item) for item in items]]
+
+    async def _send_ahead(self, number: int, stream: Stream[Any]) -> None:
+        """Send batches as they come, for as long as that needs no waiting. A call may be cancelled
+        at any wait, which must not happen within a frame."""
+        if (buffered := self._frames.buffered) is None:
+            return
+        start = msgpack.packb([Op.ITEMS, number, None])[:-1]  # the items take the place of None
+        frames, size = AHEAD_FRAMES, AHEAD_BYTES
+
+        def send(items: Sequence[Any]) -> bool:
+            nonlocal frames, size
+            if not frames or len(items) > ITEMS_MAX or self._writing.locked():
+                return False
+            data = start + self._batches.packed(self._wire, items)
+            frames, size = frames - 1, size - len(data)
+            if size >= 0 and not buffered.send_nowait(HEAD.pack(len(data)) + data):
+                assert self._nursery is not None
+                self._nursery.start_soon(self._send, [Op.ITEMS, number, []])  # sends the rest
+                frames = 0
+            self._items_sent_at = trio.current_time()
+            return size >= 0
+
+        await stream._pass_on(send)
 
     def _resolve(
         self, target: Any, name: Any, state: Any, scope: RequestScope | None = None

@@ -126,6 +126,7 @@ class SocketStream:
         self._socket = fork.close_on_fork(sock)
         self._poll = select.poll()
         self._poll.register(sock, 0)
+        self._unsent = b""
 
     def caller(self, via: Literal["control-socket", "engine-api"]) -> Caller:
         """Return the peer as a caller. Linux reports the user of a Unix socket's peer."""
@@ -163,9 +164,16 @@ class SocketStream:
             except OSError as problem:
                 raise trio.BrokenResourceError from problem
 
+    def send_nowait(self, data: bytes) -> bool:
+        """Send data. Return False if some of it is left for the next :meth:`send_all`."""
+        self._unsent += data
+        with suppress(OSError):  # `send_all` meets the error again
+            self._unsent = self._unsent[self._socket.send(self._unsent) :]
+        return not self._unsent
+
     async def send_all(self, data: bytes) -> None:
         """Send all data."""
-        remaining = memoryview(data)
+        remaining, self._unsent = memoryview(self._unsent + data), b""
         while True:
             try:
                 remaining = remaining[self._socket.send(remaining) :]

@@ -115,6 +115,10 @@ class TlsStream:
         self._unread = data[max_bytes:]
         return data[:max_bytes]
 
+    def send_nowait(self, data: bytes) -> bool:
+        """Send data. Return False if some of it is left for the next :meth:`send_all`."""
+        return self._channel.send(data)
+
     async def send_all(self, data: bytes) -> None:
         """Send all data."""
         try:

@@ -12,7 +12,7 @@ application sees no change twice and misses no removal.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -76,13 +76,14 @@ class ObjectCursor:
         self.search: ObjectSearch = ObjectSearch(kind, where, access)
         self._table = kind if is_builtin else "resource"
         self._owned = owned
+        self._query = repr((kind, owned, is_builtin, where, access and access.id))
         origin, self._reported = after or ("", 0)
         self._log, _, fields = origin.partition("@")
         self._first_marks = Position.parse(fields.partition("@")[2]).marks
         self._store: Store | None = None
         self._watch: Watch | None = None
 
-    def take(self, store: Store, epoch: int = 0) -> list[Update]:
+    def take(self, store: Store, epoch: int = 0) -> Sequence[Update]:
         """Return the next updates, or an empty list if there are none yet.
 
         The first ``store`` must be up to date. A later call may pass a different store, for example
@@ -90,6 +91,8 @@ class ObjectCursor:
         """
         if self._watch is None:
             return self._start(store, epoch) if store.has_swarm else []
+        if store is self._store and self._watch.version == store.version:
+            return []
         # A replaced store still has the changes from before its replacement.
         with suppress(Compacted):
             if (updates := self._follow(store)) or store is self._store:
@@ -136,14 +139,14 @@ class ObjectCursor:
         if self._watch is not None:
             self._watch.close()
 
-    def _start(self, store: Store, epoch: int) -> list[Update]:
+    def _start(self, store: Store, epoch: int) -> Sequence[Update]:
         log = _log_of(store, epoch)
         if log == self._log and self._reported <= store.version:
             return self._resume(store, Position(0, self._reported, self._first_marks))
         self._log = log
         return self._list(store, store.version)
 
-    def _resume(self, store: Store, seen: Position) -> list[Update]:
+    def _resume(self, store: Store, seen: Position) -> Sequence[Update]:
         relation, after = compare(seen, _position_of(store, store.version)), seen.version
         if store.version < after and relation is not Relation.FORKED:
             return []
@@ -160,15 +163,23 @@ class ObjectCursor:
         self._store, self._watch = store, store.watch(after, kinds)
         return self._watch
 
-    def _follow(self, store: Store) -> list[Update]:
-        watch = self._watch
-        assert watch is not None
+    def _follow(self, store: Store) -> Sequence[Update]:
+        watch, source = self._watch, self._store
+        assert watch is not None and source is not None
+        # The cursors that one commit wakes mostly ask the same question, and share its answer.
+        query = self._query, self._log, watch.version
+        if source.memo is not None and source.memo[0] == query and watch.version < source.version:
+            shared: tuple[Update, ...] = source.memo[1]
+            self._reported = shared[-1][1][1]
+            watch.skip_to(self._reported)
+            return shared
         # A long backlog is taken in parts. Each part is long enough for a bookmark to be due.
         changes = (change for commit in watch.take() for change in commit.changes)
         updates = [update for change in changes for update in self._updates(store, change)]
-        if updates or is_report_due(self._reported, watch.version, store.recent):
-            updates.append(self._bookmark(watch.version))
-        return updates
+        if not updates and not is_report_due(self._reported, watch.version, store.recent):
+            return []
+        source.memo = query, (shared := (*updates, self._bookmark(watch.version)))
+        return shared
 
     def _list(self, store: Store, version: int) -> list[Update]:
         """Return the objects as they were at ``version``, followed by the changes after that

@@ -315,7 +315,7 @@ class _StoreUpdates:
         new store may then lack changes that the cursor has reported, and reuse their versions."""
         return self._store_backend.replaced, self._store_backend.epoch
 
-    async def take(self) -> list[core.Update] | None:
+    async def take(self) -> Sequence[core.Update] | None:
         member = self._store_backend
         while not member.has_stopped:
             member.check_manager()
@@ -326,12 +326,13 @@ class _StoreUpdates:
                     await trio.sleep(REOPEN_FIRST_S)
                     continue
                 self._cursor.forget()
-            if not self._cursor.search.prepare(member.store):
+            store, cursor = member.store, self._cursor
+            if not cursor.search.prepare(store):
                 await trio.lowlevel.checkpoint()
-            elif updates := self._cursor.take(member.store, member.epoch):
+            elif updates := cursor.take(store, member.epoch):
                 return updates
-            elif interest := self._cursor.interest(member.store):
-                self._cursor.skip_to(await member.wait_changed(interest) - 1)
+            elif interest := cursor.interest(store):
+                cursor.skip_to(await member.wait_changed(interest) - 1)
             else:
                 await member.wait_changed()
         return None

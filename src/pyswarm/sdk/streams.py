@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Generic, Protocol, Self, TypeVar
 from weakref import WeakKeyDictionary, WeakSet
@@ -149,7 +149,18 @@ class Stream(Generic[T]):
             raise error
         self.close()
 
-    async def _fetch(self, only_open: bool = False) -> None:
+    async def _pass_on(self, accept: Callable[[Sequence[T]], bool]) -> None:
+        """Give each batch straight to ``accept``, which costs much less than reading it. The first
+        batch that it declines is left for the next read. This does nothing in another loop."""
+        if self._loop.is_current:
+            try:
+                await self._fetch(accept=accept)
+            except Cancelled as error:
+                self._end_with_node(error)
+
+    async def _fetch(
+        self, only_open: bool = False, accept: Callable[[Sequence[T]], bool] | None = None
+    ) -> None:
         """Add the next batch to ``_items``. This runs in the node's loop, so that the batch is kept
         even if a reader in another thread is cancelled just as it arrives."""
         with trio.CancelScope() as scope:
@@ -163,6 +174,8 @@ class Stream(Generic[T]):
                         await self._source.open()
                         self._is_opened = True
                     items = () if only_open else await self._source.take()
+                    while items and accept is not None and accept(items):
+                        items = await self._source.take()
                 finally:
                     self._read_lock.release()
             finally:

@@ -33,7 +33,16 @@ class Store(Reader):
     """Tables of immutable objects. ``version`` is the index of the last installed entry,
     ``stamp`` its cluster time (seconds since the Unix epoch)."""
 
-    __slots__ = ("_history", "_swarm", "_tables", "has_swarm", "is_mirror", "stamp", "version")
+    __slots__ = (
+        "_history",
+        "_swarm",
+        "_tables",
+        "has_swarm",
+        "is_mirror",
+        "memo",
+        "stamp",
+        "version",
+    )
 
     def __init__(self, *, history_changes_max: int = HISTORY_CHANGES_MAX) -> None:
         self.version: int = 0
@@ -43,6 +52,8 @@ class Store(Reader):
         self._swarm: Swarm | None = None
         self.has_swarm: bool = False  # cached, because each step of a node reads it several times
         self.is_mirror: bool = False
+        self.memo: tuple[object, Any] | None = None
+        """A query and its result, which a reader leaves for the next. Each commit clears it."""
 
     @property
     def as_of(self) -> tuple[float, int]:
@@ -94,7 +105,7 @@ class Store(Reader):
             self._tables[kind].install(overlay, changes)
             if kind == "swarm":
                 self._find_swarm()
-        self.version = version
+        self.version, self.memo = version, None
         self.stamp = max(stamp, self.stamp)
         if (after := self._swarm) is not before and before is not None and after is not None:
             self._step_clock(after.clock_steps - before.clock_steps)

@@ -178,8 +178,10 @@ async def test_a_caller_at_its_limit_of_calls_keeps_its_locks(monkeypatch):
             for _ in range(4):
                 nursery.start_soon(report.wait_for, lambda current: False)
             await swarm.advance("5s")
-            with pytest.raises(ResourceExhausted):
-                await limited.objects(Report).list()
+            began = trio.current_time()
+            with pytest.raises(ResourceExhausted, match="limit of 4 waits"):
+                await report.wait_for(lambda current: True)
+            assert 30 <= trio.current_time() - began <= 60
             nursery.cancel_scope.cancel()
 
 

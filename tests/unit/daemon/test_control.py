@@ -13,6 +13,7 @@ from typing import Any
 import msgpack
 import pytest
 import trio
+import trio.testing
 from click.testing import CliRunner
 
 from first_mistakes import check_first_mistakes
@@ -425,24 +426,19 @@ async def test_invalid_calls_are_rejected(tmp_path: Path) -> None:
             await line.answer(line.send_call(Op.CALL, "cluster"))
 
 
-async def test_concurrent_calls_are_limited(
+async def test_streams_are_limited_and_hold_up_no_call(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(server, "CALLS_MAX", 3)
     async with a_swarm(tmp_path) as cluster:
         streams = [cluster.events() for _ in range(3)]
-        with pytest.raises(ResourceExhausted):
-            await cluster.status()
-        for stream in streams:
-            await stream.aclose()
-
-        async def is_free() -> bool:
-            try:
-                return bool(await cluster.status())
-            except ResourceExhausted:
-                return False
-
-        await until(is_free)
+        with pytest.raises(ResourceExhausted, match="3 watches and streams"):
+            await anext(cluster.events())
+        await streams[0].aclose()
+        await trio.testing.wait_all_tasks_blocked()
+        events = cluster.events(kinds=["config"])
+        await cluster.configs.create("one", b"1")
+        assert (await anext(events)).name == "one"
 
 
 async def test_a_client_that_gives_up_stops_its_call(tmp_path: Path) -> None:

@@ -190,7 +190,6 @@ class _RemoteSource:
         self._connection = backend.connection
         self._call_fields = call_fields
         self._number = 0
-        self._is_requested = False
         self._has_ended = False
         if backend.loop.is_current:
             self._request()
@@ -215,18 +214,12 @@ class _RemoteSource:
             raise
 
     async def take(self) -> list[Any] | None:
-        """Return the next items. If the reader is cancelled, the next call reuses its request."""
         try:
-            if not self._is_requested:
-                self._connection.send_call(Op.TAKE, number=self._number)
-                self._is_requested = True
-            (items,) = await self._connection.answer(self._number, cancels_call=False)
+            items = await self._connection.take(self._number)
         except SwarmError:
-            self._is_requested = False
             if self._backend.ends_streams and self._backend.has_stopped:
                 return None
             raise
-        self._is_requested = False
         if items is None:
             return None
         wire = self._backend.wire
