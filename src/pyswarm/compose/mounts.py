@@ -16,15 +16,17 @@ from typing import Any
 import attrs
 
 from pyswarm.compose.entry import Entry
-from pyswarm.compose.keys import Ignored, Key, Keys, section
+from pyswarm.compose.keys import Ignored, Key, Keys, RejectedKey, merge_by_name, section
 from pyswarm.compose.resources import SharedResource, undefined_error
-from pyswarm.compose.values import flag, name, one_of, size, text
+from pyswarm.compose.values import flag, labels, name, one_of, size, text
 from pyswarm.document import ScalarNode
 from pyswarm.model.parse import parse_bytes
 from pyswarm.model.specs import PROPAGATIONS, BindOptions, Mount, TmpfsOptions, VolumeOptions
 from pyswarm.model.states import MountType
 
 KINDS = ("volume", "bind", "tmpfs", "npipe", "cluster")
+
+IMAGE_MOUNT = RejectedKey("copy the files into the service's image")
 
 RECURSIVE: dict[str, dict[str, bool]] = {
     "enabled": {},
@@ -45,8 +47,15 @@ def tmpfs_mode(entry: Entry) -> int:
         raise entry.wrong("a mode in octal, like 1777") from None
 
 
+def mount_type(entry: Entry) -> str | None:
+    """Parse a mount's type. As in Docker, only stand-alone containers can mount images."""
+    if text(entry) == "image":
+        IMAGE_MOUNT(entry)
+    return one_of(*KINDS)(entry)
+
+
 LONG_SYNTAX: Keys = {
-    "type": Key(one_of(*KINDS), "`volume` (the default), `bind`, `tmpfs`, `npipe` or `cluster`"),
+    "type": Key(mount_type, "`volume` (the default), `bind`, `tmpfs`, `npipe` or `cluster`"),
     "source": Key(text, "a top-level volume, or a path on the node"),
     "target": Key(name, "the mount point in the task"),
     "read_only": Key(flag, "whether the mount is read-only"),
@@ -69,8 +78,10 @@ LONG_SYNTAX: Keys = {
         {
             "nocopy": Key(flag, "`true` skips copying the image's files into a new volume"),
             "subpath": Key(text, "the subdirectory of the volume to mount"),
+            "labels": Key(labels, "more labels for a new volume", merge_by_name, in_docker=False),
         },
     ),
+    "image": IMAGE_MOUNT,
     "tmpfs": section(
         "options for a `tmpfs` mount",
         {
@@ -230,6 +241,8 @@ def _mount(use: VolumeUse, volumes: Mapping[str, SharedResource], base: BaseDire
             more["tmpfs"] = TmpfsOptions(options.get("size", 0), options.get("mode", 0), flags)
     elif kind is MountType.VOLUME and source:
         source, more["volume"] = _volume(use, volumes)
+    elif own_labels := raw.get("volume", {}).get("labels"):
+        more["volume"] = VolumeOptions(labels=own_labels)
     return Mount(
         target=raw["target"],
         source=source,
@@ -255,10 +268,11 @@ def _volume(use: VolumeUse, volumes: Mapping[str, SharedResource]) -> tuple[str,
         raise undefined_error("volume", key, volumes, use.entry)
     volume, options = volumes[key], use.raw.get("volume", {})
     volume_fields = {"no_copy": options.get("nocopy", False), "subpath": options.get("subpath", "")}
+    own_labels = options.get("labels", {})
     if volume.external:
-        return volume.name, VolumeOptions(**volume_fields)
+        return volume.name, VolumeOptions(labels=own_labels, **volume_fields)
     return volume.name, VolumeOptions(
-        labels=volume.labels,
+        labels={**own_labels, **volume.labels},
         driver=volume.raw.get("driver", ""),
         driver_options=volume.raw.get("driver_opts", {}),
         **volume_fields,

@@ -420,7 +420,10 @@ SERVICE: Keys = {
     "cgroup_parent": Ignored(CONFIGURE_NODES_HINT),
     "cgroup": Ignored(CONFIGURE_NODES_HINT),
     "cgroupns_mode": Ignored(CONFIGURE_NODES_HINT),
-    "pull_policy": Ignored("nodes pull the images that they do not have", HARMLESS),
+    **dict.fromkeys(
+        ("pull_policy", "pull_refresh_after"),
+        Ignored("nodes pull the images that they do not have", HARMLESS),
+    ),
     "develop": IgnoredKey(),
     "annotations": Ignored("use labels"),
     "attach": IgnoredKey(),
@@ -435,6 +438,7 @@ SERVICE: Keys = {
     **_unsupported_limits("cpuset", "cpu_shares", "cpu_count", "cpu_percent"),
     **_unsupported_limits("cpu_rt_runtime", "cpu_rt_period"),
     "use_api_socket": RejectedKey("mount /var/run/docker.sock under volumes"),
+    "pre_start": RejectedKey("run it from the image's entrypoint"),
     "provider": RejectedKey("run the service from an image"),
     "models": RejectedKey("run the model server as a service"),
 }

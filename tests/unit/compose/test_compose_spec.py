@@ -223,3 +223,26 @@ async def test_stack_deployed_by_the_docker_cli_shows_no_difference(tmp_path):
         changes = await cluster.stacks.diff("s", file)
         assert not changes and "without the keys that it drops" in changes.warnings[0]
         assert await cluster.stacks.diff("s", file, dialect="compose")
+
+
+def test_a_mount_adds_labels_to_its_volume():
+    named = "{source: data, target: /a, volume: {labels: [own=1]}}"
+    spec = app(
+        f"volumes: [{named}, {{target: /b, volume: {{labels: {{own: 2}}}}}}]",
+        "volumes: {data: {labels: {shared: x}}}",
+    )
+    assert [mount.volume.labels for mount in spec.task.container.mounts] == [
+        {"own": "1", "shared": "x", "com.docker.stack.namespace": "s"},
+        {"own": "2"},
+    ]
+
+
+def test_pull_refresh_after_is_ignored_with_a_warning():
+    [warning] = load("services: {app: {image: x, pull_refresh_after: 12h}}").warnings
+    assert "pull_refresh_after" in warning
+
+
+@pytest.mark.parametrize("more", ["", ", image: {subpath: a}"])
+def test_an_image_mount_is_refused_with_an_alternative(more):
+    mount = f"{{type: image, source: assets, target: /a{more}}}"
+    assert "copy the files" in refusal(f"services: {{app: {{image: x, volumes: [{mount}]}}}}")
