@@ -112,21 +112,35 @@ def remove(request: HttpRequest, name: str) -> Conversation:
     return Response(204)
 
 
+def prunes_named(request: HttpRequest) -> bool:
+    """Whether a request to prune volumes includes those with a name. Raises ``Refused``."""
+    values = filters_of(request, PRUNE_FILTERS).get("all", ("false",))
+    if len(values) != 1 or strict_bool(values[0]) is None:
+        raise Refused(400, f"invalid filter 'all=[{' '.join(values)}]'")
+    return request.version < PRUNE_NAMED_SINCE or bool(strict_bool(values[0]))
+
+
+def prune_filter(request: HttpRequest) -> Callable[[Volume], bool]:
+    """Return the test of whether a request prunes a volume. As in Docker, a volume with another
+    driver or with options is kept, since its data is stored elsewhere."""
+    filters, includes_named = filters_of(request, PRUNE_FILTERS), prunes_named(request)
+    excluded = filters.get("label!", ())
+    return lambda volume: (
+        (includes_named or ANONYMOUS in volume.labels)
+        and not volume.in_use
+        and volume.driver == DRIVER
+        and not volume.options
+        and has_labels(volume.labels, filters.get("label", ()))
+        and not (excluded and has_labels(volume.labels, excluded))
+    )
+
+
 def prune(request: HttpRequest) -> Conversation:
-    """Delete all unused volumes."""
-    filters = filters_of(request, PRUNE_FILTERS)
-    includes_named = any(is_true(value) for value in filters.get("all", ()))
-    includes_named = includes_named or request.version < PRUNE_NAMED_SINCE
+    """Delete the unused volumes that the request selects."""
+    is_pruned = prune_filter(request)
     removed: list[str] = []
     for volume in (yield from volumes()):
-        excluded = filters.get("label!", ())
-        is_spared = bool(excluded) and has_labels(volume.labels, excluded)
-        if (
-            (includes_named or ANONYMOUS in volume.labels)
-            and not volume.in_use
-            and not is_spared
-            and has_labels(volume.labels, filters.get("label", ()))
-        ):
+        if is_pruned(volume):
             yield LocalOperation("remove_volume", (volume.name,))
             removed.append(volume.name)
     return json_response({"VolumesDeleted": removed, "SpaceReclaimed": 0})

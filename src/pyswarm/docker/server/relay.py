@@ -26,6 +26,7 @@ from pyswarm.docker.api.errors import answer_to, failure
 from pyswarm.docker.api.messages import Response
 from pyswarm.docker.api.versions import MAX_VERSION, MIN_VERSION, format_version
 from pyswarm.docker.client.engine import EngineClient, EngineRefusal, fields, items
+from pyswarm.docker.server import podman
 from pyswarm.docker.server.combined.routes import CombinedRoutes, Exchange, is_combined
 from pyswarm.docker.server.engine_events import engine_events
 from pyswarm.docker.server.translation import VersionTranslator
@@ -67,7 +68,10 @@ class EngineRelay:
 
     def is_theirs(self, target: str) -> bool:
         """Return whether a request's connection is joined to the engine."""
-        return self._is_for_engine(target) and not is_combined(subject(target))
+        parts = subject(target)
+        if is_combined(parts) or (self._client.is_podman and podman.needs_body(parts)):
+            return False
+        return self._is_for_engine(target)
 
     def _is_for_engine(self, target: str) -> bool:
         kind = (subject(target) or [""])[0]
@@ -82,17 +86,21 @@ class EngineRelay:
         """Have the engine answer ``request``, whose body ``client`` still reads from ``stream``."""
         headers = {name.decode().lower(): text.decode("latin-1") for name, text in request.headers}
         if self._refuses(headers):
-            await _send_refusal(stream, failure(403, "this may come from a web page"))
+            await _send_response(stream, failure(403, "this may come from a web page"))
             return
         async with AsyncExitStack() as starting:
             try:
-                target = await self.translator.target(request.target.decode())
+                target = await self._adapt(request.method.decode(), request.target.decode())
+                if isinstance(target, Response):
+                    await _send_response(stream, target)
+                    return
+                target = await self.translator.target(target)
                 if name := self._started_container(request.method, target):
                     await starting.enter_async_context(self._combined.standalone.starting(name))
                 engine = await self._client.address.dial()
             except SwarmError as error:
                 self.translator.forget()
-                await _send_refusal(stream, _error_response(error))
+                await _send_response(stream, _error_response(error))
                 return
             request = h11.Request(method=request.method, target=target, headers=request.headers)
             async with engine, trio.open_nursery() as nursery:
@@ -106,10 +114,17 @@ class EngineRelay:
                         await stream.send_all(data)
                         data = bytes(await engine.receive_some(CHUNK_BYTES))
                 except Unavailable as error:
-                    await _send_refusal(stream, answer_to(error))
+                    await _send_response(stream, answer_to(error))
                 except (trio.BrokenResourceError, trio.ClosedResourceError):
                     pass  # the client or the engine has gone
                 nursery.cancel_scope.cancel()
+
+    async def _adapt(self, method: str, target: str, body: bytes = b"") -> Response | str:
+        """Return the target for this kind of engine, or the answer to give in its place."""
+        await self.translator.refresh()
+        if not self._client.is_podman:
+            return target
+        return await podman.adapt(self._client, method, target, subject(target), body)
 
     def _started_container(self, method: bytes, target: str) -> str:
         """Return the container whose networks a request needs; "" if there is none. Podman sets a
@@ -168,10 +183,12 @@ class EngineRelay:
     async def _engine_response(self, method: str, target: str, body: bytes) -> Response:
         """Return the engine's whole answer to a request. Raises its refusal."""
         try:
-            await self.translator.refresh()
-            if self.translator.needs_body(target):
-                return await self.translator.respond(method, target, body)
-            target = await self.translator.target(target)
+            adapted = await self._adapt(method, target, body)
+            if isinstance(adapted, Response):
+                return adapted
+            if self.translator.needs_body(adapted):
+                return await self.translator.respond(method, adapted, body)
+            target = await self.translator.target(adapted)
             return Response(*await self._client.forward(method, target, body))
         except Unavailable:
             self.translator.forget()
@@ -240,8 +257,8 @@ class _MergedStream:
         await trio.lowlevel.checkpoint()
 
 
-async def _send_refusal(stream: Stream, answer: Response) -> None:
-    head = f"HTTP/1.1 {answer.status} Refused\r\nContent-Type: application/json\r\n"
+async def _send_response(stream: Stream, answer: Response) -> None:
+    head = f"HTTP/1.1 {answer.status} \r\nContent-Type: application/json\r\n"
     size = f"Content-Length: {len(answer.body)}\r\nConnection: close\r\n\r\n"
     await stream.send_all(head.encode() + size.encode() + answer.body)
 

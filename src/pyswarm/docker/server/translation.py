@@ -3,7 +3,7 @@
 The daemon offers its own range of versions, because clients choose one version for the swarm and
 for the engine alike. A request outside the engine's range is sent in the engine's nearest version.
 Most routes only gain optional fields over time. This module handles the routes whose meaning has
-changed, and refuses options that an older engine would silently ignore.
+changed, and refuses options that an older engine, or Podman, would silently ignore.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from urllib.parse import parse_qsl, quote, urlencode
 import trio
 
 from pyswarm.docker.api.errors import Refused
-from pyswarm.docker.api.filters import filters_of, strict_bool
+from pyswarm.docker.api.filters import filters_of
 from pyswarm.docker.api.messages import ApiVersion, HttpRequest, Response
 from pyswarm.docker.api.rendering import json_response
 from pyswarm.docker.api.routes import PAGE_NOT_FOUND, request_of
 from pyswarm.docker.api.versions import MAX_VERSION, MIN_VERSION, format_version
-from pyswarm.docker.api.volumes import ANONYMOUS, PRUNE_NAMED_SINCE
+from pyswarm.docker.api.volumes import ANONYMOUS, PRUNE_NAMED_SINCE, prunes_named
 from pyswarm.docker.client.engine import EngineClient, fields
 from pyswarm.errors import SwarmError
 
@@ -58,6 +58,10 @@ PARAMETERS_SINCE: Mapping[tuple[str, str, str], ApiVersion] = {
 }
 """Query parameters that older engines ignore, by the first and last part ("": any) of the path."""
 
+PODMAN_FEATURES: ApiVersion = (1, 41)
+KNOWN_TO_PODMAN = ("HostConfig.Annotations",)
+"""Podman ignores all other options after that version, whichever version it reports."""
+
 
 class VersionTranslator:
     """Adapts requests to the versions of one engine."""
@@ -87,10 +91,10 @@ class VersionTranslator:
         if request is None:
             return target
         await self.refresh()
+        self._check_parameters(request)
         version = min(max(request.version, self._oldest), self._newest)
         if version == request.version:
             return target
-        self._check_parameters(request)
         path, _, query = target[target.index("/", 1) :].partition("?")
         if request.path == "/volumes/prune":
             query = _prune_query(request, query, version)
@@ -99,9 +103,9 @@ class VersionTranslator:
     def needs_body(self, target: str) -> bool:
         """Return whether a request's body must be rewritten, by :meth:`respond`."""
         request = _versioned_request(target)
-        if request is None or request.version <= self._newest:
+        if request is None or request.path != "/containers/create":
             return False
-        return request.path == "/containers/create"
+        return request.version > (PODMAN_FEATURES if self._client.is_podman else self._newest)
 
     async def respond(self, method: str, target: str, body: bytes) -> Response:
         """Answer a request for which :meth:`needs_body` is true. Raises the engine's refusal."""
@@ -121,8 +125,8 @@ class VersionTranslator:
         """Create a container. Older engines accept only one network at creation, so further
         networks are connected afterwards."""
         for name, since in FIELDS_SINCE.items():
-            if self._newest < since and _is_set(config, name.split(".")):
-                raise self._too_old_error(name, since)
+            if _is_set(config, name.split(".")):
+                self._check_option(name, since)
         others = dict(fields(config, "NetworkingConfig", "EndpointsConfig"))
         if self._newest >= SEVERAL_NETWORKS_SINCE or not others:
             return await self._client.ask("POST", path, None, config)
@@ -147,15 +151,20 @@ class VersionTranslator:
         for (first, last, name), since in PARAMETERS_SINCE.items():
             is_route = parts[0] == first and last in ("", parts[-1])
             is_given = request.param(name) not in ("", "0")
-            if is_route and is_given and self._newest < since <= request.version:
-                raise self._too_old_error(name, since)
+            if is_route and is_given and since <= request.version:
+                self._check_option(name, since)
 
-    def _too_old_error(self, name: str, since: ApiVersion) -> Refused:
-        return Refused(
-            400,
-            f"{name} requires API version {format_version(since)}, but the container engine's API "
-            f"version is {format_version(self._newest)}: upgrade the engine, or omit the option",
-        )
+    def _check_option(self, name: str, since: ApiVersion) -> None:
+        """Raise ``Refused`` if the engine would ignore an option."""
+        if self._client.is_podman and name not in KNOWN_TO_PODMAN:
+            raise Refused(400, f"{name} is not supported by Podman: omit the option")
+        if self._newest < since:
+            raise Refused(
+                400,
+                f"{name} requires API version {format_version(since)}, but the container engine's "
+                f"API version is {format_version(self._newest)}: upgrade the engine, or omit the "
+                "option",
+            )
 
 
 def _versioned_request(target: str) -> HttpRequest | None:
@@ -173,9 +182,10 @@ def _prune_query(request: HttpRequest, query: str, version: ApiVersion) -> str:
     if (request.version < PRUNE_NAMED_SINCE) == (version < PRUNE_NAMED_SINCE):
         return query
     filters = dict(filters_of(request, None))
+    filters.pop("all", None)
     if request.version < PRUNE_NAMED_SINCE:
         filters["all"] = ("true",)
-    elif not any(strict_bool(value) for value in filters.pop("all", ())):
+    elif not prunes_named(request):
         filters["label"] = (*filters.get("label", ()), ANONYMOUS)
     flags = {name: dict.fromkeys(values, True) for name, values in filters.items()}
     return urlencode({**dict(parse_qsl(query)), "filters": json.dumps(flags)})

@@ -30,12 +30,8 @@ SINCE: Mapping[str, tuple[int, int]] = {
 RELEASES = {(1, 42): "23.0", (1, 44): "25.0", (1, 45): "26.0", (1, 46): "27.0"}
 """Docker's release for each API version."""
 
-IGNORED_BY_PODMAN = (
-    "mounts.bind.read_only_non_recursive",
-    "mounts.bind.read_only_force_recursive",
-    "healthcheck.start_interval",
-)
-"""Fields that Podman ignores even if its API version should support them (seen in Podman 5.8)."""
+KNOWN_TO_PODMAN = ("mounts.bind.create_mountpoint",)
+"""Which of these fields Podman supports. Its API version says nothing about that."""
 
 WITHOUT_EFFECT = ("isolation", "mounts.consistency")
 """Fields that have no effect on Linux. Docker for Windows and for the Mac use them."""
@@ -81,12 +77,7 @@ def dropped_limits(
 
 def honours(api: Sequence[int], *, is_podman: bool = False) -> Mapping[str, Support]:
     """Return the support level of each field for an engine with API version ``api``."""
-    unsupported = [name for name, since in SINCE.items() if tuple(api) < since]
-    unsupported = [
-        name
-        for name in (*unsupported, *(IGNORED_BY_PODMAN if is_podman else ()))
-        if name in FIELD_SUPPORT
-    ]
+    unsupported = [name for name in _dropped(api, is_podman) if name in FIELD_SUPPORT]
     return {**FIELD_SUPPORT, **dict.fromkeys(unsupported, Support.REJECTED)}
 
 
@@ -96,15 +87,20 @@ def check(container: ContainerSpec, api: Sequence[int], *, is_podman: bool = Fal
     reject_unsupported(container, FIELD_SUPPORT)
     if is_probe(container.healthcheck):  # the node runs it, and the engine never sees it
         container = attrs.evolve(container, healthcheck=None)
-    for name, since in SINCE.items():
-        if tuple(api) < since and _has(container, name.split(".")):
-            raise TaskRejected(
-                f"{name} is not supported by this node's engine: its API is "
-                f"{'.'.join(map(str, api))}, and the field was added in {since[0]}.{since[1]}"
-            )
-    for name in IGNORED_BY_PODMAN if is_podman else ():
+    for name in _dropped(api, is_podman):
         if _has(container, name.split(".")):
-            raise TaskRejected(f"{name} is not supported by this node's engine, which is Podman")
+            has, needs = (".".join(map(str, version)) for version in (api, SINCE[name]))
+            reason = f": its API is {has}, and the field was added in {needs}"
+            raise TaskRejected(
+                f"{name} is not supported by this node's engine"
+                + (", which is Podman" if is_podman else reason)
+            )
+
+
+def _dropped(api: Sequence[int], is_podman: bool) -> list[str]:
+    if is_podman:
+        return [name for name in SINCE if name not in KNOWN_TO_PODMAN]
+    return [name for name, since in SINCE.items() if tuple(api) < since]
 
 
 def _has(value: Any, path: Sequence[str]) -> bool:

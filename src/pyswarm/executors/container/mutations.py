@@ -14,6 +14,7 @@ import trio
 
 from pyswarm.agent import TemporaryFailure
 from pyswarm.docker.client.engine import EngineClient, EngineRefusal, NoSuchObject, items
+from pyswarm.executors.container.volumes import borrows_volume
 
 # how long an engine may refuse to remove a container before the agent gets the error
 REFUSAL_TIMEOUT_S = 10.0
@@ -73,7 +74,8 @@ async def delete(client: EngineClient, container_id: str) -> None:
     deadline = trio.current_time() + REFUSAL_TIMEOUT_S
     while True:
         try:
-            await client.ask("DELETE", path, {"force": True, "v": True})
+            keeps_volumes = client.is_podman and await borrows_volume(client, container_id)
+            await client.ask("DELETE", path, {"force": True, "v": not keeps_volumes})
         except NoSuchObject:
             return
         except EngineRefusal as refusal:

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from typing import Any
 from urllib.parse import quote
 
 from pyswarm.agent import TaskRejected
@@ -13,6 +16,8 @@ from pyswarm.errors import FailedPrecondition, NotFound
 from pyswarm.model.engine import Volume
 from pyswarm.model.specs import Mount
 from pyswarm.model.states import MountType
+
+_GENERATED_NAME = re.compile("[0-9a-f]{64}")
 
 
 class EngineVolumes:
@@ -24,17 +29,7 @@ class EngineVolumes:
     async def list(self) -> list[Volume]:
         """Return the volumes by name."""
         response = await self._client.ask("GET", "/volumes")
-        volumes = [
-            Volume(
-                name=str(volume["Name"]),
-                path=str(volume.get("Mountpoint") or ""),
-                labels=dict(fields(volume, "Labels")),
-                driver=str(volume.get("Driver") or "local"),
-                created_at=seconds(str(volume.get("CreatedAt") or "")),
-                options=dict(fields(volume, "Options")),
-            )
-            for volume in items(fields(response).get("Volumes"))
-        ]
+        volumes = map(volume_of, items(fields(response).get("Volumes")))
         return sorted(volumes, key=lambda volume: volume.name)
 
     async def create(
@@ -55,6 +50,38 @@ class EngineVolumes:
             raise NotFound(refusal.message) from None
         except EngineRefusal as refusal:
             raise FailedPrecondition(refusal.message) from None
+
+
+def volume_of(row: Mapping[str, Any]) -> Volume:
+    """Return a volume from the engine's description."""
+    return Volume(
+        name=str(row["Name"]),
+        path=str(row.get("Mountpoint") or ""),
+        labels=dict(fields(row, "Labels")),
+        driver=str(row.get("Driver") or "local"),
+        created_at=seconds(str(row.get("CreatedAt") or "")),
+        options=dict(fields(row, "Options")),
+    )
+
+
+async def anonymous_volumes(client: EngineClient, names: Iterable[str]) -> list[Mapping[str, Any]]:
+    """Return Podman's descriptions of the anonymous volumes among ``names``."""
+    volumes = []
+    for name in filter(_GENERATED_NAME.fullmatch, names):
+        with suppress(NoSuchObject):
+            volumes.append(fields(await client.ask("GET", f"/libpod/volumes/{name}/json")))
+    return [volume for volume in volumes if volume.get("Anonymous")]
+
+
+async def borrows_volume(client: EngineClient, container: str) -> bool:
+    """Return whether a container of Podman mounts the anonymous volume of an earlier container.
+    Podman would remove that together with the container's own, whereas Docker keeps it."""
+    details = fields(await client.ask("GET", f"/containers/{container}/json"))
+    names = [str(mount.get("Name")) for mount in items(details.get("Mounts"))]
+    return any(
+        volume_of(volume).created_at < seconds(details["Created"])
+        for volume in await anonymous_volumes(client, names)
+    )
 
 
 async def prepare_mounts(client: EngineClient, mounts: Iterable[Mount]) -> None:
@@ -79,7 +106,8 @@ async def prepare_mounts(client: EngineClient, mounts: Iterable[Mount]) -> None:
                 "Labels": dict(requested.labels),
             }
             created = await client.ask("POST", "/volumes/create", None, body)
-            if created.get("Driver") != body["Driver"]:  # Podman ignores another driver
+            # Podman ignores another driver. Docker adds the default tag to a plug-in's name.
+            if len({str(one.get("Driver")).removesuffix(":latest") for one in (body, created)}) > 1:
                 raise TaskRejected(
                     f"volume {mount.source} already exists with driver {created['Driver']}"
                 )

@@ -38,14 +38,6 @@ def test_the_oldest_and_the_newest_version_reach_the_engine(daemon: Daemon) -> N
     assert usage["TotalCount"] == len(usage["Items"]) == 1
 
 
-def test_pruning_keeps_named_volumes_unless_all_are_meant(daemon: Daemon) -> None:
-    for query, version in (({"filters": {"all": ["true"]}}, None), (None, (1, 41))):
-        ask(daemon, "POST", "/volumes/create", None, {"Name": "precious"})
-        assert not ask(daemon, "POST", "/volumes/prune")["VolumesDeleted"]
-        pruned = ask(daemon, "POST", "/volumes/prune", query, version=version)
-        assert pruned["VolumesDeleted"] == ["precious"]
-
-
 def test_a_new_container_gets_all_its_networks(daemon: Daemon) -> None:
     def create(*networks: str) -> str:
         endpoints = {"EndpointsConfig": {name: {"Aliases": ["db"]} for name in networks}}
@@ -61,12 +53,17 @@ def test_a_new_container_gets_all_its_networks(daemon: Daemon) -> None:
 
 
 def test_an_option_that_the_engine_would_ignore_is_refused(daemon: Daemon) -> None:
-    if daemon.engine.ask("GET", "/version")["ApiVersion"] != "1.41":
+    is_podman = daemon.engine.name == "podman"
+    if not is_podman and daemon.engine.ask("GET", "/version")["ApiVersion"] != "1.41":
         pytest.skip("this engine knows the options")
+    reason = "is not supported by Podman" if is_podman else "requires API version"
     mount = {"Type": "volume", "Source": "v", "Target": "/v", "VolumeOptions": {"Subpath": "a"}}
     body = {"Image": IMAGE, "Cmd": ["true"], "HostConfig": {"Mounts": [mount]}}
-    with pytest.raises(EngineRefusal, match=r"Subpath requires API version 1\.45"):
+    with pytest.raises(EngineRefusal, match=f"Subpath {reason}"):
         ask(daemon, "POST", "/containers/create", None, body)
-    with pytest.raises(EngineRefusal, match=r"signal requires API version 1\.42"):
-        ask(daemon, "POST", "/containers/x/stop", {"signal": "HUP"})
+    body = {"Image": IMAGE, "Healthcheck": {"Test": ["CMD", "true"], "StartInterval": 10**9}}
+    with pytest.raises(EngineRefusal, match=f"StartInterval {reason}"):
+        ask(daemon, "POST", "/containers/create", None, body, version=(1, 44))
+    with pytest.raises(EngineRefusal, match=f"signal {reason}"):
+        ask(daemon, "POST", "/containers/x/stop", {"signal": "HUP"}, version=(1, 44))
     assert not daemon.engine.containers()

@@ -356,9 +356,10 @@ def test_volumes_are_listed_created_and_removed(node: Node) -> None:
 
 
 def test_prune_keeps_named_volumes_unless_all_is_set(node: Node) -> None:
+    node.volumes += (Volume(name="plain", path="/v/plain", labels={}),)  # "idle" has options
     assert node.told("POST", "/v1.50/volumes/prune")[1]["VolumesDeleted"] == []
     for path in ("/v1.41/volumes/prune", f"/v1.50/volumes/prune?{filters(all=['true'])}"):
-        assert node.told("POST", path)[1]["VolumesDeleted"] == ["idle"]
+        assert node.told("POST", path)[1]["VolumesDeleted"] == ["plain"]
     spared = filters(all=["true"], label=["other"])
     assert node.told("POST", f"/volumes/prune?{spared}")[1]["VolumesDeleted"] == []
     nameless = Volume(name="0123", path="/v/0123", labels={"com.docker.volume.anonymous": ""})

@@ -11,6 +11,7 @@ from pyswarm.agent import TaskContext, TaskRejected
 from pyswarm.executors.container.creation import create_body
 from pyswarm.executors.container.field_support import (
     FIELD_SUPPORT,
+    KNOWN_TO_PODMAN,
     RELEASES,
     SINCE,
     check,
@@ -38,7 +39,8 @@ def table() -> str:
     groups: dict[str, list[str]] = {}
     for name in [*names(), *(name for name in SINCE if name not in FIELD_SUPPORT)]:
         if since := SINCE.get(name):
-            cells = f"supported since {RELEASES[since]} | rejected"
+            on_podman = "supported" if name in KNOWN_TO_PODMAN else "rejected"
+            cells = f"supported since {RELEASES[since]} | {on_podman}"
         else:
             cells = f"{TERMS[FIELD_SUPPORT[name]]} | {TERMS[FIELD_SUPPORT[name]]}"
         groups.setdefault(cells, []).append(f"`{name}`")
@@ -121,7 +123,8 @@ def test_podman_is_not_judged_by_its_api_version_alone() -> None:
     check(container, (1, 44))
     with pytest.raises(TaskRejected, match=r"^healthcheck\.start_interval .* Podman"):
         check(container, (1, 44), is_podman=True)
-    table = honours((1, 44), is_podman=True)
+    table = honours((1, 52), is_podman=True)
+    assert table["mounts.volume.subpath"] is Support.REJECTED
     assert table["mounts.bind.read_only_force_recursive"] is Support.REJECTED
 
 
