@@ -63,11 +63,27 @@ this many, such tasks get the shared file, and their ``/etc/hosts`` leaves other
 
 LOOPBACK_HOSTS = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n"
 
+_HOST_GATEWAY = re.compile(r"^\s*host-gateway(?=\s)")
+
+
+def uses_host_gateway(task: TaskContext) -> bool:
+    """Return whether one of the task's hosts entries asks for the address of its host."""
+    return any(_HOST_GATEWAY.match(entry) for entry in task.container.hosts)
+
+
+def with_host_gateway(task: TaskContext, address: str = "127.0.0.1") -> TaskContext:
+    """Return the task with ``address`` in place of ``host-gateway`` in its hosts entries. The
+    default is for a task on the host's network."""
+    if not uses_host_gateway(task):
+        return task
+    hosts = tuple(_HOST_GATEWAY.sub(address, entry) for entry in task.container.hosts)
+    return attrs.evolve(task, container=attrs.evolve(task.container, hosts=hosts))
+
 
 def hosts_file(task: TaskContext, *, with_hostname: bool = True) -> str:
     """Return an ``/etc/hosts`` with localhost, the service's entries and the task's host name."""
     lines = [LOOPBACK_HOSTS.rstrip("\n")]
-    for entry in task.container.hosts:
+    for entry in with_host_gateway(task).container.hosts:
         words = entry.split()
         if len(words) < 2 or "\n" in entry:
             raise TaskRejected(f"invalid hosts entry: {entry!r} is not: IP NAME …")

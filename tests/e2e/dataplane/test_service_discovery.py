@@ -10,8 +10,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import trio
 
 from pyswarm import Cluster, TlsNetwork
+from pyswarm.dataplane.overlay import missing
 from pyswarm.executors import Image, ProcessExecutor
 from pyswarm.ioutil.capabilities import can_make_namespaces
 from pyswarm.model import DNSConfig
@@ -47,10 +49,13 @@ lines = open(os.environ["PYSWARM_HOSTS"]).read().splitlines()
 assert address == os.environ["PYSWARM_HOST_DB"]
 print(ask(address), flush=True)
 """
+OF_HOST = f"""{ASK}
+print(ask("the-host"), flush=True)
+"""
 
 
 def options(host: str) -> dict[str, Any]:
-    programs = {"db": DB, "by-name": BY_NAME, "by-files": BY_FILES}
+    programs = {"db": DB, "by-name": BY_NAME, "by-files": BY_FILES, "of-host": OF_HOST}
     images = {name: Image(entrypoint=("python3", "-c", text)) for name, text in programs.items()}
     executor = ProcessExecutor(images=images)
     return {"network": TlsNetwork(), "listen_addr": f"{host}:0", "executor": executor}
@@ -86,6 +91,23 @@ async def test_task_finds_another_service_by_name() -> None:
         assert await said(cluster, "by-files", port) == [name]
         if can_make_namespaces():
             assert await said(cluster, "by-name", port) == [f"{name} db"]
+
+
+@pytest.mark.long
+@pytest.mark.skipif(bool(missing()), reason=missing())
+@pytest.mark.parametrize("networks", [["back"], []])
+async def test_host_gateway_leads_to_the_programs_of_the_host(networks, monkeypatch) -> None:
+    monkeypatch.delenv("PYSWARM_HOST_NETWORK")
+    [listener] = await trio.open_tcp_listeners(0, host="0.0.0.0")
+    async with listener, Cluster.init(**options("127.0.0.61")) as cluster:
+        await cluster.networks.create("back")
+        env = {"PORT": str(listener.socket.getsockname()[1])}
+        await cluster.services.create(
+            "caller", image="of-host", env=env, networks=networks, hosts=["the-host:host-gateway"]
+        )
+        async with await listener.accept() as connection:
+            is_on_host = connection.socket.getsockname()[0] == "127.0.0.1"
+        assert is_on_host == (not networks)
 
 
 @pytest.mark.long

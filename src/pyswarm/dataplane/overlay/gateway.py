@@ -55,6 +55,7 @@ class Gateway:
             filters.apply(filters.gateway(self.name, self._subnet.cidr))
             forwarding.enable()
         fabric.adopt(UPLINK, BRIDGE)
+        self.address: str = self._subnet.gateway
 
     def plug(
         self, name: str, address: str, *, has_default_route: bool, more: Iterable[str] = ()

@@ -52,6 +52,7 @@ class Kernel:
         except BaseException:
             self._fabric.close()
             raise
+        self.host_address: str = self._gateway.address
 
     @_raises_os_error
     def close(self) -> None:

@@ -197,6 +197,15 @@ class TaskNetworks:
         """Return whether the task has its interfaces."""
         return task_id in self._attached
 
+    async def host_address(self) -> str:
+        """Return the address at which tasks with their own namespaces reach this host."""
+        if not self.is_on:
+            raise TaskFailed("the node has stopped")
+        try:
+            return (await self._ensure_kernel()).host_address
+        except OSError as error:
+            raise TaskFailed(f"cannot join the task's networks: {error}") from error
+
     async def attach(self, task: Task, namespace: int | None = None) -> Attachment:
         """Make a network namespace for a task, or add the interfaces to ``namespace`` (a
         descriptor). Raises :class:`TemporaryFailure` if a network is not known here in time."""

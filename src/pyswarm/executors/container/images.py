@@ -64,9 +64,13 @@ class EngineImages:
     async def _find(self, reference: ImageReference) -> Image | None:
         try:
             response = await self._client.ask("GET", f"/images/{api_name(reference)}/json")
+            config = fields(response, "Config")
+            if self._client.is_podman:  # only its native route shows the health check
+                native = await self._client.ask("GET", f"/libpod/images/{response['Id']}/json")
+                config = {**config, "Healthcheck": native.get("Healthcheck")}
         except NoSuchObject:
             return None
-        return image_of(str(reference), fields(response, "Config"))
+        return image_of(str(reference), config)
 
 
 def parse_image(name: str) -> ImageReference:

@@ -21,8 +21,9 @@ import os
 import struct
 import tarfile
 from collections.abc import Awaitable, Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
+from ipaddress import ip_address
 from pathlib import Path
 from platform import machine
 from typing import Any
@@ -44,6 +45,7 @@ from pyswarm.executors.container.networks import (
 )
 from pyswarm.executors.container.ownership import HOLDER_LABEL, NODE_LABEL
 from pyswarm.executors.process.sandbox_plan import resolver_file
+from pyswarm.model.specs import ContainerSpec, DNSConfig
 
 REPOSITORY = "localhost/pyswarm-holder"
 PROGRAM = "holder"
@@ -56,6 +58,9 @@ as started just before that."""
 NAME_LENGTH = 12  # as in Docker, the default host name is this many digits of the container's id
 
 FILE_BYTES_MAX = 1024 * 1024  # the limit for hosts and resolv.conf, which a container can edit
+
+SYSTEMD_STUB, SYSTEMD_UPSTREAM = "127.0.0.53", "/run/systemd/resolve/resolv.conf"
+DOCKER_FALLBACK_SERVERS = ("8.8.8.8", "8.8.4.4", "2001:4860:4860::8888", "2001:4860:4860::8844")
 
 SLEEP_PROGRAMS: Mapping[str, tuple[int, str]] = {
     # pause: mov eax, 34; syscall; jmp pause
@@ -156,15 +161,16 @@ class TaskNamespaces:
 
     async def join(
         self, task: TaskContext, labels: Mapping[str, str], endpoints: Endpoints, create: Create
-    ) -> str:
+    ) -> tuple[str, str]:
         """Create a task's namespace, connect it to the engine networks in ``endpoints`` too, and
         call ``create`` to create the task's container. Return the address at which this host
-        reaches the task. :meth:`leave` removes the namespace."""
+        reaches the task, and the engine's ``resolv.conf`` for the holder, if there is one.
+        :meth:`leave` removes the namespace."""
         assert task.attach is not None
         if self._client.is_podman and not endpoints:
             attachment: Attachment = await task.attach()
             await create(f"ns:/proc/{os.getpid()}/fd/{attachment.namespace}")
-            return attachment.address
+            return attachment.address, ""
         holder = self._holders[task.id] = HOLDER_NAME + task.id
         name = task.container.hostname
         if not self._client.is_podman:
@@ -188,7 +194,8 @@ class TaskNamespaces:
                 raise TemporaryFailure(message) from refusal
         if self._client.is_podman:
             await create(f"container:{holder}")
-        return await self.complete(task, details, details)
+        address = await self.complete(task, details, details)
+        return address, read_network_file(details, "ResolvConfPath")
 
     async def complete(
         self, task: TaskContext, details: Mapping[str, Any], holder: Mapping[str, Any] | None = None
@@ -197,11 +204,15 @@ class TaskNamespaces:
         the address at which this host reaches the task."""
         assert task.attach is not None
         attach = task.attach
-        # the engine's DNS serves these networks
-        if task.local_networks and task.id in self._holders:
+        if task.id in self._holders:
             path = f"/containers/{self._holders[task.id]}/json"
-            holder = holder or fields(await self._client.ask("GET", path))
-            attach = partial(attach, resolv_conf=read_network_file(holder, "ResolvConfPath"))
+            with suppress(NoSuchObject):  # the namespace outlives a holder that was removed
+                holder = holder or fields(await self._client.ask("GET", path))
+            text = read_network_file(holder or {}, "ResolvConfPath")
+            has_own_servers = task.container.dns is not None and task.container.dns.nameservers
+            # The engine's DNS serves its own networks.
+            if task.local_networks or (not has_own_servers and has_engine_servers(text)):
+                attach = partial(attach, resolv_conf=text)
         with network_namespace(details) as namespace:
             attachment: Attachment = await attach(namespace)
         return attachment.address
@@ -252,10 +263,7 @@ def in_container(task: TaskContext) -> TaskContext:
     of other tasks."""
     task = in_namespace(task)
     env = {name: value for name, value in task.env.items() if name != HOSTS}  # a path of the host
-    etc = [
-        _etc_file("hosts", hosts_file(task)),
-        _etc_file("resolv.conf", resolver_file(task.container, NAMESPACE_DNS_ADDRESS)),
-    ]
+    etc = [_etc_file("hosts", hosts_file(task)), _resolver_file(task.container)]
     return attrs.evolve(task, env=env, files={**{file.path: file for file in etc}, **task.files})
 
 
@@ -268,12 +276,43 @@ def named_hosts_file(task: TaskContext, container_id: str) -> list[TaskFile]:
     return [_etc_file("hosts", hosts_file(attrs.evolve(task, container=container)))]
 
 
+def engine_resolver_file(task: TaskContext, engine_conf: str) -> list[TaskFile]:
+    """Return the ``resolv.conf`` with the search domains and options of the engine, where the
+    service sets none; nothing if they are unknown or the service provides the file."""
+    from pyswarm.dataplane.dns import ResolvConf  # this package is slow to import
+
+    if not engine_conf or task.files["/etc/resolv.conf"] != _resolver_file(task.container):
+        return []
+    dns, conf = task.container.dns or DNSConfig(), ResolvConf.parse(engine_conf)
+    dns = attrs.evolve(dns, search=dns.search or conf.search, options=dns.options or conf.options)
+    return [_resolver_file(attrs.evolve(task.container, dns=dns))]
+
+
+def has_engine_servers(engine_conf: str) -> bool:
+    """Return whether a container's ``resolv.conf`` has the servers of the engine's ``dns`` setting,
+    which no request reveals. Without it, the file has the host's servers except those on loopback,
+    or else public ones."""
+    from pyswarm.dataplane.dns import ResolvConf, ResolvFile  # this package is slow to import
+
+    defaults = [host for host, _ in ResolvFile().read().servers]
+    if defaults == [SYSTEMD_STUB]:
+        defaults += [host for host, _ in ResolvFile(SYSTEMD_UPSTREAM).read().servers]
+    if all(ip_address(host).is_loopback for host in defaults):
+        defaults += DOCKER_FALLBACK_SERVERS
+    servers = [host for host, _ in ResolvConf.parse(engine_conf).servers]
+    return any(host not in defaults and not ip_address(host).is_loopback for host in servers)
+
+
 def hostname_file(task: TaskContext, container_id: str = "") -> TaskFile | None:
     """Return an ``/etc/hostname`` to replace the file that Docker would mount from the holder; None
     if the service provides the file."""
     file = _etc_file("hostname", f"{task.container.hostname or container_id[:NAME_LENGTH]}\n")
     targets = (*task.files, *(mount.target for mount in task.container.mounts))
     return None if file.path in targets else file
+
+
+def _resolver_file(container: ContainerSpec) -> TaskFile:
+    return _etc_file("resolv.conf", resolver_file(container, NAMESPACE_DNS_ADDRESS))
 
 
 def _etc_file(name: str, text: str) -> TaskFile:

@@ -60,8 +60,8 @@ class Notifier:
 
 class EngineWatch:
     """The stream of events. The first waiting task opens it, and :meth:`close` ends it. New
-    containers are reported to ``leftovers``. ``refresh`` reads the engine's version and resources
-    again."""
+    containers are reported to ``leftovers``. ``refresh`` reads the engine's version, resources and
+    plug-ins again."""
 
     def __init__(
         self, client: EngineClient, leftovers: Leftovers, refresh: Callable[[], Awaitable[None]]
@@ -167,7 +167,9 @@ class EngineWatch:
                 logger.warning(LIVE_RESTORE_HINT)
 
     async def _listen(self) -> None:
-        query: Mapping[str, Any] = {"filters": {"type": ["container"]}}
+        await self._client.version()
+        types = ["container"] if self._client.is_podman else ["container", "plugin"]
+        query: Mapping[str, Any] = {"filters": {"type": types}}
         async with (
             self._client.open("GET", "/events", query) as reply,
             run_alongside(self._notify_again),
@@ -182,7 +184,10 @@ class EngineWatch:
             async for event in reply.values():
                 action = str(event.get("Action") or event.get("status") or "")
                 container_id = str(fields(event, "Actor").get("ID") or event.get("id"))
-                if action == "create":
+                if event.get("Type") == "plugin":
+                    with suppress(SwarmError):  # the next periodic refresh tries again
+                        await self._refresh()
+                elif action == "create":
                     self._leftovers.remove_if_abandoned(
                         container_id, fields(event, "Actor", "Attributes")
                     )

@@ -22,6 +22,7 @@ from urllib.parse import quote
 import trio
 
 from pyswarm.agent.context import own_addresses
+from pyswarm.dataplane.dns import ResolvFile
 from pyswarm.docker.api.errors import Refused, status_and_text
 from pyswarm.docker.client.engine import EngineClient, EngineRefusal, NoSuchObject, fields, items
 from pyswarm.docker.server.combined.records import ContainerRecord
@@ -211,6 +212,10 @@ class Wiring:
             },
             "HostConfig": record.host_config,
         }
+        if self._client.is_podman and not record.host_config.get("DnsSearch"):
+            # Podman would add its own domain, with which some resolvers never try the bare name.
+            search = list(ResolvFile().read().search) or ["."]
+            settings["HostConfig"] = {**record.host_config, "DnsSearch": search}
         await self._holders.create(record.token, {}, settings, endpoints or {GATEWAY: {}})
 
     async def _provide_gateway(self, endpoints: local_networks.Endpoints) -> None:
