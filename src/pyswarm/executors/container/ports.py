@@ -69,7 +69,10 @@ def host_ports(details: Mapping[str, Any]) -> tuple[PortConfig, ...]:
 def address_of_port(details: Mapping[str, Any], port: int, protocol: str) -> tuple[str, int] | None:
     """Return the address at which this host reaches a port of a container."""
     if fields(details, "HostConfig").get("NetworkMode") == "host":
-        return LOOPBACK, port
+        # Nothing forwards a port there, so the container listens where its variable says.
+        env = parse_environment(items(fields(details, "Config").get("Env")))
+        named = env.get(port_name(PortConfig(port, protocol=Protocol(protocol))), "")
+        return LOOPBACK, int(named) if named.isdecimal() else port
     for network in fields(details, "NetworkSettings", "Networks").values():
         address, gateway = fields(network).get("IPAddress"), fields(network).get("Gateway")
         if address and gateway and _is_host_address(gateway):

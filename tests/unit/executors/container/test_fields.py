@@ -18,6 +18,7 @@ from pyswarm.executors.container.field_support import (
     dropped_limits,
     honours,
 )
+from pyswarm.executors.container.ports import address_of_port
 from pyswarm.executors.field_support import Support, names
 from pyswarm.model import ContainerSpec, Mount, Task, TaskSpec
 from pyswarm.model.specs import (
@@ -116,6 +117,13 @@ def test_ports_that_an_engine_without_a_network_does_not_publish_are_named() -> 
     for nothing in ({}, {"80/tcp": None}, None):
         lost = {"NetworkSettings": {"Ports": nothing}}
         assert dropped_limits(asked, lost, ()) == ["published ports"]
+
+
+def test_a_container_on_the_host_network_is_reached_at_the_port_in_its_variable() -> None:
+    env = ["PYSWARM_PORT_8000_TCP=9003"]
+    details = {"HostConfig": {"NetworkMode": "host"}, "Config": {"Env": env}}
+    assert address_of_port(details, 8000, "tcp") == ("127.0.0.1", 9003)
+    assert address_of_port(details, 8000, "udp") == ("127.0.0.1", 8000)
 
 
 def test_podman_is_not_judged_by_its_api_version_alone() -> None:
