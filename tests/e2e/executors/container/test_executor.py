@@ -247,7 +247,7 @@ async def test_out_of_memory_kill_is_reported(
 async def test_rootless_engine_warns_about_unsupported_settings(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    script = "stat -c '%u %a' /pw; cat /pw"
+    script = "ulimit -n; stat -c '%u %a' /pw; cat /pw"
     container = ContainerSpec(
         IMAGE, command=("sh", "-c", script), user="guest", ulimits=(Ulimit("nofile", 99, 100),)
     )
@@ -264,8 +264,9 @@ async def test_rootless_engine_warns_about_unsupported_settings(
             await executor.start(task.id)
             assert await executor.wait(task.id) == Exited(0)
             said = [line.data.decode() async for line in executor.logs(task.id)]
-    assert said == ["1000 400", "hunter2"]
-    assert "service web: the engine does not apply its ulimits" in caplog.text
+    assert said[1:] == ["1000 400", "hunter2"]
+    is_dropped = said[0] != "99"  # as by Podman 4.3
+    assert ("service web: the engine does not apply its ulimits" in caplog.text) is is_dropped
 
 
 async def test_hung_engine_is_reported_and_its_tasks_are_kept(
