@@ -1,14 +1,17 @@
 """The time without a leader, and until a lost worker's tasks are placed elsewhere.
 
-Three managers with state directories run as processes on loopback, over mutual TLS. In each round
-the leader gets SIGKILL, and another manager retries a write until it is accepted. The killed
-manager then restarts from its directory. At the end a worker is killed; with Swarm's heartbeat
-period of 5 s, it is considered down after three missed heartbeats.
+Three managers with state directories run as processes on loopback, over mutual TLS. The leader gets
+SIGKILL, which closes its sockets, or SIGSTOP, which only the election timeout detects. Another
+manager retries a write until it is accepted, and then the old leader restarts or continues. At the
+end a worker is killed; with Swarm's heartbeat period of 5 s, it is considered down after three
+missed heartbeats.
 """
 
 from __future__ import annotations
 
 import json
+import os
+import signal
 import statistics
 import sys
 import tempfile
@@ -34,6 +37,7 @@ MANAGERS = 3
 SETTLE_S = 1.0
 TRY_S = 0.002
 GIVE_UP_S = 60.0
+SIGNALS = {"killed": signal.SIGKILL, "silent": signal.SIGSTOP}
 
 
 async def sleeper(task: TaskContext) -> None:
@@ -124,6 +128,9 @@ class Process:
     def ask(self, line: str) -> Any:
         return self._child.ask(line, 2 * GIVE_UP_S)
 
+    def send_signal(self, number: int) -> None:
+        os.kill(self._child.pid, number)
+
     def kill(self) -> None:
         self._child.kill()
 
@@ -150,27 +157,33 @@ def swarm(rows: list[Row]) -> Iterator[tuple[list[Process], Process]]:
                 one.kill()
 
 
-def one_round(managers: list[Process], number: int) -> float:
-    """Kill the leader, and return the seconds until the next write is accepted."""
+def one_round(managers: list[Process], sent: signal.Signals) -> float:
+    """Send the leader a signal, and return the seconds until the next write is accepted."""
     leader = next(one for one in managers if one.ask("leads"))
     witness = next(one for one in managers if one is not leader)
     began = time.clock_gettime(time.CLOCK_MONOTONIC)
-    leader.kill()
-    took: float = witness.ask(f"write c{number}") - began
-    leader.start()
+    leader.send_signal(sent)
+    took: float = witness.ask(f"write c{time.time_ns()}") - began
+    if sent is signal.SIGSTOP:
+        leader.send_signal(signal.SIGCONT)
+    else:
+        leader.kill()
+        leader.start()
     time.sleep(SETTLE_S)
     return took
 
 
-def measure(rounds: int = 30) -> list[Row]:
+def measure(rounds: int = 20) -> list[Row]:
     rows: list[Row] = []
     with swarm(rows) as (managers, worker):
-        took = sorted(one_round(managers, number) for number in range(rounds))
-        work = f"{MANAGERS} managers, leader SIGKILL, {rounds} rounds"
-        rows.append(row("leader lost to next write, p50", statistics.median(took), "s", work))
-        rows.append(
-            row("leader lost to next write, p99", took[(rounds * 99 - 1) // 100], "s", work)
-        )
+        pairs = [[one_round(managers, sent) for sent in SIGNALS.values()] for _ in range(rounds)]
+        medians = []
+        for (state, sent), took in zip(SIGNALS.items(), zip(*pairs, strict=True), strict=True):
+            work = f"{MANAGERS} managers, leader {sent.name}, {rounds} rounds"
+            medians.append(statistics.median(took))
+            rows.append(row(f"leader {state} to next write, median", medians[-1], "s", work))
+            rows.append(row(f"leader {state} to next write, slowest", max(took), "s", work))
+        rows.append(row("killed / silent", medians[0] / medians[1], "x", "target: at most 0.25"))
         leader = next(one for one in managers if one.ask("leads"))
         assert worker.id in leader.ask("spread")
         began = time.clock_gettime(time.CLOCK_MONOTONIC)

@@ -106,12 +106,14 @@ class SessionBroken:
     """The connection to the node at ``addr`` broke or could not be opened. An empty ``reason``
     means the same reason as last time. ``untrusted`` means that one of the two nodes does not trust
     the other's certificate. ``node_id`` is the node that the connection led to, if that is
-    known."""
+    known. ``refused`` means that the host has refused or reset a new connection, as it does when
+    the node's process has ended."""
 
     addr: str
     reason: str = ""
     untrusted: bool = False
     node_id: str = attrs.field(default="", eq=False)
+    refused: bool = attrs.field(default=False, eq=False)
 
 
 @frozen

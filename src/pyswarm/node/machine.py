@@ -243,6 +243,8 @@ class NodeMachine:
                 self._step_agent(event)
             case SessionBroken(addr, reason, untrusted):
                 self._forwarder.on_connection_lost(addr)
+                if self.manager is not None:
+                    self.manager.on_connection_lost(addr, self._now, is_refused=input.refused)
                 if untrusted and addr in self._starting_peers:  # it has a temporary certificate
                     reason, untrusted = STILL_STARTING, False
                 self._step_agent(SessionLost(addr, reason, untrusted))

@@ -248,6 +248,16 @@ class Manager:
         if self.replica.leader is None:
             self._leader_heard_at = now
 
+    def on_connection_lost(self, addr: str, now: float, *, is_refused: bool) -> None:
+        """Find out whether a lost connection means that the leader's process has ended. A proxy or
+        a new certificate also ends connections, so only the refusal of a new one counts."""
+        if (leader := self.leader) is None or leader.addr != addr:
+            return
+        if is_refused:
+            self.replica.suspect_leader()
+        else:
+            self._check_reads(now)  # its message makes the transport connect again
+
     def receive_check(
         self, peer: ManagerAddress, message: ManagerCheck | ManagerReport, now: float
     ) -> None:

@@ -3,7 +3,7 @@
 **Times.** The replica counts ticks; the driver decides how long one is, by default ``TICK_SECONDS``
 = 50 ms. A leader sends heartbeats every 3 ticks (150 ms). A follower that hears nothing for its
 *election timeout*, which is chosen at random each time from 12 to 24 ticks (0.6-1.2 s), starts an
-election. So after the leader of three members crashes:
+election. So after the leader of three members falls silent:
 
 - the first of the two survivors notices after 0.6-1.2 s (0.8 s on average),
 - that member leads after two more round trips and one fsync;

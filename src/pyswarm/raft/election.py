@@ -26,6 +26,25 @@ def can_campaign(s: State) -> bool:
     return is_eligible and s.log.may_be_voter(s.id)
 
 
+def shorten_timeout(s: State) -> None:
+    """Set the election timer as if the leader had been silent for the shortest election timeout.
+
+    The voters then time out one after another, in the order of their ids, so that their votes do
+    not split. The leader's next message resets the timer as usual.
+
+    The timer stays as it is without PreVote, where one member could depose a working leader, and
+    while this member has promised a lease, which its vote for itself would break.
+    """
+    base = s.config.election_timeout_ticks
+    successors = sorted(id for id in s.configuration.voters if id != s.leader)
+    if s.leader is None or s.id not in successors or s.election_elapsed >= base:
+        return
+    if s.config.pre_vote and s.now >= s.promised_until:
+        interval = max(2, base // 6)  # the members' ticks are up to one tick apart
+        s.election_elapsed = base
+        s.election_timeout = base + min(1 + interval * successors.index(s.id), base)
+
+
 def on_timeout(s: State) -> None:
     """Start an election, because no message from a leader arrived for an election timeout.
 

@@ -25,6 +25,7 @@ import trio
 from pyswarm.errors import InvalidArgument
 from pyswarm.ioutil import fork
 from pyswarm.ioutil.channel import Channel
+from pyswarm.ioutil.errorgroups import cause_of
 from pyswarm.ioutil.loops import trio_loop
 from pyswarm.ioutil.resolver import Resolver, connect_any
 from pyswarm.raft.wire import MESSAGE_BYTES_MAX
@@ -207,6 +208,8 @@ class TcpTransport:
         self._incoming: dict[int, tuple[Channel, Callable[[bytes], None]]] = {}  # by descriptor
         self._readable = select.poll() if hasattr(select, "poll") else None
         self._nursery: trio.Nursery | None = None
+        # Called with an address that refuses connections, as it does when its process has ended.
+        self._on_refused: Callable[[str], None] = lambda address: None
 
     @property
     def address(self) -> str:
@@ -322,26 +325,35 @@ class TcpTransport:
                 await self._listen(channel, take)
 
     async def _deliver(self, address: str, host_and_port: tuple[str, int], link: PeerQueue) -> None:
-        """Connect, and reconnect while frames wait; frames of a failed connection are lost."""
+        """Connect, and reconnect while frames wait; frames of a failed connection are lost. The end
+        of a working connection is followed by one attempt, which shows whether the peer runs."""
         host, port = host_and_port
         name = self._server_hostname or host
-        while link.frames:
+        has_worked = False
+        while link.frames or has_worked:
+            has_worked = False
             try:
                 hosts = await self._resolver.hosts(host)
                 with trio.fail_after(CONNECT_TIMEOUT_SECONDS):
                     stream = await connect_any(hosts, port)
                     channel = Channel(stream, self._client_tls, server_hostname=name)
                     await channel.handshake()
-            except (OSError, trio.TooSlowError):
+            except (OSError, trio.TooSlowError) as error:
                 link.drop()
+                if isinstance(cause_of(error), ConnectionError):
+                    self._on_refused(address)
                 await trio.sleep(RECONNECT_SECONDS)
                 continue
+            opened_at = trio.current_time()
             with channel:
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(wait_closed, channel, nursery.cancel_scope)
                     with contextlib.suppress(OSError):
                         await link.feed(channel)
                     nursery.cancel_scope.cancel()
+            has_worked = trio.current_time() - opened_at > RECONNECT_SECONDS
+            if not has_worked:  # without TLS, this is how a proxy or a dying process refuses
+                self._on_refused(address)
         if self._links.get(address) is link:
             del self._links[address]
 

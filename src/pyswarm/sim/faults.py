@@ -32,6 +32,13 @@ class Faults:
     """The mean time between two node crashes, each of which simulates a power loss."""
     down_max_s: float = 8.0
     """The longest time until a crashed node starts again."""
+    killed: float = 0.0
+    """Share of the crashes that only end the node's process, so that its peers notice at once."""
+    reset_every_s: float = 0.0
+    """The mean time between two events in which the connections of the running leader break."""
+    reset_max_s: float = 0.4
+    """The longest time for which it then refuses new connections, which it does in half of the
+    events, like a proxy that restarts."""
     partition_every_s: float = 0.0
     partition_max_s: float = 6.0
     one_way: float = 0.3
@@ -70,7 +77,10 @@ class Faults:
         def often(most: float, least: float, share: float) -> float:
             return rng.uniform(least, most) if rng.chance(share) else 0.0
 
+        connections = rng.child("connections")
         return cls(
+            killed=connections.choice((0.0, 0.5, 1.0)),
+            reset_every_s=connections.choice((0.0, 5.0, 20.0)),
             network=NetworkFaults(
                 loss=rng.choice((0.0, 0.0, 0.005, 0.02, 0.1)),
                 duplication=rng.choice((0.0, 0.01, 0.1)),

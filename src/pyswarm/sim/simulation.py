@@ -11,6 +11,7 @@ import gc
 import hashlib
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
+from math import inf
 
 import attrs
 
@@ -260,6 +261,7 @@ class Simulation:
         faults = self.faults
         self._repeat_fault(faults.crash_every_s, "crash", self._crash_one)
         self._repeat_fault(faults.partition_every_s, "partition", self._partition)
+        self._repeat_fault(faults.reset_every_s, "reset", self._reset_connections)
         self._repeat_fault(faults.kill_every_s, "kill", self._kill_one)
         self._repeat_fault(faults.disk_full_every_s, "full-disk", self._fill_disks)
         self._repeat_fault(faults.clock_jump_every_s, "clock-jump", self._set_clock)
@@ -478,6 +480,9 @@ class Simulation:
         self._count("crashes")
         self._trace_event(f"crash {host.name}")
         self.world.crash(host)
+        if self._rng.child("killed").chance(self.faults.killed):
+            self._note_fault("processes killed", host.name)
+            self.world.break_connections(host, inf)
 
         def start() -> None:
             if not host.is_up and host.disk.record is not None:  # it may have left meanwhile
@@ -486,6 +491,12 @@ class Simulation:
 
         longest = self.faults.down_max_s * self.world.pace
         self.world.at(longest * self._rng.random(), start)
+
+    def _reset_connections(self) -> None:
+        if (leader := self.world.leader()) is not None:
+            refusing_s = self.faults.reset_max_s * max(self._rng.uniform(-1.0, 1.0), 0.0)
+            self._note_fault("connection resets", f"{leader.name} refuses for {refusing_s:.2f} s")
+            self.world.break_connections(leader, refusing_s * self.world.pace)
 
     def _upgrade_one(self) -> None:
         old = [host for host in self.world.up() if host.format < FORMAT]
@@ -606,7 +617,9 @@ class Simulation:
                 self._trace_event(f"{host.name} commit {self._text_of(effect.commit)}")
         elif type(effect) is Observed:
             self._trace_event(f"{host.name} {effect.event} {effect.fields.get('term', '')}")
-            if effect.event == "turn.failed":
+            if effect.event == "leader.elected":
+                self._count("elections")
+            elif effect.event == "turn.failed":
                 self._violated(Violation("turns", f"{host.name}: {effect.fields['error']}"))
         elif type(effect) is TrafficChanged or type(effect) is NetworksChanged:
             self._rules.learn(host, effect)

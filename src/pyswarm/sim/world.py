@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Iterator
+from functools import partial
 from itertools import count
 from math import inf
 from operator import attrgetter
@@ -109,6 +110,8 @@ class SimulatedHost:
     """A counter that grows with every crash and start, so that no event reaches a later run of the
     node."""
     wake_at: float | None = None
+    refuses_until: float = 0.0
+    """Until this time, all connections from and to this host are refused."""
     is_stray: bool = False
     """Whether the node here belongs to a second swarm, which was founded by mistake."""
     is_damaged: bool = False
@@ -401,6 +404,7 @@ class World:
     ) -> None:
         host.incarnation += 1
         host.life += 1
+        host.refuses_until = 0.0
         host.identity = record.identity
         host.executor = SimulatedExecutor(
             self.executor_faults, self.rng.child(f"executor {host.name} {host.incarnation}")
@@ -451,6 +455,20 @@ class World:
         host.disk.crash()
         for key in [key for key in self._calls if key[0] == host.name]:
             del self._calls[key]
+
+    def break_connections(self, host: SimulatedHost, refusing_s: float = 0.0) -> None:
+        """Close a host's connections, and refuse new ones for ``refusing_s`` or until its node
+        starts again. After a crash, this is what the peers of a killed process see."""
+
+        def notify(one: SimulatedHost, life: int, addr: str) -> None:
+            if one.life == life:
+                self._step(one, SessionBroken(addr))
+
+        host.refuses_until = self.now + refusing_s
+        for peer in self.up():
+            for one, other in ((peer, host), (host, peer)) if peer is not host else ():
+                for delay in self.network.arrivals(other.name, one.name, self.now):
+                    self.at(delay, partial(notify, one, one.life, other.addr))
 
     def wipe(self, host: SimulatedHost) -> None:
         """Crash a host and delete its state directory, so that it may join again as a new node."""
@@ -633,12 +651,14 @@ class World:
         identity = None if type(message) is JoinRequest else self.identified(sender)
         life = sender.life
         is_addressee = not self.checks_node_ids or node_id in ("", to.node_id)
+        is_refused = self.now < to.refuses_until or self.now < sender.refuses_until
 
         def arrive() -> None:
             if type(message) is JoinReply:
                 self._joined(to, message)
             elif (
                 to.machine is not None
+                and not is_refused
                 and is_addressee
                 and (
                     self.believes is _always
@@ -652,7 +672,7 @@ class World:
                     to, self.restricted(to, sender, received) if self.restricted else received
                 )
             elif sender.machine is not None and sender.life == life:
-                self._step(sender, SessionBroken(addr))
+                self._step(sender, SessionBroken(addr, refused=is_refused))
 
         for delay in self.network.arrivals(sender.name, to.name, self.now):
             heapq.heappush(self._queue, (self.now + delay, next(self._tie_breaker), arrive))

@@ -16,9 +16,9 @@ import trio
 from documented import released_marks, versions
 from pyswarm.env import Rng
 from pyswarm.errors import InvalidArgument, Unavailable
-from pyswarm.raft import AddMember, PromoteMember, RemoveMember
+from pyswarm.raft import AddMember, PromoteMember, RaftConfig, RemoveMember
 from pyswarm.raftnode import RaftNode, run_raft
-from pyswarm.raftnode.transport import MemoryTransport, TcpTransport
+from pyswarm.raftnode.transport import RECONNECT_SECONDS, MemoryTransport, TcpTransport
 from pyswarm.storage import FileDirectory, Identity, MemoryStorage
 from swarms import free_ports
 
@@ -246,6 +246,25 @@ async def test_group_works_over_tls_with_encrypted_storage(tmp_path) -> None:
             assert await nodes[number % 3].propose(b"%d" % number) == number + 1
     found = FileDirectory.open(tmp_path / "1").log(Identity("group", "1")).load()
     assert found.hard_state.term > 0 and len(found.entries) >= 25
+
+
+async def test_a_leader_whose_sockets_close_is_replaced_before_the_election_timeout() -> None:
+    addresses = {id: f"127.0.0.1:{port}" for id, port in enumerate(free_ports(3), 1)}
+    config = RaftConfig(id=1, election_timeout_ticks=60_000)  # ten minutes
+    options = {"founders": addresses, "config": config, "tick_seconds": 0.01}
+    first, second, third = (
+        RaftNode(Log(), MemoryStorage(), TcpTransport(address), id=id, **options)
+        for id, address in addresses.items()
+    )
+    async with run_raft(second), run_raft(third):
+        async with run_raft(first):
+            while not first.is_leader:  # the others vote only once all have met
+                if first.status().elections == 0:
+                    first.replica.campaign()
+                await trio.sleep(RECONNECT_SECONDS)
+            await until(lambda: second.replica.commit_index == third.replica.commit_index > 1)
+            await trio.sleep(2 * RECONNECT_SECONDS)
+        await until(lambda: second.is_leader)
 
 
 def tls_contexts(tmp_path: Path) -> tuple[ssl.SSLContext, ssl.SSLContext]:

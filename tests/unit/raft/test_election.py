@@ -313,3 +313,58 @@ def test_member_without_a_configuration_stays_a_follower() -> None:
     replica.campaign()
     assert replica.role is Role.FOLLOWER
     assert replica.ready() is None
+
+
+def led_by_first(voters: int = 3, **settings: bool) -> LocalRaft:
+    cluster = LocalRaft(voters, **settings)
+    cluster.tick_all(11)
+    cluster.elect(1)
+    cluster.tick_all(3)
+    return cluster
+
+
+@pytest.mark.parametrize("voters", [3, 5, 7])
+def test_a_leader_that_all_suspect_is_replaced_after_one_tick(voters: int) -> None:
+    cluster = led_by_first(voters)
+    term = cluster[1].term
+    cluster.crash(1)
+    for id in cluster.up:
+        cluster[id].suspect_leader()
+    cluster.tick_all(1)
+    assert cluster.leaders == [2] and cluster[2].term == term + 1
+
+
+def test_the_next_voter_takes_over_if_the_first_lacks_entries() -> None:
+    cluster = led_by_first()
+    cluster.isolate(2)
+    cluster.propose(1, b"committed")
+    cluster.crash(1)
+    cluster.heal()
+    for _ in range(3):
+        for id in cluster.up:
+            cluster[id].suspect_leader()  # repeated refusals must not postpone the election
+        cluster.tick_all(1)
+    assert cluster.leaders == [3]
+
+
+@pytest.mark.parametrize("pre_vote", [True, False])
+def test_a_minority_that_suspects_the_leader_does_not_depose_it(pre_vote: bool) -> None:
+    cluster = led_by_first(5, pre_vote=pre_vote)
+    term = cluster[1].term
+    for _ in range(30):
+        cluster[2].suspect_leader()
+        cluster[3].suspect_leader()
+        cluster.tick_all(1)
+    assert cluster.leaders == [1] and cluster[1].term == term
+
+
+def test_a_suspicion_does_not_break_the_promise_of_a_lease() -> None:
+    """Member 3 has promised nothing, so member 2 would win with its own vote."""
+    cluster = led_by_first(lease_reads=True)
+    cluster.isolate(3)
+    cluster.tick_all(30)
+    cluster.heal()
+    cluster.isolate(1)
+    cluster[2].suspect_leader()
+    cluster.tick_all(cluster[1].config.lease_ticks - 1)
+    assert cluster.leaders == [1]

@@ -685,7 +685,8 @@ def describe_failure(addr: str, problem: BaseException, node_id: str = "") -> Se
         reason = f"TLS: {reason}"
     elif isinstance(cause, OSError) and cause.errno is not None and cause.errno > 0:
         reason = os.strerror(cause.errno)  # without the address, which is reported separately
-    return SessionBroken(addr, reason or type(cause).__name__, is_trust_error, node_id)
+    is_refused = isinstance(cause, ConnectionError)
+    return SessionBroken(addr, reason or type(cause).__name__, is_trust_error, node_id, is_refused)
 
 
 def _set_socket_options(tcp: trio.SocketStream) -> None:

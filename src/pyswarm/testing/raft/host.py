@@ -31,6 +31,8 @@ class Faults:
     """Mean time between two faults that fill a disk for a while."""
     old_copy_ms: int = 0
     """Mean time until a disk is replaced by an older copy, once in a history."""
+    suspicion_ms: int = 0
+    """Mean time between two faults that make some members suspect their leader, alive or not."""
 
     @classmethod
     def drawn(cls, rng: Rng) -> Faults:
@@ -64,6 +66,7 @@ class Faults:
             full_ms=maybe(1000 + rng.below(5000)),
             old_copy_ms=maybe(1000 + rng.below(5000)),
             short_reigns=rng.choice((0.0, 0.2, 1.0)),
+            suspicion_ms=maybe(100 + rng.below(2000)),
         )
 
     @property

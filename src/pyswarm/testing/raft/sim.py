@@ -4,8 +4,9 @@ A history has three to seven members and a few clients that write and read one r
 them. Messages are lost, duplicated, delayed and reordered; links break in one direction; hosts
 crash at any moment and lose what was not synced (or keep a part of it); disks stall, or are full
 for a while (then the member steps down, and tries again); members are added, promoted, demoted and
-removed, leadership is transferred, logs are compacted; a disk is replaced by an older copy. These
-properties must always hold (Ongaro, *Consensus: Bridging Theory and Practice*, figure 3.2):
+removed, leadership is transferred, logs are compacted; a disk is replaced by an older copy; members
+suspect a working leader. These properties must always hold (Ongaro, *Consensus: Bridging Theory and
+Practice*, figure 3.2):
 
 - *election safety*: a term has at most one leader;
 - *log matching*: entries of the same index and term are the same, and so are their predecessors;
@@ -74,6 +75,7 @@ class Simulation(RaftWorld):
             (faults.transfer_ms, self.fault_transfer),
             (faults.full_ms, self.fault_full_disk),
             (faults.old_copy_ms, self.fault_old_copy),
+            (faults.suspicion_ms, self.fault_suspicion),
         ):
             if mean:
                 self.repeat(mean, action)
@@ -126,6 +128,13 @@ class Simulation(RaftWorld):
             50 + self.rng.below(self.rng.choice((400, 3000))),
             lambda: self.start(host) if self.may_start(host) else None,
         )
+
+    def fault_suspicion(self) -> None:
+        """Tell some members that their leader refuses connections."""
+        for host in self.hosts.values():
+            if host.replica is not None and self.rng.chance(0.5):
+                self.note("suspicion", host.id)
+                host.replica.suspect_leader()
 
     def elected(self, host: RaftHost) -> None:
         """Isolate some new leaders while their first entries are on the way."""

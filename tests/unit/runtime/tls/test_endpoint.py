@@ -113,6 +113,7 @@ async def test_unreachable_peer_is_reported_and_remembered(monkeypatch: pytest.M
         assert a.say(b, Heartbeat("s"))
         await until(lambda: a.broken == [b.door.addr])
         assert a.problems == [SessionBroken(b.door.addr, "Connection refused")]
+        assert a.problems[0].refused
         assert not a.say(b, Heartbeat("s"))  # until the back-off is over
         a.door._by_node["b"].retry_at = trio.current_time()
         assert a.say(b, Heartbeat("s"))
@@ -127,6 +128,7 @@ async def test_broken_connection_is_reported_and_reopened() -> None:
             for one in list(b.door._members):
                 one.cancel()
             await until(lambda: a.broken == [b.door.addr])
+            assert not a.problems[0].refused
             await until(lambda: a.say(b, Heartbeat("again")))
             await until(lambda: Heartbeat("again") in b.messages)
         b.door.close()
@@ -138,7 +140,7 @@ async def test_message_is_delivered_only_to_the_intended_node() -> None:
         assert a.door.send(thief.door.addr, Heartbeat("secret"), "b")
         await until(lambda: a.broken == [thief.door.addr])
         assert a.problems == [SessionBroken(thief.door.addr, "another node answers there")]
-        assert thief.heard == []
+        assert thief.heard == [] and not a.problems[0].refused
         assert a.door.refused["dial"] == 1
 
 

@@ -1,0 +1,63 @@
+"""A leader whose process has ended is replaced at once, and one that only lost its connections is
+not."""
+
+from __future__ import annotations
+
+from math import inf
+
+import pytest
+
+from pyswarm.model.requests import AcquireLock
+from pyswarm.sim import Faults, Simulation
+
+TTL = 8.0
+
+
+def formed(seed: int, managers: int = 3) -> Simulation:
+    simulation = Simulation(seed, managers=managers, workers=1, faults=Faults.none())
+    assert simulation.form()
+    simulation.world.run(1.0 + seed % 10 / 67)  # at different moments between two heartbeats
+    return simulation
+
+
+@pytest.mark.seeds("seed", range(3))
+@pytest.mark.parametrize("managers", [3, 5])
+def test_a_killed_leader_is_replaced_before_the_election_timeout(seed: int, managers: int) -> None:
+    world = formed(seed, managers).world
+    leader = world.leader()
+    world.crash(leader)
+    world.break_connections(leader, inf)
+    assert world.run_until(lambda: world.leader() is not None, 0.25)
+
+
+@pytest.mark.seeds("seed", range(3))
+def test_broken_connections_to_a_running_leader_cause_no_election(seed: int) -> None:
+    simulation = formed(seed)
+    world, elections = simulation.world, simulation.counts["elections"]
+    for _ in range(20):
+        world.break_connections(world.leader())
+        world.run(0.37)
+    assert simulation.counts["elections"] == elections
+
+
+def test_a_killed_follower_causes_no_election() -> None:
+    simulation = formed(1)
+    world, elections = simulation.world, simulation.counts["elections"]
+    follower = next(host for host in world.managers() if host is not world.leader())
+    world.crash(follower)
+    world.break_connections(follower, inf)
+    world.run(3.0)
+    assert simulation.counts["elections"] == elections
+
+
+def test_the_lock_of_a_killed_leader_stays_held_for_its_ttl() -> None:
+    world = formed(1).world
+    leader, began = world.leader(), world.now
+    world.request(leader, AcquireLock("one", "migrate", TTL), lambda lock, error: None)
+    world.run(0.5)
+    world.crash(leader)
+    world.break_connections(leader, inf)
+    assert world.run_until(lambda: world.leader() is not None, 0.25)
+    store = world.leader().machine.store
+    assert world.run_until(lambda: not store.count("lock"), TTL)
+    assert TTL <= world.now - began < TTL + 0.2
