@@ -242,6 +242,7 @@ def check_net(changes: Any, before: Naive, after: Naive) -> None:
 
 def check_same(one: Store, other: Store) -> None:
     assert (one.version, one.stamp, one.digest()) == (other.version, other.stamp, other.digest())
+    assert one.state_bytes == other.state_bytes
     for kind in KINDS:
         assert list(one.all(kind)) == list(other.all(kind))
 

@@ -1,4 +1,4 @@
-"""The sizes of changes in bytes, by which turns and the watch history are bounded.
+"""The sizes in bytes by which turns, the watch history and the whole state are bounded.
 
 Tasks are written by the thousand and are nearly always small, so an ordinary task change counts as
 a constant, as does any deletion. Every other change is encoded to measure it.
@@ -6,14 +6,16 @@ a constant, as does any deletion. Every other change is encoded to measure it.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 import msgpack
 
-from pyswarm.model.objects import Service, Task
+from pyswarm.model.objects import Config, Network, Resource, Secret, Service, Task, Volume
+from pyswarm.model.specs import Replicated, ReplicatedJob, ServiceSpec
 from pyswarm.model.wire import differ_of, encode, encoder_of, pack
 from pyswarm.store.change import Change
+from pyswarm.store.indexes import LABEL_BYTES
 from pyswarm.store.reader import Reader
 from pyswarm.store.task_codec import STAMPS, TaskWriter
 
@@ -21,6 +23,8 @@ Fields = dict[int, Any]
 
 CHANGE_BYTES = 64
 """The size of an ordinary change: an id, a reason and a few small fields."""
+
+ITEM_BYTES = 1024  # about what an object, a task or a replica takes in memory, besides its data
 
 
 class EntrySize:
@@ -112,3 +116,55 @@ def _difference(base: Any, value: Any) -> int:
         return len(pack(data))
     except UnicodeEncodeError:
         return len(msgpack.packb(data, unicode_errors="replace"))
+
+
+def _labels_size(labels: Mapping[str, str]) -> int:
+    return sum([LABEL_BYTES + len(key) + len(value) for key, value in labels.items()])
+
+
+def _resource_size(resource: Resource) -> int:
+    spec = resource.spec
+    size = ITEM_BYTES + len(spec.payload) + len(resource.status)
+    return size + _labels_size(spec.labels) if spec.labels else size
+
+
+def _payload_size(obj: Secret | Config) -> int:
+    size = ITEM_BYTES + (0 if obj.payload is None else obj.payload.length)
+    return size + _labels_size(obj.spec.labels) if obj.spec.labels else size
+
+
+def _labelled_size(obj: Network | Volume) -> int:
+    return ITEM_BYTES + _labels_size(obj.spec.labels)
+
+
+def _service_size(service: Service) -> int:
+    """Count the replicas before their tasks exist. Count the larger spec twice, so that an update
+    does not grow the state merely by keeping the previous spec."""
+    mode, replicas = service.spec.mode, 0
+    if isinstance(mode, Replicated | ReplicatedJob):
+        replicas = mode.replicas if isinstance(mode, Replicated) else mode.max_concurrent
+    largest = max(_spec_size(service.spec), _spec_size(service.previous_spec))
+    return ITEM_BYTES * (1 + replicas) + 2 * largest
+
+
+def _spec_size(spec: ServiceSpec | None) -> int:
+    if spec is None:
+        return 0
+    size = _labels_size(spec.labels)
+    if (container := spec.task.container) is not None:
+        size += _labels_size(container.labels)
+        size += sum(map(len, container.env + container.command + container.args))
+    return size
+
+
+STATE_SIZES: Mapping[str, Callable[[Any], int]] = {
+    "resource": _resource_size,
+    "secret": _payload_size,
+    "config": _payload_size,
+    "service": _service_size,
+    "network": _labelled_size,
+    "volume": _labelled_size,
+}
+"""By kind, the function that estimates an object's share of ``Store.state_bytes``. It runs for each
+write, so it encodes nothing, and looks only at the fields that hold users' data. Nodes, locks and
+request records have limits of their own."""

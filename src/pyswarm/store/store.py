@@ -22,6 +22,7 @@ from pyswarm.store.change import Change, Commit
 from pyswarm.store.clock_steps import step_times
 from pyswarm.store.entry import check_header, decode_entry, encode_entry
 from pyswarm.store.reader import Reader
+from pyswarm.store.sizes import ITEM_BYTES, STATE_SIZES
 from pyswarm.store.snapshot import MAGIC, MALFORMED_CHUNK, Digest, SnapshotWriter
 from pyswarm.store.table import Table
 from pyswarm.store.task_codec import TaskReader, interned_service
@@ -41,6 +42,7 @@ class Store(Reader):
         "is_mirror",
         "memo",
         "stamp",
+        "state_bytes",
         "version",
     )
 
@@ -54,6 +56,8 @@ class Store(Reader):
         self.is_mirror: bool = False
         self.memo: tuple[object, Any] | None = None
         """A query and its result, which a reader leaves for the next. Each commit clears it."""
+        self.state_bytes: int = 0
+        """The estimated memory of the objects and tasks, which the swarm's quota limits."""
 
     @property
     def as_of(self) -> tuple[float, int]:
@@ -102,8 +106,16 @@ class Store(Reader):
         for kind, overlay in overlays.items():
             if not overlay:
                 continue
-            self._tables[kind].install(overlay, changes)
-            if kind == "swarm":
+            table = self._tables[kind]
+            count = len(table.rows)
+            table.install(overlay, changes)
+            if kind in STATE_SIZES:
+                size_of = STATE_SIZES[kind]
+                for _, old, new, _ in overlay.values():
+                    self.state_bytes += (size_of(new) if new else 0) - (size_of(old) if old else 0)
+            elif kind == "task":
+                self.state_bytes += ITEM_BYTES * (len(table.rows) - count)
+            elif kind == "swarm":
                 self._find_swarm()
         self.version, self.memo = version, None
         self.stamp = max(stamp, self.stamp)
@@ -178,7 +190,12 @@ class Store(Reader):
 
     def add_restored(self, kind: str, objects: Iterable[Any]) -> None:
         """Add objects with their stored versions and times; for :class:`SnapshotReader`."""
+        objects = list(objects)
         self._tables[kind].restore(objects)
+        if kind in STATE_SIZES:
+            self.state_bytes += sum(map(STATE_SIZES[kind], objects))
+        elif kind == "task":
+            self.state_bytes += ITEM_BYTES * len(objects)
         self._find_swarm()
 
     def restored(self, version: int, stamp: float) -> None:
