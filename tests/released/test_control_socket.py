@@ -49,6 +49,8 @@ def test_values_keep_their_names_and_fields(commit: str) -> None:
 FORMAT_3_KEYWORDS = {"affinities", "function", "gang", "priority", "ready", "sticky", "tolerations"}
 """The stubs of format 2 hide most keywords behind ``**options``, so they do not show these."""
 
+HIDDEN_KEYWORDS = {7: ["cluster.update:state_quota"]}  # no stub shows the keys of ``**settings``
+
 
 def offered(verbs: str) -> set[str]:
     """Return the names of the methods in a stub, and of their keywords."""
@@ -70,7 +72,7 @@ def test_clients_know_the_release_that_added_each_method(rewrite: bool) -> None:
     stubs[FORMAT] = subprocess.check_output(command, cwd=HERE.parent, text=True)
     added = {}
     for format in range(DEFAULT_PEER_FORMAT + 1, FORMAT + 1):
-        before, added[format] = offered(stubs[format - 1]), []
+        before, added[format] = offered(stubs[format - 1]), [*HIDDEN_KEYWORDS.get(format, ())]
         for name in sorted(offered(stubs[format]) - before):
             method, _, keyword = name.partition(":")
             is_hidden = f"{method}:**" in before and keyword not in FORMAT_3_KEYWORDS
@@ -101,6 +103,18 @@ async def test_old_and_new_interoperate(release: Path, old: str, tmp_path: Path)
         assert await server.line() == "ready"
         async with program(client, PEER, "client", tmp_path, *flags) as user:
             assert await user.line() == "done"
+
+
+@pytest.mark.long
+async def test_a_quota_needs_a_daemon_of_this_release(release, tmp_path) -> None:  # noqa: F811
+    async with program(release, PEER, "daemon", tmp_path) as server:
+        assert await server.line() == "ready"
+        async with pyswarm.Daemon.connect(tmp_path / "control.sock") as old:
+            await old.init()
+            with pytest.raises(
+                pyswarm.FailedPrecondition, match=r"state_quota= needs pyswarm 1\.0"
+            ):
+                await old.cluster.update(state_quota="1GiB")
 
 
 @pytest.mark.long

@@ -94,6 +94,16 @@ async def test_the_first_call_after_upgrading_the_only_manager_may_use_new_featu
         assert policy_of(service.spec).budget
 
 
+async def test_setting_a_quota_moves_a_stored_swarm_at_once(stored) -> None:
+    async with opened(stored / "manager", MANAGER, wait=False) as manager:
+        await manager.configs.create("before-the-move", b"x")
+        status = await manager.status()
+        assert status.format < FORMAT and status.state_bytes > 0 == status.state_quota
+        assert (await manager.update(state_quota="1GiB")).state_quota == 2**30
+        status = await manager.status()
+        assert (status.format, status.state_quota) == (FORMAT, 2**30)
+
+
 async def test_a_feature_of_the_previous_release_leaves_the_undo_window_open(stored) -> None:
     async with opened(stored / "manager", MANAGER, wait=False) as manager:
         await manager.rotate_keys(wait=False)

@@ -318,6 +318,11 @@ CERT_EXPIRY = click.option(
     "--snapshot-interval", type=int, metavar="N", help="The log entries between two snapshots."
 )
 @click.option(
+    "--state-quota",
+    metavar="SIZE",
+    help="The largest size of the swarm's state, such as 1GiB.",
+)
+@click.option(
     "--task-history-limit",
     "task_history_retention_limit",
     type=int,

@@ -43,7 +43,7 @@ ADDITIONS = {
         tasks.get:default
     """,
     7: """
-        locks._acquire:is_singleton locks._problems locks._records
+        cluster.update:state_quota locks._acquire:is_singleton locks._problems locks._records
         locks._release_partitions:failures locks._renew:overdue objects._last_change:where
         objects._list:where objects._updates:where
     """,

@@ -725,6 +725,9 @@ class Swarm(Serializable):
     final_epoch: int | None = attrs.field(default=None, repr=False, metadata=since(7))
     """The ``superseded_epoch``, if it was replaced at its own backup location. Finding its records
     at a former location then does not reinstate it."""
+    state_quota: int = attrs.field(default=0, metadata=since(7))
+    """The size in bytes beyond which callers cannot grow the state. It is 0, and there is no quota,
+    until the swarm has moved to format 7."""
 
     def token_time(self, now: float) -> float:
         """Return the time from which fencing tokens are made when the swarm's time is ``now``.

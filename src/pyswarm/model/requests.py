@@ -376,6 +376,8 @@ class UpdateSwarm:
     rotate_sealing_key: bytes = attrs.field(default=b"", repr=False, metadata=since(6))
     """Sent by ``rotate_keys()``. The keys of networks and of the backup are derived from it, and
     it makes the managers replace their data keys."""
+    state_quota: int = attrs.field(default=0, metadata=since(7))
+    """The new quota in bytes; 0 keeps it."""
 
 
 @value

@@ -328,7 +328,7 @@ class Leadership:
         elif scope is not None:
             run = partial(_run_in_scope, run, scope)
         if swarm is not None and swarm.format < FORMAT:
-            run = partial(run_in_needed_format, run)
+            run = partial(run_in_needed_format, self._store, run)
         self._queue.append(
             Work(
                 lambda tx: run(tx, body, self._context),
@@ -637,7 +637,7 @@ class Leadership:
         """Queue the move to this release's format once it is due."""
         if now >= self._move_at and window.remaining_s(self.clock.at(now)) <= 0:
             self._move_at = now + REGISTRATION_S
-            self._queue.append(Work(_move_format, _ignore_outcome))
+            self._queue.append(Work(partial(_move_format, self._store), _ignore_outcome))
 
     def transaction_for(self, index: int, term: int) -> Transaction | None:
         """Return the transaction that was committed as this entry, if this leadership proposed
@@ -841,8 +841,8 @@ class Leadership:
         create_predefined(tx, self._context)
 
 
-def _move_format(tx: Transaction) -> None:
-    move_format(tx)
+def _move_format(store: Store, tx: Transaction) -> None:
+    move_format(store, tx)
 
 
 def _run_in_scope(

@@ -47,6 +47,8 @@ def update_swarm(tx: Transaction, request: UpdateSwarm, context: Context) -> Swa
     if spec.ca.node_cert_expiry < swarm.spec.ca.node_cert_expiry:
         valid_until = max(valid_until, tx.now + swarm.spec.ca.node_cert_expiry)
     swarm = replace(swarm, reschedules=swarm.reschedules + request.reschedule)
+    if request.state_quota:
+        swarm = replace(swarm, state_quota=request.state_quota)
     if request.rotate_sealing_key:
         keys = _with_key(swarm.sealing_keys, request.rotate_sealing_key)
         swarm = replace(swarm, sealing_keys=keys, keys_version=tx.version)

@@ -25,6 +25,7 @@ from pyswarm.errors import Internal, SwarmError, Unavailable, from_wire
 from pyswarm.machine import Caller, Reason, frozen
 from pyswarm.model import RequestRecord
 from pyswarm.model.limits import REQUEST_BYTES, invalid_string, truncated
+from pyswarm.node.quota import check_growth
 from pyswarm.store import Reader, Store, Transaction
 from pyswarm.store.transaction import Savepoint
 
@@ -89,14 +90,14 @@ def run_requests(
     """
     answers: list[WorkResult] = []
     acknowledged: dict[tuple[str, str], None] = {}  # the objects written so far, by kind and id
-    size = tx.size
+    size, growth = tx.size, 0
     for work in works:
         if work.request_id and (record := tx.get("request", work.request_id)) is not None:
             first = recorded_answer(store, tx, record, wants_current=work.wants_current)
             answers.append(WorkResult(work, *first))
             continue
         savepoint = tx.savepoint()
-        answer = yield from _run(tx, work, savepoint, size)
+        answer, growth = yield from _run(store, tx, work, savepoint, size, growth)
         if len(works) > 1:
             written = {(change[0], change.id): None for change in tx.changes_since(savepoint.mark)}
             if not acknowledged.keys().isdisjoint(written):
@@ -120,16 +121,19 @@ def reserve_for_reconcilers(tx: Transaction) -> None:
 
 
 def _run(
-    tx: Transaction, work: Work, savepoint: Savepoint, size: int
-) -> Generator[None, None, WorkResult]:
-    """Run one request, from a savepoint at which ``tx`` has ``size`` bytes. If it is refused, only
-    its record is written."""
+    store: Store, tx: Transaction, work: Work, savepoint: Savepoint, size: int, growth: int
+) -> Generator[None, None, tuple[WorkResult, int]]:
+    """Run one request, from a savepoint at which ``tx`` has ``size`` bytes, and grows the state by
+    ``growth``. Return the result and the new growth. Of a refused request, only its record is
+    written."""
     value, error = None, None
     tx.caller = work.caller
     try:
         result = work.run(tx)
         value = (yield from result) if result.__class__ is GeneratorType else result
         REQUEST_BYTES.check(tx.size - size)
+        if work.request_id:  # the leader's own work has no id
+            growth += check_growth(store, tx.changes_since(savepoint.mark), growth)
     except SwarmError as refused:
         tx.rollback(savepoint)
         value, error = None, refused
@@ -140,12 +144,12 @@ def _run(
         # A bug in one request: nothing of it is written, not even its record. The other requests
         # continue.
         tx.rollback(savepoint)
-        return WorkResult(work, None, internal_error(bug))
+        return WorkResult(work, None, internal_error(bug)), growth
     finally:
         tx.caller = None
     if work.request_id:
         _record(tx, work, value, error)
-    return WorkResult(work, value, error)
+    return WorkResult(work, value, error), growth
 
 
 def _record(tx: Transaction, work: Work, value: Any, error: SwarmError | None) -> None:

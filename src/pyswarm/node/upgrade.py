@@ -21,6 +21,7 @@ from pyswarm.model import Node, replace
 from pyswarm.model.formats import FORMAT, check_within, format_of, release_of, version_of
 from pyswarm.model.replicas import has_stopped, is_replica
 from pyswarm.model.requests import UpdateSwarm
+from pyswarm.node.quota import first_quota
 from pyswarm.raft.message import AppendEntries, Message
 from pyswarm.store import Commit, Store, Transaction
 from pyswarm.store.entry import stated_format
@@ -42,16 +43,19 @@ def is_older_manager(node: Node | None, format: int = FORMAT) -> bool:
     return not has_gone and format_of(node.description) < format
 
 
-def move_format(tx: Transaction) -> bool:
+def move_format(store: Store, tx: Transaction) -> bool:
     """Move the swarm to this release's format, unless it has an older manager. Return whether the
     swarm has that format now."""
     if tx.swarm.format < FORMAT and not any(map(is_older_manager, tx.nodes())):
-        tx.update(replace(tx.swarm, format=FORMAT), Reason("format", (FORMAT,)))
+        reason = Reason("format", (FORMAT,))
+        tx.update(replace(tx.swarm, format=FORMAT), reason)
+        if not tx.swarm.state_quota:  # only the writes after the move can have this field
+            tx.update(replace(tx.swarm, state_quota=first_quota(store)), reason)
     return tx.swarm.format >= FORMAT
 
 
 def run_in_needed_format(
-    run: Callable[..., Any], tx: Transaction, body: Any, context: Any
+    store: Store, run: Callable[..., Any], tx: Transaction, body: Any, context: Any
 ) -> Generator[None, None, Any]:
     """Run a request, and move the swarm first if the request needs that. Both share the request's
     savepoint, so a request that is refused for another reason does not end the undo window."""
@@ -69,7 +73,7 @@ def run_in_needed_format(
             raise
         tx.rollback(savepoint)
         is_current_update = isinstance(body, UpdateSwarm) and body.version == tx.swarm.version
-        if not move_format(tx):
+        if not move_format(store, tx):
             name_older_managers(error, filter(is_older_manager, tx.nodes()))
             raise
     if is_current_update:  # the move is no conflict, although it gives the swarm a new version

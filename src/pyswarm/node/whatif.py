@@ -50,6 +50,7 @@ from pyswarm.node.explain import service_note
 from pyswarm.node.lookup import find
 from pyswarm.node.nodes import set_node_state
 from pyswarm.node.preview import Preview, missing_tasks, quorum_warning, unfinished_updates
+from pyswarm.node.quota import check_growth
 from pyswarm.node.rebalancing import plan_moves
 from pyswarm.node.upgrade import move_format
 from pyswarm.orchestrator.budget import unfinished_drains
@@ -283,9 +284,10 @@ class Prediction:
             preview.decisions.clear()
 
         def apply_changes(tx: Transaction, context: Context) -> None:
-            move_format(tx)  # as the real swarm would, if a change needs that
+            move_format(store, tx)  # as the real swarm would, if a change needs that
             for change in listed:
                 _apply_hypothesis(tx, change, context, make_scheduler)
+            check_growth(store, tx.changes())
 
         preview.turn(apply_changes)
         self._leaving = tuple(_leaving(preview))

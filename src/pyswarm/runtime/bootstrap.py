@@ -47,7 +47,7 @@ from pyswarm.model.formats import FORMAT, introduced
 from pyswarm.model.replicas import REPLICA_LABEL
 from pyswarm.model.session import NO_OVERLAY_LABEL, OVERLAY_LABEL, TUNNEL_LABEL, ManagerAddress
 from pyswarm.model.strings import trimmed
-from pyswarm.node import NodeConfig, NodeMachine, RecoveredLog
+from pyswarm.node import NodeConfig, NodeMachine, RecoveredLog, quota
 from pyswarm.node.admission import AdmissionFunction, admission_functions
 from pyswarm.node.machine import INIT_UNFINISHED
 from pyswarm.node.messages import JoinReply, JoinRequest
@@ -446,6 +446,7 @@ def new_swarm(
         subnet_size=subnet_size,
         data_path_port=data_path_port,
         format=FORMAT,
+        state_quota=quota.DEFAULT_BYTES,
     )
 
 

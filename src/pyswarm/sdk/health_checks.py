@@ -17,6 +17,7 @@ from pyswarm.model import Node, NodeState, Role, Service, Task
 from pyswarm.model.faults import BACKUP_DIFFERS, OUTAGE_CODE, REJOINING, reported_faults
 from pyswarm.model.replicas import has_stopped, replica_policy
 from pyswarm.model.work import WORK_FORMAT
+from pyswarm.node import quota
 from pyswarm.node.voters import wanted_voters
 from pyswarm.node.work_report import work_problems
 from pyswarm.orchestrator.diagnosis import (
@@ -52,6 +53,7 @@ ADVICE: Mapping[str, str] = {
     "disk": "free some space, or move its state directory to a working disk",
     "few-voters": "start more replicas, or lower `managers`",
     "older-leader": "finish the upgrade, so that an upgraded manager leads",
+    "state-quota": quota.ADVICE,
     "service": "`pyswarm explain` shows the details",
     "object-stuck": "see its controller's log; `pyswarm object rm --force` skips a finalizer",
     "work-failing": "the log of that process has the traceback",
@@ -61,6 +63,10 @@ ADVICE: Mapping[str, str] = {
 message."""
 
 REPLACEMENT_ADVICE = "check that the platform starts another replica, which then takes its vote"
+
+QUOTA_WARNING, QUOTA_ERROR = 0.8, 0.99
+"""The shares of the state's quota from which it is a problem. Callers are refused before the last
+byte is used. The manager stays ready, because its callers need it to remove objects."""
 
 NOT_SERVING = frozenset({"stopped", "disk", "superseded"})
 """The faults with which a manager cannot answer requests, even if the swarm has a leader."""
@@ -163,6 +169,7 @@ def assess(status: Status, contents: Contents | None) -> Health:
         *_service_problems(contents),
         *(_problem("object-stuck", text) for text in contents.stuck_objects),
         *(_problem(code, text) for code, text in contents.work_problems),
+        *_quota_problems(status),
         *_voter_warnings(contents.nodes),
         *_option_warnings(status),
     ]
@@ -222,6 +229,13 @@ def _service_problems(contents: Contents) -> Iterator[Problem]:
             count = f"{summary.running} of {summary.wanted} tasks run" if summary.wanted else ""
             activity = describe_activity(tasks, hostnames) if state == "incomplete" else ""
             yield _problem("service", service.spec.name, count, summary.problem, activity)
+
+
+def _quota_problems(status: Status) -> Iterator[Problem]:
+    size, limit = status.state_bytes, status.state_quota
+    if limit and size >= QUOTA_WARNING * limit:
+        problem = _problem("state-quota", quota.describe_usage(size, limit))
+        yield problem if size >= QUOTA_ERROR * limit else attrs.evolve(problem, severity="warning")
 
 
 def _option_warnings(status: Status) -> Iterator[Problem]:

@@ -153,3 +153,6 @@ class SwarmSettings(TypedDict, total=False):
     """How many snapshots are kept beside the newest one."""
     log_entries_for_slow_followers: int
     """How many log entries are kept after a snapshot."""
+    state_quota: int | str
+    """The size beyond which the state cannot grow, in bytes or like ``"1GiB"``. It is at least
+    1 MiB, and 512 MiB in a new swarm. See docs/reference/limits.md."""

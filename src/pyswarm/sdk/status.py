@@ -104,3 +104,7 @@ class Status(Serializable):
     managers, or the time for which an upgrade can be undone. It is "" once the swarm has moved."""
     ineffective_options: tuple[str, ...] = attrs.field(default=(), metadata=since(6))
     """The options of this node, such as ``"backup"``, that the leader's older release ignores."""
+    state_bytes: int = attrs.field(default=0, metadata=since(7))
+    """The size of this manager's copy of the state, as the quota counts it."""
+    state_quota: int = attrs.field(default=0, metadata=since(7))
+    """The swarm's quota in bytes; 0 if it has none yet, and on a worker."""

@@ -12,13 +12,15 @@ import trio
 
 from pyswarm._util.arguments import check_type
 from pyswarm.env import Rng
-from pyswarm.errors import InvalidArgument, OutOfSequence
+from pyswarm.errors import InvalidArgument, OutOfSequence, shown
 from pyswarm.ioutil.clock import loop_entropy
 from pyswarm.model import Role, Service, Swarm, SwarmSpec, Task
 from pyswarm.model.labels import with_user_labels
-from pyswarm.model.parse import parse_duration
+from pyswarm.model.limits import MIB
+from pyswarm.model.parse import parse_bytes, parse_duration
 from pyswarm.model.requests import UpdateSwarm
 from pyswarm.model.validate import check_heartbeat_period
+from pyswarm.model.value import INT_MAX
 from pyswarm.sdk import core
 from pyswarm.sdk.authority import check_external, with_root
 from pyswarm.sdk.autolock import change_swarm, with_fresh_key
@@ -119,13 +121,17 @@ RAFT_SETTINGS = ("snapshot_interval", "keep_old_snapshots", "log_entries_for_slo
 
 async def update(member: StoreBackend, settings: Mapping[str, Any]) -> Swarm:
     """Change settings of the swarm. Returns the new swarm object, without its keys."""
+    settings, quota = dict(settings), 0
+    if "state_quota" in settings:
+        require(member, "state_quota")
+        quota = _parse_quota(settings.pop("state_quota"))
     _with_settings(SwarmSpec(), settings)  # validates the settings before anything is read
-    written = await change_swarm(
-        member,
-        lambda swarm: with_fresh_key(
-            UpdateSwarm(swarm.version, _with_settings(swarm.spec, settings)), swarm
-        ),
-    )
+
+    def make_request(swarm: Swarm) -> UpdateSwarm:
+        spec = _with_settings(swarm.spec, settings)
+        return with_fresh_key(UpdateSwarm(swarm.version, spec, state_quota=quota), swarm)
+
+    written = await change_swarm(member, make_request)
     if "autolock" in settings:
         await member.loop.run(member.wait_unlock_key_in_use, written)
     redacted: Swarm = without_secrets(written)
@@ -138,6 +144,15 @@ async def reschedule(backend: StoreBackend) -> None:
     await change_swarm(
         backend, lambda swarm: UpdateSwarm(swarm.version, swarm.spec, reschedule=True)
     )
+
+
+def _parse_quota(size: int | str) -> int:
+    if not MIB <= (quota := parse_bytes(size)) <= INT_MAX:
+        raise InvalidArgument(
+            f"state_quota must be from 1 MiB to {INT_MAX} bytes, not {shown(size)}",
+            hint='a number without a unit is in bytes; write it like "1GiB"',
+        )
+    return quota
 
 
 def _with_settings(spec: SwarmSpec, settings: Mapping[str, Any]) -> SwarmSpec:

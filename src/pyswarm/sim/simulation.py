@@ -431,11 +431,12 @@ class Simulation:
         """Check that equal versions have equal digests, and that no confirmed request was lost."""
         assert leader.machine is not None
         store = leader.machine.store
-        digest = store.digest()
+        expected = store.digest(), store.state_bytes
         for host in self.world.managers():
             assert host.machine is not None
             other = host.machine.store
-            if other is not store and other.version == store.version and other.digest() != digest:
+            is_comparable = other is not store and other.version == store.version
+            if is_comparable and (other.digest(), other.state_bytes) != expected:
                 self._violated(Violation("equal digests", f"{host.name} differs at the end"))
         last = max((version for _, _, version in self.workload.confirmed), default=0)
         if store.version < last:

@@ -61,6 +61,7 @@ class StatusCollector(Collector):
             Status,
             role=Role.MANAGER,
             managers=(),
+            state_quota=1,
             nodes={},
             tasks={},
             objects=dict.fromkeys(("network", "secret", "config"), 0),
@@ -198,6 +199,11 @@ def _manager_metrics(status: Status) -> Iterator[Metric]:
     for kind, count in status.objects.items():
         name = f"swarm_manager_{kind}s_total"
         yield _gauge(name, f"{kind.capitalize()}s of the swarm.", count)
+    if status.state_bytes or status.state_quota:  # Docker and earlier releases report neither
+        yield _gauge("pyswarm_state_bytes", "The size of the swarm's state.", status.state_bytes)
+    if status.state_quota:
+        text = "The size beyond which the state cannot grow."
+        yield _gauge("pyswarm_state_quota_bytes", text, status.state_quota)
     for name, key, text in _TIMES:
         if key in status.times:
             yield _histogram(name, text, status.times[key])

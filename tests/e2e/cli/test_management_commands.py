@@ -291,6 +291,15 @@ async def test_swarm_update_accepts_the_special_values_that_docker_accepts() -> 
         assert "64 bits" in (await run(f"swarm update --task-history-limit {10**20}", 1)).stderr
 
 
+async def test_swarm_update_sets_the_quota_of_the_state() -> None:
+    async with daemons("pyswarm"):
+        await run("swarm init")
+        assert "without a unit" in (await run("swarm update --state-quota 512", 1)).stderr
+        await run("swarm update --state-quota 1MiB")
+        refused = await run("service create --detach --name web --replicas 2000 host true", 1)
+        assert "of its quota of 1.0 MiB" in refused.stderr
+
+
 async def test_a_backup_into_an_impossible_directory_names_the_path() -> None:
     Path("file").touch()
     async with daemons("pyswarm"):

@@ -10,7 +10,7 @@ from pyswarm.model import replace, service_spec
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.replicas import REPLICA_LABEL, ReplicaPolicy
 from pyswarm.model.requests import CreateService, Together
-from pyswarm.node import upgrade
+from pyswarm.node import quota, upgrade
 from unit.node import stepped_cluster
 from unit.node.stepped_cluster import SteppedCluster
 from unit.node.test_upgrade import SPEC, signals, versions  # noqa: F401 - a fixture
@@ -135,3 +135,14 @@ def test_a_spare_that_the_swarm_has_moved_without_gets_no_entries_until_it_is_up
     cluster.crash("m2")
     cluster.start("m2")
     cluster.wait_until(spare_has_moved, 10)
+
+
+@pytest.mark.parametrize("default", [1000, 2**29])
+def test_the_move_sets_a_quota_of_at_least_twice_the_state(cluster, monkeypatch, default):
+    monkeypatch.setattr(quota, "DEFAULT_BYTES", default)
+    cluster.run("new", *MANAGERS)
+    cluster.ask("m1", CreateService(service_spec("plain", image="host")))
+    assert {manager.store.swarm.state_quota for manager in cluster.managers()} == {0}
+    cluster.wait_until(lambda: formats_of(cluster) == {FORMAT})
+    for manager in cluster.managers():
+        assert manager.store.swarm.state_quota == max(default, 2 * manager.store.state_bytes)

@@ -20,7 +20,7 @@ def status_of(node: RunningNode) -> Status:
     machine = node.machine
     manager, agent = machine.manager, machine.agent
     counts: dict[str, dict[str, int]] = {"node": {}, "task": {}}
-    services = version = term = commit_index = 0
+    services = version = term = commit_index = state_bytes = state_quota = 0
     managers: tuple[ManagerState, ...] = ()
     objects: dict[str, int] = {}
     times: dict[str, Histogram] = {}
@@ -39,7 +39,9 @@ def status_of(node: RunningNode) -> Status:
         leader_id = manager.leader.node_id if manager.leader is not None else ""
         managers = managers_of(node)
         stale_since = None if leader_id else max(manager.confirmed_at, store.stamp)
-        format = store.swarm.format if store.has_swarm else 0
+        if store.has_swarm:
+            format, state_quota = store.swarm.format, store.swarm.state_quota
+            state_bytes = store.state_bytes
         format_delay = manager.undo_window.describe(manager.clock.at(node.clock.monotonic()))
     faults = own_faults(node)
     if manager is not None and manager.is_stalled and not manager.disk_error:
@@ -77,6 +79,8 @@ def status_of(node: RunningNode) -> Status:
         format=format,
         format_delay=format_delay,
         ineffective_options=tuple(_ineffective_options(node, leader_id)),
+        state_bytes=state_bytes,
+        state_quota=state_quota,
     )
 
 
