@@ -33,21 +33,21 @@ def test_a_killed_leader_is_replaced_before_the_election_timeout(seed: int, mana
 @pytest.mark.seeds("seed", range(3))
 def test_broken_connections_to_a_running_leader_cause_no_election(seed: int) -> None:
     simulation = formed(seed)
-    world, elections = simulation.world, simulation.counts["elections"]
+    world, elections = simulation.world, simulation.elections
     for _ in range(20):
         world.break_connections(world.leader())
         world.run(0.37)
-    assert simulation.counts["elections"] == elections
+    assert simulation.elections == elections
 
 
 def test_a_killed_follower_causes_no_election() -> None:
     simulation = formed(1)
-    world, elections = simulation.world, simulation.counts["elections"]
+    world, elections = simulation.world, simulation.elections
     follower = next(host for host in world.managers() if host is not world.leader())
     world.crash(follower)
     world.break_connections(follower, inf)
     world.run(3.0)
-    assert simulation.counts["elections"] == elections
+    assert simulation.elections == elections
 
 
 def test_the_lock_of_a_killed_leader_stays_held_for_its_ttl() -> None:

@@ -176,6 +176,7 @@ class Simulation:
         self.world.decisions.only = only
         self.violations: list[Violation] = []
         self.counts: dict[str, int] = {}
+        self.elections: int = 0
         self.workload: Workload = kind(self.world, rng.child("workload"))
         if isinstance(workload, Production) and isinstance(self.workload, ProductionWorkload):
             self.workload.production = workload
@@ -619,7 +620,7 @@ class Simulation:
         elif type(effect) is Observed:
             self._trace_event(f"{host.name} {effect.event} {effect.fields.get('term', '')}")
             if effect.event == "leader.elected":
-                self._count("elections")
+                self.elections += 1
             elif effect.event == "turn.failed":
                 self._violated(Violation("turns", f"{host.name}: {effect.fields['error']}"))
         elif type(effect) is TrafficChanged or type(effect) is NetworksChanged:
