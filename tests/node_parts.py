@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 
 import attrs
@@ -17,6 +18,10 @@ async def asyncio_task(task) -> None:
 def noisy_admission(spec, request):
     print(f"admitting {spec.name}")
     return attrs.evolve(spec, labels={"pid": str(os.getpid())})
+
+
+def label_with_gc_threshold(spec, request):
+    return attrs.evolve(spec, labels={"threshold": str(gc.get_threshold()[0])})
 
 
 @attrs.frozen

@@ -168,6 +168,8 @@ class NodeProcess:
         name, arguments = launch.constructor, unpack(launch.arguments)
         if launch.has_observer:
             arguments["observer"] = self._reports
+        if arguments.get("tune_gc") is None:
+            arguments["tune_gc"] = True  # no application shares this process's collector
         has_state = any(arguments.get(key) is not None for key in ("state_dir", "storage"))
         if not has_state and name in constructors.MAY_BE_IN_MEMORY:
             executor = arguments.get("executor")

@@ -8,7 +8,8 @@ and the next collection visits only newer ones. Rarely, and never while the node
 is thawed, collected in full and frozen again, since some cycles may have been frozen while they
 were in use.
 
-The collector belongs to the whole process, so an application has to opt in (``tune_gc=True``).
+The collector belongs to the whole process, so an application that shares its process with the node
+has to opt in (``tune_gc=True``).
 """
 
 from __future__ import annotations

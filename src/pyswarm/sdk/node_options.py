@@ -24,7 +24,8 @@ class SharedOptions(TypedDict, total=False):
     """Run the node in a thread of its own under trio too. Under asyncio, the node always runs in
     its own thread."""
     tune_gc: bool
-    """Freeze long-lived objects, which shortens the garbage collector's pauses in large swarms."""
+    """Freeze long-lived objects, which shortens the garbage collector's pauses in large swarms.
+    It is on by default only if the node has its own process."""
     observer: core.Observer | None
     """Receives the node's log events and measurements."""
     raft: core.RaftConfig | None

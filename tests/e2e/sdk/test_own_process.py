@@ -210,6 +210,15 @@ def test_a_part_that_cannot_reach_the_child_is_refused_with_the_reason(options, 
         Cluster.init(own_process=True, **options)
 
 
+@pytest.mark.long
+@pytest.mark.parametrize(("options", "is_tuned"), [({}, True), ({"tune_gc": False}, False)])
+def test_the_child_tunes_its_garbage_collector_by_default(options, is_tuned):
+    admission = [node_parts.label_with_gc_threshold]
+    with Cluster.init(own_process=True, admission=admission, **options) as cluster:
+        service = cluster.services.create("idle", command=["true"], replicas=0)
+        assert (service.spec.labels["threshold"] == "3000") is is_tuned
+
+
 def test_a_function_of_the_main_program_is_refused(monkeypatch):
     monkeypatch.setattr(node_parts.noisy_admission, "__module__", "__main__")
     with pytest.raises(errors.InvalidArgument, match="noisy_admission is defined in __main__"):
