@@ -358,10 +358,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
 
     @reads(on_workers=True, in_any_loop=True)
     async def _health(self) -> sdk.Health:
-        backend, checks = self._store_backend, sdk.health_checks
-        status = await backend.status()
-        contents = await backend.loop.evaluate(lambda: checks.stored_contents(backend))
-        return checks.assess(status, contents)
+        return await sdk.health_checks.stored_health(self._store_backend)
 
     @reads(on_workers=True)
     async def wait_ready(self, *, timeout: float | str | None = None) -> None:

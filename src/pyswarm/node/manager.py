@@ -43,6 +43,7 @@ from pyswarm.node.membership import member_context, node_of_member
 from pyswarm.node.messages import HasLeader, ManagerCheck, ManagerReport, RaftPacket
 from pyswarm.node.outbox import Outbox
 from pyswarm.node.snapshots import SnapshotRestorer, Snapshots, restore
+from pyswarm.node.suspects import Suspects
 from pyswarm.node.upgrade import UndoWindow, name_older_managers
 from pyswarm.raft import (
     Configuration,
@@ -179,6 +180,7 @@ class Manager:
         )
         self.times: Timings = Timings()
         self._lock_timers = LockTimers()
+        self._suspects: Suspects | None = None
         self.undo_window: UndoWindow = UndoWindow(self.store)
         self.clock: ClusterClock = ClusterClock(self.store.stamp, now, now)
         self.clock.follow(self.store, log.snapshot.term if log.snapshot else 0, now)
@@ -496,7 +498,7 @@ class Manager:
             if (store := self._restorer.step()) is None:
                 return
             self.store, self._restorer, self.undo_window = store, None, UndoWindow(store)
-            self.applied_term = ready.restore.term
+            self.applied_term, self._suspects = ready.restore.term, None
             self.clock.follow(store, ready.restore.term, self._now)
             self.out.add(Published(None, restored=True))
             self._wrap_keys()
@@ -543,8 +545,17 @@ class Manager:
             self.out.add(Published(commit))
             self._on_applied(self.store, commit)
         self._lock_timers.on_commit(commit.changes, self._now)
+        if self._suspects is not None:
+            self._suspects.on_commit(commit)
         if self.undo_window.is_open or self.undo_window.older_spares:
             self.undo_window.on_commit(commit)
+
+    @property
+    def suspects(self) -> Suspects:
+        """What a health check has to examine. Commits are tracked only from the first check on."""
+        if self._suspects is None:
+            self._suspects = Suspects(self.store)
+        return self._suspects
 
     def expedite(self, node_id: str) -> None:
         """For a short time, send entries to a spare replica without batching, because a caller on

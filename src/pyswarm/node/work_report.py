@@ -18,7 +18,7 @@ from pyswarm.model.work import WHOLE, WorkFailure, WorkRecord
 from pyswarm.node.objects import controller_lock
 from pyswarm.node.partitions import count_in_use
 from pyswarm.node.work_records import FAILURE_CHARACTERS_MAX, all_records
-from pyswarm.store import Reader
+from pyswarm.store import Reader, Store
 
 FAILING_COUNT, FAILING_S = 3, 5.0
 """A function keeps failing once it has failed this often, over at least this long. That spares a
@@ -79,28 +79,34 @@ def lock_rows(locks: Sequence[Lock], records: Sequence[WorkRecord], now: float) 
     return sorted(rows, key=lambda row: row.lock.name)
 
 
-def work_problems(view: Reader, now: float) -> list[tuple[str, str]]:
-    """Return the code and the message of each problem."""
-    holders = _holders_by_name(view.all("lock"))
+def work_problems(
+    view: Store, now: float, locks: Iterable[Lock], suspects: Iterable[Resource]
+) -> list[tuple[str, str]]:
+    """Return the code and the message of each problem. ``locks`` and ``suspects`` must include the
+    locks and objects that :class:`~pyswarm.node.suspects.Suspects` returns."""
     problems = [
         ("work-stuck", f"{_subject(lock.name, lock.partitions)}: {text} {_where(view, lock)}")
-        for lock in view.all("lock")
+        for lock in locks
         if (text := _overdue(lock))
     ]
     vacant = set()
     for record in all_records(view):
-        problems += _record_problems(view, record, holders.get(record.name, []), now)
+        problems += _record_problems(view, record, _holders(view, record.name), now)
         if _is_vacant(record, [], now):
             vacant.add(record.name)
     objects: dict[str, list[Resource]] = {}
-    for resource in view.all("resource"):
+    for resource in suspects:
         objects.setdefault(resource.spec.kind, []).append(resource)
     for kind, resources in objects.items():
-        if (name := controller_lock(kind)) in holders:
-            problems += _failing_controller(view, holders[name][0], resources, now)
-        elif name not in vacant:
-            problems += _absent_controller(name, resources, now)
+        if not (holders := _holders(view, name := controller_lock(kind))):
+            problems += () if name in vacant else _absent_controller(name, resources, now)
+        elif len(resources) == view.count_selected("resource", "kind", kind):
+            problems += _failing_controller(view, holders[0], resources, now)
     return problems
+
+
+def _holders(view: Reader, name: str) -> list[Lock]:
+    return [lock for lock in view.select("lock", "queue", name) if lock.is_held]
 
 
 def _record_problems(

@@ -147,6 +147,7 @@ if TYPE_CHECKING:
         with_autoscaled_replicas as with_autoscaled_replicas,
         with_force_count as with_force_count,
     )
+    from pyswarm.node.suspects import Suspects as Suspects
     from pyswarm.node.waiting import lasting_obstacles as lasting_obstacles
     from pyswarm.node.whatif import (
         Hypothesis as Hypothesis,
@@ -285,6 +286,7 @@ else:
             "pyswarm.node.credentials": "all_credentials check_credential_name credential_of",
             "pyswarm.secretstore.credential_keys": "new_credential_keys",
             "pyswarm.node.work_records": "FAILURES_MAX RECORDED all_records",
+            "pyswarm.node.suspects": "Suspects",
             "pyswarm.node.work_report": "LockRow lock_rows work_problems",
             "pyswarm.node.locks": """
                 ERROR_CHARACTERS_MAX HOLD_FRACTION RENEWED RENEW_FRACTION check_lock

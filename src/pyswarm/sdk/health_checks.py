@@ -8,7 +8,7 @@ own faults in :mod:`pyswarm.runtime.self_check`, and reports them to the others 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any, NamedTuple, Protocol
 
 import attrs
@@ -18,6 +18,7 @@ from pyswarm.model.faults import BACKUP_DIFFERS, OUTAGE_CODE, REJOINING, reporte
 from pyswarm.model.replicas import has_stopped, replica_policy
 from pyswarm.model.work import WORK_FORMAT
 from pyswarm.node import quota
+from pyswarm.node.suspects import Suspects
 from pyswarm.node.voters import wanted_voters
 from pyswarm.node.work_report import work_problems
 from pyswarm.orchestrator.diagnosis import (
@@ -29,7 +30,7 @@ from pyswarm.orchestrator.diagnosis import (
     service_state,
     summarize,
 )
-from pyswarm.sdk.backends.protocols import Backend, StoreBackend, supports
+from pyswarm.sdk.backends.protocols import Backend, StoreBackend, has_node, supports
 from pyswarm.sdk.health import Health, Problem
 from pyswarm.sdk.locks import Locks
 from pyswarm.sdk.object_requests import object_problems, stuck_objects
@@ -122,14 +123,44 @@ class Source(Protocol):
     def tasks(self) -> Any: ...
 
 
-def stored_contents(backend: StoreBackend) -> Contents | None:
-    """Return the contents of this process's store; None on a worker. Call it in the node's loop."""
+async def stored_health(backend: StoreBackend) -> Health:
+    """Return the health according to this process's store. On a node, this is the readiness probe,
+    so it reads only the suspects (:mod:`pyswarm.node.suspects`)."""
+    if not has_node(backend):
+        status = await backend.status()
+        return assess(status, await backend.loop.evaluate(partial(stored_contents, backend)))
+    status, suspects, contents = await backend.loop.evaluate(
+        lambda: (
+            backend.current_status(counts_tasks=False),
+            backend.suspects,
+            stored_contents(backend, backend.suspects),
+        )
+    )
+    if suspects is not None and contents is not None:
+        healthy = [
+            report.service.id
+            for report in contents.service_reports
+            if report.state not in UNHEALTHY_STATES and not report.summary.until
+        ]
+        if healthy:
+            backend.loop.soon(partial(suspects.clear_services, healthy, status.version))
+    return assess(status, contents)
+
+
+def stored_contents(backend: StoreBackend, suspects: Suspects | None = None) -> Contents | None:
+    """Return the contents of this process's store, or only the ``suspects``; None on a worker. Call
+    it in the backend's loop."""
     if not backend.is_manager:
         return None
     store, now = backend.store, backend.cluster_time()
-    stuck = stuck_objects(store.all("resource"), now)
-    nodes, services, tasks = list(store.nodes()), list(store.services()), list(store.tasks())
-    return Contents(nodes, services, tasks, now, stuck, work_problems(store, now))
+    if suspects is None:
+        services, tasks = list(store.services()), list(store.tasks())
+        objects, locks = list(store.all("resource")), list(store.all("lock"))
+    else:
+        services, objects, locks = suspects.services(), suspects.objects(), suspects.locks()
+        tasks = [task for one in services for task in store.select("task", "service", one.id)]
+    work = work_problems(store, now, locks, objects)
+    return Contents(list(store.nodes()), services, tasks, now, stuck_objects(objects, now), work)
 
 
 async def listed_contents(cluster: Source, status: Status) -> Contents | None:

@@ -129,7 +129,10 @@ class Locks(ApiObject, target="locks"):
     async def _problems(self) -> builtins.list[tuple[str, str]]:
         backend = self._store_backend
         return await backend.read(
-            lambda store: core.work_problems(store, backend.cluster_time()), stale=True
+            lambda store: core.work_problems(
+                store, backend.cluster_time(), store.all("lock"), store.all("resource")
+            ),
+            stale=True,
         )
 
     @reads

@@ -386,8 +386,13 @@ class NodeBackend(StoreBackend, Protocol):
     def external_ca(self) -> core.ExternalCA | None:
         """The outside CA that signs the nodes' certificates, if there is one."""
 
-    def current_status(self) -> Status:
-        """The synchronous form of :meth:`status`, for code in the node's loop."""
+    @property
+    def suspects(self) -> core.Suspects | None:
+        """What a health check has to examine; None on a worker. Only for the node's loop."""
+
+    def current_status(self, *, counts_tasks: bool = True) -> Status:
+        """The synchronous form of :meth:`status`, for code in the node's loop. Counting the tasks
+        reads all of them."""
 
     async def backup(self, path: str | os.PathLike[str], *, stale: bool) -> core.Backup:
         """Write a backup to ``path`` with everything that was committed before this call."""

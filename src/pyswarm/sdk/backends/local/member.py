@@ -31,6 +31,7 @@ from pyswarm.node.ignored import (
 from pyswarm.node.listeners import Interest, Topic
 from pyswarm.node.machine import NOT_A_MANAGER
 from pyswarm.node.plugins import scheduler_for
+from pyswarm.node.suspects import Suspects
 from pyswarm.runtime.backup import Backup, Image
 from pyswarm.runtime.callers import client_format, current_caller
 from pyswarm.runtime.commit_hint import save_commit_hint
@@ -158,8 +159,13 @@ class Member(NodeBackend):
         if not self.is_manager:
             raise FailedPrecondition(NOT_A_MANAGER)
 
-    def current_status(self) -> Status:
-        return status_of(self.node)
+    @property
+    def suspects(self) -> Suspects | None:
+        manager = self.node.machine.manager
+        return manager.suspects if manager is not None and self.is_manager else None
+
+    def current_status(self, *, counts_tasks: bool = True) -> Status:
+        return status_of(self.node, counts_tasks=counts_tasks)
 
     async def status(self) -> Status:
         return await self.loop.evaluate(self.current_status)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 
 from pyswarm._util.durations import Histogram
@@ -15,7 +16,7 @@ from pyswarm.sdk.raft_status import Follower, LogStatus
 from pyswarm.sdk.status import ManagerState, Status
 
 
-def status_of(node: RunningNode) -> Status:
+def status_of(node: RunningNode, *, counts_tasks: bool = True) -> Status:
     """Return a node's current status. Only for use in the node's loop."""
     machine = node.machine
     manager, agent = machine.manager, machine.agent
@@ -29,9 +30,9 @@ def status_of(node: RunningNode) -> Status:
     if manager is not None:
         store = manager.store
         version, services = store.version, store.count("service")
-        for kind, counted in counts.items():
-            for obj in store.all(kind):
-                counted[str(obj.state)] = counted.get(str(obj.state), 0) + 1
+        for kind in counts if counts_tasks else ("node",):
+            states = Counter(obj.state for obj in store.all(kind))
+            counts[kind] = {str(state): count for state, count in states.items()}
         objects = {kind: store.count(kind) for kind in ("network", "secret", "config")}
         times = manager.times.histograms()
         raft = manager.replica.status()
