@@ -173,7 +173,7 @@ class RunningNode:
         self._disk = disk
         self._loop = trio_loop()
         self._waiters: dict[int, Waiter | DirectCall] = {}
-        """Callers remove their entries, from any thread."""
+        """The calls that have no answer yet, by token. Only the node's loop changes it."""
         self._tokens = count(1)
         self._request_id_prefix = new_id(self._rng)
         """The common prefix of this run's request ids; a number follows it."""
@@ -263,7 +263,8 @@ class RunningNode:
                 f"no answer within {timeout_s:g} s", details={"outcome": "unknown"}
             ) from None
         finally:
-            self._waiters.pop(token, None)
+            if token in self._waiters:  # the caller has given up, perhaps in another thread
+                self._loop.soon(partial(self._waiters.pop, token, None))
 
     async def _call_as_worker(
         self, submit: Callable[..., None], then: Callable[[Any], Any] | None, wait_s: float
@@ -513,12 +514,8 @@ class RunningNode:
 
     def _wake(self) -> Wake:
         now = self.clock.monotonic()
-        # Copying the items would allocate tuples. On Python 3.11 that can start a garbage
-        # collection, during which another thread may remove its entry.
-        for token in list(self._waiters):
-            if (waiter := self._waiters.get(token)) is not None and waiter.deadline <= now:
-                waiter.answer(None, _CallTimedOut())
-                self._waiters.pop(token, None)  # the caller cannot, if its loop was closed
+        for token in [token for token, waiter in self._waiters.items() if waiter.deadline <= now]:
+            self._waiters.pop(token).answer(None, _CallTimedOut())
         return Wake(self.clock.realtime())
 
     def _follow_revocations(self) -> None:
@@ -557,7 +554,7 @@ class RunningNode:
     def _perform(self, effect: Effect) -> None:
         match effect:
             case Reply():
-                if (waiter := self._waiters.get(effect.token)) is not None:
+                if (waiter := self._waiters.pop(effect.token, None)) is not None:
                     waiter.answer(effect.value, effect.error)
             case SendTo():
                 self._send(f"{effect.node_id} {effect.addr}", effect.message)
@@ -669,9 +666,10 @@ class RunningNode:
         self.halted = halted
         self.driver.stop()
         self._halted.set()
-        for waiter in list(self._waiters.values()):
+        for waiter in self._waiters.values():
             error = Cancelled(f"the node has stopped: {halted.reason}")
             waiter.answer(None, with_unknown_outcome(error))
+        self._waiters.clear()
         self._loop.deliver_answers()
         self._listeners.wake_all()
 

@@ -1,14 +1,12 @@
 """Reads and writes from other loops and threads reach the node without a task in its loop."""
 
 import asyncio
-import gc
 from dataclasses import dataclass
 
 import pytest
 
 from pyswarm import Grants, LeaseLost, NotFound, SwarmError, Unavailable
 from pyswarm.ioutil.calls import Workers
-from pyswarm.ioutil.waiter import Waiter
 from pyswarm.testing import LocalSwarm, VirtualEventLoop
 
 
@@ -132,36 +130,31 @@ def test_a_cancelled_caller_returns_at_once_and_leaves_no_waiter():
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(0.1):
                 await handle.update(Count(1))
+        await follower.status()  # the node's loop removes it, before it answers this call
         assert not follower._backend.node._waiters
 
     in_swarm(test)
 
 
-def test_callers_may_leave_while_the_node_checks_their_deadlines():
-    """Python 3.11 collects garbage in the middle of a built-in function. Other threads can run
-    then, and the callback stands in for them."""
+def test_only_the_nodes_loop_removes_waiters():
+    """A caller's thread could otherwise do that while the node checks their deadlines."""
 
     async def test(swarm, follower, handle):
-        node, tokens = follower._backend.node, [*range(-20_000, 0)]
-        for token in tokens:
-            node._waiters[token] = waiter = Waiter()
-            waiter.deadline = float("inf")
+        backend, in_nodes_loop = follower._backend, []
 
-        def leave(phase, info):
-            node._waiters.pop(tokens.pop())
+        class Waiters(dict):
+            def pop(self, *args):
+                in_nodes_loop.append(backend.loop.is_current)
+                return super().pop(*args)
 
-        thresholds = gc.get_threshold()
-        gc.set_threshold(700)  # Python's default; at the suite's, a collection could miss the check
-        gc.callbacks.append(leave)
-        try:
-            await asyncio.sleep(0.2)
-        finally:
-            gc.callbacks.remove(leave)
-            gc.set_threshold(*thresholds)
-        for token in tokens:
-            del node._waiters[token]
+        backend.node._waiters = Waiters()
         await handle.update(Count(1))
-        assert (await follower.objects(Count).get("one")).spec == Count(1)
+        swarm.network.isolate(follower)
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(0.1):
+                await handle.update(Count(2))
+        await follower.status()
+        assert len(in_nodes_loop) >= 2 and all(in_nodes_loop)
 
     in_swarm(test)
 
