@@ -115,6 +115,8 @@ class UpdateService:
     not disturb an update, and a rollback does not undo it."""
     autoscale: bool = attrs.field(default=False, metadata=since(5))
     """Only records that an autoscaler manages the service. The version and spec are ignored."""
+    remove: tuple[str, ...] = attrs.field(default=(), metadata=since(7))
+    """The ids or names of the tasks whose replicas go, in a change like one with a ``reason``."""
 
 
 @value

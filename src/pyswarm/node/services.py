@@ -42,12 +42,13 @@ from pyswarm.model.states import EndpointMode, PublishMode
 from pyswarm.model.validate import check_name_servers, validate_service_spec
 from pyswarm.node.batch import resolve_references
 from pyswarm.node.context import Context
-from pyswarm.node.lookup import free_id
+from pyswarm.node.lookup import find, free_id
 from pyswarm.node.rotations import without_reverted_rotations
 from pyswarm.node.stack_record import delete_unused_undo_plan
 from pyswarm.node.update_order import check_rollback_order, check_update_order
 from pyswarm.orchestrator.approval import awaits_approval
 from pyswarm.orchestrator.autoscale import REASON_MAX, scaling_reason
+from pyswarm.orchestrator.replicated import remove_replicas
 from pyswarm.orchestrator.rollbacks import check_not_rolled_back, rollback_record
 from pyswarm.scheduler import Constraint
 from pyswarm.scheduler.policy import check_policy
@@ -99,8 +100,11 @@ def update_service(tx: Transaction, request: UpdateService, context: Context) ->
         return _resume_update(tx, service, request.version)
     if request.rollback or request.spec is None:
         return _roll_back(tx, service, request.version, context)
-    if request.reason:
-        return _rescale(tx, service, request.spec, request, context)
+    if request.reason or request.remove:
+        scaled = _rescale(tx, service, request.spec, request, context)
+        if request.remove:
+            remove_replicas(tx, scaled, [find(tx, "task", task) for task in request.remove])
+        return scaled
     stored_specs = (service.spec, service.previous_spec)
     requested = _validate_spec(tx, _with_current_names(tx, request.spec, *stored_specs), context)
     spec = requested
@@ -185,7 +189,8 @@ def _rescale(
     """Change the replica count, and record the reason that the caller gave."""
     before, after = service.spec.mode, spec.mode
     if not isinstance(before, Replicated) or not isinstance(after, Replicated):
-        raise InvalidArgument("only replicated services can be scaled with a reason")
+        how = "by naming tasks" if request.remove else "with a reason"
+        raise InvalidArgument(f"only replicated services can be scaled {how}")
     if attrs.evolve(spec, mode=before) != service.spec:
         if request.version < service.spec_written:
             raise OutOfSequence("update out of sequence")
@@ -195,7 +200,8 @@ def _rescale(
     spec = _run_admission(tx, spec, service.spec, context)
     if not isinstance(spec.mode, Replicated) or attrs.evolve(spec, mode=before) != service.spec:
         return _write_update(tx, service, spec, request, context)
-    reason = scaling_reason(before.replicas, spec.mode.replicas, request.reason)
+    text = request.reason or "the caller named the replicas to remove"
+    reason = scaling_reason(before.replicas, spec.mode.replicas, text)
     return _write_without_rollout(tx, service, spec, reason, request.version)
 
 

@@ -129,6 +129,8 @@ class Scale:
     """The service's name."""
     replicas: int
     """The service's new number of replicas."""
+    remove: tuple[str, ...] = attrs.field(default=(), converter=tuple, metadata=since(7))
+    """The ids or names of the tasks whose replicas go, as in ``service.scale``."""
 
 
 @exported_by("pyswarm")
@@ -371,12 +373,14 @@ def _apply_hypothesis(
         case ChangeService(spec):
             service = find(tx, "service", spec.name)
             control.run(tx, UpdateService(service.id, service.version, spec), context)
-        case Scale(reference, replicas):
+        case Scale(reference, replicas, remove):
             service = find(tx, "service", reference)
             if not isinstance(service.spec.mode, Replicated):
                 raise InvalidArgument("scale can only be used with replicated mode")
             spec = replace(service.spec, mode=Replicated(replicas))
-            control.run(tx, UpdateService(service.id, service.version, spec), context)
+            control.run(
+                tx, UpdateService(service.id, service.version, spec, remove=remove), context
+            )
         case Rebalance(services, max_moves):
             moves = plan_moves(tx, services, max_moves, tx.now, make_scheduler)
             marks = tuple((move.task_id, move.target_id) for move in moves)

@@ -16,7 +16,9 @@ from bisect import bisect_left
 from collections.abc import Iterable, Mapping
 
 from pyswarm.env import Rng
+from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.model.objects import Service, Task
+from pyswarm.model.policies import policy_of
 from pyswarm.model.specs import Replicated as ReplicatedMode
 from pyswarm.model.states import TaskState
 from pyswarm.orchestrator.approval import approved_service
@@ -92,9 +94,7 @@ def _reconcile(tx: Transaction, service: Service, rng: Rng) -> bool:
     """Bring one service to its number of slots. Return False if the turn is full."""
     assert isinstance(service.spec.mode, ReplicatedMode)
     replicas = service.spec.mode.replicas
-    slots: dict[int, list[Task]] = {}
-    for task in tx.tasks_of_service(service.id):
-        slots.setdefault(task.slot, []).append(task)
+    slots = _tasks_by_slot(tx, service)
     alive: dict[int, list[Task]] = {}
     dead: dict[int, list[Task]] = {}
     running = TaskState.RUNNING
@@ -121,6 +121,42 @@ def _reconcile(tx: Transaction, service: Service, rng: Rng) -> bool:
         victims = {slot: slots[slot] for slot in victim_slots(alive, replicas, branches)}
         done = _remove(tx, victims, "scale-down", replicas)
     return _remove(tx, dead, "slot-dead") and done
+
+
+def remove_replicas(tx: Transaction, service: Service, named: Iterable[Task]) -> None:
+    """Remove the slots of these tasks, in the request that has given ``service`` its new count.
+
+    A task that has ended still stands for its slot, because a worker that retires often exits
+    before its caller scales down. Raises an error if any other replica would have to stop.
+    """
+    assert isinstance(service.spec.mode, ReplicatedMode)
+    name, replicas = service.spec.name, service.spec.mode.replicas
+    others, removed = _tasks_by_slot(tx, service), {}
+    for task in named:
+        if task.service_id != service.id:
+            raise InvalidArgument(f"task {task.name} is not a task of service {name}")
+        if task.desired_state is TaskState.REMOVE:  # its slot may belong to a new replica
+            raise NotFound(f"the replica of task {task.name} was already removed")
+        if task.slot in others:
+            removed[task.slot] = others.pop(task.slot)
+    remaining = sum(bool(updatable(tasks, service)) for tasks in others.values())
+    if remaining > replicas or (remaining < replicas and policy_of(service.spec).is_gang):
+        problem = "" if remaining > replicas else ", and a gang may stop while it waits for more"
+        raise FailedPrecondition(
+            f"service {name} cannot be scaled to {replicas}: it has {remaining} replicas that are "
+            f"not named{problem}",
+            hint=f"scale it to {remaining}, or name other tasks",
+        )
+    for tasks in removed.values():
+        stop = [task for task in tasks if task.desired_state is not TaskState.REMOVE]
+        change_slot(tx, because("scale-down", replicas), stop=stop, desired=TaskState.REMOVE)
+
+
+def _tasks_by_slot(view: Reader, service: Service) -> dict[int, list[Task]]:
+    slots: dict[int, list[Task]] = {}
+    for task in view.tasks_of_service(service.id):
+        slots.setdefault(task.slot, []).append(task)
+    return slots
 
 
 def _free_slots(alive: dict[int, list[Task]], count: int) -> list[int]:
