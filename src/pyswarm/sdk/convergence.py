@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import math
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Callable, Coroutine, Generator, Sequence
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar
 
 import trio
@@ -12,6 +12,7 @@ import trio
 from pyswarm._util.exports import exported_by
 from pyswarm.errors import SwarmError
 from pyswarm.ioutil.waiter import checked_timeout
+from pyswarm.model import Task, TaskState
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import StoreBackend
 
@@ -67,6 +68,28 @@ def _running(outcomes: Outcomes) -> set[str]:
         if isinstance(outcome, core.Converged)
         for task in outcome.tasks
     }
+
+
+async def wait_tasks_gone(
+    backend: StoreBackend,
+    service_ids: Sequence[str],
+    timeout: float | None,
+    timeout_error: Callable[[], SwarmError],
+) -> None:
+    """Wait until the tasks of removed services are gone, except those on nodes that are down."""
+
+    def are_gone(view: Store) -> bool | None:
+        tasks = (task for id in service_ids for task in view.tasks_of_service(id))
+        return all(_is_gone(view, task) for task in tasks) or None
+
+    await backend.wait_until(are_gone, timeout=timeout, late=timeout_error)
+
+
+def _is_gone(view: Store, task: Task) -> bool:
+    """Return whether a task of a removed service need not be waited for. Docker never removes the
+    ended tasks of a job."""
+    is_kept = task.state > TaskState.RUNNING and task.desired_state is not TaskState.REMOVE
+    return is_kept or core.is_on_down_node(view, task)
 
 
 class Converging(Protocol):

@@ -23,7 +23,7 @@ from pyswarm.errors import (
 )
 from pyswarm.ioutil.clock import loop_entropy
 from pyswarm.ioutil.waiter import optional_timeout
-from pyswarm.model import Config, Network, Secret, Service, Task, TaskState
+from pyswarm.model import Config, Network, Secret, Service
 from pyswarm.model.requests import (
     CreateConfig,
     CreateSecret,
@@ -40,7 +40,7 @@ from pyswarm.model.serializable import Serializable
 from pyswarm.model.strings import printable_lines, trimmed
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import StoreBackend, supports
-from pyswarm.sdk.convergence import wait_stable
+from pyswarm.sdk.convergence import wait_stable, wait_tasks_gone
 from pyswarm.sdk.deployment import (
     Files,
     ResolveImage,
@@ -326,11 +326,6 @@ async def remove_stack(backend: StoreBackend, name: str, timeout: float | None) 
     configs = [RemoveConfig(config.id) for config in stack.configs]
     if services or secrets or configs:
         await backend.request(Together((*services, *secrets, *configs)))
-    ids = [service.id for service in stack.services]
-
-    def tasks_are_gone(view: Reader) -> bool | None:
-        tasks = (task for id in ids for task in view.tasks_of_service(id))
-        return all(_is_gone(view, task) for task in tasks) or None
 
     def timeout_error() -> SwarmError:
         return DeadlineExceeded(
@@ -338,18 +333,13 @@ async def remove_stack(backend: StoreBackend, name: str, timeout: float | None) 
             hint="they are being stopped; remove the stack again for its networks",
         )
 
-    await backend.wait_until(tasks_are_gone, timeout=timeout, late=timeout_error)
+    await wait_tasks_gone(
+        backend, [service.id for service in stack.services], timeout, timeout_error
+    )
     if stack.networks:
         await backend.request(
             Together(tuple(RemoveNetwork(network.id) for network in stack.networks))
         )
-
-
-def _is_gone(view: Reader, task: Task) -> bool:
-    """Return whether a task of a removed service need not be waited for. Docker never removes the
-    ended tasks of a job."""
-    is_kept = task.state > TaskState.RUNNING and task.desired_state is not TaskState.REMOVE
-    return is_kept or core.is_on_down_node(view, task)
 
 
 async def _read_files(stacks: Stacks, arguments: dict[str, Any]) -> None:
