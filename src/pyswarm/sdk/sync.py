@@ -123,6 +123,8 @@ def to_async(value: Any) -> Any:
         return value._wrapped
     if isinstance(value, list) or type(value) is tuple:
         return type(value)(to_async(item) for item in value)
+    if type(value) is dict and any(isinstance(item, SyncProxy) for item in value.values()):
+        return {key: to_async(item) for key, item in value.items()}
     return value
 
 
