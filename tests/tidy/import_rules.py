@@ -66,7 +66,7 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "invariants": VOCABULARY | RING_0 | RING_1 | {"node"},
     "sim": VOCABULARY | PURE,
     "docker": set(),
-    "ioutil": VOCABULARY | {"model", "agent", "docker.api", "trio", "h11", "psutil"},
+    "ioutil": VOCABULARY | {"model", "agent", "docker.api", "trio", "outcome", "h11", "psutil"},
     "storage": IO | {"cryptography"},
     "raftnode": IO | {"storage", "typing_extensions"},
     "docker.client": IO,
@@ -86,6 +86,7 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "control": FACADE | {"storage"},
     "sdk.backends.docker": FACADE | {"docker.client", "docker.registry"},
     "docker.server": FACADE
+    | {"dataplane"}
     | {"sdk.backends.local", "docker.client", "docker.registry", "executors", "storage", "h11"},
     "web": FACADE | {"cryptography", "prometheus_client"},
     "daemon": FACADE
