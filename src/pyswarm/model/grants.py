@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import cast
+from typing import Any, cast
 from urllib.parse import unquote
 
 import attrs
@@ -26,9 +26,7 @@ _FORM = "write it as in 'read=Flag, write=Report:eu-*, lock=reports/*, monitor'"
 
 
 def _kinds(
-    given: Sequence[type | str]
-    | Mapping[type, str | Sequence[str]]
-    | Mapping[str, str | Sequence[str]],
+    given: Sequence[type | str] | Mapping[Any, str | Sequence[str]],  # a key's type is invariant
 ) -> tuple[str, ...]:
     pairs: list[tuple[object, object]]
     if isinstance(given, Mapping):

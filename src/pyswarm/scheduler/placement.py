@@ -30,6 +30,7 @@ from pyswarm.scheduler.shape import Shape
 from pyswarm.scheduler.state import ClusterState
 from pyswarm.scheduler.strategy import (
     BinPack,
+    CheckedStrategy,
     LeastFragmentation,
     Score,
     ScoredPool,
@@ -108,11 +109,11 @@ class GroupPlacement(Rankings):
             GuardedFilter(plugin, self._filter_reads, self._plugin_errors)
             for plugin in self.filters
         )
-        self.guarded_strategy: Strategy = self.strategy
-        if type(self.strategy) not in (Spread, BinPack, LeastFragmentation):
-            self.guarded_strategy = GuardedStrategy(
-                self.strategy, self._strategy_reads, self._plugin_errors
-            )
+        self.guarded_strategy: CheckedStrategy = (
+            cast("CheckedStrategy", self.strategy)
+            if type(self.strategy) in (Spread, BinPack, LeastFragmentation)
+            else GuardedStrategy(self.strategy, self._strategy_reads, self._plugin_errors)
+        )
         self.spreads: bool = type(self.strategy) is Spread
         self._follows_demand = type(self.strategy) is LeastFragmentation
         self.by_shape: bool = self.guarded_strategy.by_shape or self._follows_demand

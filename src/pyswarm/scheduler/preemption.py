@@ -301,7 +301,7 @@ class Preemption:
         stopped = [task for victim in victims for task in victim.tasks]
         highest = max((victim.priority for victim in victims), default=NO_VICTIM)
         loss = (len(stopped), *size_of(stopped))
-        score = state.strategy.score(trial, group) if self._packs else (trial.active_tasks,)
+        score = state.guarded_strategy.score(trial, group) if self._packs else (trial.active_tasks,)
         return Room(trial, victims, highest, loss, (highest, *loss, *score, info.index))
 
     def _with_protection(self, victims: Iterable[Victim]) -> tuple[Victim, ...]:

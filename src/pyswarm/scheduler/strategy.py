@@ -26,7 +26,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from heapq import heapify, heappop, heappush, heapreplace
 from math import isfinite
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.objects import Task
@@ -43,24 +43,36 @@ Score = tuple[float, ...]
 
 
 class Strategy(Protocol):
-    """Ranks nodes."""
+    """Ranks nodes.
+
+    A strategy may also set ``by_shape = True``, if its scores depend on the node and
+    ``group.shape`` alone.
+    """
+
+    if not TYPE_CHECKING:  # a protocol cannot declare an optional attribute
+        by_shape = False
 
     @property
     def name(self) -> str:
         """A short name that identifies the strategy in explanations."""
         ...
 
-    @property
-    def by_shape(self) -> bool:
-        """Whether scores depend on the node and ``group.shape`` alone; False if it is missing."""
-        ...
-
-    def score(self, node: NodeInfo, group: TaskGroup) -> Score:
+    def score(self, node: NodeInfo, group: TaskGroup, /) -> Score | float:
         """Return the score of ``node`` for the next task of ``group``: the lowest wins.
 
         It may depend only on the node, the tasks on it, and the group. Ties go to the node that was
         known first.
         """
+        ...
+
+
+class CheckedStrategy(Strategy, Protocol):
+    """A strategy as the scheduler calls it: a built-in one, or a custom one behind its guard."""
+
+    by_shape: bool
+
+    def score(self, node: NodeInfo, group: TaskGroup, /) -> Score:
+        """Return the score as a tuple, which can be compared with all of its other scores."""
         ...
 
 
@@ -223,12 +235,12 @@ class ScoredPool:
         self,
         nodes: Sequence[NodeInfo | None],
         shape: Shape,
-        strategy: Strategy,
+        strategy: CheckedStrategy,
         equivalents: EquivalentNodes | None = None,
     ) -> None:
         self.nodes: Sequence[NodeInfo | None] = nodes
         self.shape: Shape = shape
-        self.strategy: Strategy = strategy
+        self.strategy: CheckedStrategy = strategy
         self.heap: list[tuple[Score, int]] = []
         self.scores: dict[int, Score] = {}
         self.position: int = -1
