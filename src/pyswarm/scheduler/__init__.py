@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from pyswarm._util.exports import export_classes
 from pyswarm.model.policies import Policy
+from pyswarm.scheduler.builders import NodeKeys, pending_task, ready_node
 from pyswarm.scheduler.constraint import Constraint
 from pyswarm.scheduler.demand import Demand
 from pyswarm.scheduler.explain import Candidate, Explainer, Explanation, Rejected, explain
@@ -44,7 +45,7 @@ __all__ = [
     "Explainer", "Explanation", "Filter", "Move", "NodeInfo", "PendingTask", "Plan", "PlanInput",
     "Rejected", "Scheduler", "Spread", "Strategy", "TaskGroup", "explain", "parse_plan", "plan",
     "plan_to_dict", "Picture", "ClusterView", "FilterFunction", "Weighted", "Policy",
-    "LeastFragmentation", "Units", "Demand",
+    "LeastFragmentation", "Units", "Demand", "NodeKeys", "pending_task", "ready_node",
 ]  # fmt: skip
 
 export_classes(globals())

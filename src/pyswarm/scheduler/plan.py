@@ -450,7 +450,7 @@ def _missing_tasks(
         taken = dict.fromkeys(task.node_id for task in alive)
         for info in scheduler.by_id.values():
             if info.id not in taken and _wants_global(info.node, service):
-                yield _task(service, 0, info.id, created_at)
+                yield planned_task(service, 0, info.id, created_at)
         return
     slots = dict.fromkeys(task.slot for task in alive)
     missing = _replicas(mode) - len(alive)
@@ -459,7 +459,7 @@ def _missing_tasks(
         slot += 1
         if slot not in slots:
             missing -= 1
-            yield _task(service, slot, "", created_at)
+            yield planned_task(service, slot, "", created_at)
 
 
 def _replicas(mode: Replicated | ReplicatedJob) -> int:
@@ -480,7 +480,8 @@ def _wants_global(node: Node, service: Service) -> bool:
     )
 
 
-def _task(service: Service, slot: int, node_id: str, created_at: float) -> Task:
+def planned_task(service: Service, slot: int, node_id: str, created_at: float) -> Task:
+    """Return the pending task that a plan creates for a slot, or for a node."""
     spec = service.spec
     is_job = isinstance(spec.mode, ReplicatedJob | GlobalJob)
     endpoint = spec.endpoint

@@ -7,33 +7,13 @@ from typing import TypedDict, Unpack
 
 from pyswarm.errors import InvalidArgument, NotFound
 from pyswarm.model import Node, ServiceSpec
-from pyswarm.scheduler import parse_plan
+from pyswarm.scheduler import NodeKeys as NodeKeys, parse_plan, ready_node
+from pyswarm.scheduler.builders import LabelValue as LabelValue
 from pyswarm.scheduler.lookup import label_values, not_found
 
-LabelValue = str | int | bool
 LabelValues = LabelValue | Iterable[LabelValue]
 Where = str | Iterable[str] | Mapping[str, LabelValues]
 """A selection of nodes: a name, several names, or a mapping from labels to their allowed values."""
-
-
-class NodeKeys(TypedDict, total=False):
-    """The keywords of :func:`node`: the keys of a node in a plan file."""
-
-    id: str
-    labels: Mapping[str, LabelValue]
-    engine_labels: Mapping[str, LabelValue]
-    cpus: float | str
-    memory: int | str
-    availability: str
-    graceful: bool
-    state: str
-    role: str
-    os: str
-    arch: str
-    addr: str
-    plugins: Sequence[str]
-    generic: Mapping[str, int | Sequence[str]]
-    taints: Sequence[str]
 
 
 class ServiceKeys(TypedDict, total=False):
@@ -66,8 +46,7 @@ class ServiceKeys(TypedDict, total=False):
 
 def node(name: str, **keys: Unpack[NodeKeys]) -> Node:
     """Return a node from plan file keys: ``node("a", cpus=4, memory="8g", labels={"rack": 1})``."""
-    (built,) = parse_plan({"nodes": [{"name": name, **keys}]}, f"node {name!r}").nodes
-    return built
+    return ready_node(name, **keys)
 
 
 def nodes(count: int, name: str = "node", **keys: Unpack[NodeKeys]) -> tuple[Node, ...]:
