@@ -309,6 +309,7 @@ class UrlFailover(Failover):
         """Check the arguments. Raises ``InvalidArgument``."""
         self._entries = parse_url(url)
         self._secret = parse_secret(secret)
+        self._is_join_token = isinstance(secret, str) and secret.lstrip().startswith("SWMTKN-")
         super().__init__(is_limited=isinstance(self._secret, NamedKeys))
         self._context = unverified_context()
         self._context.set_alpn_protocols([CONTROL_PROTOCOL])
@@ -366,6 +367,8 @@ class UrlFailover(Failover):
                 if isinstance(self._secret, NamedKeys)
                 else "use the secret that they were given for Cluster.form"
             )
+            if self._is_join_token:
+                hint = f"a join token only lets a node join, so {hint}"
             raise WrongSecret(
                 f"the replicas at {', '.join(peers)} do not accept this secret",
                 hint=f"{hint}; connect without a proxy that terminates TLS",

@@ -12,7 +12,7 @@ from typing import Any
 
 from pyswarm.document.composer import Composer, Note, refusal
 from pyswarm.document.tabs import tab_loader
-from pyswarm.errors import InvalidArgument
+from pyswarm.errors import FailedPrecondition, InvalidArgument
 
 # In bytes; a plan of 10,000 nodes has 3 MB, and long stack files have 3,000 lines.
 SIZE_MAX = 32 << 20
@@ -65,7 +65,13 @@ def read_documents(
     tag is refused. ``note`` is called with the error of each duplicate key; without ``note``, the
     error is raised.
     """
-    import yaml
+    try:
+        import yaml
+    except ImportError:
+        raise FailedPrecondition(
+            f"reading {file} needs the package PyYAML",
+            hint="install the extra `cli`, or: pip install pyyaml",
+        ) from None
 
     text = decode(text, file)
     if JSON_START.match(text) or file.lower().endswith(".json"):

@@ -16,6 +16,7 @@ from itertools import product
 
 import attrs
 
+from pyswarm._util.arguments import check_type
 from pyswarm.errors import InvalidArgument
 from pyswarm.ioutil.interfaces import interfaces
 from pyswarm.model.strings import trimmed
@@ -100,6 +101,7 @@ def listen_address(text: str | None, preferred: str | None = None) -> HostPort:
     if text is None and preferred is not None:
         text = preferred if _can_listen_at(split(preferred).host) else None
     text = text or DEFAULT_LISTEN
+    check_type("listen_addr", text, str, f'a string such as "{DEFAULT_LISTEN}"')
     try:
         address = split(text)
     except InvalidArgument:
@@ -130,6 +132,7 @@ def bind_tcp(address: HostPort) -> socket.socket:
 def advertise_address(text: str | None, listen: HostPort, preferred: str | None = None) -> HostPort:
     """Return the address to advertise. Raises ``InvalidArgument`` with the candidates."""
     if text is not None:
+        check_type("advertise_addr", text, str, 'a string such as "192.0.2.1:2377"')
         try:
             address = split(text, listen.port)
         except InvalidArgument:
@@ -183,6 +186,7 @@ def moved_address(text: str) -> str:
 
 def data_path_address(text: str) -> str:
     """Return the address for the traffic of a node's networks. Raises ``InvalidArgument``."""
+    check_type("data_path_addr", text, str, 'a string such as "192.0.2.1"')
     host = _resolve(text, BAD_DATA_PATH)
     if ipaddress.ip_address(host).is_unspecified:
         raise InvalidArgument(BAD_DATA_PATH)

@@ -233,6 +233,9 @@ async def test_a_client_outlasts_an_outage_and_a_rotation_of_the_secret(tmp_path
             await connect(*swarm.addrs).start()
         assert refused.value.details["peers"] == swarm.addrs
         assert SECRET not in f"{refused.value} {refused.value.hint}"
+        with pytest.raises(WrongSecret) as refused:
+            await connect(*swarm.addrs, secret=await client.join_token("worker")).start()
+        assert "a join token only lets a node join" in refused.value.hint
 
 
 async def test_a_client_does_not_fail_over_to_another_swarm(tmp_path, monkeypatch):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
 from typing import Any
 
@@ -9,7 +10,7 @@ import pytest
 import yaml
 
 from pyswarm.document import MappingNode, ScalarNode, read_document, read_documents
-from pyswarm.errors import InvalidArgument
+from pyswarm.errors import FailedPrecondition, InvalidArgument
 
 
 @pytest.fixture(params=["libyaml", "python"], autouse=True)
@@ -134,3 +135,10 @@ def test_multiple_documents_are_read_from_one_file() -> None:
     text = "# a title\n---\na: 1\n---\n# nothing here\n---\nb: 2\n...\n"
     assert read_documents(text, "f") == [{"a": "1"}, {"b": "2"}]
     assert read_documents("", "f") == [] and read_document("# nothing", "f") is None
+
+
+def test_a_missing_pyyaml_is_named_with_its_extra(monkeypatch):
+    monkeypatch.setitem(sys.modules, "yaml", None)
+    with pytest.raises(FailedPrecondition, match="needs the package PyYAML") as raised:
+        read_document("services: {}", "stack.yml")
+    assert "`cli`" in raised.value.hint
