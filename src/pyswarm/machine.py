@@ -26,7 +26,8 @@ if TYPE_CHECKING:
 else:
     frozen = partial(attrs.define, unsafe_hash=True)
     """A cheaper ``attrs.frozen``, for short-lived objects that are created for every message. Only
-    type checkers reject an assignment: a run-time check makes the constructor four times slower."""
+    type checkers reject an assignment: a run-time check makes the constructor four times slower.
+    Use ``attrs.frozen`` for anything that is stored or that an application keeps."""
 
 InputT = TypeVar("InputT", contravariant=True)
 TxT = TypeVar("TxT", contravariant=True)
@@ -66,7 +67,7 @@ class Caller:
 
 
 @exported_by("pyswarm")
-@frozen
+@attrs.frozen
 class Reason:
     """The reason for a change, stored with it: a code and its arguments."""
 

@@ -101,7 +101,7 @@ class FromExecutor:
 
 
 @exported_by("pyswarm")
-@frozen
+@attrs.frozen
 class SessionBroken:
     """The connection to the node at ``addr`` broke or could not be opened. An empty ``reason``
     means the same reason as last time. ``untrusted`` means that one of the two nodes does not trust

@@ -14,6 +14,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Protocol, runtime_checkable
 
+import attrs
+
 from pyswarm._util.durations import Durations
 from pyswarm.machine import frozen
 from pyswarm.raft.entry import Entry, HardState
@@ -40,7 +42,7 @@ class SyncTimes(Durations):
         self.items += items
 
 
-@frozen
+@attrs.frozen
 class Identity:
     """The owner of a log: a node of a swarm."""
 
@@ -63,7 +65,7 @@ class Batch:
     snapshot: Snapshot | None = None
 
 
-@frozen
+@attrs.frozen
 class Recovered:
     """The log of a restarted member. ``entries`` follow the snapshot without a gap."""
 
