@@ -32,6 +32,7 @@ from operator import attrgetter, methodcaller
 from types import FrameType
 from typing import Any
 
+import outcome
 import trio
 
 from pyswarm.errors import Unimplemented
@@ -298,9 +299,13 @@ def unschedule(task: Any) -> Callable[[], object]:
 
 
 def gets_result_of_thread(task: Any) -> bool:
-    """Return whether the next step of a task ends a ``to_thread.run_sync``. Nothing else is woken
-    with an outcome inside an outcome."""
-    return hasattr(getattr(task._next_send, "value", None), "unwrap")
+    """Return whether the next step of a task ends a ``to_thread.run_sync``.
+
+    trio wakes every task with an ``Outcome``. Only after a thread is the value in it another
+    ``Outcome``, which holds what the thread's function returned or raised.
+    """
+    wakeup = task._next_send
+    return isinstance(wakeup, outcome.Value) and isinstance(wakeup.value, outcome.Outcome)
 
 
 def skip_next_step(task: Any) -> None:

@@ -1,4 +1,4 @@
-"""Code generation for the value classes: the only place that calls ``exec`` or changes a class.
+"""Code generation for the value classes, and ``set_class`` for code that builds them quickly.
 
 A leader builds, copies, compares and decodes thousands of values in one turn. Two techniques make
 that several times faster than generic code, as ``benchmarks/values.py`` shows:

@@ -174,8 +174,11 @@ class RaftMembership:
         return is_swarm_outdated or any(node_id not in members for node_id in self._members)
 
     def _format(self, view: Reader, members: Iterable[str]) -> int:
-        """Return the newest format of an earlier release that all present and future members
-        read. Nothing is gained by waiting, since only the previous release opens our disks."""
+        """Return the newest format of an earlier release that all present and future members read.
+
+        The swarm moves to such a format at once. Only the move to this release's own format is
+        delayed (:mod:`~pyswarm.node.upgrade`), because only that one prevents an undo.
+        """
         nodes = (view.node(node_id) for node_id in (*members, *self._wanted_managers))
         older = (node for node in nodes if node is not None and is_older_manager(node))
         return min([FORMAT - 1, *(format_of(node.description) for node in older)])

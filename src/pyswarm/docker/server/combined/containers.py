@@ -177,12 +177,13 @@ class ContainerViews:
         """Return the container's endpoints on both the engine's and the swarm's networks."""
         id, node, lookup = inspected["Id"], self._node(), self._standalone.wiring.swarm_network
         record = self._standalone.records.all.get(id)
-        hidden = ("none", GATEWAY) if self._uses_holder(inspected) else ()
-        networks = {
-            name: dict(endpoint)
-            for name, endpoint in fields(holder or inspected, "NetworkSettings", "Networks").items()
-            if name not in hidden and (holder or not hidden)
-        }
+        endpoints = fields(holder or inspected, "NetworkSettings", "Networks")
+        if self._uses_holder(inspected):
+            # Its networks are those of the holder, without the ones that only the node uses.
+            shown = [name for name in endpoints if name not in ("none", GATEWAY)] if holder else []
+        else:
+            shown = list(endpoints)
+        networks = {name: dict(endpoints[name]) for name in shown}
         for name, endpoint in networks.items():
             if holder is not None and endpoint.get("Aliases"):
                 own_names = (holder["Id"][:12], id[:12], str(inspected.get("Name")).lstrip("/"))
