@@ -4,6 +4,19 @@
 objects are imported at once. Most functions and modules are imported on first use, so
 that a program that only uses the scheduler or the address pool does not load two hundred classes of
 requests.
+
+The main modules, by subject:
+
+- Stored and sent values: ``specs``, ``container``, ``objects``, ``states``, ``requests``,
+  ``session``, ``resources``.
+- From keywords to specs: ``build``, ``change``, ``keyword_rules``, ``list_options``, ``parse``,
+  ``validate``, ``limits``.
+- Settings that Docker lacks: ``label_settings``, ``policies``, ``budgets``, ``schedule``,
+  ``probes``, ``grants``.
+- An application's classes: ``kinds``, ``object_codec``, ``converters``, ``type_tags``,
+  ``unknown_fields``, ``round_trip``.
+- Encodings and speed: ``wire``, ``dictform``, ``saved``, ``formats``, ``value``, ``replace``,
+  ``codegen``.
 """
 
 # ruff: noqa: I001 (one name per line would take three hundred lines)

@@ -5,6 +5,22 @@ Read ``machine`` (the wiring), then ``manager`` (a member of the Raft group), ``
 state that only the leader has), ``turn`` (how the leader decides) and ``control`` (what each
 request does). ``inputs``, ``effects``, ``messages`` and ``config`` are the machine's input and
 output values.
+
+The main modules, by subject:
+
+- Requests and commits: ``calls``, ``batch``, ``access``, ``admission``, ``outbox``, ``listeners``,
+  ``snapshots``.
+- Request handlers: ``services``, ``nodes``, ``networks``, ``payloads``, ``volumes``, ``objects``,
+  ``locks``, ``stacks``, ``settings``.
+- Reconcilers and previews: ``reconcilers``, ``supervisor``, ``preview``, ``whatif``, ``explain``,
+  ``rebalancing``.
+- Queries and waits: ``lookup``, ``object_search``, ``object_watch``, ``convergence``, ``waiting``,
+  ``work_report``.
+- Membership: ``join``, ``membership``, ``formation``, ``voters``, ``succession``, ``shutdown``,
+  ``upgrade``, ``rights``.
+- Old disks and second swarms: ``history``, ``forks``, ``divergence``, ``peer_watch``,
+  ``replacement``, ``rescue``.
+- Time: ``clock``, ``timekeeping``, ``checks``.
 """
 
 from __future__ import annotations

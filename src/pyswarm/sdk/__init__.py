@@ -4,6 +4,20 @@ Start with ``backends`` (the ways to reach a swarm), ``operations`` (how a call 
 ``handles``. The other modules each implement one collection (``services``, ``tasks`` …) or one
 group of ``Cluster`` methods. The names below are those that ``Cluster`` needs. Each is imported on
 first use, so that a program loads only the parts that it uses.
+
+The main modules, by subject:
+
+- Calls and handles: ``operations``, ``handles``, ``streams``, ``sync``, ``options``.
+- Services and jobs: ``services``, ``tasks``, ``jobs``, ``convergence``, ``update_status``,
+  ``scaling``, ``logs``, ``addresses``.
+- Stacks, secrets and configs: ``stacks``, ``deployment``, ``sources``, ``payloads``, ``rotation``.
+- Objects: ``objects``, ``object_requests``, ``object_cache``, ``object_files``, ``holds``,
+  ``transactions``.
+- Work under a lease: ``locks``, ``singletons``, ``partitions``, ``controllers``, ``callbacks``,
+  ``leased_command``.
+- Nodes and the swarm: ``swarm``, ``nodes``, ``rebalancing``, ``networks``, ``authority``,
+  ``autolock``, ``credentials``, ``rescue``.
+- Observation: ``status``, ``health``, ``health_checks``, ``events``, ``dashboard``.
 """
 
 from __future__ import annotations
