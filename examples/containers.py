@@ -29,15 +29,17 @@ async def main(engine: str | None = None, image: str = "busybox:latest") -> None
     async with Cluster.init(executor=executor) as cluster:
         service = await cluster.services.create(spec)
         await service.wait_converged()
-        for task in await service.running():
+        tasks = await service.running()
+        for task in tasks:
             print(f"{task.name} is container {task.container_id[:12]}")
         async with service.logs(follow=True) as lines:
             for _ in range(2):  # each task prints one line
                 print((await anext(lines)).data.decode())
+        task = tasks[0]
         archive = b"".join([part async for part in executor.copy_out(task.id, "/etc/hosts")])
         with tarfile.open(fileobj=io.BytesIO(archive)) as files:
             print(f"copied {files.getnames()[0]} out of {task.name}")
 
 
 if __name__ == "__main__":
-    trio.run(main, *sys.argv[1:])
+    trio.run(lambda: main(*sys.argv[1:]))

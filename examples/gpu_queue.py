@@ -6,7 +6,7 @@ import attrs
 
 from pyswarm import AdmissionRequest, CallableExecutor, Cluster, ServiceHandle, TaskContext
 from pyswarm.errors import PermissionDenied, ResourceExhausted
-from pyswarm.model import GenericResource, ReplicatedJob, ServiceOptions, ServiceSpec, TaskState
+from pyswarm.model import GenericResource, ReplicatedJob, ServiceSpec, TaskState
 from pyswarm.testing import LocalSwarm
 
 QUOTAS = {"research": 6, "product": 4}  # GPUs of a team's queued and running jobs
@@ -37,8 +37,15 @@ def team_quota(spec: ServiceSpec, request: AdmissionRequest) -> None:
 async def submit(
     cluster: Cluster, name: str, team: str, workers: int, priority: int = 0
 ) -> ServiceHandle:
-    job = ServiceOptions(image="train", mode="replicated-job", replicas=workers, generic={"gpu": 1})
-    return await cluster.services.create(name, priority=priority, labels={"team": team}, **job)
+    return await cluster.services.create(
+        name,
+        image="train",
+        mode="replicated-job",
+        replicas=workers,
+        generic={"gpu": 1},
+        priority=priority,
+        labels={"team": team},
+    )
 
 
 async def wait_for(cluster: Cluster, job: ServiceHandle, count: int, state: TaskState) -> None:

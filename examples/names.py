@@ -7,7 +7,7 @@ import sys
 
 import trio
 
-from pyswarm import Cluster, TlsNetwork
+from pyswarm import Cluster
 from pyswarm.executors import Image, ProcessExecutor
 
 DB = """
@@ -32,10 +32,10 @@ while True:
 
 async def main() -> None:
     """Run both services on one node, and print their output."""
-    db, web = (Image(entrypoint=(sys.executable, "-c", program)) for program in (DB, WEB))
-    executor = ProcessExecutor(images={"db": db, "web": web})
-    options = {"network": TlsNetwork(), "listen_addr": "127.0.0.1:0"}
-    async with Cluster.init(executor=executor, **options) as cluster:
+    programs = {"db": DB, "web": WEB}
+    images = {name: Image(entrypoint=(sys.executable, "-c", programs[name])) for name in programs}
+    executor = ProcessExecutor(images=images)
+    async with Cluster.init(executor=executor, listen_addr="127.0.0.1:0") as cluster:
         await cluster.networks.create("back")
         db = await cluster.services.create("db", image="db", networks=["back"])
         await db.wait_converged()

@@ -87,4 +87,4 @@ async def main(seconds: float = 8.0) -> None:
 
 
 if __name__ == "__main__":
-    trio.run(main, *map(float, sys.argv[1:]))
+    trio.run(lambda: main(*map(float, sys.argv[1:])))

@@ -12,7 +12,7 @@ from urllib.request import urlopen
 
 import trio
 
-from pyswarm import Cluster, TlsNetwork
+from pyswarm import Cluster, NodeOptions, TlsNetwork
 from pyswarm.executors import Image, ProcessExecutor
 
 NODES = [f"127.0.1.{number}" for number in range(1, 11)]
@@ -34,7 +34,7 @@ http.server.ThreadingHTTPServer(("", port), Hello).serve_forever()
 """
 
 
-def options(host: str) -> dict[str, object]:
+def options(host: str) -> NodeOptions:
     """Return the options of a node at ``host`` that knows one image."""
     web = Image(entrypoint=(sys.executable, "-c", WEB))
     return {

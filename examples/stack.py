@@ -48,7 +48,8 @@ async def main(folder: Path) -> None:
         await shop.rollback()
         print("\nAfter the rollback:")
         for service in await shop.services():
-            print(f"{service.name} runs {service.spec.task.container.image}")
+            if container := service.spec.task.container:
+                print(f"{service.name} runs {container.image}")
         await shop.remove(timeout=60)
         print(f"\nStacks that are left: {await cluster.stacks.list()}")
 

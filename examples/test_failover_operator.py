@@ -3,7 +3,7 @@ import asyncio
 import pytest
 from failover_operator import Database, reconcile
 
-from pyswarm import Cluster
+from pyswarm import Cluster, Service
 from pyswarm.testing import LocalSwarm
 
 
@@ -12,7 +12,7 @@ async def check_every_commit(cluster: Cluster) -> None:
     latest = max(service.version for service in await cluster.services.list())
     labels = {}
     async for event in cluster.events(after=0, kinds=["service"]):
-        labels[event.name] = event.new.spec.labels if event.new else {}
+        labels[event.name] = event.new.spec.labels if isinstance(event.new, Service) else {}
         if event.is_last:  # of its commit
             primaries = [name for name in labels if "primary" in labels[name]]
             assert len(primaries) <= 1, f"version {event.version} has the primaries {primaries}"

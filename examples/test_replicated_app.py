@@ -18,8 +18,9 @@ from pyswarm.testing import LocalSwarm
 async def replica(cluster: Cluster, clients: dict[str, httpx.AsyncClient]):
     """Run a copy of the application, in which ``Cluster.form`` gives the node of the test."""
     spec = importlib.util.find_spec("replicated_app")
+    assert spec is not None and spec.loader is not None
     spec.loader.exec_module(module := importlib.util.module_from_spec(spec))
-    module.Cluster = SimpleNamespace(form=lambda *_, **__: nullcontext(cluster))
+    vars(module)["Cluster"] = SimpleNamespace(form=lambda *_, **__: nullcontext(cluster))
     transport = httpx.ASGITransport(module.app)  # it does not run the lifespan
     async with module.lifespan(module.app):
         clients[cluster.node_id] = httpx.AsyncClient(transport=transport, base_url="http://app")
