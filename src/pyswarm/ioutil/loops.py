@@ -707,12 +707,11 @@ class AsyncioLoop(Loop):
     def forced_canceller(self) -> Callable[[], None]:
         task = asyncio.current_task()
         assert task is not None
+        return partial(self.soon, partial(self._force_cancel, task, FORCED_CANCEL_ROUNDS))
 
-        def cancel(rounds: int) -> None:
-            if task.cancel() and rounds > 1:
-                self._loop.call_soon(cancel, rounds - 1)
-
-        return partial(self.soon, partial(cancel, FORCED_CANCEL_ROUNDS))
+    def _force_cancel(self, task: asyncio.Task[Any], rounds: int) -> None:
+        if task.cancel() and rounds > 1:
+            self._loop.call_soon(self._force_cancel, task, rounds - 1)
 
     def guest(self) -> TrioLoop | None:
         return self._loop._trio_guest() if isinstance(self._loop, TrioHost) else None

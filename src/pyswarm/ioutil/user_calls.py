@@ -243,9 +243,9 @@ class SupervisedCall:
 
     async def _supervise(self) -> None:
         try:
-            if not await self._ends_within(self._slow):
+            if self._slow < inf and not await self._ends_within(self._slow):
                 self._log("callback.slow", "warning", running_s=self._slow)
-                await self.ended.wait()
+            await self.ended.wait()
         except trio.Cancelled:  # not raised again, so that it never joins the function's exception
             if not self.ended.is_set():
                 with trio.CancelScope(shield=True):

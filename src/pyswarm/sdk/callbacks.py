@@ -65,6 +65,7 @@ class Callback(SupervisedCall):
         super().__init__(lease._backend.log_name, name, grace=lease.ttl, unprotected=lease._lost)
         self.lease = lease
         self.key = key
+        self.late_error: Exception | None = None
         self._running = running
         self._stop = stop
         self._on_late_error = on_late_error
@@ -86,6 +87,7 @@ class Callback(SupervisedCall):
             await self.ended.wait()
 
     def on_late_error(self, error: Exception) -> None:
+        self.late_error = error
         self._on_late_error(error)
 
     def on_cancel_thread(self) -> None:

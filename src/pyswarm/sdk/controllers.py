@@ -189,14 +189,9 @@ class _Call:
             f"the controller of {resource.spec.kind} {core.object_name(resource)}",
             key=_name_of(resource),
             stop=self.stop,
-            on_late_error=partial(self._note_late_error, owner),
+            on_late_error=partial(owner._note_call_failure, resource),
         )
-        self.clean_up_error: Exception | None = None
         self.is_slow = self.is_obsolete = False
-
-    def _note_late_error(self, owner: Controller, error: Exception) -> None:
-        self.clean_up_error = error
-        owner._note_call_failure(self.resource, error)
 
     def cancel(self) -> None:
         """Cancel the call, because its object is being removed."""
@@ -468,7 +463,7 @@ class _ActiveController(Generic[S]):
         if call.is_obsolete:
             return None
         message = f"the call did not end within {self._options.timeout:g} s"
-        raise DeadlineExceeded(message) from call.clean_up_error
+        raise DeadlineExceeded(message) from call.callback.late_error
 
     def _finish_call(self, call: _Call, outcome: _Outcome | None) -> None:
         """Record the end of a call, and free its concurrency slot."""

@@ -8,10 +8,12 @@ has their cases.
 from __future__ import annotations
 
 import asyncio
+import gc
 import inspect
 import logging
 import time
 import traceback
+import weakref
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from types import SimpleNamespace
@@ -433,3 +435,24 @@ def test_a_failed_assertion_ends_the_swarm_with_its_traceback(style, place, body
     with pytest.raises((AssertionError, pytest.fail.Exception), match="two owners") as caught:
         app.run(case)
     assert body.__name__ in "".join(traceback.format_tb(caught.tb))
+
+
+def test_a_finished_call_is_freed_without_a_garbage_collection():
+    app, tasks = App("asyncio"), []
+
+    async def reconcile(note, cluster):
+        tasks.append(weakref.ref(asyncio.current_task()))
+
+    async def case():
+        await app.start()
+        await app.enter(app.cluster.controller(Note, reconcile))
+        for name in "first", "second":
+            await app.cluster.objects(Note).create(name, Note())
+            await app.advance(1)
+        assert tasks[0]() is None
+
+    gc.disable()
+    try:
+        app.run(case)
+    finally:
+        gc.enable()
