@@ -40,6 +40,8 @@ class ObjectSearch:
         """Return whether the search selects this object."""
         if resource.spec.kind != self.kind:
             return False
+        if self.is_whole:
+            return True
         return self.where.matches(resource) and (not self._access or self._access.sees(resource))
 
     def prepare(self, store: Store) -> bool:

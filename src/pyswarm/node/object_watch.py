@@ -76,7 +76,8 @@ class ObjectCursor:
         self.search: ObjectSearch = ObjectSearch(kind, where, access)
         self._table = kind if is_builtin else "resource"
         self._owned = owned
-        self._query = repr((kind, owned, is_builtin, where, access and access.id))
+        readable = access and sorted(access.readable_names(kind))
+        self._query = repr((kind, owned, is_builtin, where, readable))
         origin, self._reported = after or ("", 0)
         self._log, _, fields = origin.partition("@")
         self._first_marks = Position.parse(fields.partition("@")[2]).marks

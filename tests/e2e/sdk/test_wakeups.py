@@ -5,8 +5,9 @@ from contextlib import AsyncExitStack
 import pytest
 import trio
 
-from e2e.sdk.test_credentials import Report
+from e2e.sdk.test_credentials import Report, limited_to, manager
 from e2e.sdk.test_object_cache import Flag, virtual
+from pyswarm import Grants
 from pyswarm.node.listeners import BOOKMARK_EVERY
 from pyswarm.runtime.node import RunningNode
 from pyswarm.sdk.object_requests import ObjectRequests
@@ -96,3 +97,28 @@ async def test_an_idle_watch_keeps_reporting_its_position():
             await cluster.objects(Report).apply("other", Report(number))
         assert versions == [BOOKMARK_EVERY, 2 * BOOKMARK_EVERY]
         updates.close()
+
+
+async def test_watches_that_one_commit_wakes_see_only_what_each_may():
+    async def read(client, expected, task_status):
+        async with client.objects(Report).watch() as changes:
+            assert (await anext(changes)).name == "shared"
+            task_status.started()
+            for name in expected:
+                assert (await anext(changes)).name == name
+            assert (await anext(changes)).name == "shared"
+
+    async with manager() as cluster, AsyncExitStack() as stack:
+        reports, readers = cluster.objects(Report), [(cluster, ["eu-1", "us-1"])]
+        shared = await reports.create("shared", Report())
+        for number, region in enumerate(["eu", "eu", "us"]):
+            grants = Grants(read={Report: ["shared", f"{region}-*"]})
+            client = await stack.enter_async_context(limited_to(cluster, grants, f"c{number}"))
+            readers.append((client, [f"{region}-1"]))
+        async with trio.open_nursery() as nursery:
+            for reader in readers:
+                await nursery.start(read, *reader)
+            async with cluster.transaction() as tx:
+                for name in "eu-1", "us-1":
+                    tx.objects(Report).create(name, Report())
+            await shared.update(Report(1))
