@@ -444,6 +444,14 @@ class TransactionRequests(SyncProxy):
 
 class Cluster(Block[Cluster]):
     """A node of a swarm, and the API of that swarm. Create one with the class methods."""
+    def with_timeout(self, timeout: float | str | None) -> Cluster:
+        """Return a view of this cluster in which each call ends within ``timeout``, in seconds or
+        such as ``"10s"``, or raises ``DeadlineExceeded``. None returns a view without a limit.
+
+        The limit includes retries and clean-up, and applies to the collections, handles and leases
+        that the view returns. A write that times out may still be applied. For a block or a stream,
+        only the start is limited. See docs/reference/cluster.md.
+        """
     @property
     def services(self) -> Services:
         """The swarm's services."""

@@ -31,6 +31,7 @@ from pyswarm.ioutil.startable import Closeable, Startable
 from pyswarm.ioutil.waiter import optional_timeout
 from pyswarm.moved import released_names
 from pyswarm.sdk.backends.protocols import Backend, require, require_node
+from pyswarm.sdk.deadlines import end_within, limited_block
 from pyswarm.sdk.operations import ApiObject, local, reads, streams, writes
 
 if TYPE_CHECKING:
@@ -59,6 +60,27 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         self._candidates = CallsInProgress()  # the singletons and controllers
         # The running controllers, whose metrics the collector reports.
         self._controllers: list[sdk.controllers.Controller] = []
+
+    def with_timeout(self, timeout: float | str | None) -> Cluster:
+        """Return a view of this cluster in which each call ends within ``timeout``, in seconds or
+        such as ``"10s"``, or raises ``DeadlineExceeded``. None returns a view without a limit.
+
+        The limit includes retries and clean-up, and applies to the collections, handles and leases
+        that the view returns. A write that times out may still be applied. For a block or a stream,
+        only the start is limited. See docs/reference/cluster.md.
+        """
+        if (seconds := optional_timeout(timeout)) == 0:
+            raise InvalidArgument(
+                "the timeout of a view must be longer than 0 s", hint="pass None for no limit"
+            )
+        return self._view(self._backend.with_timeout(seconds))
+
+    def _view(self, backend: Backend) -> Cluster:
+        """Return a cluster that uses a view of this one's backend, and is closed with this one."""
+        view = type(self)(backend)
+        view._closed, view._controllers = self._closed, self._controllers
+        view._jobs, view._candidates = self._jobs, self._candidates
+        return view
 
     # -- collections, each imported when it is first used
 
@@ -430,7 +452,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """
         return await sdk.authority.rotate_ca(self._store_backend, cert, key, cross_signed)
 
-    @local
+    @local(may_write=True)
     async def rotate_keys(
         self,
         *,
@@ -493,7 +515,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """
         return await sdk.swarm.backup(self._store_backend, path, stale=stale)
 
-    @local
+    @local(may_write=True)
     async def recover(self, *, dry_run: bool = False) -> sdk.Recovery:
         """End a lost quorum among the replicas of :meth:`form`, and return once there is a leader.
 
@@ -548,8 +570,10 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         ``OutOfSequence`` if another writer has changed the object since its handle read it.
         """
         require(self._backend, "transactions")
-        block, error = sdk.transaction(self._backend), sdk.ClusterTransaction._closed_error
-        loop = self._backend.loop
+        block = end_within(
+            self._backend, "the commit did not finish", sdk.transaction(self._backend)
+        )
+        loop, error = self._backend.loop, sdk.ClusterTransaction._closed_error
         return Startable("Transaction", block, loop, if_closed=error, cancels_body=False)
 
     @checks_keywords
@@ -571,7 +595,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
             cert, key = certificate
             certificate = absolute_path(cert, "the certificate"), absolute_path(key, "the key")
         block = _serve_dashboard(self, address, token, certificate)
-        return Startable("Dashboard", block, self._backend.loop)
+        return limited_block(self._backend, "Dashboard", block)
 
     @checks_keywords
     def autoscale(
@@ -599,7 +623,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """
         options = sdk.scaling.ScalingOptions(rule, min, max, cooldown, every)
         block = sdk.scaling.autoscale(self.services, service, options)
-        return Startable("Autoscaler", block, self._backend.loop)
+        return limited_block(self._backend, "Autoscaler", block)
 
     @checks_keywords
     def lock(
@@ -625,7 +649,9 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         timeout = optional_timeout(timeout)
         seconds = sdk.locks.checked_ttl(self, name, ttl, limit)
         block = sdk.locks.hold_lock(self, name, seconds, timeout, limit=limit)
-        return Startable("Lease", block, self._backend.loop, if_closed=sdk.Lease._lost_error)
+        return limited_block(
+            self._backend, "Lease", block, timeout, if_closed=sdk.Lease._lost_error
+        )
 
     @checks_keywords
     def singleton(
@@ -656,7 +682,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         work = sdk.singletons.work_of(function, command)
         seconds = sdk.locks.checked_ttl(self, name, ttl)
         block = sdk.singletons.singleton(self, name, work, seconds)
-        return Startable("Singleton", block, self._backend.loop)
+        return limited_block(self._backend, "Singleton", block)
 
     @checks_keywords
     def partitions(
@@ -682,7 +708,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         seconds = sdk.locks.checked_ttl(self, name, ttl)
         sdk.partitions.check_count(self, count)
         block = sdk.partitions.partitions(self, name, count, function, seconds)
-        return Startable("Partitions", block, self._backend.loop)
+        return limited_block(self._backend, "Partitions", block)
 
     def controller(
         self,
@@ -723,7 +749,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         )
         seconds = sdk.locks.checked_ttl(self, options.lock, ttl)
         block = sdk.controllers.controller(self, options, seconds)
-        return Startable("Controller", block, self._backend.loop)
+        return limited_block(self._backend, "Controller", block)
 
     def collector(self) -> Collector:
         """Return a collector of this node's metrics for a program's own ``prometheus_client``
@@ -834,7 +860,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """
         return await sdk.address(self._store_backend, task, port, protocol)
 
-    @local
+    @local(may_write=True)
     async def run(
         self,
         command: Sequence[str | os.PathLike[str]],

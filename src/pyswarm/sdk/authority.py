@@ -100,8 +100,9 @@ class Rotation(ApiObject, target="rotation"):
         """Yield the progress whenever it changes, until the rotation is done."""
         last = await self.progress()
         yield last
+        unlimited = Rotation(self._backend.with_timeout(None), self.cert)
         while not last.is_done:
-            last = await self.progress_after(last)
+            last = await unlimited.progress_after(last)
             yield last
 
     @reads

@@ -14,7 +14,8 @@ from pyswarm.errors import SwarmError
 from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.model import Task, TaskState
 from pyswarm.sdk import core
-from pyswarm.sdk.backends.protocols import StoreBackend
+from pyswarm.sdk.backends.protocols import Backend, StoreBackend
+from pyswarm.sdk.deadlines import run_limited
 
 if TYPE_CHECKING:
     from pyswarm.store import Store
@@ -95,6 +96,8 @@ def _is_gone(view: Store, task: Task) -> bool:
 class Converging(Protocol):
     """The part of a service that :class:`Chained` needs."""
 
+    _backend: Backend
+
     async def wait_converged(
         self, *, timeout: float | str | None = None, monitored: bool = False
     ) -> core.Outcome: ...
@@ -117,8 +120,13 @@ class Chained(Coroutine[object, object, None]):
         self, *, timeout: float | str | None = None, monitored: bool = False
     ) -> core.Outcome:
         """Await the call, then wait as :meth:`ServiceHandle.wait_converged` does."""
-        await self._call
-        return await self._service.wait_converged(timeout=timeout, monitored=monitored)
+
+        async def call_and_wait() -> core.Outcome:
+            await self._call
+            return await self._service.wait_converged(timeout=timeout, monitored=monitored)
+
+        backend, failure = self._service._backend, "the change did not converge"
+        return await run_limited(backend, failure, call_and_wait, timeout, is_write=True)
 
     def __await__(self) -> Generator[object, object, None]:
         return self._call.__await__()

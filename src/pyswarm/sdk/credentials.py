@@ -43,7 +43,7 @@ class Credentials(ApiObject, target="credentials"):
     def __init__(self, member: Backend) -> None:
         self._backend = member
 
-    @local(in_any_loop=True)
+    @local(in_any_loop=True, may_write=True)
     async def create(self, name: str, grants: Grants) -> str:
         """Create a credential and return its secret, which cannot be read again.
 

@@ -33,14 +33,8 @@ from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.model import Resource
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import Backend, with_timeout
-from pyswarm.sdk.locks import (
-    RELEASE_TIMEOUT_S,
-    RETRY_MAX_S,
-    RETRY_S,
-    TRY_TIMEOUT_S,
-    Lease,
-    hold_lock,
-)
+from pyswarm.sdk.deadlines import CLEAN_UP_S, TRY_TIMEOUT_S, run_shielded
+from pyswarm.sdk.locks import RELEASE_TIMEOUT_S, RETRY_MAX_S, RETRY_S, Lease, hold_lock
 from pyswarm.sdk.object_requests import ObjectRequests, ObjectUpdates, register_finalizers
 
 if TYPE_CHECKING:
@@ -98,7 +92,7 @@ class Holds:
                 if claim.is_held:
                     return claim
             except BaseException as error:
-                await claim.release()
+                await claim.release(CLEAN_UP_S)
                 if not (wait and self._is_transient(error)):
                     raise
             else:
@@ -155,11 +149,16 @@ class Claim:
             f"{kind} {self.name} is no longer held: {reason}", hint=hint, details=details
         )
 
-    async def release(self) -> None:
+    async def release(self, timeout: float = RELEASE_TIMEOUT_S) -> None:
         """Remove the object, if there is one. If that takes long, it goes on in the background."""
         self.ended.set()
-        with trio.move_on_after(min(self._session.ttl, RELEASE_TIMEOUT_S), shield=True):
-            await self._session.leave(self)
+
+        async def leave() -> None:
+            with trio.move_on_after(min(self._session.ttl, timeout)):
+                await self._session.leave(self)
+
+        with suppress(DeadlineExceeded, Unavailable):
+            await run_shielded(self._session.backend, leave)
 
 
 class _Session:

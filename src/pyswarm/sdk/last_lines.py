@@ -17,10 +17,15 @@ from pyswarm.model.strings import printable_lines
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import StoreBackend, supports
 from pyswarm.sdk.convergence import Outcomes
+from pyswarm.sdk.deadlines import time_left
 
 LINES = 10
 LINE_CHARACTERS = 500
 TIMEOUT_S = 2.0  # the lines are optional, so an unresponsive node must not delay the result
+
+
+def _while_time_allows() -> trio.CancelScope:
+    return trio.move_on_after(min(TIMEOUT_S, time_left() / 2))
 
 
 async def last_lines(backend: StoreBackend, task: Task | None) -> tuple[str, ...]:
@@ -36,7 +41,7 @@ async def last_lines(backend: StoreBackend, task: Task | None) -> tuple[str, ...
 
     node = backend.store.node(task.node_id)
     if node is not None and node.state is not NodeState.DOWN:
-        with trio.move_on_after(TIMEOUT_S), suppress(SwarmError):
+        with _while_time_allows(), suppress(SwarmError):
             await backend.log_broker.fetch(
                 node.id, node.addr, core.LogQuery(task.id, tail=LINES), put
             )
@@ -62,7 +67,7 @@ async def with_last_lines(backend: StoreBackend, explanation: core.Explanation) 
 async def outcomes_with_last_lines(backend: StoreBackend, outcomes: Outcomes) -> Outcomes:
     """Add the output of a failed task to as many ``Failed`` outcomes as time allows."""
     results = list(outcomes)
-    with trio.move_on_after(TIMEOUT_S):
+    with _while_time_allows():
         for position, outcome in enumerate(outcomes):
             if isinstance(outcome, core.Failed) and outcome.tasks:
                 lines = await last_lines(backend, outcome.tasks[0])
@@ -95,7 +100,7 @@ async def all_with_last_lines(
 ) -> tuple[core.Explanation, ...]:
     """Apply :func:`with_last_lines` to as many explanations as time allows."""
     results = list(explanations)
-    with trio.move_on_after(TIMEOUT_S):
+    with _while_time_allows():
         for position, explanation in enumerate(explanations):
             results[position] = await with_last_lines(backend, explanation)
     return type(explanations)(results)

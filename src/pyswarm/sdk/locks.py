@@ -41,6 +41,7 @@ from pyswarm.model.requests import (
 from pyswarm.model.work import WORK_FORMAT, WorkRecord
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import Backend, require, with_timeout
+from pyswarm.sdk.deadlines import CLEAN_UP_S, TRY_TIMEOUT_S, run_shielded
 from pyswarm.sdk.object_requests import check_not_worker, has_format
 from pyswarm.sdk.operations import ApiObject, in_caller, local, reads, writes
 
@@ -55,12 +56,6 @@ RETRY_MAX_S = 1.0  # the longest pause between two attempts to release a lock
 
 RELEASE_TIMEOUT_S = 5.0
 """How long the end of a block waits for its release, which then continues in the background."""
-
-LEAVE_TIMEOUT_S = 0.5
-"""How long a caller whose ``timeout`` has passed still waits to leave the queue."""
-
-TRY_TIMEOUT_S = 10.0
-"""How long a caller with ``timeout=0`` waits for the swarm's answer. It allows for an election."""
 
 SUSPEND_CHECK_S = 0.25
 """How often a lease is checked against its clock, because timers do not advance while the system is
@@ -331,9 +326,7 @@ class Lease(ApiObject):
     def _cluster_for(self, owner: str) -> Cluster:
         """Return the fenced cluster, whose new objects belong to ``owner``."""
         scope = RequestScope((*self._outer_scope.fences, self._fence), owner)
-        cluster = type(self._cluster)(self._backend.scoped(scope))
-        cluster._closed, cluster._controllers = self._cluster._closed, self._cluster._controllers
-        cluster._jobs, cluster._candidates = self._cluster._jobs, self._cluster._candidates
+        cluster = self._cluster._view(self._backend.scoped(scope))
         self._fenced_backends.add(cluster._backend)
         return cluster
 
@@ -511,11 +504,6 @@ async def _acquire(
     joins the queue again."""
     wait = timeout is None or checked_timeout(timeout) > 0
     time_limit = timeout if wait else TRY_TIMEOUT_S
-    deadline = trio.current_time() + time_limit if time_limit else inf
-
-    async def leave(lease: Lease) -> None:
-        remaining = max(deadline - trio.current_time(), LEAVE_TIMEOUT_S)
-        await release(locks, lease, timeout=min(remaining, RELEASE_TIMEOUT_S))
 
     async def acquire_with_retries() -> Lease:
         while True:
@@ -528,15 +516,15 @@ async def _acquire(
                     return lease
             except (Unavailable, DeadlineExceeded) as error:
                 if error.details.get("outcome") == "unknown":
-                    await leave(lease)
+                    await release(locks, lease)
                 if not wait or locks._backend.has_stopped:
                     raise
                 await trio.sleep(RETRY_S)
             except BaseException:
-                await leave(lease)
+                await release(locks, lease, timeout=CLEAN_UP_S)
                 raise
             else:
-                await leave(lease)
+                await release(locks, lease)
 
     def timeout_error() -> SwarmError:
         if not wait:  # DeadlineExceeded would mean that the lock is held
@@ -586,7 +574,16 @@ async def release(
     The caller waits for the first attempt and, with ``waits_for_retries``, for further attempts
     too, but at most ``timeout`` seconds. After that, the retries continue in the background.
     """
-    with trio.move_on_after(min(lease.ttl, timeout), shield=True):
+    try:
+        await run_shielded(
+            locks._backend, partial(_release, locks, lease, waits_for_retries, timeout)
+        )
+    except (DeadlineExceeded, Unavailable):
+        lease._refuse_writes()
+
+
+async def _release(locks: Locks, lease: Lease, waits_for_retries: bool, timeout: float) -> None:
+    with trio.move_on_after(min(lease.ttl, timeout)):
         try:
             await locks._release(lease._id, lease._release_error)
             return

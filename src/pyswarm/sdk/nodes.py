@@ -51,6 +51,7 @@ from pyswarm.model.labels import with_user_labels
 from pyswarm.model.policies import TAINT_PREFIX, taint_name
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import require
+from pyswarm.sdk.deadlines import limited_block, run_shielded
 from pyswarm.sdk.handles import Collection, Handle, retry_on_conflict
 from pyswarm.sdk.operations import reads, writes
 from pyswarm.sdk.options import NodeChanges, NodeFilters, TaskFilters
@@ -164,31 +165,44 @@ class NodeHandle(Handle[Node], target="node"):
         node's former availability is restored, even if the block has failed or could not begin. If
         the swarm has no leader at that point, ``Unavailable`` is raised and the node stays drained.
         """
-        block = self._maintenance(optional_timeout(timeout))
-        return Startable("Maintenance", block, self._backend.loop)
+        timeout = optional_timeout(timeout)
+        return limited_block(self._backend, "Maintenance", self._maintenance(timeout), timeout)
 
     @asynccontextmanager
     async def _maintenance(self, timeout: float | None) -> AsyncIterator[NodeHandle]:
-        id = uuid4().hex
+        id, has_begun = uuid4().hex, trio.Event()
+
+        async def change(is_open: bool) -> bool:
+            unlimited = NodeHandle(self._backend.with_timeout(None), self.value)
+            is_served = await unlimited._set_maintenance_anywhere(id, is_open)
+            self.value = unlimited.value
+            return is_served
+
+        async def begin() -> bool:
+            try:
+                return await change(True)
+            finally:
+                has_begun.set()
+
+        async def end() -> None:
+            await has_begun.wait()
+            with suppress(NotFound):
+                await change(False)
+
         try:
             # A cancelled request could still take effect after the cleanup.
-            with trio.CancelScope(shield=True):
-                is_served = await self._set_maintenance_anywhere(id, True)
-            if is_served:
+            if await run_shielded(self._backend, begin):
                 await self._wait_empty(timeout)
             else:
                 await self.drain(graceful=True, wait=True, timeout=timeout)
             yield self
         finally:
-            with trio.CancelScope(shield=True), suppress(NotFound):
-                try:
-                    await self._set_maintenance_anywhere(id, False)
-                except Unavailable as error:
-                    name = self.hostname or self.id
-                    error.add_note(
-                        f"Node {name} may still be drained. Call activate() on it later."
-                    )
-                    raise
+            try:
+                await run_shielded(self._backend, end)
+            except (Unavailable, DeadlineExceeded) as error:
+                name = self.hostname or self.id
+                error.add_note(f"Node {name} may still be drained. Call activate() on it later.")
+                raise
 
     @writes
     async def _set_maintenance(self, id: str, is_open: bool) -> None:

@@ -18,9 +18,11 @@ decorator  for a method that
 
 from __future__ import annotations
 
+import copy
 import functools
 import inspect
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
 from importlib import import_module
 from typing import Any, ClassVar, TypeVar, cast, overload
 
@@ -28,7 +30,7 @@ import attrs
 
 from pyswarm._util.exports import defining_module
 from pyswarm._util.keywords import check_keywords
-from pyswarm.errors import NotFound
+from pyswarm.errors import NotFound, PermissionDenied
 from pyswarm.ioutil.loops import TrioLoop
 from pyswarm.ioutil.outcomes import TrackedWrites
 from pyswarm.sdk import core
@@ -41,6 +43,7 @@ from pyswarm.sdk.backends.protocols import (
     has_store,
 )
 from pyswarm.sdk.backends.support import Unsupported
+from pyswarm.sdk.deadlines import run_limited
 
 F = TypeVar("F", bound=Callable[..., Any])
 A = TypeVar("A", bound=Callable[..., Coroutine[Any, Any, Any]])
@@ -167,7 +170,9 @@ def writes(function: Any = None, /, **properties: Any) -> Any:
 @overload
 def local(function: A, /) -> A: ...
 @overload
-def local(*, in_any_loop: bool, skips_cleanups: bool = False) -> Callable[[A], A]: ...
+def local(
+    *, in_any_loop: bool = False, skips_cleanups: bool = False, may_write: bool = False
+) -> Callable[[A], A]: ...
 def local(function: Any = None, /, **properties: Any) -> Any:
     """Declare an async method that is never sent to a daemon, but may call methods that are."""
     if function is None:
@@ -187,12 +192,36 @@ def streams(function: F, /) -> F:
             return backend.open(operation, self, args, kwargs)
         return function(self, *args, **kwargs)
 
-    return cast("F", _declared(method, operation))
+    return cast("F", _declared(_with_limited_start(method), operation))
 
 
 def local_stream(function: F, /) -> F:
     """Declare a method whose ``Stream`` has its source in the caller's process."""
-    return _declared(function, Operation(function, "local"))
+    return cast("F", _declared(_with_limited_start(function), Operation(function, "local")))
+
+
+def _with_limited_start(function: Callable[..., Any]) -> Callable[..., Any]:
+    if function.__name__.startswith("_"):
+        return function
+
+    @functools.wraps(function)
+    def method(self: ApiObject, /, *args: Any, **kwargs: Any) -> Any:
+        stream = function(self, *args, **kwargs)
+        if self._backend.timeout is not None:
+            start = functools.partial(_start_stream, self, stream._open)
+            failure = f"{type(self).__name__}.{function.__name__}() did not start"
+            stream._open = functools.partial(run_limited, self._backend, failure, start)
+        return stream
+
+    return method
+
+
+async def _start_stream(target: ApiObject, open: Callable[[], Awaitable[None]]) -> None:
+    # The streams of a handle need a leader, but a server confirms them before it asks one.
+    if forwards(target._backend) and (refresh := getattr(copy.copy(target), "refresh", None)):
+        with suppress(NotFound, PermissionDenied):
+            await refresh()
+    await open()
 
 
 def in_caller(function: A, /) -> A:
@@ -231,10 +260,21 @@ def _dispatching(operation: Operation) -> Callable[..., Any]:
     is_write = operation.kind == "writes"
     # Private methods are steps of other calls, such as a lease's renewal or the clean-up itself.
     awaits_cleanups = not (operation.name.startswith("_") or operation.skips_cleanups)
+    is_public = not operation.name.startswith("_") or operation.name == "__call__"
+    has_timeout = "timeout" in (inspect.unwrap(function).__kwdefaults__ or ())
 
     @functools.wraps(function)
     async def method(self: ApiObject, /, *args: Any, **kwargs: Any) -> Any:
         _check(self, operation, kwargs)
+        timeout = kwargs.get("timeout") if has_timeout else None
+        if not is_public or (timeout is None and self._backend.timeout is None):
+            return await dispatch(self, args, kwargs)
+        failure = f"{type(self).__name__}.{operation.name}() did not finish"
+        call = functools.partial(dispatch, self, args, kwargs)
+        may_write = is_write or operation.may_write
+        return await run_limited(self._backend, failure, call, timeout, is_write=may_write)
+
+    async def dispatch(self: ApiObject, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         backend = self._backend
         if awaits_cleanups and backend.cleanups:
             await backend.loop.run(backend.wait_cleaned_up)

@@ -69,9 +69,12 @@ class Autoscaler(ApiObject):
         """For each task, the time of its last measurement, and its CPU seconds then."""
         self._last_error = ""
 
-    @local
+    @local(may_write=True)
     async def run(self) -> None:
         """Apply the rule periodically, until the service is removed."""
+        await self._run()
+
+    async def _run(self) -> None:
         while True:
             await trio.sleep(self._every)
             try:
@@ -176,7 +179,7 @@ async def autoscale(
     scaler = options.scaler(await services.get(service) if isinstance(service, str) else service)
     await scaler.measure()
     await scaler._mark_service()
-    async with run_alongside(scaler.run):
+    async with run_alongside(scaler._run):
         yield scaler
         # Wait for a change in flight. If it were cancelled, it could still be applied without being
         # reported in `last`.

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Any, Generic, Protocol, Self, TypeVar
 from weakref import WeakKeyDictionary, WeakSet
@@ -57,6 +57,7 @@ class Stream(Generic[T]):
         self._loop = loop
         self._opens_on_entry = opens_on_entry
         self._source = source
+        self._open: Callable[[], Awaitable[None]] = source.open  # a view adds its time limit
         self._items: deque[T] = deque()
         self._is_opened = False
         self._is_closed = False
@@ -171,7 +172,7 @@ class Stream(Generic[T]):
                     if self._items or self._is_closed:
                         return
                     if not self._is_opened:
-                        await self._source.open()
+                        await self._open()
                         self._is_opened = True
                     items = () if only_open else await self._source.take()
                     while items and accept is not None and accept(items):

@@ -40,6 +40,7 @@ from pyswarm.ioutil.loops import TrioLoop
 from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.support import Feature, Unsupported
+from pyswarm.sdk.deadlines import CLEAN_UP_S, TimeLimit
 
 if TYPE_CHECKING:
     from pyswarm.model import Config, NetworkSpec, Node, Sealed, Secret, Service, ServiceSpec, Swarm
@@ -71,6 +72,8 @@ class Operation:
     may then await only other declared methods, and the backend's methods that work in any loop."""
     skips_cleanups: bool = False
     """Whether a call begins without waiting for :meth:`Backend.clean_up_later`."""
+    may_write: bool = False
+    """Whether a ``local`` method changes the swarm, so that a timeout has an unknown outcome."""
 
     @property
     def name(self) -> str:
@@ -86,6 +89,9 @@ class Target(Protocol):
 
 class Backend(Protocol):
     """What every backend has: a loop, and the identity of the node that it leads to."""
+
+    # The views of `with_timeout` share their `__dict__`, and differ only in this slot.
+    __slots__ = ("__dict__", "__weakref__", "timeout")
 
     unsupported: ClassVar[Unsupported]
     """The backend's row of :mod:`pyswarm.sdk.backends.support`."""
@@ -104,6 +110,14 @@ class Backend(Protocol):
     """The fences and the owner that are sent with every request."""
     is_limited: bool = False
     """Whether the caller has only the grants of a credential or task."""
+    if TYPE_CHECKING:  # a slot gets its default from `__new__`
+        timeout: float | None = None
+        """The seconds within which each public call ends; see :mod:`pyswarm.sdk.deadlines`."""
+
+    def __new__(cls, *_: Any, **__: Any) -> Self:
+        backend = super().__new__(cls)
+        backend.timeout = None
+        return backend
 
     @property
     def node_id(self) -> str:
@@ -152,6 +166,13 @@ class Backend(Protocol):
     def entropy(self, size: int) -> bytes:
         """Return random bytes for an id. In virtual time they derive from the seed."""
         return system_entropy(size)
+
+    def with_timeout(self, timeout: float | None) -> Self:
+        """Return a view of this backend with another ``timeout``. It follows every change of the
+        backend, such as the end of its lease or the replacement of its node."""
+        view = object.__new__(type(self))
+        view.__dict__, view.timeout = self.__dict__, timeout
+        return view
 
     def scoped(self, scope: RequestScope | None) -> Self:
         """Return a view of this backend whose requests carry ``scope``."""
@@ -475,9 +496,7 @@ async def with_timeout(
     """
     if timeout is None:
         return await wait()
-    with trio.move_on_after(checked_timeout(timeout)) as scope:
+    seconds = checked_timeout(timeout)
+    timeout_error = timeout_error or (lambda: DeadlineExceeded(f"not within {seconds:g} s"))
+    with TimeLimit(seconds, timeout_error, grace=CLEAN_UP_S):
         return await wait()
-    assert scope.cancelled_caught
-    if timeout_error is not None:
-        raise timeout_error()
-    raise DeadlineExceeded(f"not within {timeout:g} s")
