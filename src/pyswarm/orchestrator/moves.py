@@ -57,6 +57,7 @@ from pyswarm.orchestrator.task import (
     is_updating as is_updating,
     is_wanted,
     new_task,
+    reported_at,
     successor_origin,
 )
 from pyswarm.store import Change, Changes, Reader, Transaction
@@ -329,10 +330,14 @@ def _drain_step(view: Reader, service: Service, slot: Slot, node: Node) -> _Step
 
 
 def _is_forced_out(slot: Slot, node: Node) -> bool:
-    """Return whether the drain is forced, and a candidate has already failed."""
+    """Return whether the drain is forced, and a candidate has failed during the drain or is being
+    retried. The failures of earlier updates and moves do not count."""
     if not is_draining(node) or node.spec.labels.get(DRAIN_PACE) != FORCED:
         return False
-    return any(t.failed_before or t.crash_counts_until or ended_by_itself(t) for t in slot.attempts)
+    if (new := slot.candidate) is not None and (new.failed_before or new.crash_counts_until):
+        return True
+    failed = filter(ended_by_itself, slot.attempts)
+    return any(is_wanted(task) or reported_at(task) >= node.updated_at for task in failed)
 
 
 def _take_step(

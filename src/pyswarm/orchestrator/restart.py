@@ -254,7 +254,10 @@ def _restart_candidate(tx: Transaction, service: Service, slot: Slot, rng: Rng) 
             return  # a paused update must not stop the incumbent for a spec that has failed
         if not _wants_successor(tx, service, task, slot):
             return
-    template = service_for_successor(service, old if is_drain else task, tx)
+    if is_drain:
+        template = prepare_successor(tx, service, old)
+    else:
+        template = service_for_successor(service, task, tx)
     successor, reason = _successor(tx, service, template, task, slot, rng)
     if is_drain:
         successor = replace(successor, origin=TaskOrigin.CREATED, takes_over=old.id)

@@ -84,7 +84,8 @@ class Updates:
         self._unread: dict[str, None] = {}  # services whose tasks must all be read again
         self._touched: dict[str, dict[Key, None]] = {}  # by service: slots to read again
         self._due: dict[str, None] = {}  # services to reconcile
-        self._candidates: dict[str, dict[Key, None]] = {}  # by service: slots with a candidate
+        # By service: the slots with a candidate, and whether their incumbent must stop first.
+        self._candidates: dict[str, dict[Key, bool]] = {}
         self._deadlines: Deadlines[str] = Deadlines()
 
     @classmethod
@@ -220,12 +221,12 @@ class Updates:
     ) -> None:
         """Promote or withdraw the candidates of these slots, and remember those that remain."""
         remaining, outdated = self._candidates.pop(service.id, {}), Outdated(service)
-        if remaining and policy_of(service.spec).is_gang:
-            touched |= remaining  # they may wait for the budget, which depends on all slots
+        # Such a stop may wait for the budget, which depends on all slots.
+        touched.update((key, None) for key, stops_first in remaining.items() if stops_first)
         for key in sorted(touched):
             tasks = tx.tasks_of_slot(service.id, *key)
-            if len(tasks) > 1 and not _settle(tx, service, Slot(tasks), outdated):
-                remaining[key] = None
+            if len(tasks) > 1 and not _settle(tx, service, slot := Slot(tasks), outdated):
+                remaining[key] = slot.reserves_first
             else:
                 remaining.pop(key, None)
         if remaining:
@@ -395,8 +396,8 @@ def _settle(tx: Transaction, service: Service, slot: Slot, outdated: Outdated) -
         return True
     if len(slot.live) > 2:
         change_slot(tx, because("superseded"), stop=slot.surplus)
-    if slot.is_moving:
-        return True
+    if slot.is_moving:  # if the update has kept this candidate, its restart returns to the update
+        return new.origin is not TaskOrigin.UPDATED
     is_old_current, is_new_current = not outdated(old, tx), not outdated(new, tx)
     is_needless = is_old_current and old.takes_traffic and is_running(old, tx)
     if is_running(new, tx) and (is_new_current or not is_needless):

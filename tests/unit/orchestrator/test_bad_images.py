@@ -247,3 +247,60 @@ def test_a_drain_sees_a_candidate_that_is_as_old_as_its_incumbent():
     swarm.drain(old.node_id)
     swarm.run(1)
     assert [task.id for task in swarm.wanted()] == [old.id, new.id]
+
+
+def test_a_forced_drain_ignores_the_failures_of_an_update_that_was_rolled_back():
+    swarm = Swarm(history=5, update_order="start-first", update_failure_action="rollback")
+    swarm.change(swarm.web, image="missing")
+    swarm.run(10)
+    swarm.drain("n1", "forced", "start-first")
+    assert swarm.images() == ["v1"]
+
+
+def test_a_forced_drain_counts_a_candidate_that_exits_before_it_is_seen_running():
+    swarm = Swarm(restart_condition="on-failure")
+    swarm.drain("n1", "forced", "start-first")
+    swarm.report(swarm.wanted()[-1], TaskState.COMPLETE)
+    assert [task.node_id for task in swarm.wanted()] == ["n2"]
+
+
+def test_a_candidate_gets_its_turn_in_the_budget_after_its_service_ceases_to_be_a_gang():
+    swarm = Swarm(replicas=2, gang=True, max_unavailable=1)
+    swarm.change(swarm.web, image="v2", placement=Placement(("node.labels.gpu==yes",)))
+    swarm.node("n2", state=NodeState.UNKNOWN)  # its member uses up the budget
+    swarm.node("n1", labels={"gpu": "yes"})
+    swarm.change(swarm.web, labels=service_spec("web", image="v2", max_unavailable=1).labels)
+    swarm.run(5)
+    swarm.node("n2", state=NodeState.READY)
+    swarm.run(10)
+    assert swarm.images() == ["v2"] * 2
+
+
+def test_a_drain_retries_a_gang_member_with_its_old_spec_if_the_update_fits_nowhere():
+    swarm = Swarm(replicas=2, gang=True)
+    swarm.change(swarm.web, image="v2", placement=Placement(("node.labels.gpu==yes",)))
+    swarm.node("n3")
+    swarm.drain("n2", order="start-first")
+    (candidate,) = [task for task in swarm.wanted() if task.takes_over]
+    swarm.report(candidate, TaskState.REJECTED)
+    swarm.run(10)
+    assert [task.node_id for task in swarm.live(swarm.web)] == ["n1"] * 2
+
+
+def test_a_paused_update_finishes_a_slot_whose_candidate_it_has_taken_over_from_a_drain():
+    swarm = Swarm(replicas=3, update_order="start-first")
+    swarm.programs["v2"] = Program(prepare=20)
+    swarm.change(swarm.web, image="v2")
+    swarm.drain("n2", order="start-first")
+    swarm.node("n2", availability=Availability.ACTIVE)
+    at_once = attrs.evolve(swarm.service(swarm.web).spec.update, parallelism=0)
+    swarm.change(swarm.web, update=at_once)
+    swarm.report(swarm.tasks(swarm.web, 3)[-1], TaskState.REJECTED)
+    for slot in (1, 3):
+        swarm.report(swarm.tasks(swarm.web, slot)[-1], TaskState.RUNNING)
+    assert swarm.status(swarm.web).state is UpdateState.PAUSED
+    candidate = swarm.tasks(swarm.web, 2)[-1]
+    assert candidate.takes_over
+    swarm.report(candidate, TaskState.REJECTED)
+    swarm.run(30)
+    assert swarm.images() == ["v2"] * 3
