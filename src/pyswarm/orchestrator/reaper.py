@@ -7,8 +7,8 @@ if the restart policy has a limit.
 
 The limit must not change what the reconcilers decide. So the tasks that hold a slot are never
 deleted, even if they have ended, and neither are those from which restart attempts are counted, or
-from which a rolling update in progress reads the slot's phase. Of the other ended tasks, the oldest
-are deleted first.
+from which a rolling update reads the slot's phase. Of the other ended tasks, the oldest are deleted
+first.
 
 Swarm collects tasks for 250 ms to delete them in batches; here a turn is a batch already. The
 completed tasks of a job are its results: they stay until the job is removed or has run several more
@@ -51,7 +51,7 @@ class Reaper:
         self._deleted_services: dict[str, None] = {}  # services whose tasks are not all marked yet
         self._removed: Backlog[str] = Backlog()  # tasks marked for removal
         self._slots: Backlog[SlotName] = Backlog()  # slots that may exceed their limit
-        # By service, the slots that exceed their limit because its update needs their tasks.
+        # By service, the slots that exceed their limit until a replacement has finished.
         self._over_limit: dict[str, dict[SlotName, None]] = {}
 
     @classmethod
@@ -162,10 +162,10 @@ class Reaper:
         if limit is None or len(tasks) <= limit:
             return True
         slot = Slot(tasks)
-        for_update = _needed_for_update(service, slot)
-        needed = [*_needed_for_restarts(service, slot), *for_update]
+        for_now = [*_needed_for_update(service, slot), *_being_replaced(slot)]
+        needed = [*_needed_for_restarts(service, slot), *for_now]
         ended = [task for task in tasks if _is_history(task) and task.id not in needed]
-        if for_update and len(tasks) - len(ended) > limit:
+        if for_now and len(tasks) - len(ended) > limit:
             self._over_limit.setdefault(service.id, {})[name] = None
         for task in sorted(ended, key=reported_at)[: len(tasks) - limit]:
             if tx.room <= 0:
@@ -225,6 +225,12 @@ def _needed_for_update(service: Service, slot: Slot) -> list[str]:
             predecessors = [task.replaces, slot.incumbent_of(task)] if is_unplaced(task) else []
             return [task.id, *predecessors]
     return []
+
+
+def _being_replaced(slot: Slot) -> list[str]:
+    """Return the ids of the tasks whose replacements do not run yet. Their nodes tell an update
+    whether a graceful drain has emptied the slot."""
+    return [task.replaces for task in slot.live if task.replaces and not task.running_at]
 
 
 def _is_history(task: Task) -> bool:

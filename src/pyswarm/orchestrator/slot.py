@@ -59,6 +59,8 @@ class Slot:
                 return other.id
         # Only a successor inherits a position in the queue from before its creation.
         is_successor = task.origin is not TaskOrigin.CREATED or 0 < task.queued_at < task.created_at
+        # An incumbent that stayed was stopped later, unlike a candidate that this task displaced.
+        earlier = [other for other in earlier if other.updated_at > task.created_at] or earlier
         return task.replaces or (earlier[-1].id if earlier and is_successor else "")
 
     @property

@@ -304,3 +304,17 @@ def test_a_paused_update_finishes_a_slot_whose_candidate_it_has_taken_over_from_
     swarm.report(candidate, TaskState.REJECTED)
     swarm.run(30)
     assert swarm.images() == ["v2"] * 3
+
+
+@pytest.mark.parametrize("history", [0, 5])
+def test_an_update_shares_its_parallelism_with_a_graceful_drain_whatever_the_history(history):
+    swarm = Swarm(replicas=2, history=history)
+    swarm.programs["v1"] = swarm.programs["v2"] = Program(prepare=10)
+    swarm.drain("n2", "graceful")
+    swarm.run(3)
+    swarm.change(swarm.web, image="v2")
+    swarm.run(3)
+    assert swarm.images() == ["v1"]
+    swarm.run(30)
+    assert swarm.has_converged()
+    assert history or len(swarm.tasks(swarm.web)) == 2

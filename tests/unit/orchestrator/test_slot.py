@@ -3,8 +3,17 @@
 import pytest
 
 from pyswarm.env import Rng
-from pyswarm.model import Availability, TaskState, UpdateConfig, UpdateOrder, replace
+from pyswarm.model import (
+    Availability,
+    NodeState,
+    TaskState,
+    UpdateConfig,
+    UpdateOrder,
+    UpdateState,
+    replace,
+)
 from pyswarm.model.budgets import budget_of
+from pyswarm.model.specs import Placement
 from pyswarm.orchestrator.slot import Slot, change_slot
 from pyswarm.orchestrator.task import new_task
 
@@ -39,6 +48,19 @@ def test_a_failed_task_that_waits_for_its_retry_is_the_candidate(format):
     assert Slot(world.tasks(WEB)).attempts == [failed, waiting]
     stored = old.id if format == 7 else ""
     assert [task.incumbent for task in world.tasks(WEB)] == ["", stored, stored]
+
+
+@pytest.mark.parametrize("format", [6, 7])
+def test_a_withdrawn_candidate_is_not_mistaken_for_an_incumbent_that_was_lost(format):
+    world = begin(format)
+    old, _ = roles(world)
+    world.change(WEB, placement=Placement(("node.labels.gpu==yes",)))
+    world.run(1)
+    world.change(WEB, image="app:2")
+    world.run(1)
+    world.node(old.node_id, state=NodeState.DOWN)
+    world.run(60)
+    assert world.status(WEB).state is UpdateState.COMPLETED
 
 
 def test_the_stored_incumbent_decides_between_tasks_of_the_same_age():
