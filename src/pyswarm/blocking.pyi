@@ -1112,7 +1112,15 @@ class ObjectHandle(SyncProxy, Generic[S]):
         """Who last wrote the spec or labels; None if an earlier release stored that write."""
     @property
     def version(self) -> int:
-        """The log index of the object's last change, including changes of its status."""
+        """The log index of the object's last change, including changes of its status. A write that
+        only renews the object does not count.
+        """
+    @property
+    def expires_at(self) -> float | None:
+        """The earliest time at which the swarm removes the object unless it is written again, or
+        None if it has no ``ttl``. Compare it with ``cluster.now()``. Watches do not report
+        renewals, so call :meth:`refresh` for the current value.
+        """
     @property
     def generation(self) -> int:
         """Starts at 1, and grows when the spec or the labels change or a removal begins."""
@@ -1140,8 +1148,17 @@ class ObjectHandle(SyncProxy, Generic[S]):
         """Return the object as plain JSON data, with the spec as it is stored."""
     def refresh(self, *, stale: bool = False) -> None:
         """Read the object again. Raises ``NotFound`` if it was removed."""
-    def update(self, spec: S | None = None, *, labels: Mapping[str, str] | None = None) -> None:
+    def update(
+        self,
+        spec: S | None = None,
+        *,
+        labels: Mapping[str, str] | None = None,
+        ttl: float | str | None = ...,
+    ) -> None:
         """Replace the spec, the labels or both. Stored fields that the class lacks are kept.
+
+        An object that has a ``ttl`` is renewed, also by a call without arguments. ``ttl`` sets a
+        new one, and None makes the object permanent.
 
         Raises ``OutOfSequence`` if another writer has changed either since this handle read the
         object. A new status is no conflict. Raises ``FailedPrecondition`` if the object has a later
@@ -1179,8 +1196,13 @@ class Objects(SyncProxy, Generic[S]):
         spec: S,
         *,
         labels: Mapping[str, str] | None = None,
+        ttl: float | str | None = None,
     ) -> ObjectHandle[S]:
-        """Create an object. Raises ``AlreadyExists`` and ``InvalidArgument``."""
+        """Create an object. Raises ``AlreadyExists`` and ``InvalidArgument``.
+
+        With ``ttl``, in seconds or such as ``"30s"``, the swarm removes the object once it has not
+        been written for that long.
+        """
     def hold(
         self,
         name: str,
@@ -1207,9 +1229,21 @@ class Objects(SyncProxy, Generic[S]):
         spec: S,
         *,
         labels: Mapping[str, str] | None = None,
+        ttl: float | str | None = ...,
+        if_version: int | None = None,
     ) -> ObjectHandle[S]:
-        """Create the object, or update the one of that name whatever its generation. Without
-        ``labels``, an existing object keeps its labels.
+        """Create the object, or update the one of that name whatever its generation.
+
+        An existing object keeps its ``labels`` and its ``ttl`` unless they are given, and
+        ``ttl=None`` makes it permanent. A write with an equal spec and labels only renews the
+        object: it keeps its version, and watches and controllers do not see the write.
+
+        With ``if_version``, the object must exist and have that ``version``. Otherwise this raises
+        ``NotFound`` or ``OutOfSequence``.
+        """
+    def remove(self, name: str, *, if_version: int | None = None) -> None:
+        """Remove the object of that name, as :meth:`ObjectHandle.remove` does. Raises ``NotFound``,
+        and ``OutOfSequence`` if ``if_version`` is given and is not the object's ``version``.
         """
     @overload
     def get(self, name: str, *, stale: bool = False) -> ObjectHandle[S]:
@@ -1287,17 +1321,25 @@ class _PartitionLease(Lease):
 
 class ObjectWrites(SyncProxy, Generic[S]):
     """Records changes to an application's objects, as ``tx.objects(cls)``."""
-    def create(self, name: str, spec: S, *, labels: Mapping[str, str] | None = None) -> None:
-        """Create an object."""
+    def create(
+        self,
+        name: str,
+        spec: S,
+        *,
+        labels: Mapping[str, str] | None = None,
+        ttl: float | str | None = None,
+    ) -> None:
+        """Create an object, as :meth:`Objects.create` does."""
     def update(
         self,
         handle: ObjectHandle[S],
         spec: S | None = None,
         *,
         labels: Mapping[str, str] | None = None,
+        ttl: float | str | None = ...,
     ) -> None:
-        """Replace the spec or labels of an object. With neither, only check that the object has not
-        changed since the handle read it.
+        """Replace the spec, labels or ``ttl`` of an object, and renew it. With none of them, only
+        check that the object has not changed since the handle read it, without renewing it.
         """
     def remove(self, handle: ObjectHandle[S]) -> None:
         """Remove an object."""

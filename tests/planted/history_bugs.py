@@ -11,8 +11,8 @@ from planted.table import Patch, planted
 from pyswarm.model.requests import AcquireLock, CreateObject
 from pyswarm.node import divergence, peer_watch
 from pyswarm.node.clock import ClusterClock
+from pyswarm.node.expiry import ExpiryTimers
 from pyswarm.node.formation import PeerState
-from pyswarm.node.locks import LockTimers
 from pyswarm.node.voters import StallDetector
 from pyswarm.raft import starts
 
@@ -113,5 +113,7 @@ def a_restarted_manager_inherits_a_lease(swarm: Swarm) -> None:
 @planted(a_restarted_manager_inherits_a_lease, finds="leases expire")
 def restarts_every_lease_with_its_manager(patch: Patch) -> None:
     """A leader that has been restarted gives each lease a full ``ttl`` from its own start."""
-    sync = LockTimers.sync_with_store
-    patch.setattr(LockTimers, "sync_with_store", lambda self, view, now, *_: sync(self, view, now))
+    sync = ExpiryTimers.sync_with_store
+    patch.setattr(
+        ExpiryTimers, "sync_with_store", lambda self, view, now, *_: sync(self, view, now)
+    )

@@ -8,7 +8,7 @@ from planted.swarms import search
 from planted.table import Histories, Patch, Report, planted
 from pyswarm.model import replace
 from pyswarm.node import leadership, locks, partitions
-from pyswarm.node.locks import LockTimers
+from pyswarm.node.expiry import ExpiryTimers
 from pyswarm.orchestrator.reasons import because
 from pyswarm.sim.simulation import WORKLOADS
 from pyswarm.sim.workloads.partitions import PartitionsWorkload
@@ -16,16 +16,20 @@ from pyswarm.sim.workloads.partitions import PartitionsWorkload
 CALLERS = search("locks", managers=1, workers=0)
 
 
+def ignore_renewals(patch: Patch) -> None:
+    start = ExpiryTimers._start
+
+    def careless(self: ExpiryTimers, kind: str, obj: Any, now: float) -> None:
+        first = self._deadlines[kind]._at.get(obj.id)
+        start(self, kind, obj, now if first is None else first - obj.ttl)
+
+    patch.setattr(ExpiryTimers, "_start", careless)
+
+
 @planted(CALLERS, finds="one holder")
 def ignores_renewals_of_a_lease(patch: Patch) -> None:
     """A lease is timed from its creation, so it expires while its holder relies on it."""
-    start = LockTimers._start
-
-    def careless(self: LockTimers, lock: Any, now: float) -> None:
-        known = self._deadlines.get(lock.id)
-        start(self, lock, now if known is None else known[1] - lock.ttl)
-
-    patch.setattr(LockTimers, "_start", careless)
+    ignore_renewals(patch)
 
 
 @planted(CALLERS, finds="growing tokens")

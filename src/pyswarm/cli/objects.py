@@ -119,7 +119,10 @@ def ls(kind: str | None, stale: bool, control: str, as_json: bool, **where: Any)
         who = f" by {Caller(**row['updated_by'])}" if row["updated_by"] else ""
         return format_time(row["updated_at"]) + who
 
-    _print_all(control, kind, updated, pretty=False, stale=stale, **where)
+    def expires(row: dict[str, Any]) -> str:
+        return format_time(row["expires_at"]) if row["expires_at"] else ""
+
+    _print_all(control, kind, updated, expires, pretty=False, stale=stale, **where)
 
 
 @object_group.command()
@@ -150,9 +153,9 @@ def get(kind: str, name: str, pretty: bool, stale: bool, control: str, as_json: 
 def apply(files: tuple[BinaryIO, ...], control: str, as_json: bool) -> None:
     """Create or replace the objects of a file, all or none.
 
-    Each object has `kind`, `name` and `spec`, and optionally `labels` and `class_version`, which
-    are otherwise kept. A file has one object, a list, or several YAML documents. This command does
-    not know the application's classes, so only admission functions can check a spec.
+    Each object has `kind`, `name` and `spec`, and optionally `labels`, `class_version` and `ttl`,
+    which are otherwise kept. A file has one object, a list, or several YAML documents. This command
+    does not know the application's classes, so only admission functions can check a spec.
     """
     from pyswarm.sdk.object_files import apply_objects, parse_objects
     from pyswarm.sdk.sync import to_async

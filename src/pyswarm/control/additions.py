@@ -44,7 +44,7 @@ ADDITIONS = {
     """,
     7: """
         cluster.update:state_quota locks._acquire:is_singleton locks._problems locks._records
-        locks._release_partitions:failures locks._renew:overdue objects._last_change:where
-        objects._list:where objects._updates:where
+        locks._release_partitions:failures locks._renew:overdue objects._create:ttl
+        objects._last_change:where objects._list:where objects._update:ttl objects._updates:where
     """,
 }

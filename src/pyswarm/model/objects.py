@@ -815,6 +815,22 @@ class Resource(Serializable):
     """When its spec or labels were last written; 0 if an earlier release wrote them."""
     edited_by: Caller | None = attrs.field(default=None, metadata=since(5))
     """The origin of that write."""
+    ttl: float = attrs.field(default=0.0, metadata=since(7))
+    """The seconds after its last write at which the swarm removes it. It is 0 if the object is
+    permanent, or is being removed."""
+    ttl_credential: str = attrs.field(default="", metadata=since(7))
+    """The id of the credential or task that chose the ``ttl``; "" for a caller with full rights."""
+    expires_at: float = attrs.field(default=0.0, metadata=since(7))
+    """The time of its last renewal plus its ``ttl``; 0 if it is permanent."""
+    renewed_version: int = attrs.field(default=0, metadata=since(7))
+    """The ``version`` of the last write that set, renewed or ended its ``ttl``."""
+    kept_version: int = attrs.field(default=0, metadata=since(7))
+    """Its :attr:`changed_version` after that write."""
+
+    @property
+    def changed_version(self) -> int:
+        """The ``version`` of the last write that did more than renew the object."""
+        return self.kept_version if self.version == self.renewed_version else self.version
 
 
 @value

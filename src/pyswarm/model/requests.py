@@ -296,6 +296,11 @@ class CreateObject:
     labels: Labels = attrs.field(default=no_labels, metadata=since(3))
     class_version: int = attrs.field(default=0, metadata=since(5))
     """The version of the class that describes ``payload``. 0 stands for version 1."""
+    ttl: float = attrs.field(default=0.0, metadata=since(7))
+    """The seconds after its last write at which the object expires; 0 for a permanent object."""
+
+
+PERMANENT = -1.0  # the `ttl` of an update after which the object no longer expires
 
 
 @value
@@ -310,6 +315,10 @@ class UpdateObject:
     class_version: int = attrs.field(default=0, metadata=since(5))
     """As in :class:`CreateObject`. Earlier releases always send 0, so a request with 0 cannot
     replace an object of a later version."""
+    ttl: float = attrs.field(default=0.0, metadata=since(7))
+    """The object's new ``ttl``. With 0 it keeps its own, and ``PERMANENT`` ends it."""
+    is_check: bool = attrs.field(default=False, metadata=since(7))
+    """Whether to check only the generation, and neither change nor renew the object."""
 
 
 @value

@@ -264,6 +264,8 @@ def _check_step(view: Reader, access: Access, step: Any) -> None:
                 access.check_stored("write", resource)
                 if isinstance(step, requests.RemoveObject):
                     _check_removal(view, access, resource, step.force)
+                elif step.ttl > 0 and step.ttl != resource.ttl:  # a ttl is a delayed removal
+                    _check_removal(view, access, resource, force=False)
         case requests.AcquireLock():
             access.check_lock(step.name)
             access.check_limit(LEASE_SECONDS, step.ttl)
@@ -310,21 +312,28 @@ def _check_removal(view: Reader, access: Access, resource: Resource, force: bool
 def check_adoption(tx: Transaction, mark: int, owner: str) -> None:
     """Check what a request has created for ``owner`` since ``mark``, whoever sent the request.
 
-    A holder can always end its hold, if only by letting it expire, and that cannot be refused. So
-    an object that a limited caller holds may come to own only what that caller may write.
-    Once an object waits for its finalizer, the hold no longer decides when its objects go.
+    A caller can always let its hold or its ``ttl`` expire, and that cannot be refused. So an object
+    that a limited caller holds, or has given a ``ttl``, may come to own only what that caller may
+    write. Once an object waits for its finalizer, neither decides when its objects go.
     """
     held: Resource | None = None
     seen: set[str] = set()
     while owner not in seen and (resource := tx.get("resource", owner)) is not None:
         if resource.pending_delete:
             return
+        if resource.ttl_credential:
+            _check_owned(tx, mark, resource, resource.ttl_credential, "got its ttl from")
         seen.add(owner)
         held, owner = resource, resource.owner
     lease: Lock | None = tx.get("lock", owner)
-    if held is None or lease is None or not lease.credential:
-        return
-    access = find_access(tx, lease.credential)
+    if held is not None and lease is not None and lease.credential:
+        _check_owned(tx, mark, held, lease.credential, "is held by")
+
+
+def _check_owned(
+    tx: Transaction, mark: int, owner: Resource, credential: str, relation: str
+) -> None:
+    access = find_access(tx, credential)
     for kind, old, new, _ in tx.changes_since(mark):
         if old is not None or kind not in OWNABLE_KINDS:
             continue
@@ -337,9 +346,9 @@ def check_adoption(tx: Transaction, mark: int, owner: str) -> None:
             grant = f"write={new.spec.kind}:{name}"
             subject, need = f"{new.spec.kind} {name}", f"that needs the grant {grant!a}"
         raise PermissionDenied(
-            f"{held.spec.kind} {object_name(held)} is held by "
+            f"{owner.spec.kind} {object_name(owner)} {relation} "
             f"{access or 'a credential that has ended'}, so it cannot own {subject}: {need}",
-            hint="the end of the hold would remove it; create it through the cluster that started "
+            hint="its owner's expiry would remove it; create it through the cluster that started "
             "the controller, which sets no owner, and remove it in a finalizer",
         )
 

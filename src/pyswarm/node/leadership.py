@@ -59,9 +59,10 @@ from pyswarm.node.calls import Done
 from pyswarm.node.clock import ClusterClock, Timings, earlier
 from pyswarm.node.config import NodeConfig
 from pyswarm.node.context import Context
+from pyswarm.node.expiry import ExpiryTimers
 from pyswarm.node.history import HISTORY_FORMAT, Mark, add_mark
 from pyswarm.node.join import has_other_issuer
-from pyswarm.node.locks import LockTimers, check_fences, expire_lock
+from pyswarm.node.locks import check_fences
 from pyswarm.node.membership import (
     ChangeProposer,
     RaftMembership,
@@ -153,7 +154,7 @@ class Leadership:
         now: float,
         clock: ClusterClock,
         times: Timings,
-        lock_timers: LockTimers | None = None,
+        timers: ExpiryTimers | None = None,
         former_leader: tuple[int, float] = (0, 0.0),
         undo_window: UndoWindow | None = None,
     ) -> None:
@@ -175,6 +176,7 @@ class Leadership:
         )
         self._succession = Succession(config, replica, store, out)
         self._queue: deque[Work] = deque()
+        self._queued_expiries = 0
         self._solitary: Work | None = None
         self.is_superseded: bool = is_superseded(store, replica)
         self._has_unused_copy = False  # whether that is what the backup location holds
@@ -198,8 +200,8 @@ class Leadership:
         self._review_at = float("-inf")  # the earliest time of the next `_review_replicas`
         self._now = self._started_at = self._turn_began_at = now
         self._schedules = Schedules(store.services())
-        self._lock_timers = lock_timers or LockTimers()
-        self._lock_timers.sync_with_store(store, now)
+        self.timers: ExpiryTimers = timers or ExpiryTimers()
+        self.timers.sync_with_store(store, now)
         self._undo_window = undo_window
         self._move_at = now + REGISTRATION_S  # the earliest time of the next move to a new format
         self.dispatcher: Dispatcher | None = None
@@ -376,8 +378,8 @@ class Leadership:
         )
 
     def shorten_leases(self, now: float) -> None:
-        """Count each lease from the stamp of its last renewal, now that cluster time is certain."""
-        self._lock_timers.sync_with_store(self._store, now, self.clock.at(now))
+        """Count each ttl from the stamp of its last renewal, now that cluster time is certain."""
+        self.timers.sync_with_store(self._store, now, self.clock.at(now))
 
     def submit_alone(self, run: Callable[[Transaction], None], done: Done) -> None:
         """Queue the leader's own write as the next turn, which no other work will share."""
@@ -488,10 +490,6 @@ class Leadership:
             return
         if self.dispatcher is not None and (silent := self.dispatcher.expired(self._store, now)):
             self.submit_internal(SetNodeStates(silent))
-        for id, renewals in self._lock_timers.take_expired(now):
-            self._queue.append(
-                Work(partial(expire_lock, id=id, renewals=renewals), _ignore_outcome)
-            )
         if self._supervisor.unbuilt:
             # That step already spent time on building the dispatcher.
             if not self._built_in_this_step:
@@ -528,6 +526,7 @@ class Leadership:
         deciding = self._deciding
         if deciding is None:
             cluster_now = self.clock.at(now)
+            self._queue_expiries(now)
             if not (self._queue or self._solitary or self._is_due(cluster_now)):
                 return False
             works, self._turn_began_at = self._take_work(), now
@@ -554,6 +553,17 @@ class Leadership:
         index = self._replica.propose(entry)
         assert index == turn.tx.version, f"proposed at {index}, decided for {turn.tx.version}"
         return False
+
+    def _queue_expiries(self, now: float) -> None:
+        """Queue the next removals behind the waiting requests, which may renew their objects.
+        Removals that are still queued come first, so that expiry never fills the queue."""
+
+        def done(_: object, __: SwarmError | None) -> None:
+            self._queued_expiries -= 1
+
+        if not self._queued_expiries and (removals := self.timers.take_expired(now)):
+            self._queued_expiries = len(removals)
+            self._queue.extend(Work(removal, done) for removal in removals)
 
     def _decide(
         self, works: list[Work], cluster_now: float
@@ -798,7 +808,7 @@ class Leadership:
             earliest = earlier(earliest, self.clock.monotonic(max(at, self._quiet_until)))
         if self._schedules.are_used and (due := self._schedules.next()) is not None:
             earliest = earlier(earliest, self.clock.monotonic_at(due))
-        if (expiry := self._lock_timers.wake_at()) is not None:
+        if self._replica.transferee is None and (expiry := self.timers.wake_at()) is not None:
             earliest = earlier(earliest, expiry)
         return earliest
 

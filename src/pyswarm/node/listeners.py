@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from math import inf
 from typing import Literal, NamedTuple
 
+from pyswarm.node.locks import RENEWED
 from pyswarm.store import Change, Commit
 
 Topic = tuple[Literal["id", "queue", "kind", "name"], str]
@@ -94,7 +95,7 @@ class Listeners:
 
 
 def _topics_of(change: Change) -> Iterator[Topic]:
-    kind, old, new, _ = change
+    kind, old, new, because = change
     if kind == "lock":
         yield "id", (new or old).id
         if old is None:
@@ -102,5 +103,6 @@ def _topics_of(change: Change) -> Iterator[Topic]:
     elif kind == "resource":
         resource = new or old
         yield "id", resource.id
-        yield "kind", resource.spec.kind
-        yield "name", resource.spec.name.lower()
+        if because.code != RENEWED:
+            yield "kind", resource.spec.kind
+            yield "name", resource.spec.name.lower()

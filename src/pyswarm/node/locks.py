@@ -5,16 +5,13 @@ store. The objects with one name form a queue in order of creation. The objects 
 queue are the holders, and only they have tokens. A lock has a single holder, unless every holder
 has asked for a greater ``limit``. Such holders may share out :mod:`~pyswarm.node.partitions`.
 
-Expiry does not depend on wall clocks. Each manager notes on its own monotonic clock when it applied
-an object's last renewal, and the leader removes the object ``ttl`` seconds later. The holder counts
-from the earlier moment at which it sent that renewal, so it always considers its lease lost before
-the leader removes it.
+The leader removes an object ``ttl`` seconds after its last renewal (:mod:`~pyswarm.node.expiry`).
+The holder counts from the earlier moment at which it sent that renewal, so it always considers its
+lease lost before the leader removes it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from math import inf
 from typing import TYPE_CHECKING
 
 from pyswarm.errors import DeadlineExceeded, InvalidArgument, LeaseLost, NotFound, shown
@@ -40,7 +37,7 @@ from pyswarm.model.work import WHOLE
 from pyswarm.node import work_records
 from pyswarm.node.partitions import share_out
 from pyswarm.orchestrator.reasons import because
-from pyswarm.store import Change, Reader, Transaction
+from pyswarm.store import Reader, Transaction
 
 if TYPE_CHECKING:
     from pyswarm.node.context import Context
@@ -62,7 +59,8 @@ ERROR_CHARACTERS_MAX = 1024
 TOKEN_FLOOR_FORMAT = 5  # the format that introduced `Swarm.token_floor`
 
 RENEWED = "lock-renewed"
-"""The reason of a change that only renews a lease. Such changes are not reported as events."""
+"""The reason of a change that only renews a lease or an object's ``ttl``. Events and watches do not
+report such changes."""
 
 
 def check_lock(name: object, ttl: float = TTL_MIN_S, limit: int = 1) -> None:
@@ -211,10 +209,10 @@ def _revoke(tx: Transaction, name: str) -> None:
         _grant_next(tx, holders[-1])
 
 
-def expire_lock(tx: Transaction, id: str, renewals: int) -> None:
+def expire_lock(tx: Transaction, id: str, renewal: int) -> None:
     """Remove a holder or waiter whose time is up, unless a renewal has arrived meanwhile."""
     lock: Lock | None = tx.get("lock", id)
-    if lock is not None and lock.renewals == renewals:
+    if lock is not None and lock.renewals == renewal:
         _remove(tx, lock, because("lock-expired", f"{lock.ttl:g}"))
         _grant_next(tx, lock)
         if lock.is_held:
@@ -281,59 +279,3 @@ def check_fences(view: Reader, scope: RequestScope) -> None:
                 hint="acquire the lock again, and read the current state before writing",
                 details={"lock": fence.name, "token": fence.token},
             )
-
-
-class LockTimers:
-    """When each holder and waiter expires, by one manager's monotonic clock.
-
-    Followers keep these timers too, so that an election does not prolong the lease of a dead
-    holder.
-    """
-
-    def __init__(self) -> None:
-        self._deadlines: dict[str, tuple[int, float]] = {}  # id → renewals, deadline
-        self._earliest = inf  # no deadline is earlier
-
-    def on_commit(self, changes: Iterable[Change], now: float) -> None:
-        """Follow the changes of an entry that was just applied."""
-        for kind, old, new, _ in changes:
-            if kind != "lock":
-                continue
-            if new is not None:
-                self._start(new, now)
-            else:
-                self._deadlines.pop(old.id, None)
-
-    def sync_with_store(self, view: Reader, now: float, cluster_now: float | None = None) -> None:
-        """Prepare the timers for leading. A renewal that this manager applied late, as after a
-        restart, counts from its stamp. If ``cluster_now`` is not known, it gets a full ``ttl``."""
-        self._deadlines = {
-            id: timer for id, timer in self._deadlines.items() if view.get("lock", id)
-        }
-        for lock in view.all("lock"):
-            self._start(lock, now)
-            if cluster_now is not None:
-                age = cluster_now - max(lock.updated_at, view.swarm.resumed_at)
-                deadline = min(self._deadlines[lock.id][1], now + lock.ttl - age)
-                self._deadlines[lock.id] = lock.renewals, deadline
-                self._earliest = min(self._earliest, deadline)
-
-    def _start(self, lock: Lock, now: float) -> None:
-        known = self._deadlines.get(lock.id)
-        if known is None or known[0] != lock.renewals:
-            self._deadlines[lock.id] = lock.renewals, now + lock.ttl
-            self._earliest = min(self._earliest, now + lock.ttl)
-
-    def take_expired(self, now: float) -> list[tuple[str, int]]:
-        """Remove and return the id and renewal count of each object that has expired."""
-        if now < self._earliest:
-            return []
-        expired = [(id, count) for id, (count, at) in self._deadlines.items() if at <= now]
-        for id, _ in expired:
-            del self._deadlines[id]
-        self._earliest = min((at for _, at in self._deadlines.values()), default=inf)
-        return expired
-
-    def wake_at(self) -> float | None:
-        """Return the monotonic time at which to call :meth:`take_expired`."""
-        return self._earliest if self._deadlines else None

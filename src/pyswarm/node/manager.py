@@ -34,11 +34,11 @@ from pyswarm.node.clock import ClusterClock, Timings
 from pyswarm.node.config import NodeConfig, RecoveredLog
 from pyswarm.node.divergence import DIVERGED, diverged_error
 from pyswarm.node.effects import PersistLog, Published, WrapKeys
+from pyswarm.node.expiry import ExpiryTimers
 from pyswarm.node.forks import ForkGuard
 from pyswarm.node.held_replies import HeldReplies
 from pyswarm.node.inputs import KeysWrapped, Persisted, SnapshotSaved
 from pyswarm.node.leadership import Leadership
-from pyswarm.node.locks import LockTimers
 from pyswarm.node.membership import member_context, node_of_member
 from pyswarm.node.messages import HasLeader, ManagerCheck, ManagerReport, RaftPacket
 from pyswarm.node.outbox import Outbox
@@ -179,7 +179,7 @@ class Manager:
             self.replica, out, log.snapshot.index if log.snapshot else 0
         )
         self.times: Timings = Timings()
-        self._lock_timers = LockTimers()
+        self._timers = ExpiryTimers()
         self._suspects: Suspects | None = None
         self.undo_window: UndoWindow = UndoWindow(self.store)
         self.clock: ClusterClock = ClusterClock(self.store.stamp, now, now)
@@ -544,7 +544,7 @@ class Manager:
             self.clock.follow(self.store, entry.term, self._now)
             self.out.add(Published(commit))
             self._on_applied(self.store, commit)
-        self._lock_timers.on_commit(commit.changes, self._now)
+        self._timers.on_commit(commit.changes, self._now)
         if self._suspects is not None:
             self._suspects.on_commit(commit)
         if self.undo_window.is_open or self.undo_window.older_spares:
@@ -611,7 +611,7 @@ class Manager:
             now=self._now,
             clock=clock,
             times=self.times,
-            lock_timers=self._lock_timers,
+            timers=self._timers,
             former_leader=(self._followed, self._now - heard_at),
             undo_window=self.undo_window,
         )

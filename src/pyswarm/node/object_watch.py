@@ -21,6 +21,7 @@ from pyswarm.model import Resource, TaskState, replace
 from pyswarm.model.object_filter import EVERYTHING, ObjectFilter
 from pyswarm.node.history import Position, Relation, compare
 from pyswarm.node.listeners import Interest, Topic, is_report_due
+from pyswarm.node.locks import RENEWED
 from pyswarm.node.object_search import ObjectSearch
 from pyswarm.node.objects import stored_name
 from pyswarm.store import Change, Commit, Store, Watch
@@ -52,6 +53,8 @@ Update = tuple[str, Any]
 - ``("source", name)``: the kind of object whose change caused the next ``owned``.
 - ``("at", bookmark)``: the updates so far are complete up to this position. It ends every batch.
 """
+
+_RENEWAL_FIELDS = ("version", "ttl", "ttl_credential", "renewed_version", "kept_version")
 
 _FAILED = (TaskState.FAILED, TaskState.REJECTED)
 
@@ -208,14 +211,16 @@ class ObjectCursor:
         return obj is not None and (self._table != "resource" or self.search.matches(obj))
 
     def _is_reported(self, change: Change) -> bool:
-        kind, old, new, _ = change
-        return kind == self._table and (self._selects(new) or self._selects(old))
+        kind, old, new, because = change
+        if kind != self._table or because.code == RENEWED:
+            return False
+        return self._selects(new) or self._selects(old)
 
     def _updates(self, store: Store, change: Change) -> Iterator[Update]:
         subject = change.old if change.new is None else change.new
         if self._is_reported(change):
             yield "remove" if change.new is None else "put", subject
-        if self._owned:
+        if self._owned and change.because.code != RENEWED:
             source = change.kind
             if change.kind == "task":
                 source = "failed task" if subject.state in _FAILED else source
@@ -270,10 +275,9 @@ class ObjectMirror:
 
 
 def _is_same(known: Resource, content: Resource) -> bool:
-    """Return whether an object is unchanged, apart from times that a step of the clock has moved.
-    The version alone does not tell, because a restore from a backup reuses versions."""
-    if known.version != content.version:
+    """Return whether an object is unchanged, apart from renewals and the times that a step of the
+    clock has moved. The version alone does not tell, because a restore reuses versions."""
+    if known.changed_version != content.changed_version:
         return False
-    return known == replace(
-        content, **{name: getattr(known, name) for name in time_fields(Resource)}
-    )
+    ignored = (*time_fields(Resource), *_RENEWAL_FIELDS)
+    return known == replace(content, **{name: getattr(known, name) for name in ignored})

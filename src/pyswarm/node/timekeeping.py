@@ -37,8 +37,8 @@ PLAUSIBLE_FROM = 1_672_531_200.0
 """The start of 2023. A wall clock that shows an earlier date has probably been reset."""
 
 UNRECORDED_SKIP_MAX_S = 30.0
-"""The longest forward jump of cluster time that need not be written to the log, if there are no
-locks. The lifetime of request records has enough margin for such a jump."""
+"""The longest forward jump of cluster time that need not be written to the log, if no lock or
+object can expire. The lifetime of request records has enough margin for such a jump."""
 
 
 def agreed_step(aheads: Mapping[int, float], configuration: Configuration) -> float | None:
@@ -96,7 +96,7 @@ class Timekeeper:
         self._clock.skip(skipped_s)
         self._clock.lead(self._store, self._leadership.term, now)
         self._differs_since = -inf  # a time that lies in the future is corrected without delay
-        if skipped_s > UNRECORDED_SKIP_MAX_S or self._store.count("lock"):
+        if skipped_s > UNRECORDED_SKIP_MAX_S or self._leadership.timers.wake_at() is not None:
             self._write(0.0, skipped_s)
 
     def _write(self, step: float, skipped_s: float = 0.0) -> None:

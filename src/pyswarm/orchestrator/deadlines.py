@@ -17,7 +17,7 @@ _SLACK = 64
 
 
 class Deadlines(Generic[K]):
-    """Keys, each with the cluster time at which it is due."""
+    """Keys, each with the time at which it is due."""
 
     __slots__ = ("_at", "_heap")
 
@@ -33,6 +33,11 @@ class Deadlines(Generic[K]):
         if len(self._heap) > 2 * len(self._at) + _SLACK:
             self._heap = [(when, other) for other, when in self._at.items()]
             heapify(self._heap)
+
+    def advance(self, key: K, at: float) -> None:
+        """Move the deadline of a known key to ``at``, if that is earlier."""
+        if at < self._at[key]:
+            self.set(key, at)
 
     def discard(self, key: K) -> None:
         self._at.pop(key, None)

@@ -41,7 +41,12 @@ def discard(tx: Transaction, resource: Resource, reason: Reason, *, force: bool 
     elif not resource.pending_delete:
         generation = resource.generation + 1
         marked = replace(
-            resource, pending_delete=True, generation=generation, unsettled_since=tx.now
+            resource,
+            pending_delete=True,
+            generation=generation,
+            unsettled_since=tx.now,
+            ttl=0.0,
+            renewed_version=0,
         )
         tx.update(marked, reason)
 

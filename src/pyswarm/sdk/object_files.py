@@ -17,30 +17,40 @@ from pyswarm.errors import AlreadyExists, InvalidArgument, OutOfSequence
 from pyswarm.model import Resource
 from pyswarm.model.converters import dumps
 from pyswarm.model.object_codec import TYPES_KEY, plain_json
+from pyswarm.model.requests import PERMANENT
 from pyswarm.model.value import INT_MAX
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import Backend
 from pyswarm.sdk.handles import retry_on_conflict
 from pyswarm.sdk.object_requests import ObjectRequests
-from pyswarm.sdk.objects import APPLY_ATTEMPTS, checked_name, version_argument
+from pyswarm.sdk.objects import (
+    APPLY_ATTEMPTS,
+    checked_name,
+    optional_arguments,
+    requested_ttl,
+    warn_about_spelling,
+)
 from pyswarm.sdk.transactions import TransactionRequests, Write
 
 OUTPUT_FIELDS = (
     *("id", "status", "error", "running_since", "created_at", "updated_at", "updated_by"),
-    *("version", "generation", "observed_generation", "pending_delete", "owner"),
+    *("version", "generation", "observed_generation", "pending_delete", "owner", "expires_at"),
 )
 """The fields that the swarm sets. A file may have them, but they are not written."""
 
 
 @attrs.frozen
 class ObjectDocument:
-    """One object of a file. Without ``labels`` or ``class_version``, the stored ones are kept."""
+    """One object of a file. Without ``labels``, ``class_version`` or ``ttl``, the stored ones are
+    kept."""
 
     kind: str
     name: str
     spec: Mapping[str, Any]
     labels: Mapping[str, str] | None = None
     class_version: int | None = None
+    ttl: float = 0.0
+    """As in ``UpdateObject``."""
 
 
 def parse_objects(text: bytes, file: str) -> list[ObjectDocument]:
@@ -62,6 +72,7 @@ def _document(place: Place) -> ObjectDocument:
         "spec": _spec,
         "labels": Place.labels,
         "class_version": _class_version,
+        "ttl": _ttl,
     }
     fields: dict[str, Any] = place.fields(readers | dict.fromkeys(OUTPUT_FIELDS, lambda _: None))
     if missing := [name for name in ("kind", "name", "spec") if name not in fields]:
@@ -78,6 +89,12 @@ def _class_version(place: Place) -> int:
     if not (version := place.number(INT_MAX)):
         raise place.wrong("a positive integer")
     return version
+
+
+def _ttl(place: Place) -> float:
+    """Read seconds, a duration or ``never``. A null cannot be used, since it counts as missing."""
+    value = _json_data(place)
+    return place.parse(lambda _: requested_ttl(None if value == "never" else value))
 
 
 def _spec(place: Place) -> dict[str, Any]:
@@ -99,8 +116,8 @@ def _json_data(place: Place) -> Any:
 
 
 async def apply_objects(backend: Backend, documents: Sequence[ObjectDocument]) -> list[str]:
-    """Create or replace the objects in one transaction. Return ``"created"``, ``"updated"`` or
-    ``"unchanged"`` for each."""
+    """Create or replace the objects in one transaction. Return ``"created"``, ``"updated"``,
+    ``"renewed"`` or ``"unchanged"`` for each."""
     seen: set[tuple[str, str]] = set()
     for document in documents:
         if (key := (document.kind, document.name.lower())) in seen:
@@ -111,28 +128,35 @@ async def apply_objects(backend: Backend, documents: Sequence[ObjectDocument]) -
 
     async def attempt() -> list[str]:
         find = ObjectRequests(backend)._find_to_write
-        writes = [_write(backend, one, await find(one.kind, one.name)) for one in documents]
-        if any(writes):
-            await TransactionRequests(backend)._commit([write for write in writes if write])
-        return [f"{write[0]}d" if write else "unchanged" for write in writes]
+        found = [(one, await find(one.kind, one.name)) for one in documents]
+        planned = [_plan(backend, document, stored) for document, stored in found]
+        if writes := [write for _, write in planned if write]:
+            await TransactionRequests(backend)._commit(writes)
+        for document, stored in found:
+            if stored is not None:
+                warn_about_spelling(backend, stored, document.name)
+        return [result for result, _ in planned]
 
     return await retry_on_conflict(attempt, (AlreadyExists, OutOfSequence), APPLY_ATTEMPTS)
 
 
-def _write(backend: Backend, document: ObjectDocument, stored: Resource | None) -> Write:
-    """Return the change that makes ``stored`` equal to ``document``; () if there is none."""
+def _plan(backend: Backend, document: ObjectDocument, stored: Resource | None) -> tuple[str, Write]:
+    """Return the result, and the change that makes ``stored`` equal to ``document``, or ()."""
     payload = dumps(document.spec).encode()
+    ttl = 0.0 if document.ttl == PERMANENT and not (stored and stored.ttl) else document.ttl
     if stored is None:
-        version = version_argument(backend, document.class_version or 1)
+        optional = optional_arguments(backend, document.class_version or 1, ttl=ttl)
         labels = dict(document.labels or {})
-        return "create", "object", document.kind, document.name, payload, labels, *version
+        creation = document.kind, document.name, payload, labels, *optional
+        return "created", ("create", "object", *creation)
     current = stored.spec
     if payload == dumps(plain_json(current.payload)).encode():
         payload = current.payload  # this keeps its type tags
     labels = dict(current.labels if document.labels is None else document.labels)
     wanted = document.class_version or current.class_version
     is_same = (payload, labels, wanted) == (current.payload, current.labels, current.class_version)
-    if is_same and not stored.pending_delete:
-        return ()
-    version = version_argument(backend, wanted, current.class_version)
-    return "update", "object", stored.id, stored.generation, payload, labels, *version
+    if is_same and not (stored.pending_delete or stored.ttl or ttl):
+        return "unchanged", ()
+    optional = optional_arguments(backend, wanted, current.class_version, ttl)
+    write = "update", "object", stored.id, stored.generation, payload, labels, *optional
+    return "renewed" if is_same and ttl != PERMANENT else "updated", write

@@ -161,15 +161,27 @@ class ObjectRequests(ApiObject, target="objects"):
 
     @writes(in_any_loop=True)
     async def _create(
-        self, kind: str, name: str, payload: bytes, labels: Mapping[str, str], version: int = 0
+        self,
+        kind: str,
+        name: str,
+        payload: bytes,
+        labels: Mapping[str, str],
+        version: int = 0,
+        ttl: float = 0.0,
     ) -> Resource:
-        return await self._write(CreateObject(kind, name, payload, labels, version))
+        return await self._write(CreateObject(kind, name, payload, labels, version, ttl))
 
     @writes(in_any_loop=True)
     async def _update(
-        self, id: str, generation: int, payload: bytes, labels: Mapping[str, str], version: int = 0
+        self,
+        id: str,
+        generation: int,
+        payload: bytes,
+        labels: Mapping[str, str],
+        version: int = 0,
+        ttl: float = 0.0,
     ) -> Resource:
-        return await self._write(UpdateObject(id, generation, payload, labels, version))
+        return await self._write(UpdateObject(id, generation, payload, labels, version, ttl))
 
     async def _write(self, body: CreateObject | UpdateObject) -> Resource:
         check_not_worker(self._store_backend, "objects")

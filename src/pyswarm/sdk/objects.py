@@ -36,9 +36,11 @@ from pyswarm.machine import Caller
 from pyswarm.model import Resource
 from pyswarm.model.formats import needs_newer_release
 from pyswarm.model.labels import LabelFilter
+from pyswarm.model.limits import check_ttl
 from pyswarm.model.object_codec import ObjectCodec, StoredForm, decode_status, plain_json
 from pyswarm.model.object_filter import ObjectFilter
 from pyswarm.model.parse import parse_duration
+from pyswarm.model.requests import PERMANENT
 from pyswarm.model.serializable import Json
 from pyswarm.model.strings import trimmed
 from pyswarm.sdk import core
@@ -66,6 +68,11 @@ from pyswarm.sdk.streams import Stream
 
 S = TypeVar("S")
 D = TypeVar("D")
+
+EXPIRY_FORMAT = 7  # the format that introduced the ttl of objects
+
+KEEP: Any = ...
+"""The ``ttl`` of a write that names none. It differs from None, which makes an object permanent."""
 
 
 @exported_by("pyswarm")
@@ -152,8 +159,16 @@ class ObjectHandle(ApiObject, Generic[S]):
 
     @property
     def version(self) -> int:
-        """The log index of the object's last change, including changes of its status."""
-        return self._resource.version
+        """The log index of the object's last change, including changes of its status. A write that
+        only renews the object does not count."""
+        return self._resource.changed_version
+
+    @property
+    def expires_at(self) -> float | None:
+        """The earliest time at which the swarm removes the object unless it is written again, or
+        None if it has no ``ttl``. Compare it with ``cluster.now()``. Watches do not report
+        renewals, so call :meth:`refresh` for the current value."""
+        return self._resource.expires_at or None
 
     @property
     def generation(self) -> int:
@@ -213,6 +228,8 @@ class ObjectHandle(ApiObject, Generic[S]):
             "observed_generation": self.observed_generation,
             "pending_delete": self.pending_delete,
             "owner": self.owner,
+            "ttl": self._resource.ttl or None,
+            "expires_at": self.expires_at,
         }
 
     @local(in_any_loop=True)
@@ -225,18 +242,27 @@ class ObjectHandle(ApiObject, Generic[S]):
 
     @local(in_any_loop=True)
     async def update(
-        self, spec: S | None = None, *, labels: Mapping[str, str] | None = None
+        self,
+        spec: S | None = None,
+        *,
+        labels: Mapping[str, str] | None = None,
+        ttl: float | str | None = KEEP,
     ) -> None:
         """Replace the spec, the labels or both. Stored fields that the class lacks are kept.
+
+        An object that has a ``ttl`` is renewed, also by a call without arguments. ``ttl`` sets a
+        new one, and None makes the object permanent.
 
         Raises ``OutOfSequence`` if another writer has changed either since this handle read the
         object. A new status is no conflict. Raises ``FailedPrecondition`` if the object has a later
         version than the class, or if it is not clear which list item keeps such a field.
         """
-        change = self._change(spec, labels)
+        change = self._change(spec, labels, requested_ttl(ttl))
         self._resource = await ObjectRequests(self._backend)._update(*change)
 
-    def _change(self, spec: S | None, labels: Mapping[str, str] | None) -> tuple[Any, ...]:
+    def _change(
+        self, spec: S | None, labels: Mapping[str, str] | None, ttl: float = 0.0
+    ) -> tuple[Any, ...]:
         """Return the arguments of the request for an update."""
         stored = form = StoredForm(self._resource.spec.payload, self.class_version)
         if self._encoded is not None and self._encoded == stored:
@@ -247,8 +273,17 @@ class ObjectHandle(ApiObject, Generic[S]):
             with suppress(UndecodableObject, InvalidArgument):  # the labels can still be changed
                 form = self._codec.write(self.spec, stored, self.name)
         labels = self.labels if labels is None else labels
-        version = version_argument(self._backend, form.version, stored.version)
-        return self.id, self.generation, form.payload, labels, *version
+        optional = optional_arguments(self._backend, form.version, stored.version, ttl)
+        return self.id, self.generation, form.payload, labels, *optional
+
+    def _check_version(self, expected: int) -> None:
+        """Raise ``OutOfSequence`` unless this handle has read the ``expected`` version."""
+        if self.version != expected:
+            raise OutOfSequence(
+                f"{self.kind} {self.name} has version {self.version}, not {expected}",
+                hint="another writer has changed it; read the object again",
+                details={"version": self.version},
+            )
 
     @local(in_any_loop=True)
     async def remove(self, *, force: bool = False, if_unchanged: bool = False) -> None:
@@ -378,16 +413,28 @@ class Objects(ApiObject, Generic[S]):
 
     @local(in_any_loop=True)
     async def create(
-        self, name: str, spec: S, *, labels: Mapping[str, str] | None = None
+        self,
+        name: str,
+        spec: S,
+        *,
+        labels: Mapping[str, str] | None = None,
+        ttl: float | str | None = None,
     ) -> ObjectHandle[S]:
-        """Create an object. Raises ``AlreadyExists`` and ``InvalidArgument``."""
-        return self._wrap(await self._requests._create(*self._creation(name, spec, labels)))
+        """Create an object. Raises ``AlreadyExists`` and ``InvalidArgument``.
 
-    def _creation(self, name: str, spec: S, labels: Mapping[str, str] | None) -> tuple[Any, ...]:
+        With ``ttl``, in seconds or such as ``"30s"``, the swarm removes the object once it has not
+        been written for that long.
+        """
+        return self._wrap(await self._requests._create(*self._creation(name, spec, labels, ttl)))
+
+    def _creation(
+        self, name: str, spec: S, labels: Mapping[str, str] | None, ttl: float | str | None = None
+    ) -> tuple[Any, ...]:
         """Return the arguments of the request that creates an object."""
         name, payload = checked_name(name), self._codec.encode(spec)
-        version = version_argument(self._backend, self._codec.written_version)
-        return self.kind, name, payload, dict(labels or {}), *version
+        seconds = 0.0 if ttl is None else requested_ttl(ttl)
+        optional = optional_arguments(self._backend, self._codec.written_version, ttl=seconds)
+        return self.kind, name, payload, dict(labels or {}), *optional
 
     def hold(
         self,
@@ -428,26 +475,66 @@ class Objects(ApiObject, Generic[S]):
 
     @local(in_any_loop=True)
     async def apply(
-        self, name: str, spec: S, *, labels: Mapping[str, str] | None = None
+        self,
+        name: str,
+        spec: S,
+        *,
+        labels: Mapping[str, str] | None = None,
+        ttl: float | str | None = KEEP,
+        if_version: int | None = None,
     ) -> ObjectHandle[S]:
-        """Create the object, or update the one of that name whatever its generation. Without
-        ``labels``, an existing object keeps its labels."""
+        """Create the object, or update the one of that name whatever its generation.
 
-        async def attempt() -> ObjectHandle[S]:
-            resource = await self._requests._find_to_write(self.kind, checked_name(name))
-            if resource is None:
-                return await self.create(name, spec, labels=labels)
-            handle = self._wrap(resource)
-            change = handle._change(spec, labels)
-            if resource.pending_delete or change != handle._change(None, None):
-                try:
-                    return self._wrap(await self._requests._update(*change))
-                # NotFound from ``create`` is not caught: it means that the owner is gone.
-                except NotFound:
-                    return await self.create(name, spec, labels=labels)
+        An existing object keeps its ``labels`` and its ``ttl`` unless they are given, and
+        ``ttl=None`` makes it permanent. A write with an equal spec and labels only renews the
+        object: it keeps its version, and watches and controllers do not see the write.
+
+        With ``if_version``, the object must exist and have that ``version``. Otherwise this raises
+        ``NotFound`` or ``OutOfSequence``.
+        """
+        name, seconds = checked_name(name), requested_ttl(ttl)
+
+        async def update(handle: ObjectHandle[S]) -> ObjectHandle[S]:
+            resource = handle._resource
+            change = handle._change(spec, labels, seconds)
+            is_equal = change == handle._change(None, None, seconds)
+            is_permanent = not resource.ttl and seconds in (0.0, PERMANENT)
+            if not (is_equal and is_permanent) or resource.pending_delete:
+                handle = self._wrap(await self._requests._update(*change))
+            warn_about_spelling(self._backend, resource, name)
             return handle
 
+        async def attempt() -> ObjectHandle[S]:
+            if (resource := await self._requests._find_to_write(self.kind, name)) is not None:
+                with suppress(NotFound):
+                    return await update(self._wrap(resource))
+            # NotFound from ``create`` is not caught: it means that the owner is gone.
+            return await self.create(name, spec, labels=labels, ttl=None if ttl is KEEP else ttl)
+
+        if if_version is not None:
+            return await update(await self._get_at_version(name, if_version))
         return await retry_on_conflict(attempt, (AlreadyExists, OutOfSequence), APPLY_ATTEMPTS)
+
+    @local(in_any_loop=True)
+    async def remove(self, name: str, *, if_version: int | None = None) -> None:
+        """Remove the object of that name, as :meth:`ObjectHandle.remove` does. Raises ``NotFound``,
+        and ``OutOfSequence`` if ``if_version`` is given and is not the object's ``version``."""
+        if if_version is None:
+            await (await self.get(name)).remove()
+        else:
+            await (await self._get_at_version(name, if_version)).remove(if_unchanged=True)
+
+    async def _get_at_version(self, name: str, version: int) -> ObjectHandle[S]:
+        """Return a handle for a conditional write. The leader refuses that write if the object's
+        generation has changed since, so no other writer can come between."""
+        if type(version) is not int or version < 1:
+            raise InvalidArgument(
+                f"if_version must be the version of an object, not {shown(version)}",
+                hint="use create() to write an object only if it does not exist",
+            )
+        handle = await self.get(name)
+        handle._check_version(version)
+        return handle
 
     @overload
     async def get(self, name: str, *, stale: bool = False) -> ObjectHandle[S]: ...
@@ -550,14 +637,36 @@ def _caller_json(caller: Caller) -> dict[str, Json]:
     return {**attrs.asdict(caller), "organizations": [*caller.organizations]}
 
 
-def version_argument(backend: Backend, version: int, stored_version: int = 1) -> tuple[int, ...]:
-    """Return the last argument of a write. It is left out for version 1, which earlier releases of
-    pyswarm can store."""
+def requested_ttl(ttl: float | str | None) -> float:
+    """Convert a caller's ``ttl`` to that of ``UpdateObject``. Raises ``InvalidArgument``."""
+    if ttl is KEEP or ttl is None:
+        return PERMANENT if ttl is None else 0.0
+    check_ttl(seconds := parse_duration(ttl))
+    return seconds
+
+
+def optional_arguments(
+    backend: Backend, version: int, stored_version: int = 1, ttl: float = 0.0
+) -> tuple[float, ...]:
+    """Return the last arguments of a write: the version of the class and the ``ttl``. They are left
+    out if they have the values that earlier releases of pyswarm assume."""
+    if ttl:
+        if backend.peer_format < EXPIRY_FORMAT:
+            raise needs_newer_release("an object's ttl", EXPIRY_FORMAT, "server")
+        return version, ttl
     if version == stored_version == 1:
         return ()
     if backend.peer_format < core.RELEASES_FORMAT:
         raise needs_newer_release(f"version {version} of a class", core.RELEASES_FORMAT, "server")
     return (version,)
+
+
+def warn_about_spelling(backend: Backend, stored: Resource, name: str) -> None:
+    """Log a write that found its object under another spelling of the name. Its caller may have
+    meant two objects."""
+    if name != (stored_name := core.object_name(stored)):
+        fields = {"kind": stored.spec.kind, "object": stored_name, "given": name}
+        log_event(backend.log_name, "object.other-spelling", "warning", fields)
 
 
 def checked_name(name: str) -> str:

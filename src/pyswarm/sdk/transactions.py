@@ -30,7 +30,7 @@ from pyswarm.sdk.backends.protocols import Backend
 from pyswarm.sdk.handles import CHANGE_ATTEMPTS, Handle
 from pyswarm.sdk.networks import NetworkHandle, network_spec
 from pyswarm.sdk.object_requests import check_not_worker, register_finalizers
-from pyswarm.sdk.objects import ObjectHandle, Objects, S
+from pyswarm.sdk.objects import KEEP, ObjectHandle, Objects, S, requested_ttl
 from pyswarm.sdk.operations import ApiObject, writes
 from pyswarm.sdk.options import NetworkOptions
 from pyswarm.sdk.payloads import ConfigHandle, Configs, SecretHandle, Secrets
@@ -205,9 +205,16 @@ class ObjectWrites(ApiObject, Generic[S]):
         self._tx = tx
         self._objects = objects
 
-    def create(self, name: str, spec: S, *, labels: Mapping[str, str] | None = None) -> None:
-        """Create an object."""
-        self._tx._add("create", "object", *self._objects._creation(name, spec, labels))
+    def create(
+        self,
+        name: str,
+        spec: S,
+        *,
+        labels: Mapping[str, str] | None = None,
+        ttl: float | str | None = None,
+    ) -> None:
+        """Create an object, as :meth:`Objects.create` does."""
+        self._tx._add("create", "object", *self._objects._creation(name, spec, labels, ttl))
 
     def update(
         self,
@@ -215,10 +222,16 @@ class ObjectWrites(ApiObject, Generic[S]):
         spec: S | None = None,
         *,
         labels: Mapping[str, str] | None = None,
+        ttl: float | str | None = KEEP,
     ) -> None:
-        """Replace the spec or labels of an object. With neither, only check that the object has not
-        changed since the handle read it."""
-        self._tx._add("update", "object", *self._check_handle(handle)._change(spec, labels))
+        """Replace the spec, labels or ``ttl`` of an object, and renew it. With none of them, only
+        check that the object has not changed since the handle read it, without renewing it."""
+        change = self._check_handle(handle)._change(spec, labels, requested_ttl(ttl))
+        # Earlier releases know no checks, and need none for a permanent object.
+        if spec is None and labels is None and ttl is KEEP and handle.expires_at is not None:
+            self._tx._add("check", "object", handle.id, handle.generation)
+        else:
+            self._tx._add("update", "object", *change)
         self._tx._handle_backends[handle._backend] = None
 
     def remove(self, handle: ObjectHandle[S]) -> None:
@@ -263,6 +276,8 @@ class TransactionRequests(ApiObject, target="transactions"):
                 return requests.CreateObject(*arguments)
             case "update", "object", *arguments:
                 return requests.UpdateObject(*arguments)
+            case "check", "object", id, generation:
+                return requests.UpdateObject(id, generation, is_check=True)
             case "remove", "object", *arguments:
                 return requests.RemoveObject(*arguments)
             case "create", "service", spec:

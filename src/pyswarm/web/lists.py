@@ -113,11 +113,11 @@ def _object_state(resource: Resource) -> str:
         return f"its controller failed: {resource.error}"
     if resource.pending_delete:
         return "being removed"
-    if not resource.observed_generation:
-        return ""  # it may have no controller
-    return (
-        "reconciled" if resource.observed_generation == resource.generation else "being reconciled"
-    )
+    states = [f"expires {resource.ttl:,.10g} s after its last write"] if resource.ttl else []
+    if resource.observed_generation:  # otherwise it may have no controller
+        is_current = resource.observed_generation == resource.generation
+        states.insert(0, "reconciled" if is_current else "being reconciled")
+    return ", ".join(states)
 
 
 async def _locks(cluster: DashboardSource, stale: bool) -> list[Row]:

@@ -66,6 +66,26 @@ def test_objects_are_applied_printed_edited_and_removed(cluster, run):
     assert databases.list() == []
 
 
+def test_a_file_sets_renews_and_ends_a_ttl(cluster, run):
+    def apply(ttl="", code=0):
+        text = f"kind: Database\nname: orders\nspec: {{size_gb: 1}}\n{ttl}"
+        return run("apply", "-f", "-", input=text, code=code)
+
+    assert "created" in apply("ttl: 1h")
+    printed = json.loads(run("get", "Database", "orders"))
+    assert (printed["ttl"], "EXPIRES" in run("ls")) == (3600, True)
+    assert "renewed" in apply()
+    assert cluster.objects(Database).get("orders").expires_at > printed["expires_at"]
+    run("rm", "Database", "orders")
+    run("apply", "-f", "-", input=json.dumps(printed))
+    assert json.loads(run("get", "Database", "orders"))["ttl"] == 3600
+    for invalid in "0", "soon", "[1]", "true":
+        assert ":4" in apply(f"ttl: {invalid}", code=1)
+    assert "updated" in apply("ttl: never")
+    assert "unchanged" in apply("ttl: never")
+    assert cluster.objects(Database).get("orders").expires_at is None
+
+
 def test_a_list_is_filtered_and_paged(cluster, run):
     for name in "eu-b", "us", "EU-a", "eu-c":
         cluster.objects(Database).create(name, Database(1))

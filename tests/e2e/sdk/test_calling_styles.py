@@ -306,6 +306,24 @@ def test_custom_objects_support_watches_and_transactions(caller: Caller) -> None
     caller.run(behaviour)
 
 
+def test_an_object_is_renewed_by_version_and_expires(caller: Caller) -> None:
+    async def behaviour(cluster) -> None:
+        databases, spec = cluster.objects(Database), Database("16")
+        first_write = await done(databases.create("orders", spec, ttl="1h"))
+        version = first_write.version
+        renewed = await done(databases.apply("orders", spec, ttl="2h", if_version=version))
+        assert (renewed.version, renewed.expires_at > first_write.expires_at) == (version, True)
+        await done(renewed.update(ttl=None))
+        assert renewed.expires_at is None
+        await done(databases.remove("orders", if_version=version))
+        async with entered(databases.watch()) as changes:
+            async with entered(cluster.transaction()) as tx:
+                tx.objects(Database).create("brief", spec, ttl=0.01)
+            assert [(await first(changes)).action for _ in range(2)] == ["create", "remove"]
+
+    caller.run(behaviour)
+
+
 def test_an_object_of_a_later_version_is_held_during_a_block(caller: Caller) -> None:
     @pyswarm.kind("Database", version=2)
     @attrs.frozen
