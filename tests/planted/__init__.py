@@ -5,6 +5,7 @@ from types import ModuleType
 from planted import (
     backup_bugs,
     contention_bugs,
+    expiry_bugs,
     follower_bugs,
     formation_bugs,
     history_bugs,
@@ -24,6 +25,7 @@ __all__ = [
     "backup_bugs",
     "check",
     "contention_bugs",
+    "expiry_bugs",
     "follower_bugs",
     "formation_bugs",
     "hunt",

@@ -39,6 +39,7 @@ from pyswarm.sim.workloads.capacity import CapacityWorkload
 from pyswarm.sim.workloads.certificates import CertificateWorkload, RotationWorkload
 from pyswarm.sim.workloads.combined import CombinedWorkload
 from pyswarm.sim.workloads.contention import ContentionWorkload
+from pyswarm.sim.workloads.expiry import ExpiryWorkload
 from pyswarm.sim.workloads.large import LargeWorkload
 from pyswarm.sim.workloads.lifecycle import LifecycleWorkload
 from pyswarm.sim.workloads.locks import LocksWorkload
@@ -104,6 +105,7 @@ WORKLOADS: dict[str, type[Workload]] = {
     "planned": PlannedWorkload,
     "large": LargeWorkload,
     "locks": LocksWorkload,
+    "expiry": ExpiryWorkload,
     "objects": ObjectWorkload,
     "reads": ReadWorkload,
     "replicas": ReplicaWorkload,

@@ -23,6 +23,7 @@ from pyswarm.sim.workloads.calls import CallWorkload
 from pyswarm.sim.workloads.certificates import RotationWorkload
 from pyswarm.sim.workloads.controllers import ControllerWorkload
 from pyswarm.sim.workloads.disasters import DisasterWorkload
+from pyswarm.sim.workloads.expiry import ExpiryWorkload
 from pyswarm.sim.workloads.locks import LocksWorkload
 from pyswarm.sim.workloads.objects import ObjectWorkload
 from pyswarm.sim.workloads.partitions import PartitionsWorkload
@@ -77,6 +78,7 @@ PARTS: dict[str, Callable[[World, Rng], Workload]] = {
     "locks": partial(_Locks, every_s=1.0),
     "partitions": partial(PartitionsWorkload, every_s=2.0),
     "objects": partial(ObjectWorkload, every_s=1.0),
+    "expiry": partial(ExpiryWorkload, every_s=1.5),
     "controllers": partial(ControllerWorkload, every_s=1.5),
     "calls": partial(CallWorkload, every_s=0.7),
     "planned": partial(PlannedChanges, every_s=2.0),

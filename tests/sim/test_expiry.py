@@ -1,0 +1,52 @@
+"""Expiring objects under faults. The campaign is ``pyswarm simulate --workload expiry``."""
+
+from __future__ import annotations
+
+import pytest
+
+from pyswarm.errors import FailedPrecondition
+from pyswarm.model.formats import FORMAT
+from pyswarm.model.requests import CreateObject
+from pyswarm.node.objects import find_object
+from pyswarm.sim import Faults, Simulation
+
+TTL = 1000.0  # longer than the times that a step of the clock moves as recent
+
+
+@pytest.mark.seeds("seed", range(2))
+def test_expiry_workload_has_no_violations(seed: int) -> None:
+    simulation = Simulation(seed, workers=0, workload="expiry")
+    assert not simulation.run(20.0).violations
+    assert simulation.workload.expired
+
+
+@pytest.mark.parametrize("skew_s", [-86_400.0, 86_400.0])
+def test_a_step_of_the_clock_and_a_new_leader_do_not_change_a_ttl(skew_s: float) -> None:
+    simulation = Simulation(1, managers=3, workers=0, faults=Faults.none())
+    assert simulation.form()
+    world, began = simulation.world, simulation.world.now
+    world.request(world.leader(), CreateObject("Key", "a", b"0", ttl=TTL), lambda *_: None)
+    world.run(TTL - 50)
+    for host in world.hosts.values():
+        host.clock_skew_s = skew_s
+    world.run(20.0)
+    world.crash(world.leader())
+    assert world.run_until(lambda: world.leader() is not None, 10.0)
+    store = (leader := world.leader()).machine.store
+    remaining = find_object(store, "Key", "a").expires_at - world.wall(leader)
+    assert remaining == pytest.approx(began + TTL - world.now, abs=1)
+    assert world.run_until(lambda: find_object(store, "Key", "a") is None, 50.0)
+    assert TTL <= world.now - began < TTL + 0.2
+
+
+def test_a_swarm_with_an_older_manager_refuses_a_ttl() -> None:
+    simulation = Simulation(1, workers=0, faults=Faults.none())
+    world, errors = simulation.world, []
+    world.hosts["node-1"].format = FORMAT - 1
+    assert simulation.form()
+    for host in world.hosts["node-2"], world.hosts["node-3"]:
+        world.request(host, CreateObject("Key", "a", b"0", ttl=5.0), lambda _, e: errors.append(e))
+    assert world.run_until(lambda: len(errors) == 2, 1.0)
+    for error in errors:
+        assert isinstance(error, FailedPrecondition) and "ttl" in error.message
+        assert "upgrade" in error.hint
