@@ -243,6 +243,9 @@ class Rotation(SyncProxy):
     def progress_after(self, known: RotationProgress) -> RotationProgress:
         """Wait until the progress differs from ``known``, and return it."""
 
+class CodeParts(SyncProxy):
+    """The configs that hold code."""
+
 class Credentials(SyncProxy):
     """``cluster.credentials``: secrets for ``Cluster.connect`` that have limited rights. See
     docs/how-to/credentials.md.

@@ -23,6 +23,7 @@ from pyswarm.compose.services import PREDEFINED_NETWORKS, ObjectUse
 from pyswarm.compose.stack import IMAGE, NAMESPACE, ExportedStack
 from pyswarm.compose.writer import merged_document
 from pyswarm.errors import InvalidArgument
+from pyswarm.model.code import has_code
 from pyswarm.model.differences import differences
 from pyswarm.model.image_platforms import OWN_PLATFORMS_LABEL
 from pyswarm.model.images import ImageReference
@@ -290,6 +291,14 @@ class _Export:
             section[key] = {"name": name, "external": True}
             if kind == "configs":
                 self._note(f"config {name} must already exist: its content is not known")
+            return key
+        if has_code(spec):  # other services may share the part, so no stack can own it
+            section[key] = {"name": name, "external": True}
+            self._files[posixpath.join("configs", name)] = content
+            self._note(
+                "the code of services is in configs/pyswarm-code-*: in another swarm, create a "
+                "config from each of these files, with the file's name, just before you deploy"
+            )
             return key
         named = {} if name == f"{self._stack}_{key}" else {"name": name}
         raw = {

@@ -43,8 +43,9 @@ ADDITIONS = {
         tasks.get:default
     """,
     7: """
-        cluster.update:state_quota locks._acquire:is_singleton locks._problems locks._records
-        locks._release_partitions:failures locks._renew:overdue objects._create:ttl
+        cluster.update:state_quota code._begin_upload locks._acquire:is_singleton locks._problems
+        locks._records locks._release_partitions:failures locks._renew:overdue objects._create:ttl
         objects._last_change:where objects._list:where objects._update:ttl objects._updates:where
+        service.update:code services.apply:code services.create:code
     """,
 }

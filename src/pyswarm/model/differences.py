@@ -10,11 +10,13 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from enum import Enum
+from itertools import filterfalse
 from typing import Any
 
 import attrs
 
 from pyswarm._util.exports import exported_by
+from pyswarm.model.code import code_digest, is_part
 from pyswarm.model.references import reference_parts
 from pyswarm.model.specs import (
     ConfigReference,
@@ -94,6 +96,10 @@ def _content(path: str, old: Any, new: Any) -> Iterator[Difference]:
             )
         elif path == "env":
             yield from _entries(path, _variables(old), _variables(new))
+        elif path == "configs":
+            if code_digest(old) != code_digest(new):
+                yield Difference("code", code_digest(old), code_digest(new))
+            yield from _keyed(path, *(tuple(filterfalse(is_part, refs)) for refs in (old, new)))
         elif any(type(item) in KEYS for item in (*old, *new)):
             yield from _keyed(path, old, new)
         else:

@@ -26,6 +26,7 @@ import attrs
 
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model.budgets import BUDGETS_FORMAT
+from pyswarm.model.code import CODE_FORMAT, has_code
 from pyswarm.model.label_settings import limits_in, policies_in, settings_in
 from pyswarm.model.labels import FrozenDict
 from pyswarm.model.objects import NodeDescription
@@ -172,6 +173,8 @@ def _newer_settings(value: Any, format: int) -> Iterator[str]:
     """Yield the settings in a request's spec that a manager of ``format`` would ignore."""
     if format < PROBES_FORMAT and has_probe(getattr(value, "spec", None)):
         yield "a TCP or HTTP probe"
+    if format < CODE_FORMAT and has_code(getattr(value, "spec", None)):
+        yield "code="
     if format < SETTINGS_FORMAT:
         yield from settings_in(value)
     if format < POLICIES_FORMAT:

@@ -12,6 +12,7 @@ from typing import Any
 from pyswarm.errors import AlreadyExists, InvalidArgument, NotFound
 from pyswarm.machine import Reason
 from pyswarm.model import Config, Secret, SecretSpec, replace
+from pyswarm.model.code import has_code
 from pyswarm.model.requests import (
     CreateConfig,
     CreateSecret,
@@ -23,6 +24,7 @@ from pyswarm.model.requests import (
 from pyswarm.node.context import Context
 from pyswarm.node.lookup import check_version, free_id
 from pyswarm.node.rotations import check_not_rotated, predecessors_of
+from pyswarm.orchestrator.code import needed_parts
 from pyswarm.secretstore import (
     Kind,
     already_exists_error,
@@ -63,6 +65,11 @@ def _create(
     created = replace(created, has_recorded_origin=True)
     if request.replaces:
         replaced = [tx.need(kind, replaced_id) for replaced_id in request.replaces]
+        if has_code(replaced[0].spec):
+            raise InvalidArgument(
+                f"config {replaced[0].spec.name} holds code, so it cannot be rotated",
+                hint="update the service with the new code",
+            )
         created = replace(
             created,
             predecessors=predecessors_of(tx, kind, replaced),
@@ -143,4 +150,9 @@ def _remove(tx: Transaction, kind: Kind, id: str) -> None:
     users = [service.spec.name for service in tx.services_using(kind, id)]
     if users:
         raise in_use_error(kind, obj.spec.name, users)
+    if has_code(obj.spec) and obj.spec.name in needed_parts(tx):
+        raise InvalidArgument(
+            f"config {obj.spec.name} holds code that a rollback or an unfinished task needs",
+            hint="the swarm removes it by itself once it is unused",
+        )
     tx.delete(kind, id, Reason(f"remove-{kind}", (obj.spec.name,)))

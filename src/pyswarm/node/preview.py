@@ -25,6 +25,7 @@ from pyswarm.node.reconcilers import Reconcilers
 from pyswarm.node.services import admit_automatic_rollback
 from pyswarm.orchestrator.allocate import Allocator
 from pyswarm.orchestrator.certificates import Certificates
+from pyswarm.orchestrator.code import UnusedCode
 from pyswarm.orchestrator.key_manager import KeyManager
 from pyswarm.orchestrator.order import RECONCILERS, rebuild
 from pyswarm.orchestrator.place import Placer
@@ -73,7 +74,7 @@ class Preview:
         set_aside = {service.id: None for service in store.services() if service.set_aside}
         self._reconcilers = reconcilers = Reconcilers(set_aside=set_aside)
         for cls in RECONCILERS:
-            if cls is not Certificates and cls is not KeyManager:  # these never affect a task
+            if cls not in (Certificates, KeyManager, UnusedCode):  # these never affect a task
                 view = reconcilers.view_for(cls, self.store, self._now)
                 rebuilt = rebuild(cls, view, self._now, make_scheduler, self._admit_rollback)
                 reconcilers.add(rebuilt, rng.child(cls.__name__))

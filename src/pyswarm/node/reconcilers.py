@@ -19,7 +19,7 @@ from pyswarm.model.objects import KINDS
 from pyswarm.store import Change, Changes, Reader, Store, Transaction
 
 UNWATCHED = frozenset({"request", "secret", "config"})
-"""Kinds that only requests write. No reconciler reads them, and their changes affect no node."""
+"""Kinds whose changes affect no node. A reconciler watches them only if it asks for them."""
 
 WATCHED = frozenset(KINDS) - UNWATCHED
 """All other kinds."""

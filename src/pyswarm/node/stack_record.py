@@ -12,13 +12,14 @@ import attrs
 from pyswarm.env import Rng
 from pyswarm.machine import Reason
 from pyswarm.model import Resource, ResourceSpec, replace
+from pyswarm.model.kinds import STACK_RECORD
 from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.requests import Step, Together
 from pyswarm.model.wire import packed, unpacked
 from pyswarm.node.lookup import free_id
 from pyswarm.store import Reader, Transaction
 
-KIND = "pyswarm.stack"  # the resource kind of these records
+KIND = STACK_RECORD  # the resource kind of these records
 
 
 @attrs.frozen

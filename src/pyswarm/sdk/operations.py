@@ -53,7 +53,7 @@ TARGETS: dict[str, type[ApiObject]] = {}
 
 _TARGET_MODULES = (
     *("nodes", "tasks", "services", "networks", "payloads", "locks", "object_requests"),
-    *("transactions", "authority", "stacks", "jobs", "scaling", "rescue", "credentials"),
+    *("transactions", "authority", "stacks", "jobs", "scaling", "rescue", "credentials", "code"),
 )
 
 

@@ -8,6 +8,7 @@ from typing import Any
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Limits, Node, NodeState, Resources, Service, Task, TaskState
 from pyswarm.model.budgets import BUDGETS_FORMAT, MAX_UNAVAILABLE
+from pyswarm.model.code import code_digest, parts_of
 from pyswarm.model.grants import GRANTS_FORMAT
 from pyswarm.model.shares import show_amount
 from pyswarm.model.specs import MODE_WORDS
@@ -130,10 +131,12 @@ def _settings(service: Service) -> list[tuple[str, list[str]]]:
         f"{port.published_port or 'any'} → {port.target_port}/{port.protocol} ({port.publish_mode})"
         for port in (endpoint.ports if endpoint is not None else ())
     ]
+    code = code_digest(parts_of(task))
     processes = [f"{limits.pids} processes"] if limits.pids else []
     generic = [f"{show_amount(resource.amount)} {resource.kind}" for resource in reserved.generic]
     return [
         ("Image", [task.container.image] if task.container is not None else []),
+        *([("Code", [code])] if code else []),
         ("Mode", [MODE_WORDS[type(spec.mode)]]),
         ("Ports", ports),
         ("Limits", [*_cpus_and_memory(limits), *processes]),

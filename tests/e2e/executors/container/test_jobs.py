@@ -13,6 +13,7 @@ import trio
 
 import pyswarm
 import remote_functions as remote
+from e2e.sdk.test_code import INVALID, as_code
 from engines import IMAGE, NAMES, EngineProcess, engine
 from pyswarm import ContainerExecutor, DeadlineExceeded, FailedPrecondition, RemoteError, blocking
 from swarms import WAIT_S, until
@@ -91,3 +92,18 @@ def test_a_node_without_a_network_publishes_the_ports_of_containers(an_engine) -
         pytest.skip("this engine has no bridge")
     program = [sys.executable, "-c", TWO_REPLICAS, an_engine.address, IMAGE]
     subprocess.run([*an_engine.beside, *program], check=True, timeout=100)
+
+
+def test_containers_get_the_callers_code_in_a_volume_that_ends_with_them(
+    cluster, an_engine, tmp_path
+) -> None:
+    (tmp_path / "shop/deep").mkdir(parents=True, mode=0o700)
+    (tmp_path / "shop/deep/grüße.py").write_text("def report(): return 'shipped'")
+    options = {**WITH_PYTHON, "code": [tmp_path], "networks": ["host"]}
+    assert cluster.call.options(**options)("shop.deep.grüße:report") == "shipped"
+    script = ["sh", "-c", 'cat "$PYTHONPATH"/shop/deep/*']
+    options = {"image": IMAGE, "code": [tmp_path], "user": "guest", "read_only": True}
+    assert cluster.run(script, **options).stdout == "def report(): return 'shipped'\n"
+    with pytest.raises(FailedPrecondition, match="code cannot be unpacked"):
+        cluster.run(["true"], image=IMAGE, configs=as_code(cluster, INVALID["link"]))
+    trio.run(until, lambda: not an_engine.ask("GET", "/volumes")["Volumes"])
