@@ -1,11 +1,11 @@
 """Tables of how each executor treats every field of a service's spec, and their enforcement.
 
-``docs/reference/executors.md`` shows these tables, and a test compares them with the model's
-fields.
+Tests compare these tables with the model's fields, and with ``docs/reference/executors.md``.
 """
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator, Mapping
 from enum import Enum
 from typing import Any
@@ -13,7 +13,9 @@ from typing import Any
 import attrs
 
 from pyswarm._util.exports import exported_by
+from pyswarm.agent.abilities import DeclaresFields
 from pyswarm.errors import TaskRejected
+from pyswarm.model.probes import is_probe
 from pyswarm.model.resources import Limits, ResourceRequirements, Resources
 from pyswarm.model.specs import (
     BindOptions,
@@ -21,6 +23,8 @@ from pyswarm.model.specs import (
     DNSConfig,
     Mount,
     Privileges,
+    ServiceSpec,
+    TaskSpec,
     TmpfsOptions,
     VolumeOptions,
 )
@@ -168,8 +172,15 @@ def _without_root(name: str) -> Support:
     return Support.IGNORED if name.startswith("resources.") else Support.REJECTED
 
 
+_UNPRIVILEGED_PROCESSES = (
+    as_ordinary_user(PROCESSES),
+    as_ordinary_user({**PROCESSES, **WITHOUT_LINUX}),
+)
+
 UNKNOWN_MOUNTS = (MountType.NPIPE, MountType.CLUSTER, MountType.IMAGE)
 """Mount types that no built-in executor supports. A task that requests one is rejected."""
+
+SEE_TABLE = "see docs/reference/executors.md"
 
 NEEDS_ROOT = "tasks of this node have no namespaces of their own, since it does not run as root"
 
@@ -191,14 +202,52 @@ def reject_unsupported(
             raise TaskRejected(f"{name} is asked for: {NEEDS_ROOT}")
 
 
-def _is_requested(container: ContainerSpec, name: str) -> bool:
+def field_warnings(spec: ServiceSpec, executor: object) -> Iterator[str]:
+    """Yield a warning for each way in which ``executor`` will not run the service as specified."""
+    container = spec.task.container
+    if container is None or not isinstance(executor, DeclaresFields):
+        return
+    if is_probe(container.healthcheck):  # the node runs it, and the executor never sees it
+        container = attrs.evolve(container, healthcheck=None)
+    declared = executor.honours  # a custom executor may have strings as values, and other names
+    table = {name: str(declared.get(name)) for name in (*names(), "healthcheck.start_interval")}
+    rejected = [name for name in table if table[name] == Support.REJECTED.value]
+    ignored = [name for name in table if table[name] == Support.IGNORED.value]
+    prefix, who = f"service {spec.name}:", f"this node's {type(executor).__name__}"
+    if requested := [name for name in rejected if _is_requested(container, name)]:
+        yield f"{prefix} {who} rejects tasks that set {', '.join(requested)}; {SEE_TABLE}"
+    for name in ignored:
+        owner = spec.task if name.startswith("resources.") else container
+        if name.startswith(("resources.", "privileges.")) and _is_requested(owner, name):
+            yield f"{prefix} {name} is not enforced by {who}; {SEE_TABLE}"
+    if declared in _UNPRIVILEGED_PROCESSES:
+        yield from (f"{prefix} {who} {text}" for text in _lacks_without_root(container, spec.task))
+
+
+def _lacks_without_root(container: ContainerSpec, task: TaskSpec) -> Iterator[str]:
+    """Yield what the executor of an unprivileged node cannot do with fields that it accepts."""
+    check = container.healthcheck.test if container.healthcheck else ()
+    words = (*container.command, *container.args, *container.env, *check)
+    if container.mounts and not any("PYSWARM_MOUNT_" in word for word in words):
+        yield "cannot mount at a target; its tasks find their mounts in $PYSWARM_MOUNT_1 and so on"
+    if container.pids_limit or task.resources.limits.pids:
+        yield "may count all processes of its user against a task's process limit"
+    uid, gid = os.geteuid(), os.getegid()
+    own_names = ("", str(uid), f"{uid}:{gid}", os.environ.get("USER"))  # a look-up could block
+    if uid and (container.groups or container.user not in own_names):
+        yield "does not run as root, so it rejects tasks of another user or group"
+
+
+def _is_requested(owner: ContainerSpec | TaskSpec, name: str) -> bool:
+    if name.startswith("resources.") and isinstance(owner, ContainerSpec):
+        return False
     harmless = HARMLESS.get(name, ())
-    return any(value not in harmless for value in _requested_values(container, name.split(".")))
+    return any(value not in harmless for value in _requested_values(owner, name.split(".")))
 
 
 def _requested_values(value: Any, path: list[str]) -> Iterator[object]:
     """Yield the values at ``path``, one for each mount, that differ from the default."""
-    if path[0] == "resources" or value is None:
+    if value is None:
         return
     field = next(field for field in attrs.fields(type(value)) if field.name == path[0])
     field_value = getattr(value, path[0])

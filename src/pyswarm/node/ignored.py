@@ -10,7 +10,6 @@ from collections.abc import Iterator
 
 import attrs
 
-from pyswarm.agent.abilities import DeclaresFields
 from pyswarm.model import (
     Availability,
     FailureAction,
@@ -92,18 +91,6 @@ def without_nodes(spec: ServiceSpec, view: Reader) -> Iterator[str]:
         f"service {spec.name} runs nowhere, because no active node meets its constraints and is "
         "free of taints that it does not tolerate"
     )
-
-
-def ignored_limits(spec: ServiceSpec, executor: object) -> Iterator[str]:
-    """Yield a warning for each resource limit of a service that ``executor`` does not enforce."""
-    limits = [name for name, limit in attrs.asdict(spec.task.resources.limits).items() if limit]
-    support = executor.honours if limits and isinstance(executor, DeclaresFields) else {}
-    for name in limits:
-        if str(support.get(f"resources.limits.{name}")) == "carried":
-            yield (
-                f"service {spec.name}: resources.limits.{name} is not enforced by this node's "
-                f"{type(executor).__name__}; see docs/reference/executors.md"
-            )
 
 
 def ignored_in_network(spec: NetworkSpec) -> Iterator[str]:

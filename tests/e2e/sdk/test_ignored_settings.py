@@ -17,6 +17,7 @@ from swarms import one_node
         ({"ports": [80]}, "start the node with listen_addr"),
         ({"preferences": ["spread=node.hostname"]}, "preference 'node.hostname' is ignored"),
         ({"limit_memory": "64m"}, "memory_bytes is not enforced by this node's CallableExecutor"),
+        ({"user": "guest", "tty": True}, "CallableExecutor rejects tasks that set user, tty"),
     ],
 )
 async def test_service_warns_about_ignored_settings(options, warning: str) -> None:

@@ -77,8 +77,7 @@ def dropped_limits(
 
 def honours(api: Sequence[int], *, is_podman: bool = False) -> Mapping[str, Support]:
     """Return the support level of each field for an engine with API version ``api``."""
-    unsupported = [name for name in _dropped(api, is_podman) if name in FIELD_SUPPORT]
-    return {**FIELD_SUPPORT, **dict.fromkeys(unsupported, Support.REJECTED)}
+    return {**FIELD_SUPPORT, **dict.fromkeys(_dropped(api, is_podman), Support.REJECTED)}
 
 
 def check(container: ContainerSpec, api: Sequence[int], *, is_podman: bool = False) -> None:

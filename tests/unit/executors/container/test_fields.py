@@ -1,25 +1,14 @@
-"""Field support per engine: the documentation matches the code, and the code enforces it."""
+"""The container executor enforces which fields each engine supports."""
 
 from __future__ import annotations
-
-import re
-from pathlib import Path
 
 import pytest
 
 from pyswarm.agent import TaskContext, TaskRejected
 from pyswarm.executors.container.creation import create_body
-from pyswarm.executors.container.field_support import (
-    FIELD_SUPPORT,
-    KNOWN_TO_PODMAN,
-    RELEASES,
-    SINCE,
-    check,
-    dropped_limits,
-    honours,
-)
+from pyswarm.executors.container.field_support import check, dropped_limits, honours
 from pyswarm.executors.container.ports import address_of_port
-from pyswarm.executors.field_support import Support, names
+from pyswarm.executors.field_support import Support
 from pyswarm.model import ContainerSpec, Mount, Task, TaskSpec
 from pyswarm.model.specs import (
     BindOptions,
@@ -30,35 +19,6 @@ from pyswarm.model.specs import (
     VolumeOptions,
 )
 from pyswarm.model.states import MountType
-
-PAGE = Path(__file__).parents[4] / "docs" / "reference" / "docker.md"
-TERMS = {Support.SUPPORTED: "supported", Support.IGNORED: "ignored", Support.REJECTED: "rejected"}
-
-
-def table() -> str:
-    """Return the fields that an engine does not fully support, grouped by their treatment."""
-    groups: dict[str, list[str]] = {}
-    for name in [*names(), *(name for name in SINCE if name not in FIELD_SUPPORT)]:
-        if since := SINCE.get(name):
-            on_podman = "supported" if name in KNOWN_TO_PODMAN else "rejected"
-            cells = f"supported since {RELEASES[since]} | {on_podman}"
-        else:
-            cells = f"{TERMS[FIELD_SUPPORT[name]]} | {TERMS[FIELD_SUPPORT[name]]}"
-        groups.setdefault(cells, []).append(f"`{name}`")
-    del groups["supported | supported"]
-    rows = [f"| {', '.join(fields)} | {cells} |" for cells, fields in groups.items()]
-    return "\n".join(["| Fields | Docker | Podman |", "| --- | --- | --- |", *rows])
-
-
-def test_documented_field_support_matches_the_code(rewrite: bool) -> None:
-    text = PAGE.read_text(encoding="utf-8")
-    pattern = re.compile(r"(<!-- fields -->\n)(.*?)(\n<!-- end -->)", re.S)
-    if rewrite:
-        text = pattern.sub(lambda found: found[1] + table() + found[3], text)
-        PAGE.write_text(text, encoding="utf-8")
-    found = pattern.search(text)
-    assert found is not None
-    assert found[2] == table()
 
 
 @pytest.mark.parametrize(

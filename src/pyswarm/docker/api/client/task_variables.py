@@ -29,16 +29,16 @@ _TEMPLATES = {
 }
 
 
-def with_variables(spec: Json, current: Json | None) -> Json:
+def with_variables(spec: Json, current: Json | None, *, is_on_host: bool = False) -> Json:
     """Return a service's spec with the variables, unless it replaces the spec ``current`` and
-    leaves its tasks running."""
+    leaves its tasks running. ``is_on_host`` is whether the service uses the host's network."""
     template = without_variables(spec["TaskTemplate"])
     container = template.get("ContainerSpec")
     if container is None or (current is not None and _task_parts(spec) == _task_parts(current)):
         return spec
     own = container.get("Env") or ()
     names = {entry.partition("=")[0] for entry in own}
-    variables = {f"PYSWARM_{name}": value for name, value in _variables(spec, container)}
+    variables = {f"PYSWARM_{name}": value for name, value in _variables(spec, is_on_host)}
     added = [f"{name}={MARK}{value}" for name, value in variables.items() if name not in names]
     container = {**container, "Env": [*added, *own]}
     return {**spec, "TaskTemplate": {**template, "ContainerSpec": container}}
@@ -54,7 +54,8 @@ def without_variables(template: Json) -> Json:
     return {**template, "ContainerSpec": {**container, "Env": own}}
 
 
-def _variables(spec: Json, container: Json) -> Iterator[tuple[str, str]]:
+def _variables(spec: Json, is_on_host: bool) -> Iterator[tuple[str, str]]:
+    container = spec["TaskTemplate"]["ContainerSpec"]
     yield from _TEMPLATES.items()
     if container.get("Secrets"):
         yield "SECRETS_DIR", "/run/secrets"
@@ -62,7 +63,9 @@ def _variables(spec: Json, container: Json) -> Iterator[tuple[str, str]]:
         yield f"MOUNT_{number}", mount.get("Target", "")
     for port in _ports(spec):
         target = port.get("TargetPort", 0)
-        yield f"PORT_{target}_{port.get('Protocol', 'tcp').upper()}", str(target)
+        # Nothing forwards a port in the host's network, so the task must bind the published one.
+        number = (is_on_host and port.get("PublishedPort")) or target
+        yield f"PORT_{target}_{port.get('Protocol', 'tcp').upper()}", str(number)
 
 
 def _ports(spec: Json) -> list[Json]:

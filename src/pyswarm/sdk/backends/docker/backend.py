@@ -396,7 +396,10 @@ class DockerBackend(StoreBackend):
         # A pyswarm daemon sets the variables itself, and some have other values there.
         needs_variables = api >= VARIABLES_SINCE and not self.is_pyswarm
         if isinstance(spec, ServiceSpec) and call.body is not None and needs_variables:
-            call = attrs.evolve(call, body=with_variables(call.body, current and current["Spec"]))
+            host = self.store.by_name("network", "host")
+            is_on_host = any(host and one.target in (host.id, "host") for one in spec.task.networks)
+            written = with_variables(call.body, current and current["Spec"], is_on_host=is_on_host)
+            call = attrs.evolve(call, body=written)
         return adapt_to_version(call, api, current)
 
     async def _apply_change(self, body: Any) -> Any:

@@ -13,6 +13,7 @@ import trio
 from pyswarm.agent import Executor
 from pyswarm.dataplane.mesh import Mesh
 from pyswarm.errors import FailedPrecondition, SwarmError, Unavailable, UnknownSealingKey
+from pyswarm.executors.field_support import field_warnings
 from pyswarm.ioutil.fork import check_not_forked
 from pyswarm.ioutil.loops import TrioLoop
 from pyswarm.model import NetworkSpec, Node, Sealed, ServiceSpec, Swarm
@@ -22,12 +23,7 @@ from pyswarm.model.requests import UpdateService
 from pyswarm.model.unmet_limits import unmet_limits
 from pyswarm.network import Names
 from pyswarm.node.admission import Admission
-from pyswarm.node.ignored import (
-    ignored_in_network,
-    ignored_in_service,
-    ignored_limits,
-    without_nodes,
-)
+from pyswarm.node.ignored import ignored_in_network, ignored_in_service, without_nodes
 from pyswarm.node.listeners import Interest, Topic
 from pyswarm.node.machine import NOT_A_MANAGER
 from pyswarm.node.plugins import scheduler_for
@@ -371,7 +367,7 @@ class Member(NodeBackend):
             return tuple(ignored_in_network(spec))
         return (
             *ignored_in_service(spec, has_mesh=self.mesh.is_on),
-            *ignored_limits(spec, self.executor),
+            *field_warnings(spec, self.executor),
             *(without_nodes(spec, self.store) if self.is_manager else ()),
             *(unmet_limits(spec, self.store) if self.is_manager else ()),
         )
