@@ -51,14 +51,15 @@ async def pin_image(
         # The label alone must not make a change out of a spec that is applied again.
         has_own_platforms = has_own_platforms and not old_platforms
     spec = with_platforms_label(spec, is_own=has_own_platforms)
-    spec, ignored = await seal_credentials(backend, spec, current)
+    spec = await seal_credentials(backend, spec, current)
+    ignored = await backend.loop.evaluate(partial(backend.ignored_settings, spec))
     return spec, (*([warning] if warning else []), *ignored)
 
 
 async def seal_credentials(
     backend: StoreBackend, spec: ServiceSpec, current: ServiceSpec | None
-) -> tuple[ServiceSpec, tuple[str, ...]]:
-    """Return ``spec`` with its credentials sealed, and the warnings about its settings."""
+) -> ServiceSpec:
+    """Return ``spec`` with its credentials sealed."""
     auth = await _plain_auth(backend, spec)  # this rejects a ciphertext of another swarm
     if auth and sealed_auth(_auth(spec)) is None:
         current_sealed = sealed_auth(_auth(current))
@@ -70,7 +71,7 @@ async def seal_credentials(
         else:
             auth = auth_text(await backend.seal(auth.encode()))
         spec = with_container(spec, registry_auth=auth)
-    return spec, tuple(await backend.loop.evaluate(partial(backend.ignored_settings, spec)))
+    return spec
 
 
 async def _plain_auth(backend: StoreBackend, spec: ServiceSpec) -> str:

@@ -198,3 +198,13 @@ services:
         pyswarm.schedule: "30 2 * * *"
         pyswarm.schedule.timezone: Europe/Berlin
 """
+
+
+def test_create_and_update_warn_of_settings_without_effect(cli: Cli) -> None:
+    preference = "--placement-pref spread=node.hostname"
+    for line in (
+        f"service create -d --no-resolve-image --name odd --replicas 0 {preference} busybox true",
+        "service update -d --label-add a=b odd",
+    ):
+        assert cli.try_("n2", line).stderr.count("preference 'node.hostname' is ignored") == 1
+    cli("n2", "service rm odd")

@@ -90,12 +90,19 @@ class CheckDriver:
 
 @frozen
 class PrepareSpec:
-    """Encrypt the registry credentials of a service's spec. Returns ``(spec, warnings)``."""
+    """Encrypt the registry credentials of a service's spec. Returns the new spec."""
 
     spec: ServiceSpec
     current: ServiceSpec | None = None
     auth: str = attrs.field(default="", repr=False)
     """The X-Registry-Auth header; "" for none."""
+
+
+@frozen
+class ListWarnings:
+    """Return the warnings about the settings of a service that will not have their effect."""
+
+    spec: ServiceSpec
 
 
 @frozen

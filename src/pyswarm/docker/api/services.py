@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Generator
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 import attrs
 
@@ -34,25 +34,20 @@ from pyswarm.docker.api.lookup import (
 from pyswarm.docker.api.messages import EMPTY_OK, Conversation, HttpRequest, Response, Route
 from pyswarm.docker.api.names import free_name
 from pyswarm.docker.api.networks import LOCAL_ONLY
-from pyswarm.docker.api.operations import LiveState, PrepareSpec, Read, Submit
+from pyswarm.docker.api.operations import ListWarnings, LiveState, PrepareSpec, Read, Submit
 from pyswarm.docker.api.rendering import array, created_response, fragment, json_response
 from pyswarm.docker.api.tasks import runtime_of
 from pyswarm.docker.api.versions import is_legacy_version
 from pyswarm.errors import AlreadyExists
 from pyswarm.model import NodeState, Service, ServiceSpec, TaskSpec, limits
-from pyswarm.model.label_settings import own_settings
 from pyswarm.model.references import with_container
 from pyswarm.model.requests import CreateService, RemoveService, UpdateService
 from pyswarm.model.specs import MODE_WORDS
-from pyswarm.model.unmet_limits import unmet_limits
 from pyswarm.store import Reader
 
 FILTERS = ("name", "id", "label", "mode", "runtime")
 NAME_ATTEMPTS = 5
 """How often to choose a new name for an unnamed service, if another request takes it first."""
-
-Prepared: TypeAlias = tuple[ServiceSpec, tuple[str, ...]]
-"""A spec that is ready for a request, and warnings."""
 
 AUTH_HEADER = "x-registry-auth"
 
@@ -73,7 +68,7 @@ LIST_LIMITS = {
 
 
 def create(request: HttpRequest) -> Conversation:
-    """Create a service; returns its id, and warnings about its image."""
+    """Create a service; returns its id, and warnings about its settings."""
     body = GoStruct(decode(request, SERVICE_SPEC, _check_lengths))
     targets = _network_targets(body)
     # Only resolving network names needs a linearizable read.
@@ -81,8 +76,8 @@ def create(request: HttpRequest) -> Conversation:
     if spec.task.generic is not None:
         kind = spec.task.generic.kind
         raise Refused(500, f'runtime type "{kind}" only supported in experimental')
-    spec, warnings = yield from _prepare_spec(request, spec)
-    warnings += yield from _limit_warnings(spec)
+    spec = yield from _prepare_spec(request, spec)
+    warnings = yield ListWarnings(spec)
     service: Service = yield from _submit_create(spec)
     if warnings or not is_legacy_version(request.version):
         return json_response({"ID": service.id, "Warnings": list(warnings) or None}, 201)
@@ -162,24 +157,15 @@ def _network_id(reader: Reader, live: LiveState, target: str) -> str:
 
 def _prepare_spec(
     request: HttpRequest, spec: ServiceSpec, current: Service | None = None
-) -> Generator[Any, Any, Prepared]:
+) -> Generator[Any, Any, ServiceSpec]:
     """Encrypt the registry credentials of a spec.
 
     Images are not pinned: since API 1.30, clients do that.
     """
     if auth := request.headers.get(AUTH_HEADER, ""):
         current_spec = current.spec if current is not None else None
-        prepared: Prepared = yield PrepareSpec(spec, current=current_spec, auth=auth)
-        return prepared
-    return spec, ()
-
-
-def _limit_warnings(spec: ServiceSpec) -> Generator[Any, Any, tuple[str, ...]]:
-    """Warn of a budget that can never be met, and of a limit that is already exceeded."""
-    if not own_settings(spec.labels):
-        return ()
-    warnings: tuple[str, ...] = yield Read(lambda reader, _: tuple(unmet_limits(spec, reader)))
-    return warnings
+        spec = yield PrepareSpec(spec, current=current_spec, auth=auth)
+    return spec
 
 
 # -- list and inspect
@@ -245,14 +231,14 @@ def update(request: HttpRequest, reference: str) -> Conversation:
         return spec, find(reader, live, "service", reference)
 
     spec, current = yield Read(query)
-    spec, warnings = yield from _with_credentials(request, spec, current)
+    spec = yield from _with_credentials(request, spec, current)
     if _is_rollback(request):
         yield Submit(UpdateService(current.id, version, rollback=True))
         return json_response({"Warnings": None})
     _check_networks(body, spec, current)
     if not spec.name:  # Docker generates a name here, and its managers then refuse the rename
         spec = yield from _with_generated_name(spec, 0)
-    warnings += yield from _limit_warnings(spec)
+    warnings = yield ListWarnings(spec)
     yield Submit(UpdateService(current.id, version, spec))
     return json_response({"Warnings": list(warnings) or None})
 
@@ -266,7 +252,7 @@ def _is_rollback(request: HttpRequest) -> bool:
 
 def _with_credentials(
     request: HttpRequest, spec: ServiceSpec, current: Service
-) -> Generator[Any, Any, Prepared]:
+) -> Generator[Any, Any, ServiceSpec]:
     """Add the request's registry credentials to ``spec``. If the request has none, copy them from
     the current or the previous spec, as ``registryAuthFrom`` selects."""
     if request.headers.get(AUTH_HEADER, "") or spec.task.container is None:
@@ -283,7 +269,7 @@ def _with_credentials(
         raise Refused(400, f"invalid registryAuthFrom '{word}'")
     if source.task.container is None:
         raise Refused(500, "service does not use container tasks")
-    return with_container(spec, registry_auth=source.task.container.registry_auth), ()
+    return with_container(spec, registry_auth=source.task.container.registry_auth)
 
 
 def _check_networks(body: GoStruct, spec: ServiceSpec, current: Service) -> None:

@@ -126,6 +126,7 @@ class Engine:
             operations.OpenSealed: self._open_sealed,
             operations.CheckDriver: self._check_driver,
             operations.PrepareSpec: self._prepare,
+            operations.ListWarnings: self._list_warnings,
             operations.ChangeSwarm: self._change_swarm,
             operations.ShowUnlockKey: self._show_unlock_key,
             operations.ResolveImage: self._resolve_image,
@@ -222,13 +223,15 @@ class Engine:
     async def _check_driver(self, operation: operations.CheckDriver) -> None:
         self.host.member().node.drivers.check(operation.name)
 
-    async def _prepare(
-        self, operation: operations.PrepareSpec
-    ) -> tuple[ServiceSpec, tuple[str, ...]]:
+    async def _prepare(self, operation: operations.PrepareSpec) -> ServiceSpec:
         spec = operation.spec
         if operation.auth and spec.task.container is not None:
             spec = with_container(spec, registry_auth=operation.auth)
         return await seal_credentials(self.host.member(), spec, operation.current)
+
+    async def _list_warnings(self, operation: operations.ListWarnings) -> tuple[str, ...]:
+        member = self.host.member()
+        return await member.loop.evaluate(lambda: member.ignored_settings(operation.spec))
 
     async def _change_swarm(self, operation: operations.ChangeSwarm) -> Any:
         return await replace_settings(

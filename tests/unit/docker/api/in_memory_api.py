@@ -19,6 +19,7 @@ from pyswarm.docker.api.rendering import RenderCache
 from pyswarm.docker.api.routes import request_of, route
 from pyswarm.errors import HostRefusal, NotFound, SwarmError, Unavailable
 from pyswarm.model import Sealed
+from pyswarm.model.unmet_limits import unmet_limits
 from unit.node.control_harness import ControlHarness
 
 SELF = "h7x8vzgl1229e6lmu406qc7km"
@@ -121,7 +122,9 @@ class InMemoryApi:
             case operations.PrepareSpec(spec=spec, auth=auth):
                 container = attrs.evolve(spec.task.container, registry_auth=f"sealed {auth}")
                 task = attrs.evolve(spec.task, container=container)
-                return attrs.evolve(spec, task=task), ("a warning",)
+                return attrs.evolve(spec, task=task)
+            case operations.ListWarnings(spec=spec):
+                return tuple(unmet_limits(spec, self.desk.store))
         raise AssertionError(f"not answered: {operation}")
 
     def _local(self, verb: str) -> Any:

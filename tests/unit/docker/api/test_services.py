@@ -182,8 +182,7 @@ def test_a_rollback_goes_to_the_spec_before(api: InMemoryApi) -> None:
 
 
 def test_credentials_are_sealed_kept_and_never_shown(api: InMemoryApi) -> None:
-    made = api.post("/services/create", body(), **{"x-registry-auth": "hush"})
-    assert made["Warnings"] == ["a warning"]
+    api.post("/services/create", body(), **{"x-registry-auth": "hush"})
     api.post(f"/services/web/update?version={version_of(api)}", body())
     kept = api.commands[-1]
     assert isinstance(kept, UpdateService) and kept.spec is not None
