@@ -504,6 +504,7 @@ async def _acquire(
     joins the queue again."""
     wait = timeout is None or checked_timeout(timeout) > 0
     time_limit = timeout if wait else TRY_TIMEOUT_S
+    leave = partial(release, locks, timeout=CLEAN_UP_S)
 
     async def acquire_with_retries() -> Lease:
         while True:
@@ -516,15 +517,15 @@ async def _acquire(
                     return lease
             except (Unavailable, DeadlineExceeded) as error:
                 if error.details.get("outcome") == "unknown":
-                    await release(locks, lease)
+                    await leave(lease)
                 if not wait or locks._backend.has_stopped:
                     raise
                 await trio.sleep(RETRY_S)
             except BaseException:
-                await release(locks, lease, timeout=CLEAN_UP_S)
+                await leave(lease)
                 raise
             else:
-                await release(locks, lease)
+                await leave(lease)
 
     def timeout_error() -> SwarmError:
         if not wait:  # DeadlineExceeded would mean that the lock is held
@@ -574,10 +575,9 @@ async def release(
     The caller waits for the first attempt and, with ``waits_for_retries``, for further attempts
     too, but at most ``timeout`` seconds. After that, the retries continue in the background.
     """
+    attempt = partial(_release, locks, lease, waits_for_retries, timeout)
     try:
-        await run_shielded(
-            locks._backend, partial(_release, locks, lease, waits_for_retries, timeout)
-        )
+        await run_shielded(locks._backend, attempt)
     except (DeadlineExceeded, Unavailable):
         lease._refuse_writes()
 

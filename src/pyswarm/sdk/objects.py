@@ -46,6 +46,7 @@ from pyswarm.model.strings import trimmed
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import Backend, with_timeout
 from pyswarm.sdk.callbacks import arguments_for
+from pyswarm.sdk.deadlines import limited_block
 from pyswarm.sdk.handles import retry_on_conflict
 from pyswarm.sdk.holds import Claim, Holds
 from pyswarm.sdk.locks import RETRY_S
@@ -240,7 +241,7 @@ class ObjectHandle(ApiObject, Generic[S]):
             raise NotFound(f"{self.kind} {self.name} not found", hint="it was removed")
         self._resource = resource
 
-    @local(in_any_loop=True)
+    @local(in_any_loop=True, may_write=True)
     async def update(
         self,
         spec: S | None = None,
@@ -285,7 +286,7 @@ class ObjectHandle(ApiObject, Generic[S]):
                 details={"version": self.version},
             )
 
-    @local(in_any_loop=True)
+    @local(in_any_loop=True, may_write=True)
     async def remove(self, *, force: bool = False, if_unchanged: bool = False) -> None:
         """Remove the object and everything that it owns.
 
@@ -411,7 +412,7 @@ class Objects(ApiObject, Generic[S]):
     def _wrap(self, resource: Resource) -> ObjectHandle[S]:
         return ObjectHandle(self._backend, self._codec, resource)
 
-    @local(in_any_loop=True)
+    @local(in_any_loop=True, may_write=True)
     async def create(
         self,
         name: str,
@@ -462,7 +463,9 @@ class Objects(ApiObject, Generic[S]):
         seconds = parse_duration(ttl)
         core.check_lock(self.kind, seconds)
         block = self._hold(self._creation(name, spec, labels), seconds, timeout)
-        return Startable("HeldObject", block, self._backend.loop, if_closed=HeldObject._lost_error)
+        return limited_block(
+            self._backend, "HeldObject", block, timeout, if_closed=HeldObject._lost_error
+        )
 
     @asynccontextmanager
     async def _hold(
@@ -473,7 +476,7 @@ class Objects(ApiObject, Generic[S]):
             handle._claim = claim
             yield handle
 
-    @local(in_any_loop=True)
+    @local(in_any_loop=True, may_write=True)
     async def apply(
         self,
         name: str,
@@ -515,7 +518,7 @@ class Objects(ApiObject, Generic[S]):
             return await update(await self._get_at_version(name, if_version))
         return await retry_on_conflict(attempt, (AlreadyExists, OutOfSequence), APPLY_ATTEMPTS)
 
-    @local(in_any_loop=True)
+    @local(in_any_loop=True, may_write=True)
     async def remove(self, name: str, *, if_version: int | None = None) -> None:
         """Remove the object of that name, as :meth:`ObjectHandle.remove` does. Raises ``NotFound``,
         and ``OutOfSequence`` if ``if_version`` is given and is not the object's ``version``."""
@@ -614,7 +617,7 @@ class Objects(ApiObject, Generic[S]):
         if self._backend.peer_format < core.RELEASES_FORMAT:
             raise needs_newer_release("cache()", core.RELEASES_FORMAT, "server")
         block = self._cache(ObjectFilter.of(label, prefix=prefix), timeout, stale)
-        return Startable("Cache", block, self._backend.loop)
+        return limited_block(self._backend, "Cache", block)
 
     @asynccontextmanager
     async def _cache(
