@@ -53,8 +53,12 @@ async def _absolute_path(_: Cluster, arguments: dict[str, Any]) -> None:
 class Cluster(ApiObject, Closeable, target="cluster"):
     """A node of a swarm, and the API of that swarm. Create one with the class methods."""
 
-    def __init__(self, member: Backend) -> None:
-        self._backend = member
+    def __init__(self, member: Backend | None = None) -> None:
+        if member is None:
+            raise TypeError(
+                "Cluster() creates nothing: use Cluster.init(), join(), open(), form() or connect()"
+            )
+        self._backend: Backend = member
         self._closed = trio.Event()  # set at the end of the cluster's block
         self._jobs = CallsInProgress()  # the pending calls of `run` and `call`
         self._candidates = CallsInProgress()  # the singletons and controllers

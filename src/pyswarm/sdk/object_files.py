@@ -74,6 +74,11 @@ def _document(place: Place) -> ObjectDocument:
         "class_version": _class_version,
         "ttl": _ttl,
     }
+    if isinstance(place.value, Mapping) and "apiVersion" in place.value:
+        raise place.refuse(
+            "apiVersion belongs to Kubernetes, whose files pyswarm does not read",
+            "give kind, name and spec for each object",
+        )
     fields: dict[str, Any] = place.fields(readers | dict.fromkeys(OUTPUT_FIELDS, lambda _: None))
     if missing := [name for name in ("kind", "name", "spec") if name not in fields]:
         raise place.refuse(f"the object has no {missing[0]}", "give kind, name and spec for each")

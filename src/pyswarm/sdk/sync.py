@@ -266,7 +266,10 @@ class Block(Startable[T]):
     """A blocking wrapper that runs an asynchronous context manager, such as a ``LocalSwarm``, in a
     new thread."""
 
-    def __init__(self, block: AbstractAsyncContextManager[Any]) -> None:
+    def __init__(self, block: AbstractAsyncContextManager[Any] | None = None) -> None:
+        if block is None:
+            name = type(self).__name__
+            raise TypeError(f"{name}() creates nothing: use one of its class methods")
         super().__init__(None, block)
 
 

@@ -4,8 +4,9 @@ import asyncio
 
 import pytest
 
-from pyswarm import Cluster, FailedPrecondition, InvalidArgument
+from pyswarm import Cluster, FailedPrecondition, InvalidArgument, blocking
 from pyswarm.raftnode import MemoryTransport, RaftNode
+from pyswarm.sdk.object_files import parse_objects
 from pyswarm.storage import MemoryStorage
 
 
@@ -40,3 +41,14 @@ def test_a_raft_member_says_under_asyncio_that_it_is_not_running(call):
 def test_a_path_is_not_the_storage_of_a_raft_member():
     with pytest.raises(InvalidArgument, match="must be a LogStorage, not the path 'data'"):
         member("data")
+
+
+@pytest.mark.parametrize("cls", [Cluster, blocking.Cluster])
+def test_calling_the_class_of_a_cluster_points_to_its_class_methods(cls):
+    with pytest.raises(TypeError, match=r"Cluster\(\) creates nothing: use"):
+        cls()
+
+
+def test_a_file_for_kubernetes_is_recognized():
+    with pytest.raises(InvalidArgument, match="apiVersion belongs to Kubernetes"):
+        parse_objects(b"apiVersion: v1\nkind: Flag\nname: a\nspec: {}", "flag.yml")
