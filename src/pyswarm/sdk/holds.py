@@ -29,11 +29,12 @@ from pyswarm.errors import (
 from pyswarm.ioutil.calls import nothing
 from pyswarm.ioutil.errorgroups import plain_errors, prevailing_error
 from pyswarm.ioutil.stop_signal import StopSignal
+from pyswarm.ioutil.time_limit import CLEAN_UP_S
 from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.model import Resource
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import Backend, with_timeout
-from pyswarm.sdk.deadlines import CLEAN_UP_S, TRY_TIMEOUT_S, run_shielded
+from pyswarm.sdk.deadlines import TRY_TIMEOUT_S, run_shielded
 from pyswarm.sdk.locks import RELEASE_TIMEOUT_S, RETRY_MAX_S, RETRY_S, Lease, hold_lock
 from pyswarm.sdk.object_requests import ObjectRequests, ObjectUpdates, register_finalizers
 

@@ -11,13 +11,13 @@ import attrs
 import trio
 
 from pyswarm.errors import DeadlineExceeded, SwarmError
+from pyswarm.ioutil.time_limit import time_left
 from pyswarm.model import NodeState, Task, TaskState
 from pyswarm.model.limits import truncated
 from pyswarm.model.strings import printable_lines
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import StoreBackend, supports
 from pyswarm.sdk.convergence import Outcomes
-from pyswarm.sdk.deadlines import time_left
 
 LINES = 10
 LINE_CHARACTERS = 500

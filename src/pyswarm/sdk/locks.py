@@ -27,6 +27,7 @@ from pyswarm.ioutil.clock import lease_clock, simulated_clock
 from pyswarm.ioutil.errorgroups import plain_errors, prevailing_error, run_alongside
 from pyswarm.ioutil.observe import log_event
 from pyswarm.ioutil.stop_signal import StopSignal
+from pyswarm.ioutil.time_limit import CLEAN_UP_S
 from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.model import Lock
 from pyswarm.model.parse import parse_duration
@@ -41,7 +42,7 @@ from pyswarm.model.requests import (
 from pyswarm.model.work import WORK_FORMAT, WorkRecord
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import Backend, require, with_timeout
-from pyswarm.sdk.deadlines import CLEAN_UP_S, TRY_TIMEOUT_S, run_shielded
+from pyswarm.sdk.deadlines import TRY_TIMEOUT_S, run_shielded
 from pyswarm.sdk.object_requests import check_not_worker, has_format
 from pyswarm.sdk.operations import ApiObject, in_caller, local, reads, writes
 

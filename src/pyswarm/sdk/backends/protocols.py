@@ -37,10 +37,10 @@ from pyswarm.env import system_entropy
 from pyswarm.errors import DeadlineExceeded, SwarmError, Unimplemented
 from pyswarm.ioutil.clock import wall_time
 from pyswarm.ioutil.loops import TrioLoop
+from pyswarm.ioutil.time_limit import CLEAN_UP_S, TimeLimit
 from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.support import Feature, Unsupported
-from pyswarm.sdk.deadlines import CLEAN_UP_S, TimeLimit
 
 if TYPE_CHECKING:
     from pyswarm.model import Config, NetworkSpec, Node, Sealed, Secret, Service, ServiceSpec, Swarm

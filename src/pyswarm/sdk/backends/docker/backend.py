@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, TypeVar, cast
+from typing import Any, ClassVar, TypeVar, cast
 
 import attrs
 import trio
@@ -115,7 +115,7 @@ class DockerBackend(StoreBackend):
     """One manager of a Docker swarm."""
 
     unsupported = DOCKER
-    health_timeout_s = 8.0  # enough to list the tasks of a large swarm
+    health_timeout_s: ClassVar[float | None] = 8.0  # enough to list the tasks of a large swarm
 
     def __init__(
         self,
