@@ -99,7 +99,7 @@ from pyswarm.sdk.logs import LogOptions
 from pyswarm.sdk.logs import TaskLine
 from pyswarm.sdk.node_options import JoinOptions
 from pyswarm.sdk.node_options import NodeOptions
-from pyswarm.sdk.object_cache import S as S_
+from pyswarm.sdk.object_cache import S as S__
 from pyswarm.sdk.objects import D as D_
 from pyswarm.sdk.objects import S
 from pyswarm.sdk.options import ListFilters
@@ -113,6 +113,7 @@ from pyswarm.sdk.options import TaskFilters
 from pyswarm.sdk.rebalancing import Rebalanced
 from pyswarm.sdk.recovery_plan import Recovery
 from pyswarm.sdk.resolution import Resolved
+from pyswarm.sdk.services import S as S_
 from pyswarm.sdk.sources import Source
 from pyswarm.sdk.stacks import D as D__
 from pyswarm.sdk.stacks import StackOutcome
@@ -1615,13 +1616,23 @@ class ServiceHandle(Handle[Service]):
     job_status: JobStatus | None
     pending_delete: bool
     owner: str
-    def scale(self, replicas: int, *, because: str = '') -> None:
+    def scale(
+        self,
+        replicas: int,
+        *,
+        because: str = '',
+        remove: Sequence[TaskHandle | str] = (),
+    ) -> None:
         """Run this many tasks. Raises ``InvalidArgument`` for a negative number, or if the
         service is global (one task on each node).
 
         Programs that autoscale a service should pass their reason as ``because``, which the events
         report. Such a change does not affect a running or paused update, and a rollback does not
         undo it.
+
+        ``remove`` names the tasks whose replicas go, in the same kind of change. A task that has
+        ended stands for its replacement. Raises ``FailedPrecondition`` if any other replica would
+        have to go too, and ``NotFound`` for a task that was already removed.
         """
     def update(self, spec: ServiceSpec | None = None, **changes: Unpack[ServiceChanges]) -> None:
         """Give the service a new spec, or change keywords of its current spec.
@@ -1640,8 +1651,13 @@ class ServiceHandle(Handle[Service]):
         """
     def force_update(self) -> None:
         """Start a rolling update that replaces every task, although the spec is the same."""
-    def remove(self) -> None:
-        """Remove the service; its tasks are shut down."""
+    def remove(self, *, wait: bool = False, timeout: float | str | None = None) -> None:
+        """Remove the service; its tasks are shut down.
+
+        ``wait`` waits until they have ended, except those on nodes that are down. It raises
+        ``DeadlineExceeded`` after ``timeout`` seconds, and you can then call it again. Raises
+        ``NotFound`` if nothing is left to remove or to wait for.
+        """
     def tasks(
         self,
         *,
@@ -1703,13 +1719,17 @@ class Services(Collection[ServiceHandle]):
         spec: ServiceSpec | str | None = None,
         *,
         name: str = '',
+        owner: Lease | ObjectHandle[S_] | None = None,
         **options: Unpack[ServiceOptions],
     ) -> ServiceHandle:
         """Create a service from a spec, or from a name and keywords (see
         :class:`pyswarm.model.ServiceOptions`); its tasks are created in the same commit.
 
+        The swarm removes the service when its ``owner`` ends: when that lease is released or
+        expires, or that object is removed.
+
         Secrets, configs and networks may be given by name. Raises ``InvalidArgument``,
-        ``AlreadyExists``, ``NotFound`` (a network), ``FailedPrecondition``.
+        ``AlreadyExists``, ``NotFound`` (a network, or the owner), ``FailedPrecondition``.
         """
     def resolve_images(self, resolver: ImageResolver | None) -> None:
         """Make this manager pin images to the digests that ``resolver`` returns.
@@ -1723,6 +1743,7 @@ class Services(Collection[ServiceHandle]):
         spec: ServiceSpec | str | None = None,
         *,
         name: str = '',
+        owner: Lease | ObjectHandle[S_] | None = None,
         **options: Unpack[ServiceOptions],
     ) -> ServiceHandle:
         """Create the service, or update the one of that name to exactly this spec.
@@ -1730,6 +1751,9 @@ class Services(Collection[ServiceHandle]):
         There are two exceptions. An autoscaled service keeps its number of replicas, unless you
         pass ``replicas`` or a whole spec. The name of a secret or config that was rotated stands
         for its current version.
+
+        A service keeps the owner with which it was created. Raises ``FailedPrecondition`` if it
+        exists and does not belong to the given ``owner``.
         """
 
 class StackHandle(Handle[DeployedStack]):
@@ -1915,7 +1939,7 @@ class Secrets(_Payloads[SecretHandle]):
 class Configs(_Payloads[ConfigHandle]):
     """The swarm's configs, available as ``cluster.configs``."""
 
-class ObjectCache(CachedSpecs[S_], Block[ObjectCache[S_]], Generic[S_]):
+class ObjectCache(CachedSpecs[S__], Block[ObjectCache[S__]], Generic[S__]):
     """The result of :meth:`Objects.cache`: a read-only mapping from names to specs.
 
     Any thread may read it. Each lookup, iteration and copy sees a transaction whole or not at all,

@@ -43,6 +43,7 @@ from pyswarm.model.spec_paths import value_at
 
 RENAMED = {
     "command": "entrypoint",
+    "env_secrets": "env-secret",
     "healthcheck": "health-cmd",
     "log_options": "log-opt",
     "max_replicas_per_node": "replicas-max-per-node",
@@ -114,9 +115,10 @@ def _settings(hint: object) -> dict[str, Any] | None:
     for number in (int, float):
         if number in members:
             return {"type": number, "metavar": "N"}
-    if get_origin(members[0]) is Mapping and get_args(members[0])[1] in (str, int):
-        takes_numbers = get_args(members[0])[1] is int
-        return {"multiple": True, "metavar": "KEY=N" if takes_numbers else "KEY=VALUE"}
+    if get_origin(members[0]) is Mapping:
+        value = get_args(members[0])[1]
+        if value in (str, int) or str in get_args(value):
+            return {"multiple": True, "metavar": "KEY=N" if value is int else "KEY=VALUE"}
     if get_origin(members[0]) is Sequence:
         return {"multiple": True, "metavar": "VALUE"}
     return None

@@ -25,6 +25,7 @@ from pyswarm.compose.writer import merged_document
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.code import has_code
 from pyswarm.model.differences import differences
+from pyswarm.model.env_secrets import env_secrets_of
 from pyswarm.model.image_platforms import OWN_PLATFORMS_LABEL
 from pyswarm.model.images import ImageReference
 from pyswarm.model.label_settings import fields_as_labels
@@ -102,6 +103,10 @@ class _Export:
             if service.spec.task.container is None:
                 self._note(f"service {service.spec.name} runs no container: it is left out")
                 continue
+            if service.owner:
+                self._note(f"service {service.spec.name} has an owner, which a file cannot express")
+            if env_secrets_of(service.spec.task.container):
+                self._note(f"service {service.spec.name} has env_secrets: Docker makes them files")
             specs[key] = self._with_network_names(service.spec)
             self._raw["services"][key] = self._service(key, specs[key])
         project = ProjectFiles(BaseDirectories(FOLDER, ""), Diagnostics({}), _no_such_file)

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 
 from pyswarm.agent import FileSource, TaskContext, TaskRejected
 from pyswarm.agent.context import parse_environment
+from pyswarm.executors.env_secrets import secret_variables
 from pyswarm.model.objects import NodeDescription
 from pyswarm.model.references import CONFIGS_ROOT, SECRETS_ROOT, reference_parts, target_path
 from pyswarm.templating import TemplateError, expand_payload, task_context
@@ -31,7 +32,7 @@ def expand_file(source: FileSource, data: bytes, context: TaskContext) -> bytes:
             task_context(context.task, node),
             secrets=_payloads(context, SECRETS_ROOT, secrets),
             configs=_payloads(context, CONFIGS_ROOT, configs),
-            env=parse_environment(container.env),
+            env=parse_environment(container.env) | secret_variables(context),
         )
     except TemplateError as error:
         message = f"failed to expand templated {source.kind} {source.id}"

@@ -17,6 +17,7 @@ import attrs
 
 from pyswarm._util.exports import exported_by
 from pyswarm.model.code import code_digest, is_part
+from pyswarm.model.env_secrets import variable_of
 from pyswarm.model.references import reference_parts
 from pyswarm.model.specs import (
     ConfigReference,
@@ -174,6 +175,8 @@ def format_value(value: Any) -> str:
         return ends if str(value.publish_mode) == "ingress" else f"{ends} ({value.publish_mode})"
     if isinstance(value, Mount):
         return f"{value.source}:{value.target}{':ro' if value.read_only else ''}"
+    if isinstance(value, SecretReference) and (variable := variable_of(value)):
+        return f"{value.secret_name} as ${variable}"
     if isinstance(value, (SecretReference, ConfigReference)):
         return f"{reference_parts(value).name} as {value.target or reference_parts(value).name}"
     if isinstance(value, NetworkAttachmentConfig):

@@ -27,6 +27,7 @@ import attrs
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model.budgets import BUDGETS_FORMAT
 from pyswarm.model.code import CODE_FORMAT, has_code
+from pyswarm.model.env_secrets import ENV_SECRETS_FORMAT, env_secrets_of
 from pyswarm.model.label_settings import limits_in, policies_in, settings_in
 from pyswarm.model.labels import FrozenDict
 from pyswarm.model.objects import NodeDescription
@@ -171,9 +172,13 @@ def _unknown_names(value: Any, format: int) -> Iterator[str]:
 
 def _newer_settings(value: Any, format: int) -> Iterator[str]:
     """Yield the settings in a request's spec that a manager of ``format`` would ignore."""
-    if format < PROBES_FORMAT and has_probe(getattr(value, "spec", None)):
+    spec = getattr(value, "spec", None)
+    container = spec.task.container if isinstance(spec, ServiceSpec) else None
+    if format < ENV_SECRETS_FORMAT and env_secrets_of(container):
+        yield "env_secrets"
+    if format < PROBES_FORMAT and has_probe(spec):
         yield "a TCP or HTTP probe"
-    if format < CODE_FORMAT and has_code(getattr(value, "spec", None)):
+    if format < CODE_FORMAT and has_code(spec):
         yield "code="
     if format < SETTINGS_FORMAT:
         yield from settings_in(value)

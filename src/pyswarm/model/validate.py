@@ -16,6 +16,7 @@ from ipaddress import ip_address
 import attrs
 
 from pyswarm.errors import InvalidArgument, Unimplemented, shown
+from pyswarm.model.env_secrets import check_env_secrets
 from pyswarm.model.images import is_image_reference
 from pyswarm.model.label_settings import check_settings
 from pyswarm.model.probes import check_probe, is_probe
@@ -164,6 +165,7 @@ def _task_rules(
         yield "runtime", partial(_check_runtime, spec)
         return
     if container.secrets:
+        yield "secrets", partial(check_env_secrets, container)
         yield "secrets", partial(check_files, "secret", container.secrets)
     if container.configs:
         yield "configs", partial(check_files, "config", container.configs)

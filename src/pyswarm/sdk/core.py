@@ -179,6 +179,7 @@ if TYPE_CHECKING:
         short_task_name as short_task_name,
     )
     from pyswarm.orchestrator.moves import successors as successors
+    from pyswarm.orchestrator.owners import owner_exists as owner_exists
     from pyswarm.orchestrator.reasons import sentence as sentence
     from pyswarm.orchestrator.rollout import Rollout as Rollout
     from pyswarm.orchestrator.slot import Slot as Slot
@@ -321,6 +322,7 @@ else:
             "pyswarm.orchestrator.depends_on": "awaited_services",
             "pyswarm.orchestrator.event_messages": "describe_problem short_task_name",
             "pyswarm.orchestrator.moves": "successors",
+            "pyswarm.orchestrator.owners": "owner_exists",
             "pyswarm.orchestrator.reasons": "sentence",
             "pyswarm.orchestrator.rollout": "Rollout",
             "pyswarm.orchestrator.slot": "Slot",

@@ -9,6 +9,7 @@ from pyswarm.errors import InvalidArgument
 from pyswarm.model import Limits, Node, NodeState, Resources, Service, Task, TaskState
 from pyswarm.model.budgets import BUDGETS_FORMAT, MAX_UNAVAILABLE
 from pyswarm.model.code import code_digest, parts_of
+from pyswarm.model.env_secrets import ENV_SECRETS_FORMAT, env_secrets_of
 from pyswarm.model.grants import GRANTS_FORMAT
 from pyswarm.model.shares import show_amount
 from pyswarm.model.specs import MODE_WORDS
@@ -31,6 +32,7 @@ from pyswarm.scheduler.explain import Candidate, Explanation, together
 from pyswarm.scheduler.filters import show_bytes, show_cpus
 from pyswarm.sdk.backends.protocols import Backend, supports
 from pyswarm.sdk.events import Event
+from pyswarm.sdk.object_requests import ObjectRequests
 from pyswarm.web.feed import DashboardSource
 from pyswarm.web.overview import is_current
 
@@ -103,7 +105,11 @@ async def service_details(
     return {
         "id": service.id,
         "name": service.spec.name,
-        "settings": [*_settings(service), *_enforced_settings(service, cluster._backend)],
+        "settings": [
+            *_settings(service),
+            *_enforced_settings(service, cluster._backend),
+            *([("Owner", [await _owner(cluster, service.owner)])] if service.owner else []),
+        ],
         "failed": None
         if failed is None
         else {"id": failed.id, "name": short_task_name(failed, node_names)},
@@ -146,7 +152,7 @@ def _settings(service: Service) -> list[tuple[str, list[str]]]:
 
 
 def _enforced_settings(service: Service, backend: Backend) -> Iterator[tuple[str, list[str]]]:
-    """Yield the grants and the budget, unless this kind of swarm would ignore their labels."""
+    """Yield the settings that Docker lacks, unless this kind of swarm would ignore them."""
     format = backend.peer_format if supports(backend, "own_store") else 0
     if format >= GRANTS_FORMAT:
         grants = str(service.spec.task.grants or "")
@@ -154,6 +160,20 @@ def _enforced_settings(service: Service, backend: Backend) -> Iterator[tuple[str
     if format >= BUDGETS_FORMAT:
         budget = service.spec.labels.get(MAX_UNAVAILABLE)
         yield "Disruption budget", [f"max_unavailable={budget}"] if budget else []
+    if format >= ENV_SECRETS_FORMAT and (secrets := env_secrets_of(service.spec.task.container)):
+        yield (
+            "Secret variables",
+            [f"{name} from {ref.secret_name}" for name, ref in secrets.items()],
+        )
+
+
+async def _owner(cluster: DashboardSource, id: str) -> str:
+    """Return the name of a service's owner, or its id if the viewer may not see it."""
+    for lock in await cluster.locks.list(stale=True):
+        if lock.id == id:
+            return f"lock {lock.name}"
+    objects = await ObjectRequests(cluster._backend)._list_all(stale=True)
+    return next((resource.spec.name for resource in objects if resource.id == id), id)
 
 
 def _cpus_and_memory(amounts: Limits | Resources) -> list[str]:

@@ -128,6 +128,30 @@ def caller(request: pytest.FixtureRequest, tmp_path: Path):
             yield Caller(style, lambda: cls.init(executor=executor(), own_thread=bool(place)))
 
 
+@attrs.frozen
+class Session:
+    user: str
+
+
+def test_services_take_owners_secrets_and_tasks_as_handles(caller: Caller) -> None:
+    async def behaviour(cluster) -> None:
+        token = await done(cluster.secrets.create("token", "tulip"))
+        session = await done(cluster.objects(Session).create("ada", Session("ada")))
+        options = {"image": "greeter", "replicas": 2, "env_secrets": {"TOKEN": token}}
+        async with entered(cluster.lock("mine")) as lease:
+            await done(cluster.services.create("leased", image="greeter", owner=lease))
+            web = await done(cluster.services.apply("web", owner=session, **options))
+        assert await done(cluster.services.list()) == [web] and web.owner == session.id
+        await done(web.wait_converged(timeout=WAIT_S))
+        first, second = sorted(await done(web.running()), key=lambda task: task.slot)
+        await done(web.scale(1, remove=[first]))
+        assert await done(web.running()) == [second]
+        await done(web.remove(wait=True, timeout=WAIT_S))
+        assert second not in await done(cluster.tasks.list())
+
+    caller.run(behaviour)
+
+
 def test_service_is_created_updated_and_removed(caller: Caller) -> None:
     async def behaviour(cluster) -> None:
         web = await done(cluster.services.create("web", image="greeter"))

@@ -16,6 +16,7 @@ from pyswarm.docker.api.errors import failure
 from pyswarm.docker.api.messages import Response
 from pyswarm.docker.api.rendering import json_response
 from pyswarm.ioutil.httpserver import Respond, Streaming
+from pyswarm.model.env_secrets import NAMES_VARIABLE
 
 REFUSAL = (
     "this socket is read-only: it serves only lists, inspection and events; use the daemon's other "
@@ -32,13 +33,20 @@ def _remove_contents(configs: Any) -> None:
         config["Spec"].pop("Data", None)
 
 
+def _remove_secret_variables(container: Any) -> None:
+    config = container.get("Config") or {}
+    entries = [entry.partition("=") for entry in config.get("Env") or ()]
+    for names in [value.split(",") for name, _, value in entries if name == NAMES_VARIABLE]:
+        config["Env"] = [entry for entry in config["Env"] if entry.partition("=")[0] not in names]
+
+
 ALLOWED: Mapping[str, Callable[[Any], None] | None] = {
     **dict.fromkeys(("/_ping", "/version", "/info", "/events")),
     **dict.fromkeys(("/nodes", "/nodes/{id}", "/services", "/services/{id}")),
     **dict.fromkeys(("/tasks", "/tasks/{id}", "/secrets", "/secrets/{id}")),
     **dict.fromkeys(("/networks", "/networks/", "/networks/{id}", "/volumes", "/volumes/{id}")),
-    **dict.fromkeys(("/containers/json", "/containers/{id}/json")),
-    **dict.fromkeys(("/images/json", "/images/{name}/json")),
+    **dict.fromkeys(("/containers/json", "/images/json", "/images/{name}/json")),
+    "/containers/{id}/json": _remove_secret_variables,
     "/swarm": _remove_join_tokens,
     "/configs": _remove_contents,
     "/configs/{id}": _remove_contents,

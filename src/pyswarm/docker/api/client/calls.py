@@ -38,6 +38,7 @@ from pyswarm.errors import (
 from pyswarm.model import Config, ReplicatedJob, Secret, Service, ServiceSpec, requests
 from pyswarm.model.auth import sealed_auth
 from pyswarm.model.draining import DRAIN_ORDER, DRAIN_PACE, FORCED, MAINTENANCE, with_labels
+from pyswarm.model.env_secrets import env_secrets_of
 from pyswarm.model.grants import GRANTS_LABEL
 from pyswarm.model.label_settings import PROXY_LABEL, check_settings, own_settings
 from pyswarm.model.labels import NAMESPACE, Labels, no_labels
@@ -101,6 +102,11 @@ def _update_service(request: requests.UpdateService, mirror: Mirror) -> Call:
             "a Docker swarm does not resume a paused update",
             hint="update the service with force=True, or roll it back",
         )
+    if request.remove:
+        raise Unimplemented(
+            "a Docker swarm cannot be told which replicas to remove",
+            hint="scale without remove, or run a service for each replica",
+        )
     if request.rollback:
         return Call(
             *("POST", path, "service", request.service_id),
@@ -131,6 +137,11 @@ def _check_settings(spec: ServiceSpec, current_labels: Labels = no_labels) -> No
     if spec.task.grants is not None or GRANTS_LABEL in spec.labels:
         raise Unimplemented(
             "a Docker swarm cannot give grants to its tasks", hint="leave the grants out"
+        )
+    if env_secrets_of(spec.task.container):
+        raise Unimplemented(
+            "a Docker swarm cannot give secrets to its tasks as variables",
+            hint="use secrets in place of env_secrets, and read the files in /run/secrets",
         )
     if has_probe(spec):
         raise Unimplemented(

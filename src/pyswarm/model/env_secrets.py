@@ -1,0 +1,48 @@
+"""Encodes a service's ``env_secrets`` in its spec, as references to secrets.
+
+A secret whose target is ``/run/pyswarm/env/NAME`` becomes the variable ``NAME`` instead of a file.
+So delivery, rotation, stack files and Docker's clients treat it like any other secret. Stored specs
+contain these targets, which must keep their meaning in every later release.
+"""
+
+from __future__ import annotations
+
+import re
+
+from pyswarm.errors import InvalidArgument, shown
+from pyswarm.model.specs import ContainerSpec, SecretReference
+
+ENV_SECRETS_FORMAT = 7  # earlier nodes would write the files
+TARGET_PREFIX = "/run/pyswarm/env/"
+
+NAMES_VARIABLE = "PYSWARM_SECRET_VARIABLES"
+"""Lists a task's secret variables, so that they can be removed from what an engine reports."""
+
+_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_.-]*")
+
+
+def variable_of(reference: SecretReference) -> str | None:
+    """Return the variable that a reference sets, or None if the secret is a file."""
+    name = reference.target.removeprefix(TARGET_PREFIX)
+    return None if name == reference.target else name
+
+
+def env_secrets_of(container: ContainerSpec | None) -> dict[str, SecretReference]:
+    """Return the secrets that a task receives as variables, by variable."""
+    secrets = container.secrets if container is not None else ()
+    return {name: secret for secret in secrets if (name := variable_of(secret)) is not None}
+
+
+def check_env_secrets(container: ContainerSpec) -> None:
+    """Raise ``InvalidArgument`` for a variable with an invalid name, or one that is set twice."""
+    for name in env_secrets_of(container):
+        if not _NAME.fullmatch(name) or name == NAMES_VARIABLE:
+            raise InvalidArgument(
+                f"env_secrets: {shown(name)} is not a valid name for a variable",
+                hint='use letters, digits, "_", "." and "-", and begin with a letter or "_"',
+            )
+        if any(entry.partition("=")[0] == name for entry in container.env):
+            raise InvalidArgument(
+                f"the variable {name} is set by both env and env_secrets",
+                hint="remove it from one of them",
+            )
