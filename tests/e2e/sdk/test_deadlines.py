@@ -65,7 +65,7 @@ WRITES = {
     "ServiceHandle.rollback": lambda w: w.service.rollback(),
     "ServiceHandle.resume": lambda w: w.service.resume(),
     "ServiceHandle.force_update": lambda w: w.service.force_update(),
-    "ServiceHandle.remove": lambda w: w.service.remove(),
+    "ServiceHandle.remove": lambda w, **t: w.service.remove(wait=True, **t),
     "TaskHandle.remove": lambda w: w.task.remove(),
     "NodeHandle.drain": lambda w, **t: w.node.drain(wait=True, **t),
     "NodeHandle.label": lambda w: w.node.label(rack="3"),
