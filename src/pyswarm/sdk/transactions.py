@@ -23,6 +23,7 @@ from pyswarm.errors import (
 from pyswarm.model import ConfigSpec, NetworkSpec, SecretSpec, Service, ServiceSpec, requests
 from pyswarm.model.build import ServiceOptions
 from pyswarm.model.change import ServiceChanges, changed
+from pyswarm.model.keyword_rules import uploaded_code
 from pyswarm.model.labels import with_user_labels
 from pyswarm.model.strings import trimmed
 from pyswarm.sdk import core
@@ -134,6 +135,7 @@ class ServiceWrites(ApiObject):
         """Give a service a new spec, or change keywords of the spec that the handle has read."""
         if spec is not None and changes:
             raise InvalidArgument("give a spec, or keywords to change, not both")
+        uploaded_code(changes.get("code", ()))  # a module could not even be sent to a daemon
         wanted = with_host_paths(changes) if spec is None else with_host_paths(spec)
         self._tx._add_for("update", "service", service, wanted)
 

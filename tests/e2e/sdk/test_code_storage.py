@@ -18,7 +18,17 @@ import attrs
 import pytest
 import trio
 
-from pyswarm import AddService, CallableExecutor, Converged, InvalidArgument, LocalSwarm, NotFound
+from pyswarm import (
+    AddService,
+    CallableExecutor,
+    Converged,
+    DeadlineExceeded,
+    InvalidArgument,
+    LocalSwarm,
+    NotFound,
+    ResourceExhausted,
+    service_spec,
+)
 from pyswarm.model.code import parts_of
 from pyswarm.orchestrator import replicated
 from pyswarm.sdk import code as uploads, code_files
@@ -304,3 +314,35 @@ async def test_an_exported_stack_refers_to_its_code_and_carries_it_along(shop, t
             await cluster.configs.create(Path(path).name, content)
         await cluster.stacks.deploy("s", file)
         assert parts(await cluster.services.get("s_web")) == parts(web)
+
+
+async def test_a_full_state_refuses_new_code_whole_and_still_renews_stored_code(shop, tmp_path):
+    large = write(tmp_path / "large", {"table": random.Random(1).randbytes(1_500_000)})
+    async with swarm() as (local, cluster):
+        web = await cluster.services.create("web", image="sleeper", code=[shop])
+        await cluster.update(state_quota="1MiB")
+        with pytest.raises(ResourceExhausted, match="quota"):
+            await web.update(code=[large])
+        assert await stored(cluster) == {*parts(web)}
+        await cluster.update(state_quota="2MiB")
+        await cluster.services.create("large", image="sleeper", code=[large])
+        await cluster.update(state_quota="1MiB")
+        await local.advance(COLLECTED)
+        await cluster.services.apply("web", image="sleeper", code=[shop])
+
+
+async def test_a_timeout_covers_the_upload(shop):
+    async with swarm(managers=2) as (local, cluster):
+        await local.crash(next(node for node in local.managers if node is not cluster))
+        with pytest.raises(DeadlineExceeded):
+            await cluster.with_timeout("1s").services.create("web", image="sleeper", code=[shop])
+
+
+async def test_specs_and_transactions_refuse_code_that_needs_an_upload(shop):
+    with pytest.raises(InvalidArgument, match="must be uploaded"):
+        service_spec("web", code=[shop])
+    async with swarm() as (_, cluster):
+        web = await cluster.services.create("web", image="sleeper")
+        async with cluster.transaction() as tx:
+            with pytest.raises(InvalidArgument, match="must be uploaded"):
+                tx.services.update(web, code=[gzip])
