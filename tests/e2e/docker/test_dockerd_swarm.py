@@ -505,6 +505,10 @@ async def test_unsupported_methods_raise_unimplemented(dockerd: EngineProcess) -
             await swarm.credentials.list()
         with pytest.raises(Unimplemented, match="cannot give grants"):
             await swarm.services.create("granted", image=IMAGE, grants="monitor")
+        with pytest.raises(Unimplemented, match="code= is not supported"):
+            await swarm.services.create("shipped", image=IMAGE, code=[json])
+        with pytest.raises(Unimplemented, match="code= is not supported"):
+            await swarm.configs.create(f"pyswarm-code-{'0' * 40}", b"from an exported stack")
         with pytest.raises(Unimplemented, match="cannot be secret drivers"):
             swarm.secrets.register_driver("vault", lambda *_: b"")
         status = await swarm.status()

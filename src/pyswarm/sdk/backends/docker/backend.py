@@ -61,6 +61,7 @@ from pyswarm.model import (
     Swarm,
     TaskState,
 )
+from pyswarm.model.code import has_code
 from pyswarm.model.requests import (
     CreateConfig,
     CreateSecret,
@@ -83,7 +84,7 @@ from pyswarm.sdk.backends.docker.adapters import SINCE, EngineImageResolver, Tas
 from pyswarm.sdk.backends.docker.convergence import DockerConvergenceWatcher
 from pyswarm.sdk.backends.docker.engine import SwarmEngine
 from pyswarm.sdk.backends.docker.watch import ChangeWatcher
-from pyswarm.sdk.backends.protocols import StoreBackend, with_timeout
+from pyswarm.sdk.backends.protocols import StoreBackend, require, with_timeout
 from pyswarm.sdk.backends.support import DOCKER, MAY_WRITE, READ_ONLY
 from pyswarm.sdk.handles import CHANGE_ATTEMPTS, retry_on_conflict
 from pyswarm.sdk.status import ManagerState, Status
@@ -385,6 +386,8 @@ class DockerBackend(StoreBackend):
         """Return the Engine API call for a request. Raises ``Unimplemented`` for features that
         Docker's managers lack."""
         spec = getattr(body, "spec", None)
+        if has_code(spec) and not self.is_pyswarm:  # a spec may have come from another swarm
+            require(self, "code")
         if isinstance(spec, ServiceSpec):
             service = self.store.service(getattr(body, "service_id", ""))
             existing = service.spec.task.placement.constraints if service is not None else ()
