@@ -18,8 +18,8 @@ from pyswarm.orchestrator.deadlines import Deadlines
 from pyswarm.store import Change, Reader, Transaction
 
 EXPIRIES_PER_TURN = 256
-"""The most locks, and the most objects, that expire in one turn. When many are due at once, callers
-therefore wait for a few milliseconds at a time, and no lock waits for the objects."""
+"""The most locks, and the most objects, that expire in one turn. Such a turn takes about 20 ms. When
+many objects are due at once, requests and the expiry of locks therefore run between their turns."""
 
 _EXPIRE = {"lock": expire_lock, "resource": expire_object}
 

@@ -8,6 +8,7 @@ from contextlib import aclosing
 import pytest
 import trio
 
+from e2e.sdk.test_held_objects import Member
 from pyswarm import Grants, Health, Problem
 from pyswarm.testing import LocalSwarm
 from pyswarm.web.feed import PROBLEMS_MAX, status_row
@@ -43,6 +44,17 @@ async def test_partitions_are_listed_with_their_owners_and_failures():
         assert failed == ("failed", "2 of 4", "node-1", "OSError: no broker")
         assert held[:2] == ("held", "0-1, 3 of 4") and held[2].endswith(" on node-1")
         assert unowned == ("unowned", "2 of 4", "", "nobody runs it")
+
+
+async def test_an_expiring_object_shows_its_ttl():
+    async with LocalSwarm(1, 0) as swarm:
+        cluster = swarm["node-1"]
+        for name, ttl in ("brief", "720h"), ("lasting", None):
+            await cluster.objects(Member).create(name, Member(), ttl=ttl)
+        assert await cells(cluster, "objects", "Name", "State") == [
+            ("brief", "expires 2,592,000 s after its last write"),
+            ("lasting", ""),
+        ]
 
 
 async def test_tables_are_answered_without_a_leader_and_contain_no_keys():
