@@ -18,8 +18,8 @@ from pyswarm.orchestrator.deadlines import Deadlines
 from pyswarm.store import Change, Reader, Transaction
 
 EXPIRIES_PER_TURN = 256
-"""The most locks, and the most objects, that expire in one turn. Such a turn takes about 20 ms. When
-many objects are due at once, requests and the expiry of locks therefore run between their turns."""
+"""The most locks, and the most objects, that expire in one turn. Such a turn takes about 20 ms, so
+neither requests nor the expiry of locks wait long when many objects are due at once."""
 
 _EXPIRE = {"lock": expire_lock, "resource": expire_object}
 
