@@ -13,7 +13,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-_VERSION = r"0\.\d+\.\d+\.dev\d+|20\.10\.24(\+dfsg1)?|2[89]\.\d+\.\d+(\+\w+)?"
+_VERSION = r"[01]\.\d+\.\d+\.dev\d+|20\.10\.24(\+dfsg1)?|2[89]\.\d+\.\d+(\+\w+)?"
 
 _NORMAL: tuple[tuple[re.Pattern[str], str], ...] = tuple(
     (re.compile(pattern), to)
@@ -86,6 +86,8 @@ def normal(text: str, cmd: str = "") -> str:
         lines.sort()
     if "--filter name=" in cmd:
         lines = [line for line in lines if "<name>" not in line]
+    if "node inspect" in cmd:
+        lines = [line for line in lines if line != "Code: tar"]  # pyswarm's own plugin
     if "network ls" in cmd:
         lines = [line for line in lines if not _OWN_NETWORK.fullmatch(line)]
     if re.search(r"\b(service|node|stack) ps\b", cmd):
