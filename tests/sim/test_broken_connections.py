@@ -7,6 +7,7 @@ from math import inf
 
 import pytest
 
+from pyswarm.model import Role
 from pyswarm.model.requests import AcquireLock
 from pyswarm.sim import Faults, Simulation
 
@@ -61,3 +62,12 @@ def test_the_lock_of_a_killed_leader_stays_held_for_its_ttl() -> None:
     store = world.leader().machine.store
     assert world.run_until(lambda: not store.count("lock"), TTL)
     assert TTL <= world.now - began < TTL + 0.2
+
+
+def test_a_killed_host_can_join_again_without_its_disk() -> None:
+    world = formed(0).world
+    host = next(one for one in world.up() if one.machine.manager is None)
+    world.wipe(host)
+    world.break_connections(host, inf)
+    world.join(host, Role.WORKER, world.leader())
+    assert world.run_until(lambda: host.is_up, 5)

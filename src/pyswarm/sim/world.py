@@ -651,7 +651,9 @@ class World:
         identity = None if type(message) is JoinRequest else self.identified(sender)
         life = sender.life
         is_addressee = not self.checks_node_ids or node_id in ("", to.node_id)
-        is_refused = self.now < to.refuses_until or self.now < sender.refuses_until
+        # A host without a node sends only requests to join, which come from a new process.
+        is_cut = sender.is_up and self.now < sender.refuses_until
+        is_refused = is_cut or self.now < to.refuses_until
 
         def arrive() -> None:
             if type(message) is JoinReply:
