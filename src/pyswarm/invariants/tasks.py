@@ -218,7 +218,8 @@ def _check_payloads_deleted(
 
 
 def _check_history_limit(view: Reader) -> Iterator[Violation]:
-    """Check that no slot keeps more tasks, including the running task, than the history limit."""
+    """Check that no slot keeps more tasks, including the running task, than the history limit. A
+    task whose replacement has not run yet does not count."""
     limit = view.swarm.spec.task_history_retention_limit
     for service in view.services():
         if isinstance(service.spec.mode, (ReplicatedJob, GlobalJob)) or limit < 0:
@@ -226,8 +227,12 @@ def _check_history_limit(view: Reader) -> Iterator[Violation]:
         policy = service.spec.task.restart
         maximum = policy.max_attempts + 1 if policy is not None and policy.max_attempts else limit
         slots: dict[Slot, int] = {}
-        for task in view.tasks_of_service(service.id):
-            slots[_slot(task)] = slots.get(_slot(task), 0) + 1
+        tasks = list(view.tasks_of_service(service.id))
+        waiting = (t for t in tasks if t.desired_state <= TaskState.RUNNING and not t.running_at)
+        being_replaced = [task.replaces for task in waiting]
+        for task in tasks:
+            if task.id not in being_replaced:
+                slots[_slot(task)] = slots.get(_slot(task), 0) + 1
         for slot, count in slots.items():
             if count > max(maximum, 1):
                 yield Violation(
