@@ -1,0 +1,63 @@
+"""Owners, named replicas and secret variables in a swarm with nodes of an earlier release."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+import trio
+
+from pyswarm import Cluster, Converged, FailedPrecondition, Unavailable
+from released.releases import FORMATS
+from released.stored import options
+from released.test_mixed_versions import Lives, Upgrade, release  # noqa: F401
+from swarms import WAIT_S, until
+
+pytestmark = pytest.mark.long
+
+WEB = {"image": "reader", "env_secrets": {"TOKEN": "token"}, "replicas": 4}
+
+
+async def test_each_option_works_or_is_refused_beside_older_nodes(
+    release: Path,  # noqa: F811
+    tmp_path: Path,
+) -> None:
+    async with trio.open_nursery() as nursery:
+        lives = Lives(nursery)
+        swarm = Upgrade(tmp_path, release, lives)
+        addr = await swarm.start("a")
+        token, worker = [await swarm.managers["a"].ask(f"token {r}") for r in ("manager", "worker")]
+        await swarm.start("c", addr, worker)
+        joins = Cluster.join([addr], token, **options("127.0.0.1:0", "b"))
+        cluster = await lives.begin("b", joins)
+        await cluster.wait_ready(timeout=WAIT_S)
+        await cluster.secrets.create("token", "tulip")
+        with pytest.raises(FailedPrecondition, match="env_secrets is not known to all managers"):
+            await cluster.services.create("web", **WEB)
+        plain = await cluster.services.create("plain", image="reader", replicas=3)
+        await plain.wait_converged(timeout=WAIT_S)
+        with pytest.raises(FailedPrecondition, match="remove is not known to all managers"):
+            await plain.scale(2, remove=["plain.1"])
+        await plain.remove(wait=True, timeout=WAIT_S)
+        assert await cluster.tasks.list() == []
+        if FORMATS[release.name] >= 3:  # earlier releases have no locks
+            async with cluster.lock("mine") as lease:
+                await cluster.services.create("owned", image="reader", owner=lease)
+            assert await cluster.services.list() == []
+
+        await swarm.stop("a")
+        await swarm.start("a", is_new=True)
+
+        async def is_upgraded() -> bool:
+            with suppress(FailedPrecondition, Unavailable):
+                return bool(await cluster.services.apply("web", **WEB))
+            return False
+
+        await until(is_upgraded)
+        web = await cluster.services.get("web")
+        assert isinstance(await web.wait_converged(timeout=WAIT_S), Converged)
+        assert (await cluster.nodes.get("c")).id not in {t.node_id for t in await web.running()}
+        pinned = await cluster.services.create("pin", constraints=["node.hostname==c"], **WEB)
+        assert "1.0.0 or later, for env_secrets" in str((await pinned.explain())[0])
+        await lives.end_all()
