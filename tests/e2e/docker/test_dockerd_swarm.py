@@ -25,6 +25,7 @@ from engines import IMAGE, EngineProcess, engine
 from pyswarm import Cluster
 from pyswarm.errors import (
     AlreadyExists,
+    DeadlineExceeded,
     FailedPrecondition,
     InvalidArgument,
     NotFound,
@@ -39,7 +40,7 @@ from pyswarm.sdk import Blocked, Converged
 from pyswarm.sdk.backends.docker.backend import DockerBackend
 from registries import NEEDS_REGISTRY, REGISTRY, push, registry
 from sshserver import HAS_SSHD, NEEDS_SSHD, ssh_server
-from swarms import free_ports
+from swarms import free_ports, one_node
 
 pytestmark = pytest.mark.long
 
@@ -514,6 +515,29 @@ async def test_unsupported_methods_raise_unimplemented(dockerd: EngineProcess) -
         status = await swarm.status()
         assert (status.is_leader, status.nodes) == (True, {"ready": 1})
         assert "Docker's swarm" in repr(swarm)
+
+
+async def test_remove_waits_and_options_that_docker_lacks_are_refused(
+    dockerd: EngineProcess,
+) -> None:
+    async with Cluster.connect(dockerd.address, write=True) as swarm:
+        slow = {**SLEEP, "stop_signal": "SIGTERM", "stop_grace_period": 3}
+        web = await swarm.services.create("waited-for", replicas=2, **slow)
+        await web.wait_converged(timeout=PATIENCE_S)
+        with pytest.raises(Unimplemented, match="which replicas to remove"):
+            await web.scale(1, remove=(await web.running())[:1])
+        secret = await swarm.secrets.create("variable", "tulip")
+        with pytest.raises(Unimplemented, match="as variables"):
+            await web.update(env_secrets={"TOKEN": secret})
+        await secret.remove()
+        async with one_node() as other, other.lock("mine") as lease:
+            for make in (swarm.services.create, swarm.services.apply):
+                with pytest.raises(Unimplemented, match="owner= is not supported"):
+                    await make("owned", owner=lease, **SLEEP)
+        with pytest.raises(DeadlineExceeded):
+            await web.remove(wait=True, timeout=0)
+        await web.remove(wait=True, timeout=PATIENCE_S)
+        assert "waited-for" not in json.dumps(dockerd.ask("GET", "/containers/json"))
 
 
 async def test_connect_fails_if_no_daemon_listens(tmp_path: Any) -> None:

@@ -12,6 +12,7 @@ from pyswarm import ChangeService, Cluster, Failed
 from pyswarm.compose import export_stack
 from pyswarm.errors import InvalidArgument, NotFound
 from pyswarm.model import service_spec
+from pyswarm.model.differences import differences
 from pyswarm.testing import LocalSwarm
 from pyswarm.web.details import service_details
 
@@ -43,6 +44,8 @@ async def test_a_rotation_updates_the_variable_and_apply_does_not_undo_it(swarm,
         await (await cluster.services.apply("web", **options)).wait_converged()
         assert [task.env["TOKEN"] for task in seen] == [VALUE, "second"]
         assert not seen[0].files
+        await web.refresh()
+        assert "token_v2 as $TOKEN" in str(*differences(web.previous_spec, web.spec))
         (secret,) = await cluster.secrets.list()
         with pytest.raises(InvalidArgument, match="in use"):
             await secret.remove()

@@ -7,13 +7,15 @@ from dataclasses import dataclass
 import pytest
 import trio
 
-from pyswarm import Cluster
+from e2e.sdk.test_credentials import limited_to, manager
+from pyswarm import Cluster, Grants
 from pyswarm.errors import (
     DeadlineExceeded,
     FailedPrecondition,
     InvalidArgument,
     LeaseLost,
     NotFound,
+    PermissionDenied,
 )
 from pyswarm.testing import LocalSwarm
 from pyswarm.web.details import service_details
@@ -151,10 +153,33 @@ async def test_an_invalid_or_ended_owner_creates_nothing() -> None:
         assert await names(cluster) == []
 
 
+async def test_a_credential_can_neither_change_nor_end_a_service() -> None:
+    grants = Grants(write=[Notebook], locks=["mine"], monitor=True)
+    async with manager() as cluster, limited_to(cluster, grants) as limited:
+        notebook = await limited.objects(Notebook).create("ada", Notebook("ada"))
+        await cluster.services.create("web", image="sleeper", owner=notebook)
+        web = await limited.services.get("web")
+        async with limited.lock("mine") as lease, cluster.lock("hidden") as hidden:
+            for call in (
+                lambda: limited.services.create("other", image="sleeper", owner=lease),
+                lambda: web.scale(0, remove=["web.1"]),
+                lambda: web.remove(wait=True),
+                notebook.remove,
+            ):
+                with pytest.raises(PermissionDenied):
+                    await call()
+            other = await cluster.services.create("other", image="sleeper", owner=hidden)
+            assert "hidden" not in repr(await service_details(limited, other.id, ()))
+        async with limited.objects(Notebook).hold("held", Notebook("grace")) as held:
+            with pytest.raises(PermissionDenied, match="cannot own service"):
+                await cluster.services.create("held", image="sleeper", owner=held)
+        assert await names(cluster) == ["web"]
+
+
 async def test_remove_waits_for_the_tasks_and_can_be_repeated_after_a_timeout() -> None:
     async with local_swarm(3) as swarm:
         leader = await swarm.leader()
-        cluster = next(manager for manager in swarm.managers if manager is not leader)
+        cluster = next(one for one in swarm.managers if one is not leader)
         web = await cluster.services.create("web", image="slow", replicas=3)
         await web.wait_converged()
         with pytest.raises(InvalidArgument, match="timeout requires wait=True"):

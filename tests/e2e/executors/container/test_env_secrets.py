@@ -1,0 +1,33 @@
+"""A container gets a secret as a variable, which the read-only socket does not show."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from e2e.docker_cli import HAS_CLI, NEEDS_CLI
+from e2e.executors.container.test_daemon import NAMES_AS_PARAMS, SLEEP, swarm
+from engines import engine
+
+pytestmark = [pytest.mark.long, pytest.mark.skipif(not HAS_CLI, reason=NEEDS_CLI)]
+
+
+@pytest.mark.parametrize("name", NAMES_AS_PARAMS)
+def test_only_the_full_socket_shows_a_secret_variable(name: str, tmp_path: Path) -> None:
+    read_only = f"unix://{tmp_path}/ro.sock"
+    with engine(name) as one, swarm(one, options=("--read-only-host", read_only)) as daemon:
+        daemon("secret create token -", "tulip\n")
+        secret = "--secret source=token,target=/run/pyswarm/env/TOKEN"
+        daemon(f"service create --name web --env PLAIN=rose {secret} {SLEEP}")
+        first = daemon.running("web", 1)
+        daemon("service update --detach --env-add OTHER=1 web")  # this keeps the variable
+        listed = "ps -q --no-trunc --filter label=com.docker.swarm.service.name=web"
+        container = daemon.until(listed, lambda text: bool(text) and text not in first)
+        assert daemon(f"exec {container} sh -c 'echo \"[$TOKEN]\"'") == "[tulip]"
+        assert daemon.run(f"exec {container} ls /run/pyswarm/env/TOKEN").returncode
+        assert "TOKEN=tulip" in daemon(f"container inspect {container}")
+        shown = daemon(f"-H {read_only} container inspect {container}")
+        assert "PLAIN=rose" in shown and "tulip" not in shown
+        assert "tulip" not in daemon("service inspect web") + (daemon.folder / "log").read_text()
+        daemon.end("web")
