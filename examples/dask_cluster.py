@@ -1,34 +1,86 @@
-"""Run a Dask scheduler and its workers as services, and scale the workers from Dask's backlog.
+"""An adaptive Dask cluster: the scheduler runs in this process, and the workers are one service.
 
     pip install distributed && python examples/dask_cluster.py
 
-One worker is killed during the computation: the swarm replaces it, and Dask repeats its work.
-Dask runs the code of anyone who connects to it, so everything here listens on loopback only.
+The service belongs to a lease, so the swarm removes it even if this process is killed. The nodes
+need ``distributed``, and get this file through ``code=``. To use an existing swarm, pass
+``Cluster.connect(…)`` to ``dask_cluster``, and an address of this host that its nodes can reach.
+Dask runs the code of anyone who connects to it, so by default everything listens on loopback.
 """
 
 import asyncio
-import math
-import os
-import signal
+import logging
 import time
+import uuid
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from types import ModuleType
 
-from distributed import Client, Scheduler, Worker, as_completed
+import distributed.deploy
+from distributed import Adaptive, Client, Scheduler, Worker, rpc
 
-from pyswarm import Cluster, Converged, Load, ServiceHandle, TaskContext
+from pyswarm import Cluster, ServiceHandle, TaskContext, TaskState
 
-LOOPBACK = {"host": "127.0.0.1", "dashboard": False, "dashboard_address": "127.0.0.1:0"}
-INPUTS = range(60)
-BACKLOG_PER_WORKER = 10
-
-
-async def run_scheduler(task: TaskContext) -> None:
-    async with Scheduler(port=int(task.env["PYSWARM_PORT_8786_TCP"]), **LOOPBACK) as scheduler:
-        await scheduler.finished()
+NO_DASHBOARD = {"dashboard": False, "dashboard_address": "127.0.0.1:0"}
 
 
 async def run_worker(task: TaskContext) -> None:
-    async with Worker(task.args[0], name=task.id, nthreads=1, **LOOPBACK) as worker:
+    """Run in each task. The worker has the task's id as its name."""
+    async with Worker(task.args[0], name=task.id, nthreads=1, **NO_DASHBOARD) as worker:
         await worker.finished()
+
+
+class ServiceCluster(distributed.deploy.Cluster):
+    """Lets Dask scale a service, and choose the workers that go."""
+
+    def __init__(self, scheduler: Scheduler, service: ServiceHandle) -> None:
+        super().__init__(asynchronous=True, name=service.name)
+        self.scheduler_comm, self.service = rpc(scheduler.address), service
+        self.workers: set[str] = set()
+
+    async def refresh(self) -> None:
+        """Read the workers that run or are about to. The swarm replaces those that fail."""
+        tasks = await self.service.tasks()
+        self.workers = {task.id for task in tasks if task.desired_state <= TaskState.RUNNING}
+
+    async def scale(self, n: int) -> None:
+        await self.service.scale(n)
+
+    async def scale_down(self, workers: list[str]) -> None:
+        # These workers have handed over their results and exited. Their replicas go even if the
+        # swarm has restarted them meanwhile.
+        retired = self.workers.intersection(workers)
+        await self.service.scale(len(self.workers) - len(retired), remove=sorted(retired))
+
+    def adapt(self, **options: object) -> Adaptive:
+        return super().adapt(RefreshingAdaptive, **options)
+
+
+class RefreshingAdaptive(Adaptive):
+    async def target(self) -> int:
+        await self.cluster.refresh()
+        return await super().target()
+
+
+@asynccontextmanager
+async def dask_cluster(
+    swarm: Cluster, *, host: str = "127.0.0.1", code: Sequence[ModuleType | str] = ()
+) -> AsyncIterator[ServiceCluster]:
+    """Run a Dask cluster without workers, whose future workers can import ``code``."""
+    name = f"dask-{uuid.uuid4().hex[:8]}"
+    async with swarm.lock(name) as lease, Scheduler(host=host, port=0, **NO_DASHBOARD) as scheduler:
+        service = await swarm.services.create(
+            name,
+            function="dask_cluster:run_worker",
+            args=[scheduler.address],
+            code=[__file__, *code],
+            replicas=0,
+            owner=lease,
+        )
+        async with ServiceCluster(scheduler, service) as cluster:
+            await cluster._start()  # Dask leaves this call to its subclasses
+            yield cluster
+        await service.remove(wait=True)
 
 
 def square(number: int) -> int:
@@ -36,61 +88,17 @@ def square(number: int) -> int:
     return number * number
 
 
-def backlog(dask_scheduler: Scheduler) -> int:
-    """Count the Dask tasks that wait or run. Dask calls this in the scheduler's process."""
-    pending = ("queued", "no-worker", "processing")
-    return sum(task.state in pending for task in dask_scheduler.tasks.values())
-
-
-async def start_scheduler(cluster: Cluster) -> str:
-    """Start the scheduler, and return its address once it accepts connections."""
-    service = await cluster.services.create(
-        "scheduler", function="dask_cluster:run_scheduler", ports=["8786@host"], ready="tcp:8786"
-    )
-    outcome = await service.wait_converged(timeout=120)
-    if not isinstance(outcome, Converged):
-        raise RuntimeError(outcome.reason)
-    host, port = await cluster.address(outcome.tasks[0], 8786)
-    return f"tcp://{host}:{port}"
-
-
-async def compute(client: Client, workers: ServiceHandle) -> int:
-    """Sum the squares, and kill a worker as soon as it has delivered the first one."""
-    futures = client.map(square, INPUTS)
-    first = await anext(as_completed(futures))
-    ((address,),) = (await client.who_has([first])).values()
-    task_id = (await client.scheduler.identity())["workers"][address]["name"]
-    running = await workers.running()
-    (victim,) = (task for task in running if task.id == task_id)
-    os.kill(victim.pid, signal.SIGKILL)
-    print(f"scaled to {len(running)} workers, and killed one")
-    return await client.submit(sum, futures)
-
-
 async def main() -> None:
-    async with Cluster.init() as cluster:
-        address = await start_scheduler(cluster)
-        workers = await cluster.services.create(
-            "worker",
-            function="dask_cluster:run_worker",
-            args=[address],
-            replicas=0,
-            restart_delay=1,
-        )
-        async with Client(address, asynchronous=True) as client:
-
-            async def by_backlog(load: Load) -> tuple[int, str]:
-                pending = await client.run_on_scheduler(backlog)
-                wanted = math.ceil(pending / BACKLOG_PER_WORKER)
-                # Workers hold intermediate results, so keep them all until the work is done.
-                return max(wanted, load.replicas) if pending else 0, f"{pending} tasks are pending"
-
-            async with cluster.autoscale(workers, by_backlog, min=0, max=3, every=0.5, cooldown=2):
-                print(f"the sum of the squares is {await compute(client, workers)}")
-                while await workers.running():  # noqa: ASYNC110 - only to show the scale-down
-                    await asyncio.sleep(0.1)
-                print("scaled to 0 workers")
+    async with Cluster.init() as swarm, dask_cluster(swarm) as cluster:
+        cluster.adapt(minimum=0, maximum=3, interval="500ms", target_duration="1s")
+        async with Client(cluster, asynchronous=True) as client:
+            total = await client.submit(sum, client.map(square, range(60)))
+            print(f"the sum of the squares is {total}")
+        while cluster.workers:  # noqa: ASYNC110 - only to show the scale-down
+            await asyncio.sleep(0.1)
+        print("scaled to 0 workers")
 
 
 if __name__ == "__main__":
+    logging.getLogger("distributed").setLevel(logging.ERROR)
     asyncio.run(main())

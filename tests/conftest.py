@@ -51,6 +51,7 @@ RELEASE_TESTS = re.compile(
         | e2e/sdk/test_(python_hosts|host_networks) | unit/compose/test_dotenv_against_compose
         | e2e/cli/test_health_agreement | e2e/executors/process/test_portability
         | e2e/docs/test_recipes.py::test_(?!script) | e2e/docs/test_examples.py::test_dask
+        | e2e/docs/test_adapters
         | e2e/testing/test_frozen_time | e2e/.*(gevent|gunicorn|beside_other_plugins|uvloop)
         # More seeds, larger sizes and longer scenarios of what other tests check
         | properties/ | unit/ipam/test_leaks | e2e/benchmarks/ | e2e/cli/test_admin_guide

@@ -110,13 +110,12 @@ def test_each_session_gets_a_server_of_its_own() -> None:
 
 
 @pytest.mark.long
-def test_dask_finishes_on_autoscaled_workers_although_one_is_killed() -> None:
+def test_dask_computes_on_workers_that_come_and_go() -> None:
     if find_spec("distributed") is None:
         pytest.skip("distributed is not installed")
     code, told = _run("dask_cluster.py")
-    scaled, total, emptied = told.splitlines()
-    assert (code, scaled) == (0, "scaled to 3 workers, and killed one")
-    assert total == f"the sum of the squares is {sum(n * n for n in range(60))}"
+    total, emptied = told.splitlines()
+    assert (code, total) == (0, f"the sum of the squares is {sum(n * n for n in range(60))}")
     assert emptied == "scaled to 0 workers"
 
 
