@@ -17,7 +17,7 @@ from pyswarm.errors import ResourceExhausted
 from pyswarm.model.kinds import RESERVED_PREFIX
 from pyswarm.model.limits import MIB
 from pyswarm.store import Change, Store
-from pyswarm.store.sizes import STATE_SIZES
+from pyswarm.store.sizes import STATE_SIZES, replicas_size
 
 DEFAULT_BYTES = 512 * MIB
 """A manager needs up to four times the state's size, for its log and its snapshots."""
@@ -49,6 +49,8 @@ def check_growth(store: Store, changes: Iterable[Change], pending: int = 0) -> i
             continue  # credentials, and the swarm's records of stacks and failing work
         size_of = STATE_SIZES[kind]
         growth += (size_of(new) if new else 0) - (size_of(old) if old else 0)
+        if kind == "service":  # its tasks follow, and are never refused
+            growth += replicas_size(new) - replicas_size(old)
     size = store.state_bytes + pending
     if growth > 0 and 0 < (quota := store.swarm.state_quota) < size + growth:
         raise ResourceExhausted(

@@ -12,7 +12,7 @@ from typing import Any
 import msgpack
 
 from pyswarm.model.objects import Config, Network, Resource, Secret, Service, Task, Volume
-from pyswarm.model.specs import Replicated, ReplicatedJob, ServiceSpec
+from pyswarm.model.specs import Replicated, ReplicatedJob
 from pyswarm.model.wire import differ_of, encode, encoder_of, pack
 from pyswarm.store.change import Change
 from pyswarm.store.indexes import LABEL_BYTES
@@ -129,32 +129,36 @@ def _resource_size(resource: Resource) -> int:
 
 
 def _payload_size(obj: Secret | Config) -> int:
-    size = ITEM_BYTES + (0 if obj.payload is None else obj.payload.length)
-    return size + _labels_size(obj.spec.labels) if obj.spec.labels else size
+    return _item_size(obj) + (0 if obj.payload is None else obj.payload.length)
 
 
-def _labelled_size(obj: Network | Volume) -> int:
-    return ITEM_BYTES + _labels_size(obj.spec.labels)
+def _item_size(obj: Secret | Config | Network | Volume) -> int:
+    return ITEM_BYTES + _spec_size(obj.spec)
 
 
 def _service_size(service: Service) -> int:
     """Count the replicas before their tasks exist. Count the larger spec twice, so that an update
     does not grow the state merely by keeping the previous spec."""
-    mode, replicas = service.spec.mode, 0
-    if isinstance(mode, Replicated | ReplicatedJob):
-        replicas = mode.replicas if isinstance(mode, Replicated) else mode.max_concurrent
     largest = max(_spec_size(service.spec), _spec_size(service.previous_spec))
-    return ITEM_BYTES * (1 + replicas) + 2 * largest
+    return ITEM_BYTES + replicas_size(service) + 2 * largest
 
 
-def _spec_size(spec: ServiceSpec | None) -> int:
+def replicas_size(service: Service | None) -> int:
+    """Return the size of one task for each replica that a service requests."""
+    mode = None if service is None else service.spec.mode
+    if isinstance(mode, ReplicatedJob):
+        return ITEM_BYTES * mode.max_concurrent
+    return ITEM_BYTES * mode.replicas if isinstance(mode, Replicated) else 0
+
+
+def _spec_size(spec: Any) -> int:
+    """Return the size of a spec's labels, and of its other fields in whole items. Rounding down
+    lets a full swarm accept small changes, such as another image."""
     if spec is None:
         return 0
-    size = _labels_size(spec.labels)
-    if (container := spec.task.container) is not None:
-        size += _labels_size(container.labels)
-        size += sum(map(len, container.env + container.command + container.args))
-    return size
+    fields = encoder_of(spec.__class__, ("labels", "mode"))(spec)
+    size = len(msgpack.packb(fields, unicode_errors="replace"))
+    return size - size % ITEM_BYTES + _labels_size(spec.labels)
 
 
 STATE_SIZES: Mapping[str, Callable[[Any], int]] = {
@@ -162,9 +166,9 @@ STATE_SIZES: Mapping[str, Callable[[Any], int]] = {
     "secret": _payload_size,
     "config": _payload_size,
     "service": _service_size,
-    "network": _labelled_size,
-    "volume": _labelled_size,
+    "network": _item_size,
+    "volume": _item_size,
 }
-"""By kind, the function that estimates an object's share of ``Store.state_bytes``. It runs for each
-write, so it encodes nothing, and looks only at the fields that hold users' data. Nodes, locks and
-request records have limits of their own."""
+"""By kind, the function that estimates an object's share of ``Store.state_bytes``. Applications
+write their objects often, so these are measured without encoding them. Nodes, locks and request
+records have limits of their own."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from itertools import count
 
 import pytest
@@ -90,6 +91,25 @@ async def test_replicas_count_before_their_tasks_exist():
     async with small_swarm() as (_, cluster):
         with pytest.raises(ResourceExhausted):
             await cluster.services.create("huge", image="sleeper", replicas=100_000)
+        with pytest.raises(ResourceExhausted):  # the service fits, but not with its tasks
+            await cluster.services.create("large", image="sleeper", replicas=600)
+
+
+async def test_every_part_of_a_spec_counts():
+    text = "x" * 100_000
+    async with small_swarm() as (_, cluster):
+        service = partial(cluster.services.create, image="sleeper", replicas=0)
+        for create in (
+            partial(service, healthcheck=text),
+            partial(service, workdir=f"/{text}"),
+            partial(service, env={"TEXT": "\N{EURO SIGN}" * 34_000}),
+            partial(cluster.networks.create, driver_options={"text": text}),
+        ):
+            before = (await cluster.status()).state_bytes
+            created = await create("large")
+            assert (await cluster.status()).state_bytes - before >= len(text)
+            await created.remove()
+            assert (await cluster.status()).state_bytes == before
 
 
 async def test_a_swarm_above_its_quota_can_be_cleaned_up(tmp_path):
@@ -103,7 +123,9 @@ async def test_a_swarm_above_its_quota_can_be_cleaned_up(tmp_path):
         await reports.apply("r0", Report("y" * 100_000))
         await reports.apply("r1", Report("smaller"))
         await web.update(image="finisher")
+        await web.update(force=True)
         await web.scale(1)
+        await web.scale(0)
         await cluster.stacks.deploy("shop", stack_file(tmp_path, "a"))
         await stack.remove()
         old = await reports.get("r2")
