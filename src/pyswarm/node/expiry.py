@@ -31,6 +31,9 @@ class ExpiryTimers:
         self._deadlines: dict[str, Deadlines[str]] = {kind: Deadlines() for kind in _EXPIRE}
         # By kind and id, the renewal from which the deadline counts.
         self._renewals: dict[str, dict[str, int]] = {kind: {} for kind in _EXPIRE}
+        self.due_at: float | None = None
+        """The monotonic time at which to call :meth:`take_expired`; None if nothing expires. The
+        leader reads it in every step, so each change of a timer keeps it up to date."""
 
     def on_commit(self, changes: Iterable[Change], now: float) -> None:
         """Follow the changes of an entry that was just applied."""
@@ -39,8 +42,10 @@ class ExpiryTimers:
                 continue
             if new is not None and new.ttl:
                 self._start(kind, new, now)
+                self._update_due_at()
             elif old is not None and old.ttl:
                 self._stop(kind, old.id)
+                self._update_due_at()
 
     def sync_with_store(self, view: Reader, now: float, cluster_now: float | None = None) -> None:
         """Prepare the timers for leading. A renewal that this manager applied late, as after a
@@ -54,6 +59,7 @@ class ExpiryTimers:
                 if cluster_now is not None:
                     age = cluster_now - max(_renewed_at(obj), view.swarm.resumed_at)
                     deadlines.advance(id, now + obj.ttl - age)
+        self._update_due_at()
 
     def _start(self, kind: str, obj: Any, now: float) -> None:
         renewal = obj.renewals if kind == "lock" else obj.renewed_version
@@ -68,17 +74,18 @@ class ExpiryTimers:
     def take_expired(self, now: float) -> list[Callable[[Transaction], None]]:
         """Return the removals for the next turn, and forget their timers. A removal does nothing if
         a renewal is decided before it."""
-        return [
+        removals: list[Callable[[Transaction], None]] = [
             partial(_EXPIRE[kind], id=id, renewal=self._renewals[kind].pop(id))
             for kind, deadlines in self._deadlines.items()
             for id in deadlines.pop_due(now, EXPIRIES_PER_TURN)
         ]
+        self._update_due_at()
+        return removals
 
-    def wake_at(self) -> float | None:
-        """Return the monotonic time at which to call :meth:`take_expired`, or None if nothing
-        expires."""
+    def _update_due_at(self) -> None:
         lock, resource = self._deadlines["lock"].next(), self._deadlines["resource"].next()
-        return lock if resource is None or (lock is not None and lock < resource) else resource
+        is_lock_first = resource is None or (lock is not None and lock < resource)
+        self.due_at = lock if is_lock_first else resource
 
 
 def _renewed_at(obj: Lock | Resource) -> float:

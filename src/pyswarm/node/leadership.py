@@ -526,7 +526,8 @@ class Leadership:
         deciding = self._deciding
         if deciding is None:
             cluster_now = self.clock.at(now)
-            self._queue_expiries(now)
+            if (due_at := self.timers.due_at) is not None and due_at <= now:
+                self._queue_expiries(now)
             if not (self._queue or self._solitary or self._is_due(cluster_now)):
                 return False
             works, self._turn_began_at = self._take_work(), now
@@ -808,7 +809,7 @@ class Leadership:
             earliest = earlier(earliest, self.clock.monotonic(max(at, self._quiet_until)))
         if self._schedules.are_used and (due := self._schedules.next()) is not None:
             earliest = earlier(earliest, self.clock.monotonic_at(due))
-        if self._replica.transferee is None and (expiry := self.timers.wake_at()) is not None:
+        if (expiry := self.timers.due_at) is not None and self._replica.transferee is None:
             earliest = earlier(earliest, expiry)
         return earliest
 

@@ -11,7 +11,7 @@ from math import inf
 from typing import Literal, NamedTuple
 
 from pyswarm.node.locks import RENEWED
-from pyswarm.store import Change, Commit
+from pyswarm.store import Change, Commit, Store
 
 Topic = tuple[Literal["id", "queue", "kind", "name"], str]
 """The changes of the lock or resource with an ``id``, the arrivals in the ``queue`` of a lock, or
@@ -64,8 +64,8 @@ class Listeners:
             for wake in listeners:
                 wake(0)
 
-    def on_commit(self, commit: Commit, recent: int) -> None:
-        """Wake the listeners that a commit concerns. ``recent`` is that of the store."""
+    def on_commit(self, commit: Commit, store: Store) -> None:
+        """Wake the listeners that a commit of ``store`` concerns."""
         if not (by_topic := self._by_topic):
             return
         concerned: dict[Topic | None, list[Change]] = {None: []}
@@ -80,7 +80,7 @@ class Listeners:
             for wake, interest in by_topic.get(key, {}).items():
                 if not (interest and interest.accepts) or any(map(interest.accepts, changes)):
                     wake(commit.version)
-        if is_report_due(self._oldest_report, commit.version, recent):
+        if is_report_due(self._oldest_report, commit.version, recent := store.recent):
             self._wake_for_reports(commit.version, recent)
 
     def _wake_for_reports(self, version: int, recent: int) -> None:

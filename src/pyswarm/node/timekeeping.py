@@ -96,7 +96,7 @@ class Timekeeper:
         self._clock.skip(skipped_s)
         self._clock.lead(self._store, self._leadership.term, now)
         self._differs_since = -inf  # a time that lies in the future is corrected without delay
-        if skipped_s > UNRECORDED_SKIP_MAX_S or self._leadership.timers.wake_at() is not None:
+        if skipped_s > UNRECORDED_SKIP_MAX_S or self._leadership.timers.due_at is not None:
             self._write(0.0, skipped_s)
 
     def _write(self, step: float, skipped_s: float = 0.0) -> None:

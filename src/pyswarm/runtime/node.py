@@ -565,7 +565,7 @@ class RunningNode:
                 if commit is None or self.machine.manager is None:
                     self._listeners.wake_all()
                 else:
-                    self._listeners.on_commit(commit, self.machine.manager.store.recent)
+                    self._listeners.on_commit(commit, self.machine.manager.store)
             case Perform():
                 self.bridge.perform(effect)
             case TrafficChanged(update):

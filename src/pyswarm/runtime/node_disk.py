@@ -165,7 +165,12 @@ class Disk:
         After an error every Ready is refused until the failed Ready is submitted again.
         """
         is_marking = False
-        if self._format < FORMAT or self._moves:
+        # In the newest format, only a snapshot or a replaced move can change what the disk needs.
+        may_end_move = self._moves and (
+            ready.snapshot is not None
+            or (ready.entries and ready.entries[0].index <= self._moves[-1].index)
+        )
+        if self._format < FORMAT or may_end_move:
             self._follow_log(ready.entries, ready.snapshot)
             is_marking = self._update_mark()
         if self._failed_ready is not None and self._failed_ready[0] != ready.number:

@@ -107,14 +107,14 @@ class Store(Reader):
             if not overlay:
                 continue
             table = self._tables[kind]
-            count = len(table.rows)
+            tasks = len(table.rows) if kind == "task" else 0
             table.install(overlay, changes)
             if kind in STATE_SIZES:
                 size_of = STATE_SIZES[kind]
                 for _, old, new, _ in overlay.values():
                     self.state_bytes += (size_of(new) if new else 0) - (size_of(old) if old else 0)
             elif kind == "task":
-                self.state_bytes += ITEM_BYTES * (len(table.rows) - count)
+                self.state_bytes += ITEM_BYTES * (len(table.rows) - tasks)
             elif kind == "swarm":
                 self._find_swarm()
         self.version, self.memo = version, None
