@@ -367,7 +367,8 @@ class Lease(ApiObject):
 
     async def _sleep_until(self, at: float) -> None:
         """Wait until this time of the lease's clock, or until the cluster is closed."""
-        longest = self._suspend_check_s if simulated_clock() is None else inf
+        # A waiter protects nothing, so it need not notice a suspend early.
+        longest = self._suspend_check_s if self._token and simulated_clock() is None else inf
         while (now := self._now()) < at and not self._cluster._closed.is_set():
             wake_at = min(at, now + longest) + (trio.current_time() - now)
             with trio.move_on_at(wake_at):

@@ -6,12 +6,15 @@ import pytest
 import trio
 
 from e2e.sdk.test_credentials import Report, limited_to, manager
+from e2e.sdk.test_locks import queued
 from e2e.sdk.test_object_cache import Flag, virtual
 from pyswarm import Grants
 from pyswarm.node.listeners import BOOKMARK_EVERY
 from pyswarm.runtime.node import RunningNode
+from pyswarm.sdk import locks
 from pyswarm.sdk.object_requests import ObjectRequests
 from pyswarm.store import watch
+from swarms import until
 
 
 @pytest.fixture
@@ -45,6 +48,29 @@ async def test_renewals_and_handovers_wake_no_other_waiter(waits):
         await swarm.advance("11s")
         assert order == [*range(10)]
         assert len(waits) <= 4 * sum(range(10)) + 20  # each is woken by its own renewals only
+
+
+async def test_only_the_holder_of_a_lock_polls_for_a_suspend_of_the_system(monkeypatch):
+    readings, lease_clock = [], locks.lease_clock
+
+    def counted_clock():
+        now, times = lease_clock(), []
+        readings.append(times)
+        return lambda: times.append(now()) or times[-1]
+
+    async def wait():
+        async with cluster.lock("migrate", ttl=900):
+            pass
+
+    monkeypatch.setattr(locks, "lease_clock", counted_clock)
+    monkeypatch.setattr(locks, "SUSPEND_CHECK_S", 0.001)
+    async with manager() as cluster, trio.open_nursery() as nursery, cluster.lock("migrate"):
+        nursery.start_soon(wait)
+        await queued(cluster, 2)
+        holder, waiter = readings
+        holder.clear()
+        await until(lambda: len(holder) >= 100)
+        assert len(waiter) < 20
 
 
 async def test_a_write_wakes_only_the_readers_that_select_it(waits):
