@@ -27,6 +27,7 @@ from pyswarm.ioutil.clock import SystemClock, lease_clock
 from pyswarm.ioutil.errorgroups import run_alongside
 from pyswarm.ioutil.observe import log_event
 from pyswarm.ioutil.startable import Closeable
+from pyswarm.ioutil.time_limit import time_left
 from pyswarm.ioutil.waiter import checked_timeout, optional_timeout
 from pyswarm.model import Resource, ResourceSpec
 from pyswarm.model.immutable import is_immutable
@@ -128,7 +129,8 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
                     run_alongside(self._confirm_periodically),
                 ):
                     if stale:
-                        deadline = min(deadline, trio.current_time() + STALE_START_S)
+                        wait_s = min(STALE_START_S, time_left() / 2)
+                        deadline = min(deadline, trio.current_time() + wait_s)
                         with trio.move_on_at(deadline), suppress(SwarmError):
                             await self._sync()
                     yield

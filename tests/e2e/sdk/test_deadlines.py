@@ -427,6 +427,16 @@ async def test_a_lock_without_waiting_does_not_report_an_outage_as_a_held_lock()
                     pass
 
 
+async def test_a_stale_cache_starts_within_the_limit_while_the_swarm_does_not_answer():
+    async with three_managers() as swarm:
+        node = await follower_of(swarm)
+        await node.objects(Key).create("a", Key())
+        keys = node.with_timeout(0.5).objects(Key)
+        async with outage(swarm, node, seconds=2), keys.cache(stale=True) as cache:
+            assert list(cache) == ["a"]
+            assert cache.stale_since is not None
+
+
 @pytest.mark.parametrize("order", ["view first", "lease first"])
 async def test_a_view_combines_with_a_lease(order):
     async with three_managers() as swarm:
