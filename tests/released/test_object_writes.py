@@ -1,12 +1,15 @@
-"""Today's writes of objects, sent to a daemon of the previous release."""
+"""Today's writes of objects, with a daemon or a manager of the previous release."""
 
 import pytest
+import trio
 
 import pyswarm
 from e2e.sdk.test_held_objects import Member
 from released.releases import NEWEST
+from released.stored import options
 from released.test_control_socket import PEER
-from released.test_mixed_versions import program, release  # noqa: F401
+from released.test_mixed_versions import Lives, Upgrade, program, release  # noqa: F401
+from swarms import WAIT_S
 
 
 @pytest.mark.long
@@ -16,21 +19,42 @@ async def test_an_older_daemon_takes_conditional_writes_but_no_ttl(release, tmp_
         assert await server.line() == "ready"
         async with pyswarm.Daemon.connect(tmp_path / "control.sock") as old:
             await old.init()
-            members = old.cluster.objects(Member)
-            first = await members.create("a", Member())
+            await check_writes(old.cluster, "ttl needs pyswarm 1")
 
-            async def in_transaction() -> None:
-                async with old.cluster.transaction() as tx:
-                    tx.objects(Member).create("b", Member(), ttl=5)
 
-            for write in (
-                lambda: members.create("b", Member(), ttl=5),
-                lambda: members.apply("a", Member(), ttl=5),
-                lambda: first.update(ttl=5),
-                in_transaction,
-            ):
-                with pytest.raises(pyswarm.FailedPrecondition, match="ttl needs pyswarm 1"):
-                    await write()
-            second = await members.apply("a", Member(1), if_version=first.version)
-            await members.remove("a", if_version=second.version)
-            assert await members.list() == []
+@pytest.mark.long
+@pytest.mark.parametrize("release", [NEWEST], indirect=True)
+async def test_an_older_leader_takes_conditional_writes_but_no_ttl(release, tmp_path) -> None:  # noqa: F811
+    async with trio.open_nursery() as nursery:
+        swarm = Upgrade(tmp_path, release, lives := Lives(nursery))
+        addr = await swarm.start("a")
+        token = await swarm.managers["a"].ask("token manager")
+        joins = pyswarm.Cluster.join([addr], token, **options("127.0.0.1:0", "b"))
+        cluster = await lives.begin("b", joins)
+        await cluster.wait_ready(timeout=WAIT_S)
+        await check_writes(cluster, "ttl is not known to all managers")
+        await lives.end_all()
+
+
+async def check_writes(cluster: pyswarm.Cluster, refusal: str) -> None:
+    members = cluster.objects(Member)
+    first = await members.create("a", Member())
+
+    async def in_transaction(write) -> None:
+        async with cluster.transaction() as tx:
+            write(tx.objects(Member))
+
+    for write in (
+        lambda: members.create("b", Member(), ttl=5),
+        lambda: members.apply("a", Member(), ttl=5),
+        lambda: first.update(ttl=5),
+        lambda: in_transaction(lambda writes: writes.create("b", Member(), ttl=5)),
+    ):
+        with pytest.raises(pyswarm.FailedPrecondition, match=refusal):
+            await write()
+    await in_transaction(lambda writes: writes.update(first))
+    second = await members.apply("a", Member(1), if_version=first.version)
+    with pytest.raises(pyswarm.OutOfSequence):
+        await in_transaction(lambda writes: writes.update(first))
+    await members.remove("a", if_version=second.version)
+    assert await members.list() == []

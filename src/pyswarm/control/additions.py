@@ -45,9 +45,10 @@ ADDITIONS = {
     7: """
         cluster.update:state_quota code._begin_upload locks._acquire:is_singleton locks._problems
         locks._records locks._release_partitions:failures locks._renew:overdue objects._create:ttl
-        objects._last_change:where objects._list:where objects._update:ttl objects._updates:where
-        service.remove:timeout service.remove:wait service.scale:remove service.update:code
-        service.update:env_secrets services.apply:code services.apply:env_secrets
-        services.apply:owner services.create:code services.create:env_secrets services.create:owner
+        objects._last_change:where objects._list:where objects._remove:if_version
+        objects._update:if_version objects._update:ttl objects._updates:where service.remove:timeout
+        service.remove:wait service.scale:remove service.update:code service.update:env_secrets
+        services.apply:code services.apply:env_secrets services.apply:owner services.create:code
+        services.create:env_secrets services.create:owner
     """,
 }

@@ -144,7 +144,7 @@ def _transaction(access: Access, store: Store, arguments: Arguments) -> None:
         if action == "create":
             kind, name, payload, *_ = fields
             _creation(access, store, {"kind": kind, "name": name, "payload": payload})
-        elif action == "update":
+        elif action in ("update", "check"):
             id, _, payload, *_ = fields
             _update(access, store, {"id": id, "payload": payload})
         else:

@@ -319,6 +319,8 @@ class UpdateObject:
     """The object's new ``ttl``. With 0 it keeps its own, and ``PERMANENT`` ends it."""
     is_check: bool = attrs.field(default=False, metadata=since(7))
     """Whether to check only the generation, and neither change nor renew the object."""
+    if_version: int = attrs.field(default=0, metadata=since(7))
+    """The ``changed_version`` that the object must have too; 0 matches any."""
 
 
 @value
@@ -329,6 +331,8 @@ class RemoveObject:
     id: str = attrs.field(default="", metadata=since(3))
     generation: int = attrs.field(default=0, metadata=since(3))
     force: bool = attrs.field(default=False, metadata=since(3))
+    if_version: int = attrs.field(default=0, metadata=since(7))
+    """As in :class:`UpdateObject`."""
 
 
 @value

@@ -52,6 +52,8 @@ REOPEN_FIRST_S, REOPEN_MAX_S = 0.05, 2.0  # the pauses before a watch that faile
 
 APPLICATIONS_FORMAT = 6  # the format that introduced partitions, stale caches and waits for objects
 
+EXPIRY_FORMAT = 7  # the format that introduced the ttl of objects, and conditions on their version
+
 
 def require_current_daemon(backend: Backend, feature: str) -> None:
     """Raise ``FailedPrecondition`` if the process that runs the methods predates ``feature``."""
@@ -180,8 +182,15 @@ class ObjectRequests(ApiObject, target="objects"):
         labels: Mapping[str, str],
         version: int = 0,
         ttl: float = 0.0,
+        if_version: int = 0,
     ) -> Resource:
-        return await self._write(UpdateObject(id, generation, payload, labels, version, ttl))
+        known = self._version_condition(if_version)
+        body = UpdateObject(id, generation, payload, labels, version, ttl, if_version=known)
+        return await self._write(body)
+
+    def _version_condition(self, version: int) -> int:
+        """Return 0 in place of ``version`` while some managers can check only a generation."""
+        return version if version and has_format(self._store_backend, EXPIRY_FORMAT) else 0
 
     async def _write(self, body: CreateObject | UpdateObject) -> Resource:
         check_not_worker(self._store_backend, "objects")
@@ -193,8 +202,9 @@ class ObjectRequests(ApiObject, target="objects"):
         return written
 
     @writes(in_any_loop=True)
-    async def _remove(self, id: str, force: bool, generation: int = 0) -> None:
-        await self._store_backend.request(RemoveObject(id, generation, force))
+    async def _remove(self, id: str, force: bool, generation: int = 0, if_version: int = 0) -> None:
+        body = RemoveObject(id, generation, force, self._version_condition(if_version))
+        await self._store_backend.request(body)
 
     @reads
     async def _wait_changed(self, id: str, version: int) -> Resource | None:

@@ -52,6 +52,7 @@ from pyswarm.sdk.holds import Claim, Holds
 from pyswarm.sdk.locks import RETRY_S
 from pyswarm.sdk.object_cache import ObjectCache
 from pyswarm.sdk.object_requests import (
+    EXPIRY_FORMAT,
     ObjectRequests,
     ObjectUpdates,
     register_finalizers,
@@ -69,8 +70,6 @@ from pyswarm.sdk.streams import Stream
 
 S = TypeVar("S")
 D = TypeVar("D")
-
-EXPIRY_FORMAT = 7  # the format that introduced the ttl of objects
 
 KEEP: Any = ...
 """The ``ttl`` of a write that names none. It differs from None, which makes an object permanent."""
@@ -496,6 +495,7 @@ class Objects(ApiObject, Generic[S]):
         ``NotFound`` or ``OutOfSequence``.
         """
         name, seconds = checked_name(name), requested_ttl(ttl)
+        condition = self._version_option(if_version)
 
         async def update(handle: ObjectHandle[S]) -> ObjectHandle[S]:
             resource = handle._resource
@@ -503,7 +503,7 @@ class Objects(ApiObject, Generic[S]):
             is_equal = change == handle._change(None, None, seconds)
             is_permanent = not resource.ttl and seconds in (0.0, PERMANENT)
             if not (is_equal and is_permanent) or resource.pending_delete:
-                handle = self._wrap(await self._requests._update(*change))
+                handle = self._wrap(await self._requests._update(*change, **condition))
             warn_about_spelling(self._backend, resource, name)
             return handle
 
@@ -524,12 +524,21 @@ class Objects(ApiObject, Generic[S]):
         and ``OutOfSequence`` if ``if_version`` is given and is not the object's ``version``."""
         if if_version is None:
             await (await self.get(name)).remove()
-        else:
-            await (await self._get_at_version(name, if_version)).remove(if_unchanged=True)
+            return
+        require_current_daemon(self._backend, "if_version")
+        handle = await self._get_at_version(name, if_version)
+        await register_finalizers(self._backend)
+        condition = self._version_option(if_version)
+        await self._requests._remove(handle.id, False, handle.generation, **condition)
+
+    def _version_option(self, version: int | None) -> dict[str, Any]:
+        """Return the keyword with which the leader checks a version, if the server knows it."""
+        is_known = self._backend.peer_format >= EXPIRY_FORMAT
+        return {"if_version": version} if version and is_known else {}
 
     async def _get_at_version(self, name: str, version: int) -> ObjectHandle[S]:
-        """Return a handle for a conditional write. The leader refuses that write if the object's
-        generation has changed since, so no other writer can come between."""
+        """Return a handle for a conditional write. The leader checks the version again. Earlier
+        releases check only the generation, so there a controller's status can come between."""
         if type(version) is not int or version < 1:
             raise InvalidArgument(
                 f"if_version must be the version of an object, not {shown(version)}",

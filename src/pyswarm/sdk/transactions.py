@@ -30,7 +30,12 @@ from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import Backend
 from pyswarm.sdk.handles import CHANGE_ATTEMPTS, Handle
 from pyswarm.sdk.networks import NetworkHandle, network_spec
-from pyswarm.sdk.object_requests import check_not_worker, register_finalizers
+from pyswarm.sdk.object_requests import (
+    EXPIRY_FORMAT,
+    check_not_worker,
+    has_format,
+    register_finalizers,
+)
 from pyswarm.sdk.objects import KEEP, ObjectHandle, Objects, S, requested_ttl
 from pyswarm.sdk.operations import ApiObject, writes
 from pyswarm.sdk.options import NetworkOptions
@@ -229,11 +234,9 @@ class ObjectWrites(ApiObject, Generic[S]):
         """Replace the spec, labels or ``ttl`` of an object, and renew it. With none of them, only
         check that the object has not changed since the handle read it, without renewing it."""
         change = self._check_handle(handle)._change(spec, labels, requested_ttl(ttl))
-        # Earlier releases know no checks, and need none for a permanent object.
-        if spec is None and labels is None and ttl is KEEP and handle.expires_at is not None:
-            self._tx._add("check", "object", handle.id, handle.generation)
-        else:
-            self._tx._add("update", "object", *change)
+        is_check = spec is None and labels is None and ttl is KEEP
+        knows_checks = self._tx._backend.peer_format >= EXPIRY_FORMAT
+        self._tx._add("check" if is_check and knows_checks else "update", "object", *change)
         self._tx._handle_backends[handle._backend] = None
 
     def remove(self, handle: ObjectHandle[S]) -> None:
@@ -276,10 +279,11 @@ class TransactionRequests(ApiObject, target="transactions"):
         match write:
             case "create", "object", *arguments:
                 return requests.CreateObject(*arguments)
-            case "update", "object", *arguments:
-                return requests.UpdateObject(*arguments)
-            case "check", "object", id, generation:
+            case "check", "object", id, generation, *_ if has_format(backend, EXPIRY_FORMAT):
                 return requests.UpdateObject(id, generation, is_check=True)
+            # In an earlier format nothing expires, so an update with an equal spec is a check.
+            case "update" | "check", "object", *arguments:
+                return requests.UpdateObject(*arguments)
             case "remove", "object", *arguments:
                 return requests.RemoveObject(*arguments)
             case "create", "service", spec:

@@ -200,6 +200,17 @@ async def test_a_transaction_sets_and_renews_a_ttl_but_its_check_does_not():
         assert await names(members) == ["ended"]
 
 
+async def test_a_check_does_not_renew_a_ttl_that_its_handle_has_not_seen():
+    async with one_node() as (swarm, cluster, members):
+        permanent = await members.create("a", Member())
+        await members.apply("a", Member(), ttl=10)
+        await swarm.advance(6)
+        async with cluster.transaction() as tx:
+            tx.objects(Member).update(permanent)
+        await swarm.advance(5)
+        assert await names(members) == []
+
+
 async def test_a_former_holder_cannot_renew_through_its_lease():
     async with one_node() as (swarm, cluster, members):
         async with cluster.lock("writer") as lease:
@@ -349,6 +360,27 @@ async def test_a_conditional_write_needs_the_current_version():
         await members.create("a", Member(1))
         with pytest.raises(OutOfSequence):
             await members.remove("a", if_version=second.version)
+
+
+@pytest.mark.parametrize("action", ["apply", "remove"])
+async def test_a_status_that_overtakes_a_conditional_write_fails_it(action):
+    may_report = trio.Event()
+
+    async def reconcile(member, cluster):
+        await may_report.wait()
+        return {"is_busy": True}
+
+    async with LocalSwarm(3, 0, virtual_time=True) as swarm:
+        leader = await swarm.leader()
+        members = next(node for node in swarm.managers if node is not leader).objects(Member)
+        async with leader.controller(Member, reconcile):
+            idle = await members.create("a", Member(), ttl=10)
+            await swarm.advance(1)
+            may_report.set()
+            arguments = ("a", Member(1)) if action == "apply" else ("a",)
+            with pytest.raises(OutOfSequence):
+                await getattr(members, action)(*arguments, if_version=idle.version)
+            assert (await members.get("a")).spec == Member()
 
 
 async def test_one_of_several_conditional_writers_wins():
