@@ -653,9 +653,8 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         timeout = optional_timeout(timeout)
         seconds = sdk.locks.checked_ttl(self, name, ttl, limit)
         block = sdk.locks.hold_lock(self, name, seconds, timeout, limit=limit)
-        return limited_block(
-            self._backend, "Lease", block, timeout, if_closed=sdk.Lease._lost_error
-        )
+        failure, error = f"lock {name} was not acquired", sdk.Lease._lost_error
+        return limited_block(self._backend, "Lease", block, timeout, failure, if_closed=error)
 
     @checks_keywords
     def singleton(

@@ -92,11 +92,13 @@ def limited_block(
     noun: str,
     block: AbstractAsyncContextManager[T],
     timeout: float | None = None,
+    failure: str = "",
     *,
     if_closed: Callable[[T], SwarmError] | None = None,
 ) -> Startable[T]:
     """Return a ``Startable`` in the backend's loop, which starts within :func:`limit_for`."""
-    if (limit := limit_for(backend, f"the {noun} block did not start", timeout)) is not None:
+    failure = failure or f"the {noun} block did not start"
+    if (limit := limit_for(backend, failure, timeout)) is not None:
         block = _start_within(limit, block)
     return Startable(noun, block, backend.loop, if_closed=if_closed)
 

@@ -462,9 +462,8 @@ class Objects(ApiObject, Generic[S]):
         seconds = parse_duration(ttl)
         core.check_lock(self.kind, seconds)
         block = self._hold(self._creation(name, spec, labels), seconds, timeout)
-        return limited_block(
-            self._backend, "HeldObject", block, timeout, if_closed=HeldObject._lost_error
-        )
+        failure, error = f"{self.kind} {name} could not be held", HeldObject._lost_error
+        return limited_block(self._backend, "HeldObject", block, timeout, failure, if_closed=error)
 
     @asynccontextmanager
     async def _hold(
@@ -653,7 +652,11 @@ def requested_ttl(ttl: float | str | None) -> float:
     """Convert a caller's ``ttl`` to that of ``UpdateObject``. Raises ``InvalidArgument``."""
     if ttl is KEEP or ttl is None:
         return PERMANENT if ttl is None else 0.0
-    check_ttl(seconds := parse_duration(ttl))
+    try:
+        seconds = parse_duration(ttl)
+    except InvalidArgument as error:
+        raise InvalidArgument(f"the ttl {shown(ttl)} is not a duration", hint=error.hint) from None
+    check_ttl(seconds)
     return seconds
 
 

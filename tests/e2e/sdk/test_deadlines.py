@@ -402,7 +402,7 @@ async def test_a_caller_that_timed_out_has_left_the_queue_before_its_next_call()
     async with three_managers() as swarm:
         node = await follower_of(swarm)
         async with node.lock("migrate"):
-            with pytest.raises(DeadlineExceeded, match="did not start within 1 s"):
+            with pytest.raises(DeadlineExceeded, match="lock migrate was not acquired within 1 s"):
                 async with node.with_timeout(1).lock("migrate", timeout=60):
                     pass
             assert len(await node.locks.list()) == 1

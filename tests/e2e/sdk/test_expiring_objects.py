@@ -83,11 +83,21 @@ async def test_an_invalid_ttl_is_refused(ttl):
     async with one_node() as (_, _, members):
         kept = await members.create("kept", Member())
         for write in members.create, members.apply:
-            with pytest.raises(InvalidArgument):
+            with pytest.raises(InvalidArgument, match="ttl"):
                 await write("new", Member(), ttl=ttl)
         with pytest.raises(InvalidArgument):
             await kept.update(Member(1), ttl=ttl)
         assert [one.spec for one in await members.list()] == [Member()]
+
+
+async def test_a_held_object_cannot_get_a_ttl():
+    async with one_node() as (swarm, _, members), members.hold("a", Member(), ttl=10) as held:
+        for write in lambda: held.update(ttl=2), lambda: members.apply("a", Member(1), ttl=2):
+            with pytest.raises(FailedPrecondition, match="Member a is held"):
+                await write()
+        await held.update(Member(2), ttl=None)
+        await swarm.advance(3)
+        assert held.is_held
 
 
 async def test_watches_caches_controllers_and_admission_do_not_see_a_renewal():
