@@ -219,7 +219,7 @@ def _check_payloads_deleted(
 
 def _check_history_limit(view: Reader) -> Iterator[Violation]:
     """Check that no slot keeps more tasks, including the running task, than the history limit. A
-    task whose replacement has not run yet does not count."""
+    predecessor of a task that has not run yet does not count."""
     limit = view.swarm.spec.task_history_retention_limit
     for service in view.services():
         if isinstance(service.spec.mode, (ReplicatedJob, GlobalJob)) or limit < 0:
@@ -229,7 +229,7 @@ def _check_history_limit(view: Reader) -> Iterator[Violation]:
         slots: dict[Slot, int] = {}
         tasks = list(view.tasks_of_service(service.id))
         waiting = (t for t in tasks if t.desired_state <= TaskState.RUNNING and not t.running_at)
-        being_replaced = [task.replaces for task in waiting]
+        being_replaced = [id for task in waiting for id in (task.replaces, task.incumbent)]
         for task in tasks:
             if task.id not in being_replaced:
                 slots[_slot(task)] = slots.get(_slot(task), 0) + 1
