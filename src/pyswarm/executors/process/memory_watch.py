@@ -17,6 +17,10 @@ PAUSE_MIN_S, PAUSE_MAX_S = 0.01, 0.25  # between two polls while the usage grows
 GROWTH = 0.01  # the share of the limit from which the usage counts as growing
 CPU_SHARE = 0.05  # polls of a large task are spaced out to take no more than this share of a core
 
+FAULTS_MIN = 64
+"""A process with fewer page faults has next to no memory of its own. Between ``vfork`` and ``exec``
+it runs in its parent's address space, all of which ``/proc`` reports for both."""
+
 
 class MemoryWatch:
     """Polls the memory of all processes below a supervisor."""
@@ -34,7 +38,7 @@ class MemoryWatch:
         if now < self._due:
             return self._due - now
         began, former, self._used = time.process_time(), self._used, self._measure()
-        # One reading may count a process twice, if it has just called vfork.
+        # One reading may count shared pages twice, if processes fork or exit meanwhile.
         self.is_exceeded |= min(former, self._used) > self._limit
         is_urgent = self._used > min(self._limit, former + GROWTH * self._limit)
         self._pause = PAUSE_MIN_S if is_urgent else min(2 * self._pause, PAUSE_MAX_S)
@@ -51,7 +55,17 @@ class MemoryWatch:
             return sum(sizes)
         # Forked processes share pages. Counting these once is slow, and may not be permitted.
         names = (b"Pss_Anon:", b"Pss_Shmem:")
-        return max(*sizes, sum(read_bytes(f"/proc/{pid}/smaps_rollup", names) for pid in pids))
+        owners = [pid for pid in pids if page_faults(pid) >= FAULTS_MIN]
+        return max(*sizes, sum(read_bytes(f"/proc/{pid}/smaps_rollup", names) for pid in owners))
+
+
+def page_faults(pid: int) -> int:
+    """Return the number of a process's minor page faults, or 0 if it has ended."""
+    try:
+        with open(f"/proc/{pid}/stat", "rb") as file:
+            return int(file.read().rpartition(b")")[2].split()[7])
+    except (OSError, IndexError):
+        return 0
 
 
 def read_bytes(path: str, names: "tuple[bytes, ...]") -> int:

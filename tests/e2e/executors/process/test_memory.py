@@ -25,6 +25,13 @@ data = b"x" * (30 << 20)
 os.fork(), os.fork()
 time.sleep(0.4)
 """
+SPAWNS = """
+os.mkfifo("gate")
+os.posix_spawnp("sh", ["sh", "-c", "sleep 0.6; : > gate"], os.environ)
+data = b"x" * (40 << 20)
+wait_before_exec = (os.POSIX_SPAWN_OPEN, 0, "gate", os.O_RDONLY, 0)
+os.posix_spawnp("true", ["true"], os.environ, file_actions=[wait_before_exec])
+"""
 GROWS = """
 data = b"x" * (100 << 20)
 time.sleep(600)
@@ -39,8 +46,11 @@ KILLED = Exited(137, "out of memory")
 
 @pytest.mark.parametrize(
     ("program", "expected"),
-    [(RESERVES, Exited(0)), (SHARES, Exited(0)), (GROWS, KILLED), (GROWS_TOGETHER, KILLED)],
-    ids=["reserves", "shares", "grows", "grows together"],
+    [
+        *((program, Exited(0)) for program in (RESERVES, SHARES, SPAWNS)),
+        *((program, KILLED) for program in (GROWS, GROWS_TOGETHER)),
+    ],
+    ids=["reserves", "shares", "spawns", "grows", "grows together"],
 )
 async def test_only_a_task_that_exceeds_its_limit_is_killed(program, expected, monkeypatch) -> None:
     monkeypatch.setattr(Cgroups, "find", lambda: Cgroups(0))
