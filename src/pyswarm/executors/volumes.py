@@ -87,7 +87,9 @@ class Volumes:
         """Let ``user`` write to a volume that is still empty and has root as its owner.
 
         As in Docker, it gets the owner and mode of the directory ``covered``, but only if these let
-        the user write: the host's directories, unlike an image's, were not made for the task.
+        the user write: the host's directories, unlike an image's, were not made for the task. A task
+        of root may lack capabilities, or share the volume with other users, so it takes no owner,
+        and only a mode that lets everyone write.
         """
         current = os.stat(volume.path)
         is_unchanged = (current.st_uid, stat.S_IMODE(current.st_mode)) == (0, NEW_MODE)
@@ -99,7 +101,9 @@ class Volumes:
         uid, gid, mode = user.uid, user.gid, NEW_MODE
         with suppress(OSError):
             model = os.stat(covered)
-            if stat.S_ISDIR(model.st_mode) and user.may(os.W_OK | os.X_OK, model):
+            if stat.S_ISDIR(model.st_mode) and user.uid <= 0:
+                mode |= stat.S_IMODE(model.st_mode) if model.st_mode & stat.S_IWOTH else 0
+            elif stat.S_ISDIR(model.st_mode) and user.may(os.W_OK | os.X_OK, model):
                 uid, gid, mode = model.st_uid, model.st_gid, stat.S_IMODE(model.st_mode)
         os.chmod(volume.path, mode)
         os.chown(volume.path, uid, gid)

@@ -59,6 +59,17 @@ async def test_a_volume_with_data_or_a_reader_keeps_its_owner() -> None:
         assert (await run(task, executor=executor))[1] == ["0", "0"]
 
 
+async def test_a_volume_of_root_stays_writable_for_root_and_readable_for_others(top: Path) -> None:
+    for name, owner, mode in (("www", NOBODY, 0o755), ("root", 0, 0o700), ("tmp", 0, 0o1777)):
+        (top / name).mkdir()
+        (top / name).chmod(mode)
+        os.chown(top / name, owner, owner)
+    mounts = tuple(Mount(f"{top}/{name}", name) for name in ("www", "root", "tmp"))
+    script = "; ".join(f"touch {m.target}/f && stat -c '%u %a' {m.target}" for m in mounts)
+    task = sh(script, mounts=mounts, capability_drop=("ALL",))
+    assert (await run(task))[1] == ["0 755", "0 755", "0 1777"]
+
+
 IN_A_CONTAINER = """
 import sys
 from pathlib import Path
