@@ -28,6 +28,9 @@ from pyswarm.model.images import ImageReference
 Route = Sequence[str]
 """The parts of a request's path after its version."""
 
+PRUNE_FILTERS = ("label", "label!", "until")
+DANGLING_VALUES = ("true", "1", "false", "0")
+
 
 def needs_body(route: Route) -> bool:
     """Return whether :func:`adapt` needs the body of a request, which therefore cannot stream."""
@@ -46,8 +49,8 @@ async def adapt(
             return json_response({"CachesDeleted": None, "SpaceReclaimed": 0})
         case "POST", "volumes", "prune":
             return await _prune_volumes(client, _prune_request(target, body))
-        case "POST", "containers" | "images" | "networks", "prune":
-            return _with_query(target, filters=_prune_filters(_prune_request(target, body)))
+        case "POST", "containers" | "images" | "networks" as kind, "prune":
+            return _with_query(target, filters=_prune_filters(kind, _prune_request(target, body)))
         case "POST", "containers", "create":
             await _check_auto_remove(client, body)
         case "DELETE", "containers", name:
@@ -88,9 +91,14 @@ def _prune_request(target: str, body: bytes) -> HttpRequest:
     return request_of("POST", target, {})
 
 
-def _prune_filters(request: HttpRequest) -> Mapping[str, Sequence[str]]:
-    """Return the filters as lists, since Podman drops those of the form ``{"a": false}``."""
-    filters = filters_of(request, None)
+def _prune_filters(kind: str, request: HttpRequest) -> Mapping[str, Sequence[str]]:
+    """Return the filters as lists, since Podman drops those of the form ``{"a": false}``. Raises
+    ``Refused`` for filters that only Podman accepts."""
+    accepted = (*PRUNE_FILTERS, "dangling") if kind == "images" else PRUNE_FILTERS
+    filters = filters_of(request, accepted)
+    for value in filters.get("dangling", ()):
+        if value not in DANGLING_VALUES:
+            raise Refused(400, f"invalid filter 'dangling=[{value}]'")
     for label in filters.get("label", ()):
         key, equals, value = label.partition("=")
         if "*" in key or (equals and not value):

@@ -44,8 +44,10 @@ class EngineVolumes:
 
     async def remove(self, name: str) -> None:
         """Remove a volume. Raises ``NotFound``, and ``FailedPrecondition`` while it is in use."""
+        path = f"/volumes/{quote(name, safe='')}"
         try:
-            await self._client.ask("DELETE", f"/volumes/{quote(name, safe='')}")
+            await self._client.ask("GET", path)  # Podman would take the name as a prefix
+            await self._client.ask("DELETE", path)
         except NoSuchObject as refusal:
             raise NotFound(refusal.message) from None
         except EngineRefusal as refusal:

@@ -9,7 +9,7 @@ import trio
 
 from e2e.executors.container.test_daemon import Daemon
 from engines import IMAGE, NAMES, busybox, engine
-from pyswarm import ContainerExecutor
+from pyswarm import ContainerExecutor, NotFound
 from pyswarm.docker.client import EngineAddress, EngineClient
 from pyswarm.docker.client.engine import EngineRefusal
 from pyswarm.model import ContainerSpec, Mount, MountType
@@ -134,6 +134,25 @@ def test_a_volume_is_removed_only_by_its_whole_name(daemon):
     assert volumes(daemon) == {"shop_data"}
     send(daemon, "DELETE", "/v1.44/volumes/shop_data")
     assert not volumes(daemon)
+
+
+async def test_an_executor_removes_a_volume_only_by_its_whole_name(daemon):
+    daemon.engine.ask("POST", "/volumes/create", None, {"Name": "shop_data"})
+    async with ContainerExecutor(daemon.engine.address) as executor:
+        with pytest.raises(NotFound):
+            await executor.remove_volume("shop")
+        assert volumes(daemon) == {"shop_data"}
+        await executor.remove_volume("shop_data")
+    assert not volumes(daemon)
+
+
+@pytest.mark.parametrize(
+    "filters", [{"dangling": ["False"]}, {"dangling": ["false"], "reference": [f"{APP}:1"]}]
+)
+def test_a_filter_that_docker_refuses_prunes_no_image(daemon, filters):
+    daemon.engine.ask("POST", f"/images/{IMAGE}/tag", {"repo": APP, "tag": "1"})
+    assert send(daemon, "POST", filtered("/v1.44/images/prune", filters)) is None
+    daemon.engine.ask("DELETE", f"/images/{APP}:1")
 
 
 def test_a_container_takes_only_its_own_anonymous_volumes_with_it(daemon):
