@@ -278,3 +278,18 @@ def test_an_existing_service_gets_the_variables_only_when_it_restarts_anyway(
     old.force_update()
     old.wait_converged(timeout=PATIENCE_S)
     assert {variables(task)["PYSWARM_TASK_SLOT"] for task in old.running()} == {"1", "2"}
+
+
+def test_undoing_a_paused_update_leaves_the_tasks_that_it_has_not_reached(
+    swarm: Cluster, dockerd: EngineProcess
+) -> None:
+    container = {"Image": IMAGE, "Command": SHOW["command"], "StopSignal": "SIGKILL"}
+    body = {"TaskTemplate": {"ContainerSpec": container}, "Mode": {"Replicated": {"Replicas": 2}}}
+    dockerd.ask("POST", "/services/create", None, {"Name": "old", **body})
+    old = swarm.services.get("old")
+    old.wait_converged(timeout=PATIENCE_S)
+    old.update(command=["missing"], update_parallelism=1, update_delay=2, update_monitor=1)
+    until(lambda: "paused" in str(dockerd.ask("GET", "/services/old")))
+    (spared,) = old.running()
+    old.update(command=SHOW["command"], update_delay=0)
+    assert spared.id in [task.id for task in old.wait_converged(timeout=PATIENCE_S).tasks]

@@ -222,7 +222,7 @@ def test_an_update_without_a_change_writes_what_was_read(mirror: Mirror) -> None
 def test_the_variables_that_the_client_adds_are_hidden(mirror: Mirror) -> None:
     service = mirror.store.by_name("service", "full")
     said = mirror.said("service", service.id)
-    assert with_variables(said["Spec"], said["Spec"]) == said["Spec"]  # they would restart it
+    assert with_variables(said["Spec"], said) == said["Spec"]  # they would restart it
     written = with_variables(said["Spec"], None)
     assert "PYSWARM_TASK_SLOT=" in "".join(written["TaskTemplate"]["ContainerSpec"]["Env"])
     mirror.take({SwarmPart("service", "id", service.id): [{**said, "Spec": written}]}, 2.0)

@@ -29,13 +29,18 @@ _TEMPLATES = {
 }
 
 
-def with_variables(spec: Json, current: Json | None, *, is_on_host: bool = False) -> Json:
-    """Return a service's spec with the variables, unless it replaces the spec ``current`` and
-    leaves its tasks running. ``is_on_host`` is whether the service uses the host's network."""
+def with_variables(spec: Json, service: Json | None, *, is_on_host: bool = False) -> Json:
+    """Return a spec with the variables, unless it leaves tasks of the existing ``service`` running.
+    ``is_on_host`` is whether the service uses the host's network."""
     template = without_variables(spec["TaskTemplate"])
     container = template.get("ContainerSpec")
-    if container is None or (current is not None and _task_parts(spec) == _task_parts(current)):
+    if container is None or (service and _task_parts(spec) == _task_parts(service["Spec"])):
         return spec
+    # An update that has not completed has left tasks of the previous spec.
+    previous = (service or {}).get("PreviousSpec")
+    if previous and _task_parts(spec) == _task_parts(previous) and not _is_updated(service or {}):
+        container = {**container, "Env": previous["TaskTemplate"]["ContainerSpec"].get("Env")}
+        return {**spec, "TaskTemplate": {**template, "ContainerSpec": container}}
     own = container.get("Env") or ()
     names = {entry.partition("=")[0] for entry in own}
     variables = {f"PYSWARM_{name}": value for name, value in _variables(spec, is_on_host)}
@@ -52,6 +57,10 @@ def without_variables(template: Json) -> Json:
     if len(own) == len(env):
         return template
     return {**template, "ContainerSpec": {**container, "Env": own}}
+
+
+def _is_updated(service: Json) -> bool:
+    return str((service.get("UpdateStatus") or {}).get("State")).endswith("completed")
 
 
 def _variables(spec: Json, is_on_host: bool) -> Iterator[tuple[str, str]]:

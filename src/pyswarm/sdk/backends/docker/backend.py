@@ -401,7 +401,7 @@ class DockerBackend(StoreBackend):
         if isinstance(spec, ServiceSpec) and call.body is not None and needs_variables:
             host = self.store.by_name("network", "host")
             is_on_host = any(host and one.target in (host.id, "host") for one in spec.task.networks)
-            written = with_variables(call.body, current and current["Spec"], is_on_host=is_on_host)
+            written = with_variables(call.body, current, is_on_host=is_on_host)
             call = attrs.evolve(call, body=written)
         return adapt_to_version(call, api, current)
 
