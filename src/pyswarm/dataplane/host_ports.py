@@ -78,8 +78,12 @@ class HostPorts:
         """Return the variables that tell a task where to listen, unless the service sets them."""
         if task.id not in self._by_task:
             ports = task.endpoint.ports if task.endpoint is not None else ()
-            forwarded = [port for port in ports if _is_forwarded(port)]
-            env = {port_name(port): str(self._free_port(port.protocol)) for port in forwarded}
+            # The mesh finds a task at any port, but nothing forwards a port in host mode.
+            bound = {port_name(p): p.published_port for p in ports if not _is_forwarded(p)}
+            env = {
+                port_name(port): str(bound.get(port_name(port)) or self._free_port(port.protocol))
+                for port in filter(_is_forwarded, ports)
+            }
             self._by_task[task.id] = env | ({ADDRESS: own_address(task.id)} if env else {})
         container = task.spec.container
         service_env = parse_environment(container.env) if container is not None else {}

@@ -75,7 +75,8 @@ class NetworkProbes:
             if missed := await self._missed_address(task_id, int(port), address):
                 problem = f"clients cannot reach the task at {HostPort(*missed)}"
                 reason = await self._explain(task_id, port, problem, address)
-                return f"{reason}; listen on all addresses, at the port in PYSWARM_PORT_{port}_TCP"
+                addresses = f"all {'IPv6' if ':' in missed[0] else 'IPv4'} addresses"
+                return f"{reason}; listen on {addresses}, at the port in PYSWARM_PORT_{port}_TCP"
         try:
             async with await _connect(*address, self._open_in_router) as stream:
                 reason = await _get(stream, address[1], *path) if form == "HTTP" else ""

@@ -6,7 +6,7 @@ and an update with the order start-first waits forever unless another node is av
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from pyswarm.model.specs import EndpointSpec, PortConfig
 from pyswarm.model.states import Protocol, PublishMode, UpdateOrder
@@ -40,11 +40,14 @@ def published_on_host(ports: tuple[PortConfig, ...]) -> tuple[PortConfig, ...]:
     return tuple([port for port in ports if port.published_port])
 
 
-def published_for(ports: Iterable[PortConfig], target: int, protocol: str) -> PortConfig | None:
-    """Return the published port that leads to a target port, preferring one in host mode."""
-    matching = [
-        port
-        for port in ports
-        if port.published_port and (port.target_port, str(port.protocol)) == (target, protocol)
-    ]
-    return min(matching, key=lambda port: port.publish_mode is not PublishMode.HOST, default=None)
+def published_for(
+    reported: Iterable[PortConfig], ports: Sequence[PortConfig], target: int, protocol: str
+) -> PortConfig | None:
+    """Return the published port that leads to a task's target port: one that its node has
+    ``reported``, or else one of its service's ``ports``. Of these, the last one in host mode is
+    preferred, since the task's variable names it."""
+    on_host = [port for port in reversed(ports) if port.publish_mode is PublishMode.HOST]
+    for port in (*reported, *on_host, *ports):
+        if port.published_port and (port.target_port, str(port.protocol)) == (target, protocol):
+            return port
+    return None

@@ -60,7 +60,7 @@ def _direct_port(store: Store, task: Task, port: int, protocol: str) -> PortConf
     """Return a port of the task's node that leads to this task and no other."""
     service = store.service(task.service_id)
     is_only_replica = service is not None and service.spec.mode == Replicated(1)
-    ports = (*task.port_status, *(task.endpoint.ports if task.endpoint else ()))
-    config = published_for(ports, port, protocol)
+    ports = task.endpoint.ports if task.endpoint else ()
+    config = published_for(task.port_status, ports, port, protocol)
     is_on_host = config is not None and config.publish_mode is PublishMode.HOST
     return config if is_only_replica or is_on_host else None

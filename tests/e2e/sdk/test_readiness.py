@@ -183,6 +183,24 @@ def test_a_task_that_clients_cannot_reach_is_not_ready(monkeypatch) -> None:
             services[0].wait_converged(timeout=0.1)
 
 
+@pytest.mark.parametrize("modes", [("", "@host"), ("@host", ""), ("@host", "@host")], ids=str)
+def test_a_port_that_is_published_twice_is_served_where_its_variable_says(monkeypatch, modes):
+    monkeypatch.setenv("PYSWARM_HOST_NETWORK", "1")
+    published = dict(zip(free_ports(2), modes, strict=True))
+    with blocking.Cluster.init(listen_addr=f"{NODE_HOST}:0") as cluster:
+        web = cluster.services.create(
+            "web",
+            command=[sys.executable, "-Sc", LISTENER, "", "PYSWARM_PORT_80_TCP"],
+            ports=[f"{port}:80{mode}" for port, mode in published.items()],
+            ready="tcp:80",
+        )
+        (task,) = web.wait_converged(timeout=WAIT_S).tasks
+        socket.create_connection(cluster.address(task, 80), WAIT_S).close()
+        for port in [port for port, mode in published.items() if not mode]:
+            with socket.create_connection((NODE_HOST, port), WAIT_S) as through_mesh:
+                assert through_mesh.recv(1) == b""
+
+
 def test_a_function_that_clients_cannot_reach_is_not_ready() -> None:
     def serve(task) -> None:
         host, port = task.args

@@ -255,8 +255,8 @@ class Mesh:
     ) -> SocketAddress | None:
         """Return the address at which other hosts expect a task's TCP port ``target``, unless this
         node forwards that port. ``chosen`` are the host ports that the executor has reported."""
-        ports = (*chosen, *(task.endpoint.ports if task.endpoint is not None else ()))
-        port = published_for(ports, target, "tcp")
+        ports = task.endpoint.ports if task.endpoint is not None else ()
+        port = published_for(chosen, ports, target, "tcp")
         if self._endpoint is None or port is None or self.forwards(task, port, reached):
             return None
         advertised = split(getattr(self._endpoint, "addr", self._own_host))
