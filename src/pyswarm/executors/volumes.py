@@ -87,9 +87,9 @@ class Volumes:
         """Let ``user`` write to a volume that is still empty and has root as its owner.
 
         As in Docker, it gets the owner and mode of the directory ``covered``, but only if these let
-        the user write: the host's directories, unlike an image's, were not made for the task. A task
-        of root may lack capabilities, or share the volume with other users, so it takes no owner,
-        and only a mode that lets everyone write.
+        the user write: the host's directories, unlike an image's, were not made for the task.
+        Root may lack capabilities, or share the volume with other users, so it keeps the ownership
+        and takes only a mode that lets everyone write.
         """
         current = os.stat(volume.path)
         is_unchanged = (current.st_uid, stat.S_IMODE(current.st_mode)) == (0, NEW_MODE)
