@@ -58,9 +58,10 @@ def host_ports(details: Mapping[str, Any]) -> tuple[PortConfig, ...]:
     for name, published in fields(details, "NetworkSettings", "Ports").items():
         target, _, protocol = name.partition("/")
         public = [binding for binding in items(published) if binding.get("HostIp") != LOOPBACK]
-        for port in sorted(
-            {int(binding["HostPort"]) for binding in public if binding.get("HostPort")}
-        ):
+        # Docker may choose another number for IPv6. `cluster.address` returns the first one.
+        public.sort(key=lambda binding: ":" in str(binding.get("HostIp")))
+        numbers = [int(binding["HostPort"]) for binding in public if binding.get("HostPort")]
+        for port in dict.fromkeys(numbers):
             port_protocol = Protocol(protocol or "tcp")
             ports.append(PortConfig(int(target), port, port_protocol, PublishMode.HOST))
     return tuple(ports)

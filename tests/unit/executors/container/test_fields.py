@@ -7,7 +7,7 @@ import pytest
 from pyswarm.agent import TaskContext, TaskRejected
 from pyswarm.executors.container.creation import create_body
 from pyswarm.executors.container.field_support import check, dropped_limits, honours
-from pyswarm.executors.container.ports import address_of_port
+from pyswarm.executors.container.ports import address_of_port, host_ports
 from pyswarm.executors.field_support import Support
 from pyswarm.model import ContainerSpec, Mount, Task, TaskSpec
 from pyswarm.model.specs import (
@@ -105,3 +105,9 @@ def test_bind_only_mount_options_are_sent_as_binds() -> None:
     host = create_body(task, "x", files, is_podman=True, has_selinux=True)["HostConfig"]
     assert host["Binds"] == ["data:/v:rw,nocopy", "/dev/shm/key:/run/secrets/key:ro,Z"]
     assert "Mounts" not in host
+
+
+def test_the_ipv4_port_comes_first_if_docker_chose_another_one_for_ipv6() -> None:
+    bindings = [{"HostIp": "::", "HostPort": "32768"}, {"HostIp": "0.0.0.0", "HostPort": "32769"}]
+    found = host_ports({"NetworkSettings": {"Ports": {"80/tcp": bindings}}})
+    assert [port.published_port for port in found] == [32769, 32768]
