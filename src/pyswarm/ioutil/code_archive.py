@@ -27,13 +27,14 @@ class Entry(NamedTuple):
         return 0o755 if self.is_executable else 0o644
 
 
-def write_archive(entries: Mapping[str, Entry]) -> bytes:
-    """Return the archive of these entries, which are given by name."""
+def write_archive(entries: Mapping[str, Entry], modified_at: int = 0) -> bytes:
+    """Return the archive of these entries, which are given by name and all get the same time."""
     with tarfile.open(fileobj=(out := io.BytesIO()), mode="w", encoding="utf-8") as archive:
         for name, entry in sorted(entries.items()):
             header = tarfile.TarInfo(name)
             header.type = tarfile.DIRTYPE if entry.data is None else tarfile.REGTYPE
             header.size, header.mode = len(entry.data or b""), entry.mode
+            header.mtime = modified_at
             archive.addfile(header, io.BytesIO(entry.data or b""))
     return out.getvalue()
 

@@ -18,6 +18,7 @@ import attrs
 from pyswarm.errors import PermissionDenied, ResourceExhausted, shown
 from pyswarm.machine import Caller
 from pyswarm.model import Grants, Lock, NodeState, Resource, Task, TaskState, requests
+from pyswarm.model.code import has_code
 from pyswarm.model.grants import VIA_CREDENTIAL, VIA_TASK, account_of
 from pyswarm.model.limits import LOCK_NAME_CHARACTERS, LOCKS, MIB, Limit
 from pyswarm.model.requests import RequestScope
@@ -339,6 +340,8 @@ def _check_owned(
             continue
         if getattr(new, "predecessors", None) is not None:
             continue  # a rotated secret or config keeps its owner
+        if kind == "config" and has_code(new.spec):
+            continue  # code has no owner
         subject, need = f"{kind} {new.spec.name}", "no grant allows that"
         if kind == "resource" and access is not None:
             if access.may_write(new.spec.kind, name := object_name(new)):

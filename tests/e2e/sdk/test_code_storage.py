@@ -21,6 +21,7 @@ import trio
 from pyswarm import (
     AddService,
     CallableExecutor,
+    Cluster,
     Converged,
     DeadlineExceeded,
     InvalidArgument,
@@ -29,6 +30,7 @@ from pyswarm import (
     ResourceExhausted,
     service_spec,
 )
+from pyswarm.executors.code import checked_archive
 from pyswarm.model.code import parts_of
 from pyswarm.orchestrator import replicated
 from pyswarm.sdk import code as uploads, code_files
@@ -329,6 +331,63 @@ async def test_a_full_state_refuses_new_code_whole_and_still_renews_stored_code(
         await cluster.update(state_quota="1MiB")
         await local.advance(COLLECTED)
         await cluster.services.apply("web", image="sleeper", code=[shop])
+
+
+async def test_a_job_with_code_waits_for_a_leader_like_any_other(shop):
+    async with swarm(managers=2) as (local, leader), trio.open_nursery() as nursery:
+        cluster = next(node for node in local.managers if node is not leader)
+        name = local.name_of(leader)
+        await local.crash(leader)
+        await local.advance(20)
+        with pytest.raises(DeadlineExceeded):
+            await cluster.run(["report"], image="finisher", code=[shop], timeout=40)
+
+        async def restart_later():
+            await trio.sleep(40)
+            await local.restart(name)
+
+        nursery.start_soon(restart_later)
+        assert (await cluster.run(["report"], image="finisher", code=[shop])).exit_code == 0
+
+
+async def test_a_controller_uploads_code_for_an_object_that_a_credential_lets_expire(shop):
+    @dataclass
+    class Report:
+        rows: int = 0
+
+    results = []
+
+    async def submit(task):
+        async with Cluster.connect() as limited:
+            await limited.objects(Report).create("daily", Report(), ttl=60)
+        await trio.sleep_forever()
+
+    async def reconcile(report, cluster):
+        results.append(await cluster.run(["report"], image="finisher", code=[shop]))
+
+    async with LocalSwarm(1, 0, images={**IMAGES, "submit": submit}, virtual_time=True) as local:
+        cluster = local["node-1"]
+        async with cluster.controller(Report, reconcile):
+            await cluster.services.create("user", image="submit", grants="write=Report")
+            await local.advance(5)
+    assert [result.exit_code for result in results] == [0]
+
+
+async def test_files_in_containers_are_as_new_as_their_task(shop):
+    """Web servers and bytecode caches take a file with the same time and size to be unchanged."""
+    times = []
+
+    async def app(task):
+        with tarfile.open(fileobj=io.BytesIO(checked_archive(task))) as archive:
+            times.append((archive.getmember("shop/__init__.py").mtime, int(task.task.created_at)))
+
+    async with LocalSwarm(1, 0, images={"app": app}, virtual_time=True) as local:
+        for release in (2, 3):
+            write(shop, {"__init__.py": f"RELEASE = {release}"})
+            await local["node-1"].run(["report"], image="app", code=[shop])
+            await local.advance(2)
+    (first, first_created), (second, second_created) = times
+    assert first == first_created < second == second_created
 
 
 async def test_a_timeout_covers_the_upload(shop):
