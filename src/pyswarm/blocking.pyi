@@ -1595,6 +1595,9 @@ class _Payloads(Collection[H]):
         no service uses the old version, it is removed. Returns the new version. ``name`` may also
         be the name of the first version.
 
+        If a service sets ``update_monitor`` or rolls back on failure, the old version stays until
+        the new tasks have survived the monitor period.
+
         Raises ``NotFound``, ``InvalidArgument`` (the payload is too large, or the new name would be
         too long), ``FailedPrecondition`` if the update of a service was paused or rolled back (the
         old version stays), ``DeadlineExceeded`` after ``timeout`` seconds.
@@ -1621,7 +1624,7 @@ class ServiceHandle(Handle[Service]):
         replicas: int,
         *,
         because: str = '',
-        remove: Sequence[TaskHandle | str] = (),
+        remove: Sequence[TaskHandle | Task | str] = (),
     ) -> None:
         """Run this many tasks. Raises ``InvalidArgument`` for a negative number, or if the
         service is global (one task on each node).
@@ -1655,8 +1658,8 @@ class ServiceHandle(Handle[Service]):
         """Remove the service; its tasks are shut down.
 
         ``wait`` waits until they have ended, except those on nodes that are down. It raises
-        ``DeadlineExceeded`` after ``timeout`` seconds, and you can then call it again. Raises
-        ``NotFound`` if nothing is left to remove or to wait for.
+        ``DeadlineExceeded`` after ``timeout`` seconds, and you can then call it again. Without
+        ``wait``, it raises ``NotFound`` if the service was already removed.
         """
     def tasks(
         self,

@@ -316,6 +316,12 @@ LIST_OPTIONS: dict[str, ListOption] = {
 }
 """The options by their names without ``_add`` and ``_rm``."""
 
+REFERENCE_REMOVALS: dict[str, Callable[[Any], SecretReference | ConfigReference]] = {
+    "secret_rm": secret,
+    "config_rm": config,
+}
+"""The options that remove references, each with the function that parses its items."""
+
 
 def split_list_edits(options: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
     """Separate the keywords that replace a value from the add and remove options.
@@ -375,14 +381,14 @@ def apply_list_edits(
 def edited_networks(edits: Mapping[str, Any]) -> tuple[str, ...]:
     """Return the names or ids of the networks in ``network_add`` and ``network_rm``."""
     keys = ("network_add", "network_rm")
-    return tuple(network(item).target for key in keys for item in _items(edits.get(key, ())))
+    return tuple(network(item).target for key in keys for item in items_of(edits.get(key, ())))
 
 
 def _name(key: str) -> str:
     return key.rpartition("_")[0]
 
 
-def _items(content: Any) -> list[Any]:
+def items_of(content: Any) -> list[Any]:
     """Return the argument as a list. A mapping is a single item, such as a secret's reference."""
     if isinstance(content, Mapping):
         return [content] if content else []
@@ -392,10 +398,10 @@ def _items(content: Any) -> list[Any]:
 
 
 def _arguments(option: ListOption, content: Any) -> list[Any]:
-    """Like :func:`_items`, but a mapping stands for its pairs if the option takes pairs."""
+    """Like :func:`items_of`, but a mapping stands for its pairs if the option takes pairs."""
     if isinstance(content, Mapping) and (option.is_mapping or option.accepts_pairs):
         return list(content.items())
-    return _items(content)
+    return items_of(content)
 
 
 def _removed_entries(

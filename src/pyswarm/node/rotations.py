@@ -8,17 +8,19 @@ unrelated.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
 import attrs
 
 from pyswarm.errors import AlreadyExists
 from pyswarm.model import Config, Predecessors, Secret, Service, ServiceSpec
+from pyswarm.model.change import REFERENCE_REMOVALS, items_of
 from pyswarm.model.limits import recorded_names
 from pyswarm.model.references import (
     Reference,
     ReferenceParts,
+    names_in,
     reference_parts,
     references,
     with_id_and_name,
@@ -185,6 +187,30 @@ def with_current_versions(
         return _referring_to(reference, version)
 
     return attrs.evolve(spec, task=with_references(spec.task, change))
+
+
+def with_current_removals(
+    view: Reader, changes: Mapping[str, Any], current: ServiceSpec
+) -> Mapping[str, Any]:
+    """Return the keywords of an update, with the versions that ``current`` has in place of the
+    names of rotated secrets and configs in ``secret_rm`` and ``config_rm``."""
+    used = names_in(current.task)
+
+    def change(item: object, reference: Reference) -> object:
+        kind, id, name, _ = reference_parts(reference)
+        if id or ((exact := view.by_name(kind, name)) and (kind, exact.id) in used):
+            return item
+        for version in rotated_versions(view, kind, name):
+            if (kind, version.id) in used:
+                return attrs.evolve(reference, **{f"{kind}_name": version.spec.name})
+        return item
+
+    removals = {
+        key: [change(item, parse(item)) for item in items_of(changes[key])]
+        for key, parse in REFERENCE_REMOVALS.items()
+        if key in changes
+    }
+    return {**changes, **removals}
 
 
 def without_reverted_rotations(

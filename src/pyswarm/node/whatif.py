@@ -29,6 +29,7 @@ from pyswarm.model import (
     replace,
 )
 from pyswarm.model.draining import GRACEFUL, drained
+from pyswarm.model.keyword_rules import named_tasks
 from pyswarm.model.label_settings import pause_after
 from pyswarm.model.labels import FrozenDict
 from pyswarm.model.objects import StoreObject
@@ -129,8 +130,8 @@ class Scale:
     """The service's name."""
     replicas: int
     """The service's new number of replicas."""
-    remove: tuple[str, ...] = attrs.field(default=(), converter=tuple, metadata=since(7))
-    """The ids or names of the tasks whose replicas go, as in ``service.scale``."""
+    remove: tuple[str, ...] = attrs.field(default=(), converter=named_tasks, metadata=since(7))
+    """The tasks whose replicas go, as in ``service.scale``."""
 
 
 @exported_by("pyswarm")

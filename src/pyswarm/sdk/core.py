@@ -129,6 +129,7 @@ if TYPE_CHECKING:
         later_versions as later_versions,
         rotated_versions as rotated_versions,
         similarly_named as similarly_named,
+        with_current_removals as with_current_removals,
         with_current_versions as with_current_versions,
     )
     from pyswarm.node.stack_diff import StackDiff as StackDiff, changes_of as changes_of
@@ -305,8 +306,7 @@ else:
             "pyswarm.node.rebalancing": "plan_moves skipped_services",
             "pyswarm.node.rotations": """
                 ROTATIONS_FORMAT first_name has_replaced later_versions rotated_versions
-                similarly_named
-                with_current_versions
+                similarly_named with_current_removals with_current_versions
             """,
             "pyswarm.node.stack_diff": "StackDiff changes_of",
             "pyswarm.node.stack_undo": "remaining_network_removals rollback_request",

@@ -30,7 +30,16 @@ from pyswarm.errors import (
     SwarmError,
 )
 from pyswarm.ioutil.errorgroups import first_error
-from pyswarm.model import FailureAction, Sealed, Secret, Service, ServiceSpec, Task, TaskSpec
+from pyswarm.model import (
+    FailureAction,
+    Sealed,
+    Secret,
+    Service,
+    ServiceSpec,
+    Task,
+    TaskSpec,
+    UpdateState,
+)
 from pyswarm.model.references import (
     Reference,
     names_in,
@@ -61,12 +70,22 @@ def find_versions(view: Reader, kind: core.Kind, name: str) -> tuple[list[core.P
     rotated = core.rotated_versions(view, kind, name)
     old = (
         view.by_name(kind, name)
-        or next((one for one in rotated[::-1] if view.services_using(kind, one.id)), None)
+        or next((one for one in rotated[::-1] if _is_in_use(view, kind, one)), None)
         or next(iter(rotated), None)
         or _unnamed_successor(view, kind, name)
     )
     later = core.later_versions(view, kind, old)
     return [old, *later[::-1]], core.next_name(view, kind, old.spec.name, ())
+
+
+def _is_in_use(view: Reader, kind: core.Kind, version: core.Payload) -> bool:
+    """Return whether a service has this version, or had it before an update that is paused."""
+    return bool(view.services_using(kind, version.id)) or any(
+        _refers_to(service.previous_spec.task, version)
+        for service in view.services()
+        if service.previous_spec and service.update_status
+        if service.update_status.state is UpdateState.PAUSED
+    )
 
 
 def _unnamed_successor(view: Reader, kind: core.Kind, name: str) -> core.Payload:
@@ -197,7 +216,11 @@ async def _migrate_service(
     if service is None:
         return
     update = service.spec.update
-    is_monitored = update is not None and update.failure_action is FailureAction.ROLLBACK
+    # The default monitor period is long, so a rotation waits for it only if a rollback may follow.
+    is_monitored = update is not None and (
+        update.failure_action is FailureAction.ROLLBACK
+        or (update.failure_action is FailureAction.PAUSE and bool(update.monitor))
+    )
     watcher = backend.convergence_watcher(service, monitored=is_monitored)
     try:
         # A read barrier, so that this member's store contains the update.

@@ -328,6 +328,7 @@ class TransactionRequests(ApiObject, target="transactions"):
             def network_id(name: str) -> str:
                 return str(getattr(store.by_name("network", name), "id", name))
 
+            wanted = core.with_current_removals(store, wanted, current.spec)
             spec = changed(current.spec, wanted, network_id=network_id, endpoint=current.endpoint)
             force_resolve = "image" in wanted
         spec, _ = await pin_image(

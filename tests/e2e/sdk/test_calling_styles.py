@@ -144,7 +144,7 @@ def test_services_take_owners_secrets_and_tasks_as_handles(caller: Caller) -> No
         assert await done(cluster.services.list()) == [web] and web.owner == session.id
         await done(web.wait_converged(timeout=WAIT_S))
         first, second = sorted(await done(web.running()), key=lambda task: task.slot)
-        await done(web.scale(1, remove=[first]))
+        await done(web.scale(1, remove=[first, first.value]))
         assert await done(web.running()) == [second]
         await done(web.remove(wait=True, timeout=WAIT_S))
         assert second not in await done(cluster.tasks.list())

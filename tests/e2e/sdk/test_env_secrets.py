@@ -10,7 +10,7 @@ import trio
 
 from pyswarm import ChangeService, Cluster, Failed
 from pyswarm.compose import export_stack
-from pyswarm.errors import InvalidArgument, NotFound
+from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.model import service_spec
 from pyswarm.model.differences import differences
 from pyswarm.testing import LocalSwarm
@@ -49,6 +49,53 @@ async def test_a_rotation_updates_the_variable_and_apply_does_not_undo_it(swarm,
         (secret,) = await cluster.secrets.list()
         with pytest.raises(InvalidArgument, match="in use"):
             await secret.remove()
+
+
+async def test_a_rotated_secret_or_config_is_removed_by_its_first_name(swarm, seen) -> None:
+    async with swarm:
+        cluster = swarm["node-1"]
+        await cluster.secrets.create("token", VALUE)
+        await cluster.configs.create("motd", "1")
+        files = {"secrets": ["token", "source=token,target=copy"], "configs": ["motd"]}
+        web = await cluster.services.create("web", image="app", env_secrets={"A": "token"}, **files)
+        await web.wait_converged()
+        with pytest.raises(FailedPrecondition, match="not rolled out"):
+            await cluster.secrets.rotate("token", b"\0")
+        await cluster.secrets.rotate("token", "third")
+        await cluster.configs.rotate("motd", "2")
+        assert [secret.name for secret in await cluster.secrets.list()] == ["token_v3"]
+        await web.update(secret_rm="source=token,target=copy", config_rm=["motd"]).wait_converged()
+        assert [*seen[-1].files] == ["/run/secrets/token"] and seen[-1].env["A"] == "third"
+        async with cluster.transaction() as tx:
+            tx.services.update(web, secret_rm="token")
+        await web.wait_converged()
+        assert not seen[-1].files and "A" not in seen[-1].env
+        with pytest.raises(NotFound, match=r"has no secret token$"):
+            await web.update(secret_rm="token")
+
+
+async def test_a_rotation_keeps_the_working_version_until_the_monitor_period_is_over() -> None:
+    has_name = []
+
+    async def app(task) -> None:
+        has_name.append(("token" in task.secrets, "other" in task.secrets))
+        if task.env["TOKEN"] == "wrong":
+            await trio.sleep(1)
+            raise PermissionError("the token was refused")
+        await trio.sleep_forever()
+
+    async with LocalSwarm(1, 0, images={"app": app}, virtual_time=True) as swarm:
+        cluster, secrets = swarm["node-1"], swarm["node-1"].secrets
+        await secrets.create("token", "first")
+        options = {"secrets": ["token"], "env_secrets": {"TOKEN": "token"}, "update_monitor": 2}
+        await (await cluster.services.create("web", image="app", **options)).wait_converged()
+        await secrets.rotate("token", "second")
+        with pytest.raises(FailedPrecondition, match="not rolled out"):
+            await secrets.rotate("token", "wrong")
+        assert {secret.name for secret in await secrets.list()} == {"token_v2", "token_v3"}
+        await secrets.rotate("token", "fourth")
+        assert [secret.name for secret in await secrets.list()] == ["token_v4"]
+        assert set(has_name) == {(True, False)}
 
 
 async def test_files_and_variables_are_changed_separately_and_rolled_back(swarm, seen) -> None:

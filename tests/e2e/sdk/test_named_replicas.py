@@ -53,6 +53,18 @@ async def test_the_named_replicas_go_in_the_commit_of_the_new_count(options) -> 
         assert [task.slot for task in await running(web)] == [1, 2, 3, 4]
 
 
+async def test_scale_and_plan_take_handles_and_the_tasks_of_an_outcome() -> None:
+    async with local_swarm(1, 0) as swarm:
+        web, (first, second, kept) = await started(swarm["node-1"], 3)
+        (task,) = (task for task in (await web.wait_converged()).tasks if task.slot == 1)
+        plan = await swarm["node-1"].plan(Scale("web", 1, remove=[task, second]))
+        assert {task.id for task in plan.stopped} == {first.id, second.id}
+        with pytest.raises(InvalidArgument, match="list of tasks"):
+            Scale("web", 2, remove="web.1")
+        await web.scale(1, remove=[task, second])
+        assert await running(web) == [kept]
+
+
 async def test_a_task_that_has_exited_still_names_its_replica() -> None:
     """Dask closes a worker before it scales down, so the swarm may have restarted it by then."""
     async with local_swarm(1, 0) as swarm:

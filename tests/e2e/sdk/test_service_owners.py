@@ -192,8 +192,9 @@ async def test_remove_waits_for_the_tasks_and_can_be_repeated_after_a_timeout() 
         assert await names(cluster) == [] and len(await cluster.tasks.list()) == 3
         await web.remove(wait=True)
         assert await cluster.tasks.list() == []
+        await web.remove(wait=True)  # the tasks may end just before a call is repeated
         with pytest.raises(NotFound):
-            await web.remove(wait=True)
+            await web.remove()
 
 
 async def test_remove_outlasts_the_leader_and_does_not_wait_for_its_lost_node() -> None:
