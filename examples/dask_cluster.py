@@ -15,13 +15,14 @@ import uuid
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from types import ModuleType
+from typing import Any
 
-import distributed.deploy
+import distributed.deploy.cluster
 from distributed import Adaptive, Client, Scheduler, Worker, rpc
 
 from pyswarm import Cluster, ServiceHandle, TaskContext, TaskState
 
-NO_DASHBOARD = {"dashboard": False, "dashboard_address": "127.0.0.1:0"}
+NO_DASHBOARD: dict[str, Any] = {"dashboard": False, "dashboard_address": "127.0.0.1:0"}
 
 
 async def run_worker(task: TaskContext) -> None:
@@ -30,7 +31,7 @@ async def run_worker(task: TaskContext) -> None:
         await worker.finished()
 
 
-class ServiceCluster(distributed.deploy.Cluster):
+class ServiceCluster(distributed.deploy.cluster.Cluster):
     """Lets Dask scale a service, and choose the workers that go."""
 
     def __init__(self, scheduler: Scheduler, service: ServiceHandle) -> None:
@@ -43,7 +44,7 @@ class ServiceCluster(distributed.deploy.Cluster):
         tasks = await self.service.tasks()
         self.workers = {task.id for task in tasks if task.desired_state <= TaskState.RUNNING}
 
-    async def scale(self, n: int) -> None:
+    async def scale(self, n: int) -> None:  # type: ignore[override]  # Dask awaits it if needed
         await self.service.scale(n)
 
     async def scale_down(self, workers: list[str]) -> None:
@@ -52,12 +53,13 @@ class ServiceCluster(distributed.deploy.Cluster):
         retired = self.workers.intersection(workers)
         await self.service.scale(len(self.workers) - len(retired), remove=sorted(retired))
 
-    def adapt(self, **options: object) -> Adaptive:
+    def adapt(self, **options: object) -> Adaptive:  # type: ignore[override]
         return super().adapt(RefreshingAdaptive, **options)
 
 
 class RefreshingAdaptive(Adaptive):
     async def target(self) -> int:
+        assert isinstance(self.cluster, ServiceCluster)
         await self.cluster.refresh()
         return await super().target()
 

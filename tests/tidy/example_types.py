@@ -70,9 +70,11 @@ def main() -> int:
         for number, program in enumerate(programs(page), 1):
             (WORK / "pages" / f"{name}_{number}.py").write_text(as_module(program), "utf-8")
     files = [str(WORK / "pages"), *map(str, sorted(ROOT.glob("examples/*.py")))]
-    (WORK / "pyrightconfig.json").write_text(json.dumps({"extraPaths": [str(ROOT / "examples")]}))
+    # Only `.ci/run release` installs the programs that some examples adapt, such as Patroni.
+    settings = {"extraPaths": [str(ROOT / "examples")], "reportMissingImports": False}
+    (WORK / "pyrightconfig.json").write_text(json.dumps(settings))
     mypy = ["mypy", "--config-file=", f"--cache-dir={WORK / 'cache'}", "--check-untyped-defs"]
-    mypy += ["--disable-error-code=var-annotated", "--disable-error-code=import-untyped"]
+    mypy += ["--disable-error-code=var-annotated", "--ignore-missing-imports"]
     checkers = [mypy, ["pyright", "--pythonpath", sys.executable, "--project", str(WORK)]]
     runs = [subprocess.run([sys.executable, "-m", *checker, *files]) for checker in checkers]
     return max(run.returncode for run in runs)
