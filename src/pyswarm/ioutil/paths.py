@@ -114,3 +114,9 @@ def as_private_file(content: bytes) -> Iterator[str]:
         with open(path, "wb") as file:
             file.write(content)
         yield path
+
+
+def native_path(text: str) -> str:
+    """Return the string that names a spec's path in this process. On disk such a name is in UTF-8,
+    whatever the node's locale."""
+    return os.fsdecode(text.encode("utf-8", "surrogateescape"))

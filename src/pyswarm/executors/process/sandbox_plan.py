@@ -20,18 +20,13 @@ from pyswarm.agent.executor import TaskContext
 from pyswarm.dataplane.hosts_files import hosts_file
 from pyswarm.errors import TaskRejected
 from pyswarm.executors.credentials import User
-from pyswarm.executors.directories import (
-    closed_parents,
-    make_private,
-    native_path,
-    open_state_directory,
-)
+from pyswarm.executors.directories import closed_parents, make_private, open_state_directory
 from pyswarm.executors.field_support import NEEDS_ROOT, UNKNOWN_MOUNTS
 from pyswarm.executors.process.volume_mounts import VolumeMount
 from pyswarm.executors.volume_options import needs_mount
 from pyswarm.executors.volumes import Volumes, anonymous_name
 from pyswarm.ioutil.capabilities import capabilities_to_drop, capability_numbers
-from pyswarm.ioutil.paths import make_directory
+from pyswarm.ioutil.paths import make_directory, native_path
 from pyswarm.ioutil.task_identity import SOCKET_TARGET
 from pyswarm.model.parse import tmpfs_options
 from pyswarm.model.specs import ContainerSpec, DNSConfig, Mount, VolumeOptions
