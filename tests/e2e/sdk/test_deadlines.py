@@ -486,6 +486,8 @@ def shorten(w):
 def frozen(pid):
     os.kill(pid, signal.SIGSTOP)
     try:
+        # Threads go on answering until the one that takes the signal has been scheduled.
+        os.waitid(os.P_PID, pid, os.WSTOPPED | os.WNOWAIT)
         yield
     finally:
         os.kill(pid, signal.SIGCONT)
