@@ -43,7 +43,8 @@ async def pin_image(
     elif current is None or force_resolve or _image(spec) != _image(current):
         spec = spec if has_own_platforms else with_platforms(spec, ())
         if resolve and backend.images is not None:
-            pin = partial(core.pin, backend.images, spec, auth=await _plain_auth(backend, spec))
+            auth = await _plain_auth(backend, spec)
+            pin = partial(core.pin, backend.images, spec, auth=auth, current=current)
             spec, warning = await backend.loop.run(pin)
         if old_platforms and not has_own_platforms and _image(spec) == _image(current):
             spec = with_platforms(spec, old_platforms)  # clients list them in different ways

@@ -106,3 +106,21 @@ async def test_without_a_resolver_old_platforms_are_dropped_and_always_is_refuse
             with pytest.raises(FailedPrecondition, match="no image resolver"):
                 await call("shop", file, resolve_image="always")
         assert await cluster.stacks.list() == []
+
+
+async def test_a_pinned_service_keeps_its_digest_if_its_tag_cannot_be_resolved(
+    tmp_path, monkeypatch
+):
+    file = tmp_path / "stack.yml"
+    file.write_text("services:\n  web: {image: 'app:both', deploy: {replicas: 0}}\n")
+    async with service("app:both") as (cluster, web):
+        await cluster.stacks.deploy("shop", file)
+        before = {one.name: one.spec for one in await cluster.services.list()}
+        monkeypatch.delitem(TAGS, "both")
+        stack = await cluster.stacks.deploy("shop", file, resolve_image="always")
+        await web.update(image="app:both")
+        assert {one.name: one.spec for one in await cluster.services.list()} == before
+        assert [*stack.warnings, *web.warnings] == [
+            f"service {name} keeps its earlier digest of app:both: manifest unknown"
+            for name in ("shop_web", "web")
+        ]

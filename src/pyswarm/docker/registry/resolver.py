@@ -3,8 +3,8 @@
 A tag may name another image tomorrow; a digest never does. So the manager that takes a request asks
 an *image resolver*, outside of any turn, and writes ``name:tag@sha256:…`` into the request: all
 tasks of a service run the same image. It asks when a service is created and when its image is set,
-never for another change. If the resolver has no answer, the tag stays, a warning says so, and each
-worker resolves the tag itself.
+never for another change. If the resolver has no answer, a warning says so, and a service that is
+pinned to the same tag keeps its digest. Otherwise the tag stays, and each worker resolves it.
 """
 
 from __future__ import annotations
@@ -63,13 +63,18 @@ class LoginResolver(Protocol):
 
 
 async def pin(
-    resolver: ImageResolver | None, spec: ServiceSpec, *, auth: str = ""
+    resolver: ImageResolver | None,
+    spec: ServiceSpec,
+    *,
+    auth: str = "",
+    current: ServiceSpec | None = None,
 ) -> tuple[ServiceSpec, str]:
     """Return ``spec`` with its image at the current digest, and a warning if that failed.
 
     An image with a digest stays as it is. So do the default image, which no registry has, and an
     invalid reference, which the leader refuses later. If the spec's placement names no platforms,
-    it gets the platforms of the image.
+    it gets the platforms of the image. If the tag cannot be resolved, the digest that ``current``
+    has for it stays, because the bare tag may name an older image on a node.
     """
     container = spec.task.container
     if resolver is None or container is None or container.image == HOST_IMAGE:
@@ -84,6 +89,8 @@ async def pin(
         resolved = await resolver.resolve(image.tagged, auth)
         pinned = str(image.pinned(resolved.digest))
     except SwarmError as error:
+        if current is not None and (kept := keep_pinned(spec, current)):
+            return kept, f"service {spec.name} keeps its earlier digest of {image}: {error}"
         if reported := error.details.get(WARNING):
             return spec, str(reported)
         warning = f"unable to pin image {image} to digest: {error}"
