@@ -163,9 +163,10 @@ async def _find_image(client: EngineClient, name: str) -> Mapping[str, Any]:
         wanted = ImageReference.parse(name).tagged
         if wanted.digest and tags:
             raise Refused(409, f"Podman would also remove the tag {tags[0]}: remove that instead")
-        # Podman puts an image that was loaded or built without a registry's name on localhost.
-        known = [*tags, *(tag.removeprefix(f"{LOCAL_REGISTRY}/") for tag in tags)]
-        if wanted.digest or wanted in map(ImageReference.parse, known):
+        # Podman looks for a short name on localhost first, where its own commands put images.
+        if (local := f"{LOCAL_REGISTRY}/{name}") in tags or f"{local}:latest" in tags:
+            raise Refused(409, f"Podman would remove {local}: give the image's full name")
+        if wanted.digest or wanted in map(ImageReference.parse, tags):
             return image
     raise Refused(404, f"No such image: {name}")
 

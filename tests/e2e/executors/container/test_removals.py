@@ -189,6 +189,20 @@ def test_removing_an_image_or_a_network_by_force_leaves_its_containers(daemon):
     assert [row["RepoTags"] for row in daemon.engine.ask("GET", "/images/json")] == [[IMAGE]]
 
 
+def test_a_short_name_removes_no_image_of_localhost(daemon):
+    def tags():
+        return {tag for row in daemon.engine.ask("GET", "/images/json") for tag in row["RepoTags"]}
+
+    daemon(f"tag {IMAGE} solo:1")
+    daemon("rmi solo:1")
+    assert tags() == {IMAGE}
+    daemon(f"tag {IMAGE} localhost/solo:1")
+    for name in ("solo:1", "busybox"):
+        assert send(daemon, "DELETE", f"/v1.44/images/{name}") is None
+    assert tags() == {IMAGE, "localhost/solo:1"}
+    daemon("rmi localhost/solo:1")
+
+
 def test_docker_system_prune_and_plugin_ls_succeed(daemon):
     create(daemon, "stopped", Binds=["named:/data"])
     daemon("system prune --force --volumes")
