@@ -2,19 +2,26 @@
 
 from __future__ import annotations
 
+import io
 import os
+import posixpath
 import re
+import tarfile
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any
 from urllib.parse import quote
 
+import trio
+
 from pyswarm.agent import TaskRejected
 from pyswarm.docker.client.engine import EngineClient, EngineRefusal, NoSuchObject, fields, items
 from pyswarm.docker.client.output import seconds
 from pyswarm.errors import FailedPrecondition, NotFound
+from pyswarm.executors.credentials import User
+from pyswarm.executors.volumes import Volumes
 from pyswarm.model.engine import Volume
-from pyswarm.model.specs import Mount
+from pyswarm.model.specs import ContainerSpec, Mount
 from pyswarm.model.states import MountType
 
 _GENERATED_NAME = re.compile("[0-9a-f]{64}")
@@ -113,6 +120,39 @@ async def prepare_mounts(client: EngineClient, mounts: Iterable[Mount]) -> None:
                 raise TaskRejected(
                     f"volume {mount.source} already exists with driver {created['Driver']}"
                 )
+
+
+async def make_volumes_writable(client: EngineClient, container: str, spec: ContainerSpec) -> None:
+    """Give a new container's empty volumes to its user. Podman does that itself, whereas Docker
+    leaves them to root. Raises ``OSError`` if this process cannot reach their directories."""
+    volumes = [mount for mount in spec.mounts if mount.type is MountType.VOLUME]
+    targets = {posixpath.normpath(mount.target) for mount in volumes}
+    if client.is_podman or not client.address.socket or not (spec.user and targets):
+        return
+    if not (uid := await _find_uid(client, container, spec.user.partition(":")[0])):
+        return
+    details = fields(await client.ask("GET", f"/containers/{container}/json"))
+    for mount in items(details.get("Mounts")):
+        if mount["Destination"] in targets and mount.get("RW") and mount.get("Driver") == "local":
+            volume = volume_of(await client.ask("GET", f"/volumes/{mount['Name']}"))
+            await trio.to_thread.run_sync(Volumes.make_writable, volume, User(uid), "")
+
+
+async def _find_uid(client: EngineClient, container: str, name: str) -> int | None:
+    """Return the number of a container's user. The engine reports an unknown name at the start."""
+    if name.isdecimal():
+        return int(name)
+    target = f"/containers/{container}/archive?path=/etc/passwd"
+    try:
+        _, data, _ = await client.forward("GET", target, b"")
+    except NoSuchObject:
+        return None
+    with tarfile.open(fileobj=io.BytesIO(data)) as archive:
+        member = archive.next()
+        file = archive.extractfile(member) if member and member.isfile() else None
+        text = file.read().decode(errors="replace") if file else ""
+    entry = re.search(rf"^{re.escape(name)}:[^:]*:([0-9]+):", text, re.MULTILINE)
+    return int(entry[1]) if entry else None
 
 
 def _check_source(client: EngineClient, mount: Mount) -> None:
