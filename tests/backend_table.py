@@ -91,6 +91,7 @@ USER = "1234:2345"
 FAST = {"interval": 0.2, "timeout": 60.0}
 WRITE = 'cd "$PYSWARM_MOUNT_1" && echo written > f && cat f'
 IS_READ_ONLY = "touch {}/f 2>&1 | grep -o Read-only"
+LIST_WRITABLE = "for d in /tmp /run /var/tmp; do mktemp -p $d; done | grep / || echo none"
 SERVE = "exec nc -ll -p {} -e echo hello"
 LOOK_UP = "awk '$2 == \"outside\" {print $1}' /etc/hosts"
 BURN = "time -f %U timeout 1 sh -c 'while :; do :; done' 2>&1 | grep -q ^0.[0-2] && echo throttled"
@@ -128,6 +129,11 @@ def writes_to_the_host(**bind: bool) -> Callable[[Trial], Awaitable[str]]:
         return (source / "f").read_text().strip() if output == "written" else output
 
     return observe
+
+
+async def writes_as_a_named_user(trial: Trial) -> str:
+    user = "daemon" if trial.image == "busybox" else "guest"  # of the host, or of the image
+    return await trial.output(WRITE, user=user, mounts=[Mount("/data")])
 
 
 def waits_for_health(**timing: float) -> Callable[[Trial], Awaitable[str]]:
@@ -235,6 +241,10 @@ CASES = {
     ),
     "volume-anonymous": prints("written", WRITE, mounts=[Mount("/data")]),
     "volume-of-a-user": prints("written", WRITE, "user", user=USER, mounts=["home:/tmp"]),
+    "volume-new-to-the-image": prints(
+        "written", WRITE, "mounts.volume", user=USER, mounts=["fresh:/data"]
+    ),
+    "volume-of-a-named-user": Case(writes_as_a_named_user, "written", "mounts.volume"),
     "volume-read-only": prints(
         "Read-only", IS_READ_ONLY.format("/data"), "mounts.read_only", mounts=["fixed:/data:ro"]
     ),
@@ -260,6 +270,27 @@ CASES = {
         mounts=tmpfs(options='[["exec"]]'),
     ),
     "read-only-root": prints("Read-only", IS_READ_ONLY.format("/etc"), "read_only", read_only=True),
+    "read-only-scratch": prints("none", LIST_WRITABLE, "read_only", read_only=True),
+    "read-only-with-tmpfs": prints(
+        "written",
+        WRITE,
+        "read_only",
+        read_only=True,
+        mounts=[Mount("/run", type=MountType.TMPFS)],
+    ),
+    "tmpfs-not-executable": prints(
+        "denied",
+        "cd /scratch && echo 'echo ran' > f && chmod +x f && ./f 2>&1 | grep -o denied",
+        "mounts.target",
+        mounts=tmpfs(),
+    ),
+    "tmpfs-empty": prints(
+        "empty",
+        "test -e /etc/passwd || echo empty",
+        "mounts.target",
+        mounts=[Mount("/etc", type=MountType.TMPFS)],
+    ),
+    "hostname": prints("inner", "hostname", "hostname", hostname="inner"),
     "secret": Case(reads_a_secret, "s3cret"),
     "health-passes": Case(waits_for_health(**FAST), "Converged"),
     "health-fails": Case(fails_its_health_check, "unhealthy"),

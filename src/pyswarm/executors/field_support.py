@@ -182,7 +182,7 @@ UNKNOWN_MOUNTS = (MountType.NPIPE, MountType.CLUSTER, MountType.IMAGE)
 
 SEE_TABLE = "see docs/reference/executors.md"
 
-NEEDS_ROOT = "tasks of this node have no namespaces of their own, since it does not run as root"
+NEEDS_ROOT = "this node lacks the root privileges that this requires"
 
 
 def reject_unsupported(
@@ -230,6 +230,8 @@ def _lacks_without_root(container: ContainerSpec, task: TaskSpec) -> Iterator[st
     words = (*container.command, *container.args, *container.env, *check)
     if container.mounts and not any("PYSWARM_MOUNT_" in word for word in words):
         yield "cannot mount at a target; its tasks find their mounts in $PYSWARM_MOUNT_1 and so on"
+    if container.hostname:
+        yield "cannot set the hostname; its tasks find it in $HOSTNAME"
     if container.pids_limit or task.resources.limits.pids:
         yield "may count all processes of its user against a task's process limit"
     uid, gid = os.geteuid(), os.getegid()

@@ -27,6 +27,7 @@ OUTSIDE = "10.99.7.1"
 NODES = """
 import json, os, socket, sys, threading, trio
 from pyswarm import Cluster, TlsNetwork
+from pyswarm.errors import FailedPrecondition
 from pyswarm.model import PortConfig, PublishMode
 from pyswarm.executors import Image, ProcessExecutor
 
@@ -93,6 +94,11 @@ async def main(outside):
             heard = {host: {await ask(host, 8099) for _ in range(9)}
                      for host in ("127.0.8.1", "127.0.8.2")}
             assert await ask("127.0.8.1", 8098) == "1"
+            assert await ask(*await cluster.address((await services[2].tasks())[0], 80)) == "1"
+            try:
+                sys.exit(str(await cluster.address((await services[0].tasks())[0], 80)))
+            except FailedPrecondition as error:
+                assert "publish it in host mode" in error.hint
             lone = (await cluster.services.get("lone")).endpoint.virtual_ips[-1].address
             words = (lone.partition("/")[0], outside, str(door.getsockname()[1]))
             client = await create("client", image="client", args=words, networks=["back"],

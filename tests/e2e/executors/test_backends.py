@@ -122,6 +122,8 @@ def test_a_service_behaves_as_the_reference_says(column: Column, name: str) -> N
     elif promise == "rejected":
         assert cell["refusal"] or any("rejects tasks" in text for text in cell["warnings"]), cell
         assert cell["result"] != case.expected
+    elif promise == "no":
+        assert cell["result"] != case.expected and not cell["refusal"], cell
     else:
         assert promise == "warning" and cell["warnings"] and not cell["refusal"], cell
 

@@ -624,7 +624,7 @@ async def as_ordinary_user(python: str) -> None:
     assert str(caught.value) == "starting container failed: oom_score_adj: permission denied"
     for what, fields in refused.items():
         answer = await tried("true", None, **fields)
-        assert answer.startswith(f"rejected: {what} is asked for: tasks of this"), answer
+        assert answer.startswith(f"rejected: {what} is asked for: this node lacks"), answer
     assert await tried("echo well", dns=DNSConfig()) == "well"
     assert await tried("ulimit -v", limited(memory_bytes=256 << 20)) == "unlimited"
     greedy = "x=$(head -c 40000000 /dev/zero | tr '\\0' x); sleep 60; echo spared"

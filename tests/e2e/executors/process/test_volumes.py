@@ -172,7 +172,7 @@ async def test_without_root_nothing_is_mounted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("pyswarm.executors.process.executor.can_make_namespaces", lambda: False)
-    why = ": tasks of this node have no namespaces of their own, since it does not run as root"
+    why = ": this node lacks the root privileges that this requires"
     async with ProcessExecutor(tmp_path) as executor:
         with pytest.raises(TaskRejected) as caught:
             await executor.create_volume("vol", {}, TMPFS)
