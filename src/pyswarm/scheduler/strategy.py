@@ -57,7 +57,7 @@ class Strategy(Protocol):
         """A short name that identifies the strategy in explanations."""
         ...
 
-    def score(self, node: NodeInfo, group: TaskGroup, /) -> Score | float:
+    def score(self, node: NodeInfo, group: TaskGroup) -> Score | float:
         """Return the score of ``node`` for the next task of ``group``: the lowest wins.
 
         It may depend only on the node, the tasks on it, and the group. Ties go to the node that was
@@ -71,7 +71,7 @@ class CheckedStrategy(Strategy, Protocol):
 
     by_shape: bool
 
-    def score(self, node: NodeInfo, group: TaskGroup, /) -> Score:
+    def score(self, node: NodeInfo, group: TaskGroup) -> Score:
         """Return the score as a tuple, which can be compared with all of its other scores."""
         ...
 
