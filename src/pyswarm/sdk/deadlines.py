@@ -95,11 +95,12 @@ def limited_block(
     failure: str = "",
     *,
     if_closed: Callable[[T], SwarmError] | None = None,
+    has_tasks: bool = True,
 ) -> Startable[T]:
     """Return a ``Startable`` in the backend's loop, which starts within :func:`limit_for`."""
     failure = failure or f"the {noun} block did not start"
     if (limit := limit_for(backend, failure, timeout)) is not None:
-        block = _start_within(limit, block)
+        block = (_start_within if has_tasks else _enter_within)(limit, block)
     return Startable(noun, block, backend.loop, if_closed=if_closed)
 
 
@@ -111,6 +112,18 @@ async def _start_within(
         async with block as value:
             await limit.lift()
             yield value
+
+
+@asynccontextmanager
+async def _enter_within(
+    limit: TimeLimit, block: AbstractAsyncContextManager[T]
+) -> AsyncIterator[T]:
+    """Limit the start of a block without a nursery. No cancel scope stays open around its body, so
+    one task may enter it and another may leave it."""
+    async with AsyncExitStack() as stack:
+        with limit:
+            value = await stack.enter_async_context(block)
+        yield value
 
 
 @asynccontextmanager

@@ -166,7 +166,8 @@ class NodeHandle(Handle[Node], target="node"):
         the swarm has no leader at that point, ``Unavailable`` is raised and the node stays drained.
         """
         timeout = optional_timeout(timeout)
-        return limited_block(self._backend, "Maintenance", self._maintenance(timeout), timeout)
+        block = self._maintenance(timeout)
+        return limited_block(self._backend, "Maintenance", block, timeout, has_tasks=False)
 
     @asynccontextmanager
     async def _maintenance(self, timeout: float | None) -> AsyncIterator[NodeHandle]:
