@@ -274,10 +274,15 @@ class ObjectMirror:
         return [("create" if known is None else "update", content)]
 
 
-def _is_same(known: Resource, content: Resource) -> bool:
+def _is_same(known: Any, content: Any) -> bool:
     """Return whether an object is unchanged, apart from renewals and the times that a step of the
     clock has moved. The version alone does not tell, because a restore reuses versions."""
-    if known.changed_version != content.changed_version:
+    if isinstance(content, Resource):
+        if known.changed_version != content.changed_version:
+            return False
+        ignored = (*time_fields(Resource), *_RENEWAL_FIELDS)
+    elif known.version != content.version:  # a controller also watches nodes, services and so on
         return False
-    ignored = (*time_fields(Resource), *_RENEWAL_FIELDS)
+    else:
+        ignored = (*time_fields(type(content)),)
     return known == replace(content, **{name: getattr(known, name) for name in ignored})

@@ -464,6 +464,8 @@ async def test_watches_cause_calls_for_the_objects_that_they_name(cluster, datab
         assert await called() == "b"
         await cluster.services.create("client", image="idle", replicas=0, labels={"db": "c"})
         assert await called() == "c"
+        await (await cluster.services.get("client")).update(env_add="A=1")
+        assert await called() == "c", "an update of a built-in kind does not restart the controller"
         await cluster.services.create("unlabelled", image="idle", replicas=0)
         assert await called() == "abc", "the function has raised"
         await (await cluster.nodes.get(cluster.node_id)).update(labels={"rack": "1"})
