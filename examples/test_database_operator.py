@@ -17,5 +17,4 @@ async def test_the_operator_follows_changes_under_faults() -> None:
         cluster = await swarm.leader()
         assert (await cluster.objects(Database).get("orders")).status == {"running": 3}
         running = await (await cluster.services.get("db-orders")).running()
-        containers = [task.spec.container for task in running]
-        assert [one.image for one in containers if one] == ["postgres:17"] * 3
+        assert [t.spec.container and t.spec.container.image for t in running] == ["postgres:17"] * 3

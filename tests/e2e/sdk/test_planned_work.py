@@ -413,16 +413,16 @@ async def test_an_update_can_begin_while_a_drained_gang_waits_for_room(caplog):
         assert world.fewest >= 2
 
 
-async def test_a_maintenance_begins_and_ends_with_one_write_each():
+async def test_a_maintenance_begins_and_ends_with_one_write_each(monkeypatch):
     async with running("a1") as world:
         node, specs = world.nodes["a1"], []
-        change = node._change
+        before, change = node.spec, NodeHandle._change
 
-        async def record(make):
-            await change(make)
-            specs.append(node.spec)
+        async def record(handle, make):
+            await change(handle, make)
+            specs.append(handle.spec)
 
-        before, node._change = node.spec, record
+        monkeypatch.setattr(NodeHandle, "_change", record)
         async with node.maintenance():
             assert [spec.availability for spec in specs] == [Availability.DRAIN]
         assert specs[1:] == [before]
