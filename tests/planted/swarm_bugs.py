@@ -208,9 +208,9 @@ def obeys_a_former_manager(patch: Patch) -> None:
 def applies_a_request_twice(patch: Patch) -> None:
     """A request that comes again under its id is carried out again."""
 
-    def careless(tx: Any, work: Any, *position: Any) -> Any:
-        answer = yield from run(tx, attrs.evolve(work, request_id=""), *position)
-        return attrs.evolve(answer, work=work)
+    def careless(store: Any, tx: Any, work: Any, *position: Any) -> Any:
+        answer, growth = yield from run(store, tx, attrs.evolve(work, request_id=""), *position)
+        return attrs.evolve(answer, work=work), growth
 
     run = turn._run
     patch.setattr(turn, "_run", careless)
