@@ -72,6 +72,7 @@ def main() -> int:
     files = [str(WORK / "pages"), *map(str, sorted(ROOT.glob("examples/*.py")))]
     # Only `.ci/run release` installs the programs that some examples adapt, such as Patroni.
     settings = {"extraPaths": [str(ROOT / "examples")], "reportMissingImports": False}
+    settings["useLibraryCodeForTypes"] = False  # it would guess types where a library has no hints
     (WORK / "pyrightconfig.json").write_text(json.dumps(settings))
     mypy = ["mypy", "--config-file=", f"--cache-dir={WORK / 'cache'}", "--check-untyped-defs"]
     mypy += ["--disable-error-code=var-annotated", "--ignore-missing-imports"]
