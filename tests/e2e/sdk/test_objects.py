@@ -198,15 +198,18 @@ async def test_a_connection_and_its_watch_continue_after_a_restart_of_the_daemon
             with pytest.raises(Unavailable) as caught:
                 await orders.update(Database("never"))
             assert caught.value.outcome == "not_applied"
+            early = []  # the daemon may have sent some updates ahead
             with trio.move_on_after(0.1):
-                await anext(stream)  # waits for the daemon
+                while True:
+                    early += await changes(stream, 1)  # waits for the daemon
             await nursery.start(run)
             await cluster.wait_ready(timeout=WAIT_S)
             await lease.cluster.objects(Database).apply("orders", Database("4"))
             await held.aclose()
             await orders.remove()
             updates = [("update", "orders", version) for version in "234"]
-            assert await changes(stream, 4) == [*updates, ("remove", "orders", "4")]
+            seen = early + await changes(stream, 4 - len(early))
+            assert seen == [*updates, ("remove", "orders", "4")]
         nursery.cancel_scope.cancel()
 
 
