@@ -284,5 +284,5 @@ def _is_same(known: Any, content: Any) -> bool:
     elif known.version != content.version:  # a controller also watches nodes, services and so on
         return False
     else:
-        ignored = (*time_fields(type(content)),)
-    return known == replace(content, **{name: getattr(known, name) for name in ignored})
+        ignored = (*time_fields(content.__class__),)
+    return bool(known == replace(content, **{name: getattr(known, name) for name in ignored}))
