@@ -24,7 +24,8 @@ from harness import Row, row
 from harness.processes import command, memory_bytes, raise_open_files_limit
 
 from pyswarm import Cluster
-from pyswarm.agent import (
+from pyswarm._base.env import Rng
+from pyswarm._core.agent import (
     Agent,
     FromManager,
     ManagersKnown,
@@ -35,16 +36,15 @@ from pyswarm.agent import (
     Tick,
     ToManager,
 )
+from pyswarm._core.node.messages import JoinReply, JoinRequest
+from pyswarm._runtime import TlsNetwork
+from pyswarm._runtime.tls import joining
+from pyswarm._runtime.tls.credentials import Credentials, joining_context
 from pyswarm.ca import JoinToken
-from pyswarm.env import Rng
 from pyswarm.errors import Unavailable
 from pyswarm.executors import CallableExecutor
 from pyswarm.model import NodeDescription, NodeState, Platform, Resources, TaskState
 from pyswarm.model.session import ManagerAddress, ToAgent
-from pyswarm.node.messages import JoinReply, JoinRequest
-from pyswarm.runtime import TlsNetwork
-from pyswarm.runtime.tls import joining
-from pyswarm.runtime.tls.credentials import Credentials, joining_context
 
 PROCESSES = 4
 JOINS_A_CONNECTION = 50

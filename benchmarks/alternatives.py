@@ -23,8 +23,7 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from harness import Row, row
 from overlay import BALANCERS, HOSTS, PORT, TASKS, hosts, round_trips, rules, vip
 
-from pyswarm.dataplane.overlay import namespaces
-from pyswarm.network.overlay import (
+from pyswarm._core.network.overlay import (
     INNER_PORT,
     LoadBalancingRule,
     Neighbour,
@@ -36,6 +35,7 @@ from pyswarm.network.overlay import (
     inner_address,
     mac_of,
 )
+from pyswarm._io.dataplane.overlay import namespaces
 
 CHUNK = bytes(2**16)
 IPSEC = {

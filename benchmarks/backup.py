@@ -28,10 +28,10 @@ from harness.runner import Unavailable
 
 import pyswarm
 from pyswarm import BackupPolicy, Cluster, Status
-from pyswarm.backups import layout
-from pyswarm.backups.requests import Get, List
-from pyswarm.runtime.backup_restore import new_reader
-from pyswarm.runtime.object_store import BackupLocation
+from pyswarm._core.backups import layout
+from pyswarm._core.backups.requests import Get, List
+from pyswarm._runtime.backup_restore import new_reader
+from pyswarm._runtime.object_store import BackupLocation
 
 SECRET = "the secret of this benchmark's swarms"
 KEY = "benchmark"  # the access key and its secret

@@ -32,7 +32,7 @@ from harness import Row, row
 from harness.processes import Child, answer, free_ports, memory_bytes
 
 from pyswarm import CallableExecutor, Cluster, Converged, TaskContext
-from pyswarm.store import records
+from pyswarm._core.store import records
 
 MANAGER, WORKER = "127.0.4.1", "127.0.4.2"
 TIMEOUT_S = 120.0

@@ -23,7 +23,7 @@ import trio
 from harness import Row, row
 
 from pyswarm import Cluster, ContainerExecutor, service_spec
-from pyswarm.docker.client import EngineAddress, EngineClient
+from pyswarm._io.docker_client import EngineAddress, EngineClient
 
 TICKS = os.sysconf("SC_CLK_TCK")
 PORT = 24377

@@ -15,7 +15,7 @@ import trio
 from harness import Row, row
 
 from pyswarm import LocalSwarm
-from pyswarm.agent import TaskContext
+from pyswarm._core.agent import TaskContext
 from pyswarm.model import TaskState
 
 WORKERS = 4

@@ -32,11 +32,11 @@ from harness.engine import Client, running
 from harness.processes import cpu_seconds
 
 from pyswarm import Health
-from pyswarm.machine import Reason
+from pyswarm._api.sdk.events import Event
+from pyswarm._api.web import options, served
+from pyswarm._base.machine import Reason
 from pyswarm.model import Node, NodeState, Replicated, ServiceSpec, TaskSpec, TaskState
 from pyswarm.model.objects import NodeDescription, Service, Task
-from pyswarm.sdk.events import Event
-from pyswarm.web import options, served
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
 

@@ -29,8 +29,8 @@ import locks
 from harness import Row, row
 from harness.processes import answer, cpu_seconds
 
-from pyswarm.node import divergence
-from pyswarm.store import Store
+from pyswarm._core.node import divergence
+from pyswarm._core.store import Store
 
 DIGEST_INFLIGHT = 64
 DIGEST_TURN_S = 0.25

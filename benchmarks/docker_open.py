@@ -21,7 +21,7 @@ import trio
 from harness import Row, row
 
 from pyswarm import Cluster
-from pyswarm.docker.api.convert import show_node, show_service, show_task
+from pyswarm._core.docker_api.convert import show_node, show_service, show_task
 from pyswarm.model import Node, NodeDescription, NodeState, Service, Task, TaskState
 from pyswarm.model.build import service_spec
 

@@ -32,13 +32,13 @@ from harness import Row, row
 from harness.swarmkit_placement import as_placement, outcomes
 
 from pyswarm import AddService, Cluster, Unavailable
-from pyswarm.docker.client import EngineAddress, EngineClient
-from pyswarm.env import Rng
-from pyswarm.machine import Reason
+from pyswarm._base.env import Rng
+from pyswarm._base.machine import Reason
+from pyswarm._core.node.whatif import what_if
+from pyswarm._core.store import Change, Store
+from pyswarm._io.docker_client import EngineAddress, EngineClient
 from pyswarm.model import Replicated, ServiceSpec, Task, TaskState
 from pyswarm.model.build import service_spec
-from pyswarm.node.whatif import what_if
-from pyswarm.store import Change, Store
 
 PATIENCE_S = 60.0
 SERVICES = (2, 4)

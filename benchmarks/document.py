@@ -13,7 +13,7 @@ import harness
 import yaml
 from harness import Row, row
 
-from pyswarm.document import read_document
+from pyswarm._base.document import read_document
 
 SERVICE = """
   web-{n}:

@@ -27,10 +27,10 @@ from harness import Row, row
 from harness.processes import Child, answer
 
 from pyswarm import Cluster
-from pyswarm.agent import TaskContext
+from pyswarm._core.agent import TaskContext
+from pyswarm._runtime import TlsNetwork
 from pyswarm.errors import SwarmError
 from pyswarm.executors import CallableExecutor
-from pyswarm.runtime import TlsNetwork
 
 PORT = 24377
 MANAGERS = 3

@@ -25,9 +25,9 @@ from harness import Row, row
 from harness.processes import command, cpu_seconds
 from harness.traffic import BULK_BYTES, COMMON, LOCAL, WEB, answering, ask, configure, free_port
 
-from pyswarm.dataplane.mesh.loop import IN, PollLoop
-from pyswarm.dataplane.mesh.relay import Relay, RelayEnd
-from pyswarm.dataplane.mesh.sockets import connect, disable_buffering
+from pyswarm._io.dataplane.mesh.loop import IN, PollLoop
+from pyswarm._io.dataplane.mesh.relay import Relay, RelayEnd
+from pyswarm._io.dataplane.mesh.sockets import connect, disable_buffering
 
 CORES = len(os.sched_getaffinity(0))
 WAYS = {

@@ -9,7 +9,7 @@ from time import perf_counter
 import harness
 from harness import Row, row
 
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
 from pyswarm.ipam import AddressPool, Holder, Journal, PortAllocator, Subnet
 
 NETWORKS = 65_536

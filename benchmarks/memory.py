@@ -17,9 +17,10 @@ import harness
 from harness import Row, row
 from harness.processes import in_new_process
 
-from pyswarm.env import Rng
-from pyswarm.ids import new_id
-from pyswarm.machine import Reason
+from pyswarm._base.env import Rng
+from pyswarm._base.ids import new_id
+from pyswarm._base.machine import Reason
+from pyswarm._core.store import TURN_CHANGES_MAX, Store
 from pyswarm.model import (
     ContainerSpec,
     NetworkAttachment,
@@ -30,7 +31,6 @@ from pyswarm.model import (
     TaskState,
     replace,
 )
-from pyswarm.store import TURN_CHANGES_MAX, Store
 
 NODES = 1_000
 WHY = Reason("benchmark")

@@ -46,10 +46,10 @@ from harness.traffic import (
 )
 
 from pyswarm import Cluster, TlsNetwork
+from pyswarm._runtime.tls import Credentials
 from pyswarm.ca import RootCA
 from pyswarm.executors import Image
 from pyswarm.model import Identity, Role
-from pyswarm.runtime.tls import Credentials
 
 CHANGE_S = 120  # the longest that the load lasts for one change
 

@@ -29,10 +29,17 @@ from harness import Row, row
 from harness.traffic import BULK_BYTES, COMMON, WEB, ask, configure
 from pyroute2 import IPRoute
 
-from pyswarm.dataplane.overlay import namespaces
-from pyswarm.dataplane.overlay.fabric import SETTINGS
-from pyswarm.dataplane.overlay.kernel import Kernel
-from pyswarm.network.overlay import LoadBalancingRule, Neighbour, OwnAddress, Rule, Segment, mac_of
+from pyswarm._core.network.overlay import (
+    LoadBalancingRule,
+    Neighbour,
+    OwnAddress,
+    Rule,
+    Segment,
+    mac_of,
+)
+from pyswarm._io.dataplane.overlay import namespaces
+from pyswarm._io.dataplane.overlay.fabric import SETTINGS
+from pyswarm._io.dataplane.overlay.kernel import Kernel
 
 HOSTS = ("192.168.7.1", "192.168.7.2")
 TASKS = ("10.0.0.11", "10.0.0.12")

@@ -24,7 +24,7 @@ from harness import Row, row
 from replicas import VOTERS, Swarm
 
 from pyswarm import CallableExecutor, Cluster
-from pyswarm.node.divergence import PAUSE_MIN_CHECKS, OwnDigest
+from pyswarm._core.node.divergence import PAUSE_MIN_CHECKS, OwnDigest
 
 BATCH = 100
 

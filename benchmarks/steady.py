@@ -18,7 +18,8 @@ import harness
 from harness import Row, row
 from harness.lone_leader import LoneLeader, description
 
-from pyswarm.machine import Reason
+from pyswarm._base.machine import Reason
+from pyswarm._core.store import Transaction
 from pyswarm.model import (
     Identity,
     Node,
@@ -33,7 +34,6 @@ from pyswarm.model import (
 )
 from pyswarm.model.requests import SetNodeStates
 from pyswarm.model.session import Heartbeat, OpenSession, ReportStatus, SessionOpened
-from pyswarm.store import Transaction
 
 SERVICES = 100
 FEW = 1_000

@@ -16,9 +16,10 @@ from typing import Any
 import harness
 from harness import Row, row
 
-from pyswarm.env import Rng
-from pyswarm.ids import new_id
-from pyswarm.machine import Reason
+from pyswarm._base.env import Rng
+from pyswarm._base.ids import new_id
+from pyswarm._base.machine import Reason
+from pyswarm._core.store import TURN_CHANGES_MAX, SnapshotReader, Store, Transaction
 from pyswarm.model import (
     ContainerSpec,
     Node,
@@ -31,7 +32,6 @@ from pyswarm.model import (
     TaskState,
     replace,
 )
-from pyswarm.store import TURN_CHANGES_MAX, SnapshotReader, Store, Transaction
 
 SERVICES, NODES = 100, 1_000
 CREATE, PLACE, REPORT = Reason("scale-up"), Reason("place"), Reason("status")

@@ -16,11 +16,11 @@ from harness import Row, row
 from harness.processes import raise_open_files_limit
 
 from pyswarm import Cluster
-from pyswarm.agent import TaskContext, task_context
-from pyswarm.agent.executor import TaskFile
+from pyswarm._core.agent import TaskContext, task_context
+from pyswarm._core.agent.executor import TaskFile
+from pyswarm._io.ioutil.capabilities import can_make_namespaces
+from pyswarm._io.ioutil.process_table import descendants
 from pyswarm.executors import ProcessExecutor
-from pyswarm.ioutil.capabilities import can_make_namespaces
-from pyswarm.ioutil.process_table import descendants
 from pyswarm.model import ContainerSpec, Replicated, ServiceSpec, Task, TaskSpec
 from pyswarm.model.resources import Limits, ResourceRequirements
 

@@ -14,10 +14,10 @@ from time import perf_counter, time
 import harness
 from harness import Row, row
 
+from pyswarm._runtime.tls import Credentials
 from pyswarm.ca import Identity, NodeCertificate, RootCA, create_csr, create_key
 from pyswarm.ca.authority import apply_rotation_request, initial_state, signer
 from pyswarm.model import Role
-from pyswarm.runtime.tls import Credentials
 
 MANAGER = Identity("manager00000000000000000", Role.MANAGER, "swarm00000000000000000000")
 WORKER = Identity("worker000000000000000000", Role.WORKER, "swarm00000000000000000000")

@@ -40,8 +40,8 @@ from harness.processes import answer, in_new_process
 from locks import Setting, node
 
 from pyswarm import Cluster
+from pyswarm._runtime.tls import TlsEndpoint
 from pyswarm.raft.leadership import tick_leader
-from pyswarm.runtime.tls import TlsEndpoint
 
 INFLIGHT = 64
 WORKLOADS = {

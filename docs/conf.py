@@ -17,9 +17,9 @@ from sphinx.pycode import ModuleAnalyzer
 from sphinx.util.docutils import SphinxDirective
 
 import pyswarm
-from pyswarm._util.exports import defining_module
+from pyswarm._api.sdk.operations import ApiObject
+from pyswarm._base.exports import defining_module
 from pyswarm.model import ServiceOptions
-from pyswarm.sdk.operations import ApiObject
 
 HERE = Path(__file__).parent
 

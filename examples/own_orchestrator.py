@@ -14,8 +14,7 @@ import sys
 import attrs
 import trio
 
-from pyswarm import ProcessExecutor, ServiceSpec, service_spec
-from pyswarm.agent import TaskContext
+from pyswarm import ProcessExecutor, ServiceSpec, TaskContext, service_spec
 from pyswarm.model import Availability, Node, NodeSpec, NodeState, Task, TaskState
 from pyswarm.scheduler import plan
 

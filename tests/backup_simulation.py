@@ -18,27 +18,27 @@ from typing import Any
 
 import attrs
 
-from pyswarm.backups import layout
-from pyswarm.backups.founding import SILENCE_S, Restored
-from pyswarm.backups.layout import Record
-from pyswarm.backups.reader import Reader
-from pyswarm.backups.writer import was_replaced
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
+from pyswarm._base.machine import Effect
+from pyswarm._core.backups import layout
+from pyswarm._core.backups.founding import SILENCE_S, Restored
+from pyswarm._core.backups.layout import Record
+from pyswarm._core.backups.reader import Reader
+from pyswarm._core.backups.writer import was_replaced
+from pyswarm._core.invariants.state import Violation
+from pyswarm._core.node import Published
+from pyswarm._core.node.manager import Manager
+from pyswarm._core.sim.network import NetworkFaults
+from pyswarm._core.sim.object_store import StoreFaults
+from pyswarm._core.sim.replica_backup import ReplicaBackup
+from pyswarm._core.sim.replica_set import ReplicaSet, is_ready
+from pyswarm._core.sim.steps import Steps, pause, run_steps, until
+from pyswarm._core.sim.world import SimulatedHost, World
+from pyswarm._core.store import Store
 from pyswarm.errors import SwarmError
-from pyswarm.invariants.state import Violation
-from pyswarm.machine import Effect
 from pyswarm.model import ConfigSpec, Sealed, Swarm
 from pyswarm.model.replicas import ReplicaPolicy
 from pyswarm.model.requests import AcquireLock, CreateConfig
-from pyswarm.node import Published
-from pyswarm.node.manager import Manager
-from pyswarm.sim.network import NetworkFaults
-from pyswarm.sim.object_store import StoreFaults
-from pyswarm.sim.replica_backup import ReplicaBackup
-from pyswarm.sim.replica_set import ReplicaSet, is_ready
-from pyswarm.sim.steps import Steps, pause, run_steps, until
-from pyswarm.sim.world import SimulatedHost, World
-from pyswarm.store import Store
 
 TICK_S = 0.2  # longer than usual, since a history must span several periods of silence
 STEP_S = 0.25

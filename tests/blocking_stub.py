@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pyswarm
 from pyswarm import blocking
-from pyswarm.sdk.operations import ApiObject
+from pyswarm._api.sdk.operations import ApiObject
 
 SOURCE = Path(pyswarm.__file__).parent
 STUB = SOURCE / "blocking.pyi"
@@ -29,9 +29,9 @@ HEAD = f"""# Generated from the asynchronous API by `{COMMAND}`.
 # fmt: off
 """
 HANDWRITTEN = """
-from pyswarm.ioutil.loops import LoopThread
-from pyswarm.sdk.sync import Block as Block, Startable as Startable, Stream as Stream
-from pyswarm.sdk.sync import SyncProxy, to_blocking
+from pyswarm._io.ioutil.loops import LoopThread
+from pyswarm._api.sdk.sync import Block as Block, Startable as Startable, Stream as Stream
+from pyswarm._api.sdk.sync import SyncProxy, to_blocking
 
 Part = Startable
 Portal = LoopThread
@@ -39,13 +39,13 @@ Shadow = SyncProxy
 shadowed = to_blocking
 """
 COUNTERPARTS = {
-    ("pyswarm.sdk.operations", "ApiObject"): "SyncProxy",
-    ("pyswarm.sdk.streams", "Stream"): "Stream",
+    ("pyswarm._api.sdk.operations", "ApiObject"): "SyncProxy",
+    ("pyswarm._api.sdk.streams", "Stream"): "Stream",
     ("collections.abc", "AsyncIterator"): "Stream",
-    ("pyswarm.ioutil.startable", "Startable"): "Startable",
+    ("pyswarm._io.ioutil.startable", "Startable"): "Startable",
     ("contextlib", "AbstractAsyncContextManager"): "Startable",
 }
-CLOSEABLE = ("pyswarm.ioutil.startable", "Closeable")
+CLOSEABLE = ("pyswarm._io.ioutil.startable", "Closeable")
 DUNDERS = {"__aiter__": "__iter__", "__getitem__": "__getitem__", "__call__": "__call__"}
 DECORATORS = {
     "classmethod": "classmethod",
@@ -129,9 +129,11 @@ def api_classes() -> dict[Symbol, ast.ClassDef]:
     modules = [
         "pyswarm.cluster",
         "pyswarm.daemon_client",
-        "pyswarm.daemon.rpc_methods",
+        "pyswarm._api.daemon.rpc_methods",
     ]
-    modules += [f"pyswarm.sdk.{file.stem}" for file in sorted(SOURCE.glob("sdk/[a-z]*.py"))]
+    modules += [
+        f"pyswarm._api.sdk.{file.stem}" for file in sorted(SOURCE.glob("_api/sdk/[a-z]*.py"))
+    ]
     found = [
         (len(cls.__mro__), (module, name), node)
         for module in modules

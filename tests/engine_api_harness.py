@@ -6,9 +6,9 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from pyswarm.docker.api.errors import answer_to
-from pyswarm.docker.api.messages import Response, Streamed
-from pyswarm.docker.api.routes import request_of, route
+from pyswarm._core.docker_api.errors import answer_to
+from pyswarm._core.docker_api.messages import Response, Streamed
+from pyswarm._core.docker_api.routes import request_of, route
 from pyswarm.errors import SwarmError
 
 JSON = {"content-type": "application/json"}

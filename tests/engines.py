@@ -26,8 +26,8 @@ import attrs
 import pytest
 import trio
 
-from pyswarm.docker.client import EngineAddress, EngineClient
-from pyswarm.docker.client.engine import EngineRefusal, NoSuchObject
+from pyswarm._io.docker_client import EngineAddress, EngineClient
+from pyswarm._io.docker_client.engine import EngineRefusal, NoSuchObject
 from pyswarm.errors import SwarmError
 
 IMAGE = "localhost/busybox:latest"

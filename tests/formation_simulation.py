@@ -1,8 +1,9 @@
 """Simulates replicas that form a swarm, under partitions, restarts and lost disks.
 
-This schedules the real :meth:`~pyswarm.replicas.startup.Startup.choose_node`. A swarm is reduced to
-an id on a disk, and every member admits others, even where a real swarm would lack a quorum.
-There is no clock: the seed picks the next event, so any question can be delayed for any time.
+This schedules the real :meth:`~pyswarm._core.replicas.startup.Startup.choose_node`. A swarm is
+reduced to an id on a disk, and every member admits others, even where a real swarm would lack a
+quorum. There is no clock: the seed picks the next event, so any question can be delayed for any
+time.
 
 The invariant is **one swarm**: the disks never hold more than one. After the faults have ended,
 every replica must become a member.
@@ -12,11 +13,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
+from pyswarm._core.node.formation import FoundSwarm, Join, NoAnswer, PeerState
+from pyswarm._core.replicas.requests import Ask, Listen, Listing, Resolve
+from pyswarm._core.replicas.startup import Arguments, Startup
 from pyswarm.model.replicas import ReplicaPolicy
-from pyswarm.node.formation import FoundSwarm, Join, NoAnswer, PeerState
-from pyswarm.replicas.requests import Ask, Listen, Listing, Resolve
-from pyswarm.replicas.startup import Arguments, Startup
 
 MANAGERS = 3
 FAULTY_STEPS = 1500

@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from pyswarm.docker.registry.http import fetch
+from pyswarm._io.registry.http import fetch
 from pyswarm.errors import Unavailable
 from swarms import free_ports, until
 

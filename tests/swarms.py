@@ -11,9 +11,9 @@ from typing import Any
 import trio
 
 from pyswarm import Cluster
-from pyswarm.agent import TaskContext
+from pyswarm._core.agent import TaskContext
+from pyswarm._runtime import MemoryNetwork
 from pyswarm.executors import CallableExecutor
-from pyswarm.runtime import MemoryNetwork
 
 WAIT_S = 100.0  # only catches hangs: far longer than any wait on a busy machine
 

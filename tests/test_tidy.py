@@ -22,6 +22,7 @@ from packaging.specifiers import SpecifierSet
 from packaging.utils import canonicalize_name
 
 import pyswarm
+from pyswarm.moved import current_path
 from tidy import import_rules
 from tidy.source import (
     ROOT,
@@ -59,6 +60,36 @@ def pure_modules() -> Iterator[Module]:
 
 
 # -- imports ---------------------------------------------------------------------------------------
+
+
+def test_no_layer_imports_a_later_one() -> None:
+    layers = enumerate(import_rules.LAYERS)
+    rank = {f"pyswarm.{name}": number for number, names in layers for name in names.split()}
+
+    def layer(name: str) -> str:
+        return ".".join(name.split(".")[:2])
+
+    assert {layer(name) for name in modules()} == {"pyswarm", *rank}
+    report(
+        [
+            f"{module.place(found.node)} imports {found.target}"
+            for name, module in modules().items()
+            if name != "pyswarm"
+            for found in imports(module)
+            if rank.get(layer(found.target), 0) > rank[layer(name)]
+        ]
+    )
+
+
+def test_no_source_file_uses_an_old_import_path() -> None:
+    report(
+        [
+            f"{module.place(found.node)} imports {found.target}"
+            for module in modules().values()
+            for found in imports(module)
+            if current_path(found.target)
+        ]
+    )
 
 
 def test_every_package_has_an_import_rule() -> None:
@@ -135,7 +166,9 @@ def test_every_module_is_used() -> None:
 
 @pytest.mark.parametrize("unit", sorted({m.unit for m in modules().values()} - {"__main__"}))
 def test_importing_a_package_loads_no_banned_modules(unit: str) -> None:
-    name = "pyswarm" if unit == "__init__" else f"pyswarm.{unit}"
+    name = next(
+        (name for name in modules() if unit_of(name) == unit and name.endswith(unit)), "pyswarm"
+    )
     code = f"import sys, {name}; print(*sorted(m for m in sys.modules if '.' not in m))"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
@@ -213,7 +246,7 @@ def test_public_names_are_the_same_for_type_checkers() -> None:
     typed = {found.target for found in imports(modules()["pyswarm"]) if not found.inside}
     homes = pyswarm._NAMES_BY_MODULE
     table = {f"{module}.{name}" for module in homes for name in homes[module].split()}
-    typed -= {"pyswarm.moved", "pyswarm._util.exports.on_first_use"}
+    typed -= {"pyswarm.moved", "pyswarm._base.exports.on_first_use"}
     assert {target for target in typed if target.startswith("pyswarm.")} == table
 
 
@@ -222,7 +255,7 @@ def test_lazy_tables_list_the_names_that_type_checkers_import() -> None:
     for module in modules().values():
         if "on_first_use(" not in module.text or module.name in (
             "pyswarm",
-            "pyswarm._util.exports",
+            "pyswarm._base.exports",
         ):
             continue
         nodes = list(walk(module.tree))
@@ -261,16 +294,16 @@ def sample(text: str, unit: str = "raft") -> Module:
 @pytest.mark.parametrize(
     ("text", "refused"),
     [
-        ("from pyswarm.env import Rng", False),
+        ("from pyswarm._base.env import Rng", False),
         ("from . import log", False),
         ("import msgpack", False),
         ("from pyswarm.model import Task", True),
-        ("def f():\n    from pyswarm.store import Store", True),
+        ("def f():\n    from pyswarm._core.store import Store", True),
         ("if TYPE_CHECKING:\n    import trio", True),
         ("import os.path", True),
         ("from random import random", True),
         ("from math import exp", True),
-        ("import_module('pyswarm.runtime.driver')", True),
+        ("import_module('pyswarm._runtime.driver')", True),
     ],
 )
 def test_import_rules_reject_forbidden_imports(text: str, refused: bool) -> None:

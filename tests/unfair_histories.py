@@ -31,19 +31,19 @@ from functools import partial
 from itertools import combinations, count, product
 from typing import NamedTuple
 
-from pyswarm.backups.founding import HEARTBEAT_S, SILENCE_S
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
+from pyswarm._core.backups.founding import HEARTBEAT_S, SILENCE_S
+from pyswarm._core.node import Observed
+from pyswarm._core.node.leadership import is_superseded
+from pyswarm._core.node.snapshots import replay_log
+from pyswarm._core.replicas.startup import SOLE_VOTER_WAIT_S
+from pyswarm._core.sim import World
+from pyswarm._core.sim.replica_backup import ReplicaBackup
+from pyswarm._core.sim.replica_set import ReplicaSet, is_ready
+from pyswarm._core.sim.simulation import infrequent_gc
 from pyswarm.model import ConfigSpec, Sealed
 from pyswarm.model.replicas import ReplicaPolicy
 from pyswarm.model.requests import CreateConfig
-from pyswarm.node import Observed
-from pyswarm.node.leadership import is_superseded
-from pyswarm.node.snapshots import replay_log
-from pyswarm.replicas.startup import SOLE_VOTER_WAIT_S
-from pyswarm.sim import World
-from pyswarm.sim.replica_backup import ReplicaBackup
-from pyswarm.sim.replica_set import ReplicaSet, is_ready
-from pyswarm.sim.simulation import infrequent_gc
 
 REMOVE_AFTER_S = 2.0
 ALONE_S = SOLE_VOTER_WAIT_S + 3.0  # how long the copies are on their own

@@ -10,9 +10,7 @@ from collections.abc import Callable, Iterable
 from itertools import count
 from typing import Any
 
-from pyswarm.model import Identity, NodeDescription, Platform, Request, Resources, Role, Swarm
-from pyswarm.model.objects import RootCAState
-from pyswarm.node import (
+from pyswarm._core.node import (
     Call,
     FromPeer,
     NodeConfig,
@@ -26,8 +24,10 @@ from pyswarm.node import (
     SnapshotSaved,
     Wake,
 )
-from pyswarm.node.turn import Work
-from pyswarm.store import Transaction
+from pyswarm._core.node.turn import Work
+from pyswarm._core.store import Transaction
+from pyswarm.model import Identity, NodeDescription, Platform, Request, Resources, Role, Swarm
+from pyswarm.model.objects import RootCAState
 
 EPOCH_S = 1_700_000_000.0
 

@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections import Counter
 from random import Random
 
+from pyswarm._core.store import Store
 from pyswarm.model import Availability, Node, NodeState, ServiceSpec, TaskState
 from pyswarm.scheduler.constraint import Constraint
-from pyswarm.store import Store
 
 DRAWS = 400
 """The number of random orders to sample. It finds even the rare placements of four nodes in nine

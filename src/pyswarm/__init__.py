@@ -10,24 +10,147 @@ program loads only the parts that it needs.
 from __future__ import annotations
 
 from pyswarm import moved
-from pyswarm._util.exports import on_first_use
+from pyswarm._base.exports import on_first_use
 
 TYPE_CHECKING = False  # importing ``typing`` would slow down every ``cluster.call``
 if TYPE_CHECKING:
-    from pyswarm._util.durations import Histogram as Histogram
-    from pyswarm.backups.policy import BackupPolicy as BackupPolicy
-    from pyswarm.cluster import Cluster as Cluster, run_in_asyncio as run_in_asyncio
-    from pyswarm.daemon_client import Daemon as Daemon
-    from pyswarm.docker.api.host_operations import (
+    from pyswarm._api.sdk.authority import (
+        Rotation as Rotation,
+        RotationProgress as RotationProgress,
+    )
+    from pyswarm._api.sdk.backends.local.restoring import restore as restore
+    from pyswarm._api.sdk.controllers import (
+        Controller as Controller,
+        ControllerMetrics as ControllerMetrics,
+        Requeue as Requeue,
+    )
+    from pyswarm._api.sdk.convergence import Chained as Chained
+    from pyswarm._api.sdk.credentials import Credential as Credential, Credentials as Credentials
+    from pyswarm._api.sdk.dashboard import Dashboard as Dashboard
+    from pyswarm._api.sdk.events import Event as Event, Position as Position
+    from pyswarm._api.sdk.handles import Collection as Collection, Handle as Handle
+    from pyswarm._api.sdk.health import Health as Health, Problem as Problem
+    from pyswarm._api.sdk.jobs import CompletedRun as CompletedRun, FunctionCaller as FunctionCaller
+    from pyswarm._api.sdk.locks import Lease as Lease, Locks as Locks
+    from pyswarm._api.sdk.logs import LogOptions as LogOptions, TaskLine as TaskLine
+    from pyswarm._api.sdk.networks import NetworkHandle as NetworkHandle, Networks as Networks
+    from pyswarm._api.sdk.node_options import JoinOptions as JoinOptions, NodeOptions as NodeOptions
+    from pyswarm._api.sdk.nodes import NodeHandle as NodeHandle, Nodes as Nodes
+    from pyswarm._api.sdk.object_cache import ObjectCache as ObjectCache
+    from pyswarm._api.sdk.objects import (
+        HeldObject as HeldObject,
+        ObjectChange as ObjectChange,
+        ObjectHandle as ObjectHandle,
+        Objects as Objects,
+    )
+    from pyswarm._api.sdk.options import (
+        ListFilters as ListFilters,
+        NetworkFilters as NetworkFilters,
+        NetworkOptions as NetworkOptions,
+        NodeChanges as NodeChanges,
+        NodeFilters as NodeFilters,
+        ServiceFilters as ServiceFilters,
+        SwarmSettings as SwarmSettings,
+        TaskFilters as TaskFilters,
+    )
+    from pyswarm._api.sdk.partitions import Partitions as Partitions
+    from pyswarm._api.sdk.payloads import (
+        ConfigHandle as ConfigHandle,
+        Configs as Configs,
+        SecretHandle as SecretHandle,
+        Secrets as Secrets,
+    )
+    from pyswarm._api.sdk.raft_status import Follower as Follower, LogStatus as LogStatus
+    from pyswarm._api.sdk.rebalancing import Rebalanced as Rebalanced
+    from pyswarm._api.sdk.recovery_plan import Recovery as Recovery
+    from pyswarm._api.sdk.resolution import Resolved as Resolved
+    from pyswarm._api.sdk.scaling import Autoscaler as Autoscaler
+    from pyswarm._api.sdk.services import ServiceHandle as ServiceHandle, Services as Services
+    from pyswarm._api.sdk.singletons import Singleton as Singleton
+    from pyswarm._api.sdk.sources import PayloadReader as PayloadReader
+    from pyswarm._api.sdk.stacks import (
+        StackHandle as StackHandle,
+        StackOutcome as StackOutcome,
+        Stacks as Stacks,
+    )
+    from pyswarm._api.sdk.status import ManagerState as ManagerState, Status as Status
+    from pyswarm._api.sdk.streams import Stream as Stream
+    from pyswarm._api.sdk.tasks import TaskHandle as TaskHandle, Tasks as Tasks
+    from pyswarm._api.sdk.transactions import (
+        ClusterTransaction as ClusterTransaction,
+        NetworkWrites as NetworkWrites,
+        ObjectWrites as ObjectWrites,
+        PayloadWrites as PayloadWrites,
+        ServiceWrites as ServiceWrites,
+    )
+    from pyswarm._api.sdk.update_status import SlotStep as SlotStep, UpdateStep as UpdateStep
+    from pyswarm._base.durations import Histogram as Histogram
+    from pyswarm._base.machine import Caller as Caller, Reason as Reason
+    from pyswarm._core.backups.policy import BackupPolicy as BackupPolicy
+    from pyswarm._core.docker_api.host_operations import (
         HostState as HostState,
         HostStatus as HostStatus,
         RemoteManager as RemoteManager,
     )
-    from pyswarm.docker.registry.client import RegistryClient as RegistryClient
-    from pyswarm.docker.registry.resolver import (
+    from pyswarm._core.invariants.state import Violation as Violation
+    from pyswarm._core.node.admission import (
+        AdmissionFunction as AdmissionFunction,
+        AdmissionRequest as AdmissionRequest,
+        SwarmView as SwarmView,
+        admit as admit,
+    )
+    from pyswarm._core.node.convergence_results import (
+        Blocked as Blocked,
+        Converged as Converged,
+        Failed as Failed,
+        Outcome as Outcome,
+        Progress as Progress,
+    )
+    from pyswarm._core.node.inputs import SessionBroken as SessionBroken
+    from pyswarm._core.node.stack_diff import StackChange as StackChange, StackDiff as StackDiff
+    from pyswarm._core.node.stacks import DeployedStack as DeployedStack
+    from pyswarm._core.node.whatif import (
+        AddService as AddService,
+        ChangeService as ChangeService,
+        Drain as Drain,
+        Lose as Lose,
+        Rebalance as Rebalance,
+        Remove as Remove,
+        Scale as Scale,
+        WhatIf as WhatIf,
+    )
+    from pyswarm._core.orchestrator.autoscale import Load as Load, by_cpu as by_cpu
+    from pyswarm._core.store.change import Change as Change
+    from pyswarm._io.ioutil.observe import JsonFormatter as JsonFormatter, Observer as Observer
+    from pyswarm._io.ioutil.startable import Startable as Startable
+    from pyswarm._io.registry.client import RegistryClient as RegistryClient
+    from pyswarm._io.registry.resolver import (
         ImageResolver as ImageResolver,
         ResolvedImage as ResolvedImage,
     )
+    from pyswarm._runtime.backup_info import Backup as Backup
+    from pyswarm._runtime.codec import (
+        decode_message as decode_message,
+        encode_message as encode_message,
+    )
+    from pyswarm._runtime.network import (
+        MemoryNetwork as MemoryNetwork,
+        Transport as Transport,
+        TransportEndpoint as TransportEndpoint,
+    )
+    from pyswarm._runtime.secret_drivers import (
+        DriverFunction as DriverFunction,
+        DriverRequest as DriverRequest,
+    )
+    from pyswarm._runtime.task_usage import TaskUsage as TaskUsage
+    from pyswarm._runtime.tls.external import (
+        SigningFunction as SigningFunction,
+        SigningRequest as SigningRequest,
+    )
+    from pyswarm._runtime.tls.forming import new_secret as new_secret
+    from pyswarm._runtime.tls.network import TlsNetwork as TlsNetwork
+    from pyswarm.cluster import Cluster as Cluster, run_in_asyncio as run_in_asyncio
+    from pyswarm.daemon_client import Daemon as Daemon
     from pyswarm.errors import (
         AlreadyExists as AlreadyExists,
         Cancelled as Cancelled,
@@ -63,10 +186,6 @@ if TYPE_CHECKING:
         TaskContext as TaskContext,
     )
     from pyswarm.executors.container import ContainerExecutor as ContainerExecutor
-    from pyswarm.invariants.state import Violation as Violation
-    from pyswarm.ioutil.observe import JsonFormatter as JsonFormatter, Observer as Observer
-    from pyswarm.ioutil.startable import Startable as Startable
-    from pyswarm.machine import Caller as Caller, Reason as Reason
     from pyswarm.model import (
         Availability as Availability,
         Config as Config,
@@ -118,56 +237,8 @@ if TYPE_CHECKING:
     )
     from pyswarm.model.differences import Difference as Difference
     from pyswarm.model.kinds import kind as kind
-    from pyswarm.node.admission import (
-        AdmissionFunction as AdmissionFunction,
-        AdmissionRequest as AdmissionRequest,
-        SwarmView as SwarmView,
-        admit as admit,
-    )
-    from pyswarm.node.convergence_results import (
-        Blocked as Blocked,
-        Converged as Converged,
-        Failed as Failed,
-        Outcome as Outcome,
-        Progress as Progress,
-    )
-    from pyswarm.node.inputs import SessionBroken as SessionBroken
-    from pyswarm.node.stack_diff import StackChange as StackChange, StackDiff as StackDiff
-    from pyswarm.node.stacks import DeployedStack as DeployedStack
-    from pyswarm.node.whatif import (
-        AddService as AddService,
-        ChangeService as ChangeService,
-        Drain as Drain,
-        Lose as Lose,
-        Rebalance as Rebalance,
-        Remove as Remove,
-        Scale as Scale,
-        WhatIf as WhatIf,
-    )
-    from pyswarm.orchestrator.autoscale import Load as Load, by_cpu as by_cpu
     from pyswarm.raft import RaftConfig as RaftConfig
     from pyswarm.raftnode.statemachine import StateMachine as StateMachine
-    from pyswarm.runtime.backup_info import Backup as Backup
-    from pyswarm.runtime.codec import (
-        decode_message as decode_message,
-        encode_message as encode_message,
-    )
-    from pyswarm.runtime.network import (
-        MemoryNetwork as MemoryNetwork,
-        Transport as Transport,
-        TransportEndpoint as TransportEndpoint,
-    )
-    from pyswarm.runtime.secret_drivers import (
-        DriverFunction as DriverFunction,
-        DriverRequest as DriverRequest,
-    )
-    from pyswarm.runtime.task_usage import TaskUsage as TaskUsage
-    from pyswarm.runtime.tls.external import (
-        SigningFunction as SigningFunction,
-        SigningRequest as SigningRequest,
-    )
-    from pyswarm.runtime.tls.forming import new_secret as new_secret
-    from pyswarm.runtime.tls.network import TlsNetwork as TlsNetwork
     from pyswarm.scheduler import (
         BinPack as BinPack,
         Explanation as Explanation,
@@ -177,83 +248,15 @@ if TYPE_CHECKING:
         Strategy as Strategy,
         plan as plan,
     )
-    from pyswarm.sdk.authority import Rotation as Rotation, RotationProgress as RotationProgress
-    from pyswarm.sdk.backends.local.restoring import restore as restore
-    from pyswarm.sdk.controllers import (
-        Controller as Controller,
-        ControllerMetrics as ControllerMetrics,
-        Requeue as Requeue,
-    )
-    from pyswarm.sdk.convergence import Chained as Chained
-    from pyswarm.sdk.credentials import Credential as Credential, Credentials as Credentials
-    from pyswarm.sdk.dashboard import Dashboard as Dashboard
-    from pyswarm.sdk.events import Event as Event, Position as Position
-    from pyswarm.sdk.handles import Collection as Collection, Handle as Handle
-    from pyswarm.sdk.health import Health as Health, Problem as Problem
-    from pyswarm.sdk.jobs import CompletedRun as CompletedRun, FunctionCaller as FunctionCaller
-    from pyswarm.sdk.locks import Lease as Lease, Locks as Locks
-    from pyswarm.sdk.logs import LogOptions as LogOptions, TaskLine as TaskLine
-    from pyswarm.sdk.networks import NetworkHandle as NetworkHandle, Networks as Networks
-    from pyswarm.sdk.node_options import JoinOptions as JoinOptions, NodeOptions as NodeOptions
-    from pyswarm.sdk.nodes import NodeHandle as NodeHandle, Nodes as Nodes
-    from pyswarm.sdk.object_cache import ObjectCache as ObjectCache
-    from pyswarm.sdk.objects import (
-        HeldObject as HeldObject,
-        ObjectChange as ObjectChange,
-        ObjectHandle as ObjectHandle,
-        Objects as Objects,
-    )
-    from pyswarm.sdk.options import (
-        ListFilters as ListFilters,
-        NetworkFilters as NetworkFilters,
-        NetworkOptions as NetworkOptions,
-        NodeChanges as NodeChanges,
-        NodeFilters as NodeFilters,
-        ServiceFilters as ServiceFilters,
-        SwarmSettings as SwarmSettings,
-        TaskFilters as TaskFilters,
-    )
-    from pyswarm.sdk.partitions import Partitions as Partitions
-    from pyswarm.sdk.payloads import (
-        ConfigHandle as ConfigHandle,
-        Configs as Configs,
-        SecretHandle as SecretHandle,
-        Secrets as Secrets,
-    )
-    from pyswarm.sdk.raft_status import Follower as Follower, LogStatus as LogStatus
-    from pyswarm.sdk.rebalancing import Rebalanced as Rebalanced
-    from pyswarm.sdk.recovery_plan import Recovery as Recovery
-    from pyswarm.sdk.resolution import Resolved as Resolved
-    from pyswarm.sdk.scaling import Autoscaler as Autoscaler
-    from pyswarm.sdk.services import ServiceHandle as ServiceHandle, Services as Services
-    from pyswarm.sdk.singletons import Singleton as Singleton
-    from pyswarm.sdk.sources import PayloadReader as PayloadReader
-    from pyswarm.sdk.stacks import (
-        StackHandle as StackHandle,
-        StackOutcome as StackOutcome,
-        Stacks as Stacks,
-    )
-    from pyswarm.sdk.status import ManagerState as ManagerState, Status as Status
-    from pyswarm.sdk.streams import Stream as Stream
-    from pyswarm.sdk.tasks import TaskHandle as TaskHandle, Tasks as Tasks
-    from pyswarm.sdk.transactions import (
-        ClusterTransaction as ClusterTransaction,
-        NetworkWrites as NetworkWrites,
-        ObjectWrites as ObjectWrites,
-        PayloadWrites as PayloadWrites,
-        ServiceWrites as ServiceWrites,
-    )
-    from pyswarm.sdk.update_status import SlotStep as SlotStep, UpdateStep as UpdateStep
-    from pyswarm.store.change import Change as Change
     from pyswarm.testing import LocalSwarm as LocalSwarm
 
 _NAMES_BY_MODULE = {
     "pyswarm.cluster": "Cluster run_in_asyncio",
     "pyswarm.daemon_client": "Daemon",
-    "pyswarm.docker.api.host_operations": "HostState HostStatus RemoteManager",
-    "pyswarm.docker.registry.client": "RegistryClient",
-    "pyswarm.docker.registry.resolver": "ImageResolver ResolvedImage",
-    "pyswarm._util.durations": "Histogram",
+    "pyswarm._core.docker_api.host_operations": "HostState HostStatus RemoteManager",
+    "pyswarm._io.registry.client": "RegistryClient",
+    "pyswarm._io.registry.resolver": "ImageResolver ResolvedImage",
+    "pyswarm._base.durations": "Histogram",
     "pyswarm.errors": """
         AlreadyExists Cancelled Compacted DeadlineExceeded DuplicateIdentity FailedPrecondition
         ForeignPeer Internal InvalidArgument LeaseLost Locked NotFound NotStarted OutOfSequence
@@ -262,10 +265,10 @@ _NAMES_BY_MODULE = {
     """,
     "pyswarm.executors": "CallableExecutor Executor ProcessExecutor TaskContext",
     "pyswarm.executors.container": "ContainerExecutor",
-    "pyswarm.invariants.state": "Violation",
-    "pyswarm.ioutil.observe": "JsonFormatter Observer",
-    "pyswarm.ioutil.startable": "Startable",
-    "pyswarm.machine": "Caller Reason",
+    "pyswarm._core.invariants.state": "Violation",
+    "pyswarm._io.ioutil.observe": "JsonFormatter Observer",
+    "pyswarm._io.ioutil.startable": "Startable",
+    "pyswarm._base.machine": "Caller Reason",
     "pyswarm.model": """
         Availability Config ConfigReference ConfigSpec ContainerSpec EndpointSpec FailureAction
         Global GlobalJob Grants Healthcheck Limits Mount MountType Network NetworkAttachmentConfig
@@ -276,65 +279,67 @@ _NAMES_BY_MODULE = {
     """,
     "pyswarm.model.differences": "Difference",
     "pyswarm.model.kinds": "kind",
-    "pyswarm.node.admission": "AdmissionFunction AdmissionRequest SwarmView admit",
-    "pyswarm.node.convergence_results": "Blocked Converged Failed Outcome Progress",
-    "pyswarm.node.inputs": "SessionBroken",
-    "pyswarm.node.stack_diff": "StackChange StackDiff",
-    "pyswarm.node.stacks": "DeployedStack",
-    "pyswarm.node.whatif": "AddService ChangeService Drain Lose Rebalance Remove Scale WhatIf",
-    "pyswarm.orchestrator.autoscale": "Load by_cpu",
+    "pyswarm._core.node.admission": "AdmissionFunction AdmissionRequest SwarmView admit",
+    "pyswarm._core.node.convergence_results": "Blocked Converged Failed Outcome Progress",
+    "pyswarm._core.node.inputs": "SessionBroken",
+    "pyswarm._core.node.stack_diff": "StackChange StackDiff",
+    "pyswarm._core.node.stacks": "DeployedStack",
+    "pyswarm._core.node.whatif": """
+        AddService ChangeService Drain Lose Rebalance Remove Scale WhatIf
+    """,
+    "pyswarm._core.orchestrator.autoscale": "Load by_cpu",
     "pyswarm.raft": "RaftConfig",
     "pyswarm.raftnode.statemachine": "StateMachine",
-    "pyswarm.backups.policy": "BackupPolicy",
-    "pyswarm.sdk.backends.local.restoring": "restore",
-    "pyswarm.runtime.backup_info": "Backup",
-    "pyswarm.runtime.codec": "decode_message encode_message",
-    "pyswarm.runtime.network": "MemoryNetwork Transport TransportEndpoint",
-    "pyswarm.sdk.node_options": "JoinOptions NodeOptions",
-    "pyswarm.runtime.secret_drivers": "DriverFunction DriverRequest",
-    "pyswarm.runtime.tls.external": "SigningFunction SigningRequest",
-    "pyswarm.runtime.tls.forming": "new_secret",
-    "pyswarm.runtime.tls.network": "TlsNetwork",
-    "pyswarm.runtime.task_usage": "TaskUsage",
+    "pyswarm._core.backups.policy": "BackupPolicy",
+    "pyswarm._api.sdk.backends.local.restoring": "restore",
+    "pyswarm._runtime.backup_info": "Backup",
+    "pyswarm._runtime.codec": "decode_message encode_message",
+    "pyswarm._runtime.network": "MemoryNetwork Transport TransportEndpoint",
+    "pyswarm._api.sdk.node_options": "JoinOptions NodeOptions",
+    "pyswarm._runtime.secret_drivers": "DriverFunction DriverRequest",
+    "pyswarm._runtime.tls.external": "SigningFunction SigningRequest",
+    "pyswarm._runtime.tls.forming": "new_secret",
+    "pyswarm._runtime.tls.network": "TlsNetwork",
+    "pyswarm._runtime.task_usage": "TaskUsage",
     "pyswarm.scheduler": "BinPack Explanation Filter Plan Spread Strategy plan",
-    "pyswarm.sdk.authority": "Rotation RotationProgress",
-    "pyswarm.sdk.controllers": "Controller ControllerMetrics Requeue",
-    "pyswarm.sdk.convergence": "Chained",
-    "pyswarm.sdk.credentials": "Credential Credentials",
-    "pyswarm.sdk.dashboard": "Dashboard",
-    "pyswarm.sdk.events": "Event Position",
-    "pyswarm.sdk.handles": "Collection Handle",
-    "pyswarm.sdk.health": "Health Problem",
-    "pyswarm.sdk.jobs": "CompletedRun FunctionCaller",
-    "pyswarm.sdk.locks": "Lease Locks",
-    "pyswarm.sdk.logs": "LogOptions TaskLine",
-    "pyswarm.sdk.networks": "NetworkHandle Networks",
-    "pyswarm.sdk.nodes": "NodeHandle Nodes",
-    "pyswarm.sdk.object_cache": "ObjectCache",
-    "pyswarm.sdk.objects": "HeldObject ObjectChange ObjectHandle Objects",
-    "pyswarm.sdk.options": """
+    "pyswarm._api.sdk.authority": "Rotation RotationProgress",
+    "pyswarm._api.sdk.controllers": "Controller ControllerMetrics Requeue",
+    "pyswarm._api.sdk.convergence": "Chained",
+    "pyswarm._api.sdk.credentials": "Credential Credentials",
+    "pyswarm._api.sdk.dashboard": "Dashboard",
+    "pyswarm._api.sdk.events": "Event Position",
+    "pyswarm._api.sdk.handles": "Collection Handle",
+    "pyswarm._api.sdk.health": "Health Problem",
+    "pyswarm._api.sdk.jobs": "CompletedRun FunctionCaller",
+    "pyswarm._api.sdk.locks": "Lease Locks",
+    "pyswarm._api.sdk.logs": "LogOptions TaskLine",
+    "pyswarm._api.sdk.networks": "NetworkHandle Networks",
+    "pyswarm._api.sdk.nodes": "NodeHandle Nodes",
+    "pyswarm._api.sdk.object_cache": "ObjectCache",
+    "pyswarm._api.sdk.objects": "HeldObject ObjectChange ObjectHandle Objects",
+    "pyswarm._api.sdk.options": """
         ListFilters NetworkFilters NetworkOptions NodeChanges NodeFilters ServiceFilters
         SwarmSettings TaskFilters
     """,
-    "pyswarm.sdk.payloads": "ConfigHandle Configs SecretHandle Secrets",
-    "pyswarm.sdk.raft_status": "Follower LogStatus",
-    "pyswarm.sdk.rebalancing": "Rebalanced",
-    "pyswarm.sdk.recovery_plan": "Recovery",
-    "pyswarm.sdk.resolution": "Resolved",
-    "pyswarm.sdk.scaling": "Autoscaler",
-    "pyswarm.sdk.services": "ServiceHandle Services",
-    "pyswarm.sdk.sources": "PayloadReader",
-    "pyswarm.sdk.partitions": "Partitions",
-    "pyswarm.sdk.singletons": "Singleton",
-    "pyswarm.sdk.stacks": "StackHandle StackOutcome Stacks",
-    "pyswarm.sdk.status": "ManagerState Status",
-    "pyswarm.sdk.streams": "Stream",
-    "pyswarm.sdk.tasks": "TaskHandle Tasks",
-    "pyswarm.sdk.transactions": """
+    "pyswarm._api.sdk.payloads": "ConfigHandle Configs SecretHandle Secrets",
+    "pyswarm._api.sdk.raft_status": "Follower LogStatus",
+    "pyswarm._api.sdk.rebalancing": "Rebalanced",
+    "pyswarm._api.sdk.recovery_plan": "Recovery",
+    "pyswarm._api.sdk.resolution": "Resolved",
+    "pyswarm._api.sdk.scaling": "Autoscaler",
+    "pyswarm._api.sdk.services": "ServiceHandle Services",
+    "pyswarm._api.sdk.sources": "PayloadReader",
+    "pyswarm._api.sdk.partitions": "Partitions",
+    "pyswarm._api.sdk.singletons": "Singleton",
+    "pyswarm._api.sdk.stacks": "StackHandle StackOutcome Stacks",
+    "pyswarm._api.sdk.status": "ManagerState Status",
+    "pyswarm._api.sdk.streams": "Stream",
+    "pyswarm._api.sdk.tasks": "TaskHandle Tasks",
+    "pyswarm._api.sdk.transactions": """
         ClusterTransaction NetworkWrites ObjectWrites PayloadWrites ServiceWrites
     """,
-    "pyswarm.sdk.update_status": "SlotStep UpdateStep",
-    "pyswarm.store.change": "Change",
+    "pyswarm._api.sdk.update_status": "SlotStep UpdateStep",
+    "pyswarm._core.store.change": "Change",
     "pyswarm.testing": "LocalSwarm",
 }
 moved.install()
@@ -345,7 +350,9 @@ if TYPE_CHECKING:
     __version__: str
 else:
     # Hidden from type checkers: they would accept every misspelt name because of __getattr__.
-    __getattr__ = on_first_use(__name__, {**_NAMES_BY_MODULE, "pyswarm.version": "__version__"})
+    __getattr__ = on_first_use(
+        __name__, {**_NAMES_BY_MODULE, "pyswarm._base.version": "__version__"}
+    )
 
     def __dir__() -> list[str]:
         return sorted({*globals(), *__all__})

@@ -10,10 +10,10 @@ waiting.
 from __future__ import annotations
 
 import pyswarm
-from pyswarm import cluster, daemon_client, sdk
-from pyswarm.ioutil.loops import LoopThread
-from pyswarm.sdk.operations import ApiObject
-from pyswarm.sdk.sync import (
+from pyswarm import cluster, daemon_client
+from pyswarm._api import sdk
+from pyswarm._api.sdk.operations import ApiObject
+from pyswarm._api.sdk.sync import (
     Block,
     Startable,
     Stream,
@@ -22,6 +22,7 @@ from pyswarm.sdk.sync import (
     blocking_class,
     to_blocking,
 )
+from pyswarm._io.ioutil.loops import LoopThread
 
 __all__ = [  # noqa: F822 - __getattr__ creates most of these classes
     "Autoscaler",

@@ -18,14 +18,68 @@ from collections.abc import Mapping
 from collections.abc import Sequence
 from os import PathLike
 from prometheus_client.registry import Collector
+from pyswarm._api.sdk.authority import Pem
+from pyswarm._api.sdk.authority import RotationProgress
+from pyswarm._api.sdk.cached_specs import CachedSpecs
+from pyswarm._api.sdk.controller_watches import Watches
+from pyswarm._api.sdk.controllers import ControllerMetrics
+from pyswarm._api.sdk.credentials import Credential
+from pyswarm._api.sdk.dashboard import Dashboard
+from pyswarm._api.sdk.deployment import Files
+from pyswarm._api.sdk.deployment import ResolveImage
+from pyswarm._api.sdk.events import After
+from pyswarm._api.sdk.events import Event
+from pyswarm._api.sdk.events import EventKind
+from pyswarm._api.sdk.handles import D
+from pyswarm._api.sdk.handles import T as T__
+from pyswarm._api.sdk.health import Health
+from pyswarm._api.sdk.jobs import CompletedRun
+from pyswarm._api.sdk.jobs import P
+from pyswarm._api.sdk.jobs import T
+from pyswarm._api.sdk.logs import LogOptions
+from pyswarm._api.sdk.logs import TaskLine
+from pyswarm._api.sdk.node_options import JoinOptions
+from pyswarm._api.sdk.node_options import NodeOptions
+from pyswarm._api.sdk.object_cache import S as S__
+from pyswarm._api.sdk.objects import D as D_
+from pyswarm._api.sdk.objects import S
+from pyswarm._api.sdk.options import ListFilters
+from pyswarm._api.sdk.options import NetworkFilters
+from pyswarm._api.sdk.options import NetworkOptions
+from pyswarm._api.sdk.options import NodeChanges
+from pyswarm._api.sdk.options import NodeFilters
+from pyswarm._api.sdk.options import ServiceFilters
+from pyswarm._api.sdk.options import SwarmSettings
+from pyswarm._api.sdk.options import TaskFilters
+from pyswarm._api.sdk.rebalancing import Rebalanced
+from pyswarm._api.sdk.recovery_plan import Recovery
+from pyswarm._api.sdk.resolution import Resolved
+from pyswarm._api.sdk.services import S as S_
+from pyswarm._api.sdk.sources import Source
+from pyswarm._api.sdk.stacks import D as D__
+from pyswarm._api.sdk.stacks import StackOutcome
+from pyswarm._api.sdk.status import Status
+from pyswarm._api.sdk.update_status import UpdateStep
+from pyswarm._base.machine import Caller
+from pyswarm._core.docker_api.host_operations import HostStatus
+from pyswarm._core.invariants.state import Violation
+from pyswarm._core.node.convergence_results import Outcome
+from pyswarm._core.node.convergence_results import Progress
+from pyswarm._core.node.stack_diff import StackDiff
+from pyswarm._core.node.stacks import DeployedStack
+from pyswarm._core.node.whatif import Hypothesis
+from pyswarm._core.node.whatif import WhatIf
+from pyswarm._core.orchestrator.autoscale import Load
+from pyswarm._core.orchestrator.autoscale import Rule
+from pyswarm._io.registry.resolver import ImageResolver
+from pyswarm._runtime.backup_info import Backup
+from pyswarm._runtime.bootstrap import StateDir
+from pyswarm._runtime.secret_drivers import DriverFunction
+from pyswarm._runtime.task_usage import TaskUsage
 from pyswarm.cluster import T as T_
 from pyswarm.compose.stack import ExportedStack
 from pyswarm.compose.variables import Dialect
-from pyswarm.docker.api.host_operations import HostStatus
-from pyswarm.docker.registry.resolver import ImageResolver
 from pyswarm.errors import UndecodableObject
-from pyswarm.invariants.state import Violation
-from pyswarm.machine import Caller
 from pyswarm.model.build import ServiceOptions
 from pyswarm.model.change import ServiceChanges
 from pyswarm.model.grants import Grants
@@ -64,61 +118,7 @@ from pyswarm.model.states import TaskOrigin
 from pyswarm.model.states import TaskState
 from pyswarm.model.states import UpdateOrder
 from pyswarm.model.trust import Certificate
-from pyswarm.node.convergence_results import Outcome
-from pyswarm.node.convergence_results import Progress
-from pyswarm.node.stack_diff import StackDiff
-from pyswarm.node.stacks import DeployedStack
-from pyswarm.node.whatif import Hypothesis
-from pyswarm.node.whatif import WhatIf
-from pyswarm.orchestrator.autoscale import Load
-from pyswarm.orchestrator.autoscale import Rule
-from pyswarm.runtime.backup_info import Backup
-from pyswarm.runtime.bootstrap import StateDir
-from pyswarm.runtime.secret_drivers import DriverFunction
-from pyswarm.runtime.task_usage import TaskUsage
 from pyswarm.scheduler.explain import Explanation
-from pyswarm.sdk.authority import Pem
-from pyswarm.sdk.authority import RotationProgress
-from pyswarm.sdk.cached_specs import CachedSpecs
-from pyswarm.sdk.controller_watches import Watches
-from pyswarm.sdk.controllers import ControllerMetrics
-from pyswarm.sdk.credentials import Credential
-from pyswarm.sdk.dashboard import Dashboard
-from pyswarm.sdk.deployment import Files
-from pyswarm.sdk.deployment import ResolveImage
-from pyswarm.sdk.events import After
-from pyswarm.sdk.events import Event
-from pyswarm.sdk.events import EventKind
-from pyswarm.sdk.handles import D
-from pyswarm.sdk.handles import T as T__
-from pyswarm.sdk.health import Health
-from pyswarm.sdk.jobs import CompletedRun
-from pyswarm.sdk.jobs import P
-from pyswarm.sdk.jobs import T
-from pyswarm.sdk.logs import LogOptions
-from pyswarm.sdk.logs import TaskLine
-from pyswarm.sdk.node_options import JoinOptions
-from pyswarm.sdk.node_options import NodeOptions
-from pyswarm.sdk.object_cache import S as S__
-from pyswarm.sdk.objects import D as D_
-from pyswarm.sdk.objects import S
-from pyswarm.sdk.options import ListFilters
-from pyswarm.sdk.options import NetworkFilters
-from pyswarm.sdk.options import NetworkOptions
-from pyswarm.sdk.options import NodeChanges
-from pyswarm.sdk.options import NodeFilters
-from pyswarm.sdk.options import ServiceFilters
-from pyswarm.sdk.options import SwarmSettings
-from pyswarm.sdk.options import TaskFilters
-from pyswarm.sdk.rebalancing import Rebalanced
-from pyswarm.sdk.recovery_plan import Recovery
-from pyswarm.sdk.resolution import Resolved
-from pyswarm.sdk.services import S as S_
-from pyswarm.sdk.sources import Source
-from pyswarm.sdk.stacks import D as D__
-from pyswarm.sdk.stacks import StackOutcome
-from pyswarm.sdk.status import Status
-from pyswarm.sdk.update_status import UpdateStep
 from typing import Any
 from typing import ClassVar
 from typing import Generic
@@ -128,9 +128,9 @@ from typing import TypeVar
 from typing import Unpack
 from typing import overload
 
-from pyswarm.ioutil.loops import LoopThread
-from pyswarm.sdk.sync import Block as Block, Startable as Startable, Stream as Stream
-from pyswarm.sdk.sync import SyncProxy, to_blocking
+from pyswarm._io.ioutil.loops import LoopThread
+from pyswarm._api.sdk.sync import Block as Block, Startable as Startable, Stream as Stream
+from pyswarm._api.sdk.sync import SyncProxy, to_blocking
 
 Part = Startable
 Portal = LoopThread
@@ -1559,7 +1559,7 @@ class ConfigHandle(Handle[Config]):
 class _Payloads(Collection[H]):
     """The common part of secrets and configs."""
     def register_driver(self, name: str, function: DriverFunction) -> None:
-        """Register a function that supplies payloads: see :mod:`pyswarm.runtime.secret_drivers`.
+        """Register a function that supplies payloads: see :mod:`pyswarm._runtime.secret_drivers`.
 
         The leader calls it, so register it on every manager, under the same name.
         """

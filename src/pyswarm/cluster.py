@@ -2,7 +2,7 @@
 
 ``async with Cluster.init() as cluster`` creates a swarm with this node as its first manager;
 ``Cluster.join`` joins one, and ``Cluster.open`` restarts a node. The swarm's objects are attributes
-(``cluster.services``), and each method here is one call into :mod:`pyswarm.sdk`.
+(``cluster.services``), and each method here is one call into :mod:`pyswarm._api.sdk`.
 
 It works under asyncio and trio. Leaving the block stops this node, which stays a member of its
 swarm until ``await cluster.leave()``. Without a block, use ``await Cluster.init().start()`` and
@@ -19,20 +19,20 @@ from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple, Unpack, overload
 
 import trio
 
-from pyswarm import sdk
-from pyswarm._util.arguments import check_function
-from pyswarm._util.exports import exported_by
-from pyswarm._util.keywords import checks_keywords
+from pyswarm._api import sdk
+from pyswarm._api.sdk.backends.protocols import Backend, require, require_node
+from pyswarm._api.sdk.deadlines import end_within, limited_block
+from pyswarm._api.sdk.operations import ApiObject, local, reads, streams, writes
+from pyswarm._base.arguments import check_function
+from pyswarm._base.exports import exported_by
+from pyswarm._base.keywords import checks_keywords
+from pyswarm._io.ioutil.in_progress import CallsInProgress
+from pyswarm._io.ioutil.loops import SHUTDOWN_S
+from pyswarm._io.ioutil.paths import absolute_path, absolute_url
+from pyswarm._io.ioutil.startable import Closeable, Startable
+from pyswarm._io.ioutil.waiter import optional_timeout
 from pyswarm.errors import InvalidArgument
-from pyswarm.ioutil.in_progress import CallsInProgress
-from pyswarm.ioutil.loops import SHUTDOWN_S
-from pyswarm.ioutil.paths import absolute_path, absolute_url
-from pyswarm.ioutil.startable import Closeable, Startable
-from pyswarm.ioutil.waiter import optional_timeout
 from pyswarm.moved import released_names
-from pyswarm.sdk.backends.protocols import Backend, require, require_node
-from pyswarm.sdk.deadlines import end_within, limited_block
-from pyswarm.sdk.operations import ApiObject, local, reads, streams, writes
 
 if TYPE_CHECKING:
     from prometheus_client.registry import Collector
@@ -306,8 +306,8 @@ class Cluster(ApiObject, Closeable, target="cluster"):
                     "a secret or certificates were given, but no URL",
                     hint="pass the swarm's address; a task with grants needs no arguments",
                 )
-            from pyswarm.ioutil.virtual_threads import loop_of_virtual_thread
-            from pyswarm.sdk.backends.network import open_task_connection
+            from pyswarm._api.sdk.backends.network import open_task_connection
+            from pyswarm._io.ioutil.virtual_threads import loop_of_virtual_thread
 
             connection = open_task_connection(write=write is not False)
             return Startable("Cluster", _as_cluster(cls, connection), loop_of_virtual_thread())
@@ -763,7 +763,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         the node answers, so a trio program must scrape from another thread, or pass
         ``own_thread=True``.
         """
-        from pyswarm.web.metrics import collector
+        from pyswarm._api.web.metrics import collector
 
         return collector(self)
 
@@ -911,7 +911,7 @@ def _start_node(constructor: str, parameters: Mapping[str, Any]) -> Startable[Cl
     else:
         plan = sdk.constructors.plan(constructor, arguments)
         if shared:
-            from pyswarm.daemon.shared import SharedNode
+            from pyswarm._api.daemon.shared import SharedNode
 
             node = SharedNode(plan.settings, plan.first, plan.takeover, cls)
             block = node.connected(arguments.get("timeout"))
@@ -953,10 +953,10 @@ async def _connect(
     secret: str | Sequence[str] | None,
 ) -> AsyncIterator[Cluster]:
     """Connect to replicas, to a Docker engine or to a daemon, whichever answers at ``url``."""
-    from pyswarm.ioutil.addresses import is_swarm_url
+    from pyswarm._io.ioutil.addresses import is_swarm_url
 
     if is_swarm_url(url):
-        from pyswarm.sdk.backends.network import open_connection
+        from pyswarm._api.sdk.backends.network import open_connection
 
         if secret is None or certificates is not None:
             raise InvalidArgument(
@@ -972,7 +972,7 @@ async def _connect(
             "a secret is only for a pyswarm:// URL",
             hint="write the replicas' address as pyswarm://HOST, or leave the secret out",
         )
-    from pyswarm.sdk.backends import docker, remote
+    from pyswarm._api.sdk.backends import docker, remote
 
     engine = await docker.engine_at(url, certificates)
     if engine is not None:
@@ -992,7 +992,7 @@ async def _serve_dashboard(
     cluster: Cluster, address: str, token: str | None, certificate: Any
 ) -> AsyncIterator[sdk.Dashboard]:
     """Serve the dashboard of ``cluster``."""
-    from pyswarm.web import options, served
+    from pyswarm._api.web import options, served
 
     server_options = options(address, token=token, certificate=certificate)
     async with served(lambda: cluster, server_options) as dashboard:

@@ -6,13 +6,13 @@ import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from pyswarm._util.exports import exported_by
-from pyswarm._util.keywords import checks_keywords
+from pyswarm._api.daemon import HostMethods
+from pyswarm._api.sdk.backends import remote
+from pyswarm._base.exports import exported_by
+from pyswarm._base.keywords import checks_keywords
+from pyswarm._io.ioutil.paths import absolute_url
+from pyswarm._io.ioutil.startable import Closeable, Startable
 from pyswarm.cluster import Cluster, _as_cluster
-from pyswarm.daemon import HostMethods
-from pyswarm.ioutil.paths import absolute_url
-from pyswarm.ioutil.startable import Closeable, Startable
-from pyswarm.sdk.backends import remote
 
 
 @exported_by("pyswarm")

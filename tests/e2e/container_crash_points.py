@@ -25,7 +25,7 @@ import attrs
 import trio
 
 from engines import IMAGE, EngineProcess
-from pyswarm.agent import (
+from pyswarm._core.agent import (
     TaskContext,
     TaskFailed,
     TaskFile,
@@ -33,9 +33,9 @@ from pyswarm.agent import (
     TemporaryFailure,
     task_context,
 )
-from pyswarm.agent.executor import Attachment
-from pyswarm.docker.client import EngineAddress, EngineClient
-from pyswarm.docker.client.engine import items
+from pyswarm._core.agent.executor import Attachment
+from pyswarm._io.docker_client import EngineAddress, EngineClient
+from pyswarm._io.docker_client.engine import items
 from pyswarm.executors.container import ContainerExecutor
 from pyswarm.executors.container.ownership import HOLDER_LABEL, NODE_LABEL, TASK_LABEL
 from pyswarm.executors.directories import MEMORY_PLACE

@@ -19,8 +19,8 @@ import trio
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from pyswarm import Cluster
+from pyswarm._runtime import TlsNetwork
 from pyswarm.errors import SwarmError
-from pyswarm.runtime import TlsNetwork
 from swarms import executor
 
 

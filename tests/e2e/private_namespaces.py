@@ -14,10 +14,10 @@ from fcntl import ioctl
 from glob import glob
 from pathlib import Path
 
+from pyswarm._io.ioutil.capabilities import can_make_namespaces
 from pyswarm.executors.directories import MEMORY_PLACE
 from pyswarm.executors.process import sandbox
 from pyswarm.executors.process.cgroups import PREFIX, ROOT
-from pyswarm.ioutil.capabilities import can_make_namespaces
 
 MS_SHARED = 1 << 20
 CLONE_NEWNET = 0x40000000

@@ -19,8 +19,8 @@ from pathlib import Path
 import trio
 
 from e2e.private_namespaces import groups_of, mounted, take_leave
-from pyswarm.agent import TaskContext, task_context
-from pyswarm.agent.executor import TaskFile
+from pyswarm._core.agent import TaskContext, task_context
+from pyswarm._core.agent.executor import TaskFile
 from pyswarm.executors import ProcessExecutor
 from pyswarm.executors.directories import MEMORY_PLACE
 from pyswarm.executors.process import launcher

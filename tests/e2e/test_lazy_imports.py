@@ -31,15 +31,15 @@ trio.run(main)
 print(*sys.modules)
 """
 UNUSED_BY_A_NODE = {
-    *("pyswarm.daemon", "pyswarm.docker.api", "pyswarm.sdk.backends.docker", "pyswarm.raftnode"),
+    *("pyswarm._api.daemon", "pyswarm._core.docker_api", "pyswarm._api.sdk.backends.docker"),
     *("pyswarm.compose.loader", "pyswarm.compose.services", "pyswarm.templating.parser"),
-    *("pyswarm.web", "pyswarm.sim"),
+    *("pyswarm._api.web", "pyswarm._core.sim", "pyswarm.raftnode"),
     *("pyswarm.executors.container", "jinja2", "yaml", "h11", "click"),
 }
 USED_BY_A_NODE = {
     "pyswarm.model",
-    "pyswarm.node",
-    "pyswarm.runtime",
+    "pyswarm._core.node",
+    "pyswarm._runtime",
     "pyswarm.raft",
     "cryptography",
 }
@@ -48,7 +48,7 @@ USED_BY_A_NODE = {
 def test_importing_cluster_loads_no_node_and_a_node_no_optional_part():
     output = subprocess.check_output([sys.executable, "-c", PROGRAM], text=True)
     imported, running = (set(line.split()) for line in output.splitlines())
-    assert not imported & (USED_BY_A_NODE | {"pyswarm.dataplane", "pyswarm.compose"})
+    assert not imported & (USED_BY_A_NODE | {"pyswarm._io.dataplane", "pyswarm.compose"})
     assert running >= USED_BY_A_NODE
     assert not running & UNUSED_BY_A_NODE
 
@@ -84,10 +84,15 @@ with Cluster.open_or_init(sys.argv[1], shared=True, own_process=True) as host:
         print(*sys.modules)
 """
 MACHINERY = {
-    *("pyswarm.raft", "pyswarm.scheduler", "pyswarm.executors", "pyswarm.dataplane"),
-    *("pyswarm.storage", "pyswarm.node.machine", "pyswarm.runtime.node", "cryptography"),
+    *("pyswarm.raft", "pyswarm.scheduler", "pyswarm.executors", "pyswarm._io.dataplane"),
+    *("pyswarm.storage", "pyswarm._core.node.machine", "pyswarm._runtime.node", "cryptography"),
 }
-PURE_PARTS = {"pyswarm.node", "pyswarm.orchestrator", "pyswarm.store", "pyswarm.runtime"}
+PURE_PARTS = {
+    "pyswarm._core.node",
+    "pyswarm._core.orchestrator",
+    "pyswarm._core.store",
+    "pyswarm._runtime",
+}
 
 
 def test_a_client_loads_none_of_the_node(tmp_path):

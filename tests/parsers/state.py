@@ -6,8 +6,11 @@ from contextlib import suppress
 
 import msgpack
 
+from pyswarm._base.machine import Reason
+from pyswarm._core.sim import Faults, Simulation
+from pyswarm._core.store import Store
+from pyswarm._core.store.entry import decode_entry
 from pyswarm.errors import DamagedRecords, SwarmError
-from pyswarm.machine import Reason
 from pyswarm.model import (
     ConfigSpec,
     ContainerSpec,
@@ -34,9 +37,6 @@ from pyswarm.raft.records import (
     encode_entries,
     encode_hard_state,
 )
-from pyswarm.sim import Faults, Simulation
-from pyswarm.store import Store
-from pyswarm.store.entry import decode_entry
 
 
 def _small_swarm() -> tuple[list[Entry], list[bytes]]:

@@ -14,19 +14,21 @@ from typing import Any, NamedTuple
 import attrs
 
 from parsers import state
+from pyswarm._base.document import read_document
+from pyswarm._core.docker_api.bodies import decode
+from pyswarm._core.docker_api.convert import GoStruct
+from pyswarm._core.docker_api.convert.services import service_spec_of
+from pyswarm._core.docker_api.convert.shapes import SERVICE_SPEC
+from pyswarm._core.docker_api.gojson import BadJson, parse_whole
+from pyswarm._core.docker_api.messages import HttpRequest
+from pyswarm._core.docker_api.versions import MAX_VERSION
+from pyswarm._io.dataplane.dns import messages
+from pyswarm._io.dataplane.dns.resolvconf import ResolvConf
+from pyswarm._runtime.tls import frames, wire as tls_wire
+from pyswarm._runtime.tls.wire import Lane
 from pyswarm.ca import JoinToken
 from pyswarm.compose import load_stack
 from pyswarm.compose.dotenv import read_dotenv
-from pyswarm.dataplane.dns import messages
-from pyswarm.dataplane.dns.resolvconf import ResolvConf
-from pyswarm.docker.api.bodies import decode
-from pyswarm.docker.api.convert import GoStruct
-from pyswarm.docker.api.convert.services import service_spec_of
-from pyswarm.docker.api.convert.shapes import SERVICE_SPEC
-from pyswarm.docker.api.gojson import BadJson, parse_whole
-from pyswarm.docker.api.messages import HttpRequest
-from pyswarm.docker.api.versions import MAX_VERSION
-from pyswarm.document import read_document
 from pyswarm.errors import SwarmError
 from pyswarm.executors.container.images import parse_image
 from pyswarm.model import Task, TaskSpec, parse, session
@@ -34,8 +36,6 @@ from pyswarm.model.schedule import parse_schedule
 from pyswarm.raft import wire
 from pyswarm.raft.entry import Entry, EntryKind
 from pyswarm.raft.message import AppendEntries, Heartbeat
-from pyswarm.runtime.tls import frames, wire as tls_wire
-from pyswarm.runtime.tls.wire import Lane
 from pyswarm.scheduler import Constraint
 from pyswarm.scheduler.planfile import parse_plan
 from pyswarm.secretstore import UnlockKey

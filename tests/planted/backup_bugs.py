@@ -11,12 +11,12 @@ import attrs
 
 from backup_simulation import BackupSimulation
 from planted.table import Ended, Histories, Patch, Report, planted
-from pyswarm.backups import founding
-from pyswarm.backups.requests import Create
-from pyswarm.backups.writer import Writer
-from pyswarm.sim.object_store import StoreFaults
-from pyswarm.sim.steps import Steps, pause
-from pyswarm.sim.world import SimulatedHost
+from pyswarm._core.backups import founding
+from pyswarm._core.backups.requests import Create
+from pyswarm._core.backups.writer import Writer
+from pyswarm._core.sim.object_store import StoreFaults
+from pyswarm._core.sim.steps import Steps, pause
+from pyswarm._core.sim.world import SimulatedHost
 
 Group = list[SimulatedHost]
 
@@ -104,4 +104,4 @@ def stops_without_a_flush(patch: Patch) -> None:
 def trusts_the_new_hosts_clock_for_tokens(patch: Patch) -> None:
     """A restored swarm continues with the tokens of the last upload."""
     patch.setattr(founding, "TOKEN_MARGIN_S", 0.0)
-    patch.setattr("pyswarm.backups.writer.TOKEN_MARGIN_S", 0.0)
+    patch.setattr("pyswarm._core.backups.writer.TOKEN_MARGIN_S", 0.0)

@@ -9,9 +9,9 @@ from typing import Any
 
 from planted.swarms import Swarm, scenario
 from planted.table import Patch, planted
+from pyswarm._core.node.rebalancing import plan_moves
 from pyswarm.model import Mount
 from pyswarm.model.requests import MoveTasks, RemoveService
-from pyswarm.node.rebalancing import plan_moves
 from pyswarm.scheduler import Scheduler, group
 from pyswarm.scheduler.backfill import Backfill
 from pyswarm.scheduler.reservations import Reservations, reservation_for
@@ -51,7 +51,7 @@ def a_service_is_updated_while_another_waits(swarm: Swarm) -> None:
 @planted(a_service_is_updated_while_another_waits, finds="kept room: .* has lost its room")
 def frees_the_room_of_a_slot_that_is_updated(patch: Patch) -> None:
     """The successor that an update creates keeps no room."""
-    patch.setattr("pyswarm.orchestrator.update.resources_to_keep", lambda view, tasks: None)
+    patch.setattr("pyswarm._core.orchestrator.update.resources_to_keep", lambda view, tasks: None)
 
 
 @planted(a_service_is_updated_while_another_waits, finds="kept room: .* another slot keeps")
@@ -112,7 +112,9 @@ def a_gang_outgrows_its_node(swarm: Swarm) -> None:
 @planted(a_gang_outgrows_its_node, finds="gang updates")
 def stops_a_gangs_task_before_its_successor_has_room(patch: Patch) -> None:
     """A gang is updated like any other service."""
-    patch.setattr("pyswarm.orchestrator.update._stops_only_with_room", lambda view, service: False)
+    patch.setattr(
+        "pyswarm._core.orchestrator.update._stops_only_with_room", lambda view, service: False
+    )
 
 
 @scenario("contention", workers=1)

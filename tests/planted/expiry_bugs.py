@@ -7,10 +7,10 @@ from typing import Any
 from planted.lock_bugs import ignore_renewals
 from planted.swarms import Swarm, scenario, search
 from planted.table import Patch, planted
+from pyswarm._core.node.expiry import ExpiryTimers
+from pyswarm._core.node.timekeeping import Timekeeper
+from pyswarm._core.sim.workloads.expiry import KIND
 from pyswarm.model.requests import CreateObject, UpdateObject
-from pyswarm.node.expiry import ExpiryTimers
-from pyswarm.node.timekeeping import Timekeeper
-from pyswarm.sim.workloads.expiry import KIND
 
 WRITERS = search("expiry", managers=1, workers=0)
 

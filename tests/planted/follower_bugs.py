@@ -11,16 +11,16 @@ from planted import swarms
 from planted.raft_bugs import LACKS_AN_ENTRY, NOT_LINEARIZABLE
 from planted.raft_groups import Group, scenario
 from planted.table import Histories, Patch, Report, planted
+from pyswarm._core.node import held_replies
+from pyswarm._core.node.manager import Manager
+from pyswarm._core.sim import Faults, Simulation, simulation
+from pyswarm._core.sim.network import NetworkFaults
+from pyswarm._core.sim.workloads.calls import CallWorkload
 from pyswarm.model.requests import CreateObject
-from pyswarm.node import held_replies
-from pyswarm.node.manager import Manager
 from pyswarm.raft import AddMember, Replica, Role, early_commit, reads
 from pyswarm.raft.follower import follow_commit
 from pyswarm.raft.message import AppendEntries, AppendReply, LeaderSynced, VoteRequest
 from pyswarm.raft.state import State
-from pyswarm.sim import Faults, Simulation, simulation
-from pyswarm.sim.network import NetworkFaults
-from pyswarm.sim.workloads.calls import CallWorkload
 from pyswarm.testing.raft.host import RaftHost
 
 ONCE = -1  # a client that makes no further operation

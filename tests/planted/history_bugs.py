@@ -8,12 +8,12 @@ import attrs
 
 from planted.swarms import Swarm, platform, scenario
 from planted.table import Patch, planted
+from pyswarm._core.node import divergence, peer_watch
+from pyswarm._core.node.clock import ClusterClock
+from pyswarm._core.node.expiry import ExpiryTimers
+from pyswarm._core.node.formation import PeerState
+from pyswarm._core.node.voters import StallDetector
 from pyswarm.model.requests import AcquireLock, CreateObject
-from pyswarm.node import divergence, peer_watch
-from pyswarm.node.clock import ClusterClock
-from pyswarm.node.expiry import ExpiryTimers
-from pyswarm.node.formation import PeerState
-from pyswarm.node.voters import StallDetector
 from pyswarm.raft import starts
 
 

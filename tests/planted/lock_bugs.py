@@ -6,12 +6,12 @@ from typing import Any
 
 from planted.swarms import search
 from planted.table import Histories, Patch, Report, planted
+from pyswarm._core.node import leadership, locks, partitions
+from pyswarm._core.node.expiry import ExpiryTimers
+from pyswarm._core.orchestrator.reasons import because
+from pyswarm._core.sim.simulation import WORKLOADS
+from pyswarm._core.sim.workloads.partitions import PartitionsWorkload
 from pyswarm.model import replace
-from pyswarm.node import leadership, locks, partitions
-from pyswarm.node.expiry import ExpiryTimers
-from pyswarm.orchestrator.reasons import because
-from pyswarm.sim.simulation import WORKLOADS
-from pyswarm.sim.workloads.partitions import PartitionsWorkload
 
 CALLERS = search("locks", managers=1, workers=0)
 

@@ -6,14 +6,14 @@ from typing import Any
 
 from planted.swarms import Swarm, scenario
 from planted.table import Patch, planted
-from pyswarm.machine import Reason
+from pyswarm._base.machine import Reason
+from pyswarm._core.orchestrator import restart
+from pyswarm._core.orchestrator.rollout import Rollout, SlotPhase
+from pyswarm._core.orchestrator.slot import Slot
+from pyswarm._core.store import Reader, Transaction
 from pyswarm.model import Task, replace
 from pyswarm.model.draining import DRAIN_PACE, GRACEFUL
-from pyswarm.orchestrator import restart
-from pyswarm.orchestrator.rollout import Rollout, SlotPhase
-from pyswarm.orchestrator.slot import Slot
 from pyswarm.scheduler import Scheduler
-from pyswarm.store import Reader, Transaction
 
 
 @scenario("planned")
@@ -39,7 +39,7 @@ def a_node_with_all_replicas_is_drained(swarm: Swarm) -> None:
 @planted(a_node_with_all_replicas_is_drained, finds=r"budgets: .* \(node-lost\)")
 def drains_without_asking_the_budget(patch: Patch) -> None:
     """A paced drain stops all tasks at once."""
-    patch.setattr("pyswarm.orchestrator.moves.is_paced", lambda task, service, node: False)
+    patch.setattr("pyswarm._core.orchestrator.moves.is_paced", lambda task, service, node: False)
 
 
 @scenario("planned")
@@ -98,7 +98,7 @@ def a_gang_without_restarts_loses_a_node(swarm: Swarm) -> None:
 @planted(a_gang_without_restarts_loses_a_node, finds="whole gangs")
 def keeps_a_gang_whose_member_is_not_replaced(patch: Patch) -> None:
     """The other members run on after a drain."""
-    patch.setattr("pyswarm.orchestrator.restart.stop_rest_of_gang", lambda *_: None)
+    patch.setattr("pyswarm._core.orchestrator.restart.stop_rest_of_gang", lambda *_: None)
 
 
 @scenario("planned")

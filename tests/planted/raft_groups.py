@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from planted.table import Histories, Patch, Report
+from pyswarm._core.sim.disk import DiskFaults
+from pyswarm._core.sim.network import NetworkFaults
 from pyswarm.raft import MembershipChange, Message, Role, encode
-from pyswarm.sim.disk import DiskFaults
-from pyswarm.sim.network import NetworkFaults
 from pyswarm.testing.raft.checkers import Violation
 from pyswarm.testing.raft.host import Faults, RaftHost
 from pyswarm.testing.raft.sim import HEAL_MS, Simulation

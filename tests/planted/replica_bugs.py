@@ -7,10 +7,10 @@ from typing import Any
 
 from planted.swarms import platform
 from planted.table import Patch, planted
-from pyswarm.node import formation, leadership, shutdown, voters
-from pyswarm.node.machine import NodeMachine
-from pyswarm.node.manager import Manager
-from pyswarm.node.voters import MemberState
+from pyswarm._core.node import formation, leadership, shutdown, voters
+from pyswarm._core.node.machine import NodeMachine
+from pyswarm._core.node.manager import Manager
+from pyswarm._core.node.voters import MemberState
 from pyswarm.raft import PromoteMember, RemoveMember, membership
 
 NO_RETURN = "convergence: .*the voters do not return to their number"

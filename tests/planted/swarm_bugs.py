@@ -8,10 +8,22 @@ import attrs
 
 from planted.swarms import Swarm, platform, scenario, search
 from planted.table import Patch, planted
-from pyswarm.agent.files import Dependencies
-from pyswarm.agent.worker import Worker
-from pyswarm.dispatch.network_table import NetworkTable
-from pyswarm.dispatch.traffic import TrafficTable
+from pyswarm._core.agent.files import Dependencies
+from pyswarm._core.agent.worker import Worker
+from pyswarm._core.dispatch.network_table import NetworkTable
+from pyswarm._core.dispatch.traffic import TrafficTable
+from pyswarm._core.node import nodes, supervisor, turn
+from pyswarm._core.node.clock import ClusterClock
+from pyswarm._core.node.leadership import Leadership
+from pyswarm._core.node.machine import NodeMachine
+from pyswarm._core.node.object_watch import ObjectMirror
+from pyswarm._core.orchestrator.address_usage import NetworkLeases
+from pyswarm._core.orchestrator.allocate import Allocator
+from pyswarm._core.orchestrator.place import Placer
+from pyswarm._core.orchestrator.restart import Restarts
+from pyswarm._core.orchestrator.rollout import Rollout, SlotPhase
+from pyswarm._core.sim.workloads import large
+from pyswarm._core.store import Store, Transaction, transaction
 from pyswarm.ipam import PortAllocator
 from pyswarm.ipam.ports import DYNAMIC_LOW
 from pyswarm.model import (
@@ -29,21 +41,9 @@ from pyswarm.model import (
 )
 from pyswarm.model.policies import TAINT_PREFIX
 from pyswarm.model.requests import CreateNetwork, CreateSecret, RemoveService
-from pyswarm.node import nodes, supervisor, turn
-from pyswarm.node.clock import ClusterClock
-from pyswarm.node.leadership import Leadership
-from pyswarm.node.machine import NodeMachine
-from pyswarm.node.object_watch import ObjectMirror
-from pyswarm.orchestrator.address_usage import NetworkLeases
-from pyswarm.orchestrator.allocate import Allocator
-from pyswarm.orchestrator.place import Placer
-from pyswarm.orchestrator.restart import Restarts
-from pyswarm.orchestrator.rollout import Rollout, SlotPhase
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.preemption import Preemption
 from pyswarm.scheduler.shape import Shape
-from pyswarm.sim.workloads import large
-from pyswarm.store import Store, Transaction, transaction
 
 
 @planted(search("mixed", workers=5, seconds=30), finds="tasks start once")
@@ -329,7 +329,7 @@ def waits_for_a_slot_without_a_place(patch: Patch) -> None:
         return SlotPhase.DIRTY if found is SlotPhase.UNPLACED and is_old else found, since
 
     patch.setattr(Rollout, "phase", careless)
-    patch.setattr("pyswarm.orchestrator.rollout._order_of", lambda key, *_: (False, "", key))
+    patch.setattr("pyswarm._core.orchestrator.rollout._order_of", lambda key, *_: (False, "", key))
 
 
 @scenario("capacity")

@@ -10,7 +10,8 @@ import attrs
 import pytest
 from hypothesis import given, settings, strategies as st
 
-from pyswarm.agent import (
+from pyswarm._base.env import Rng
+from pyswarm._core.agent import (
     Agent,
     Exited,
     FromManager,
@@ -28,7 +29,6 @@ from pyswarm.agent import (
     Tick,
     ToManager,
 )
-from pyswarm.env import Rng
 from pyswarm.errors import SwarmError
 from pyswarm.model.objects import Node, NodeDescription, Task, TaskStatus
 from pyswarm.model.session import (

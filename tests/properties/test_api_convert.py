@@ -9,12 +9,18 @@ import attrs
 import pytest
 from hypothesis import given, settings, strategies as st
 
-from pyswarm.docker.api.bodies import WrongType
-from pyswarm.docker.api.convert import GoStruct, service_spec_of, show_service_spec
-from pyswarm.docker.api.convert.shapes import SERVICE_SPEC
-from pyswarm.docker.api.convert.tasks import LIMITS, PLACEMENT, RESERVATIONS, RESOURCES, WINDOW
-from pyswarm.docker.api.errors import Refused
-from pyswarm.docker.api.rendering import fragment
+from pyswarm._core.docker_api.bodies import WrongType
+from pyswarm._core.docker_api.convert import GoStruct, service_spec_of, show_service_spec
+from pyswarm._core.docker_api.convert.shapes import SERVICE_SPEC
+from pyswarm._core.docker_api.convert.tasks import (
+    LIMITS,
+    PLACEMENT,
+    RESERVATIONS,
+    RESOURCES,
+    WINDOW,
+)
+from pyswarm._core.docker_api.errors import Refused
+from pyswarm._core.docker_api.rendering import fragment
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import (
     BindOptions,

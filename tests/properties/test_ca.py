@@ -7,6 +7,8 @@ from contextlib import suppress
 
 from hypothesis import given, settings, strategies as st
 
+from pyswarm._base.env import Rng
+from pyswarm._base.ids import base36
 from pyswarm.ca import (
     Identity,
     InvalidCertificate,
@@ -17,9 +19,7 @@ from pyswarm.ca import (
     create_csr,
     create_key,
 )
-from pyswarm.env import Rng
 from pyswarm.errors import SwarmError
-from pyswarm.ids import base36
 from pyswarm.model.states import Role
 
 NOW = 1_795_370_897.0

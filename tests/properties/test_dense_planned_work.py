@@ -10,18 +10,18 @@ from types import SimpleNamespace
 import attrs
 import pytest
 
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
+from pyswarm._core.invariants import state
+from pyswarm._core.invariants.waits import check_waits
+from pyswarm._core.node import nodes, rebalancing, services, settings
+from pyswarm._core.node.context import Context
+from pyswarm._core.orchestrator.leases import Leases
+from pyswarm._core.sim import executor
+from pyswarm._core.sim.workloads.planned import PlannedChanges
+from pyswarm._core.sim.workloads.services import Workload
 from pyswarm.errors import SwarmError
-from pyswarm.invariants import state
-from pyswarm.invariants.waits import check_waits
 from pyswarm.model import NodeState, Resources, TaskState, replace, requests
 from pyswarm.model.resources import NANO, ResourceRequirements
-from pyswarm.node import nodes, rebalancing, services, settings
-from pyswarm.node.context import Context
-from pyswarm.orchestrator.leases import Leases
-from pyswarm.sim import executor
-from pyswarm.sim.workloads.planned import PlannedChanges
-from pyswarm.sim.workloads.services import Workload
 from unit.orchestrator.harness import WHY, Program, ReconcilerHarness
 
 STEPS = 45

@@ -9,13 +9,13 @@ import pytest
 from hypothesis import given, settings, strategies as st
 
 from pyswarm import service_spec
+from pyswarm._core.node.preview import is_placed, unfinished_updates
+from pyswarm._core.orchestrator.task import is_unplaced
+from pyswarm._core.sim import Faults, Simulation
+from pyswarm._core.sim.executor import ExecutorFaults
 from pyswarm.model import Availability, NodeState, Replicated, UpdateConfig, UpdateOrder
 from pyswarm.model.references import with_container
 from pyswarm.model.requests import CreateService, RemoveService, UpdateNode, UpdateService
-from pyswarm.node.preview import is_placed, unfinished_updates
-from pyswarm.orchestrator.task import is_unplaced
-from pyswarm.sim import Faults, Simulation
-from pyswarm.sim.executor import ExecutorFaults
 from pyswarm.testing import placement
 from pyswarm.testing.strategies import fleets, services
 

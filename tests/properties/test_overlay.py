@@ -7,9 +7,12 @@ from typing import Any
 import attrs
 from hypothesis import example, given, strategies as st
 
-from pyswarm.dispatch import Dispatcher
-from pyswarm.env import Rng
-from pyswarm.machine import Reason
+from pyswarm._base.env import Rng
+from pyswarm._base.machine import Reason
+from pyswarm._core.dispatch import Dispatcher
+from pyswarm._core.network import NetworksView, difference, overlay_rules
+from pyswarm._core.network.overlay import Neighbour, OwnAddress, Rule, Rules, Segment
+from pyswarm._core.store import Store
 from pyswarm.model import (
     Endpoint,
     IPAMConfig,
@@ -30,9 +33,6 @@ from pyswarm.model import (
 from pyswarm.model.formats import introduced
 from pyswarm.model.objects import VXLAN_OPTION, SealingKey
 from pyswarm.model.session import OVERLAY_LABEL, TUNNEL_LABEL, Assignments
-from pyswarm.network import NetworksView, difference, overlay_rules
-from pyswarm.network.overlay import Neighbour, OwnAddress, Rule, Rules, Segment
-from pyswarm.store import Store
 
 NODES, NETWORKS, TASKS, SERVICES = ("n1", "n2", "n3"), ("a", "b"), range(6), ("web", "db")
 WHY = Reason("test")

@@ -2,8 +2,8 @@
 
 from hypothesis import given, strategies as st
 
+from pyswarm._core.node.partitions import share_out
 from pyswarm.model import Lock, replace
-from pyswarm.node.partitions import share_out
 
 
 def owners(holders):

@@ -13,8 +13,9 @@ from typing import Any
 import pytest
 from hypothesis import example, given, settings, strategies as st
 
+from pyswarm._base.machine import Reason
+from pyswarm._core.store import Reader, Store
 from pyswarm.errors import AlreadyExists, Compacted, NotFound, OutOfSequence, SwarmError
-from pyswarm.machine import Reason
 from pyswarm.model import (
     Config,
     ConfigSpec,
@@ -37,7 +38,6 @@ from pyswarm.model import (
     VirtualIP,
     replace,
 )
-from pyswarm.store import Reader, Store
 
 SERVICES = [f"s{n}" for n in range(4)]
 NODES = [f"n{n}" for n in range(3)]

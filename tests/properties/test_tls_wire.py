@@ -9,6 +9,14 @@ import msgpack
 import pytest
 from hypothesis import given, settings, strategies as st
 
+from pyswarm._core.node.messages import (
+    ForwardReply,
+    ForwardRequest,
+    LeaveNotice,
+    RaftPacket,
+    StopNotice,
+)
+from pyswarm._runtime.tls import frames, wire
 from pyswarm.errors import InvalidArgument, NotFound, Unavailable
 from pyswarm.model import (
     Identity,
@@ -38,10 +46,8 @@ from pyswarm.model.session import (
     SessionRefused,
     StatusRecorded,
 )
-from pyswarm.node.messages import ForwardReply, ForwardRequest, LeaveNotice, RaftPacket, StopNotice
 from pyswarm.raft import Entry, EntryKind
 from pyswarm.raft.message import AppendEntries, VoteRequest
-from pyswarm.runtime.tls import frames, wire
 
 word = st.text(max_size=12)
 number = st.integers(0, 2**31)

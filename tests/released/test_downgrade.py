@@ -16,14 +16,14 @@ from pathlib import Path
 import pytest
 import trio
 from click.testing import CliRunner
+from pyswarm.backups import founding
+from pyswarm.node import leadership, upgrade
 
 from e2e.sdk.test_continuous_backup import backed_up
 from pyswarm import BackupPolicy, Cluster
-from pyswarm.backups import founding
 from pyswarm.cli import backups
 from pyswarm.errors import SwarmError
 from pyswarm.model.formats import FORMAT
-from pyswarm.node import leadership, upgrade
 from released.member import exercise
 from released.releases import FORMATS, NEWEST
 from released.stored import FORM_SECRET, LOCKED, MANAGER, WORKER, facts, options

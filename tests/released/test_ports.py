@@ -14,11 +14,11 @@ from typing import Any
 
 import pytest
 import trio
+from pyswarm.agent import Exited, Started, TaskContext
+from pyswarm.dataplane.host_ports import HostPorts
 
 from e2e.dataplane.test_mesh import ask_until
 from pyswarm import Cluster, TlsNetwork
-from pyswarm.agent import Exited, Started, TaskContext
-from pyswarm.dataplane.host_ports import HostPorts
 from pyswarm.executors import Image, ProcessExecutor
 from pyswarm.model import Endpoint, NodeDescription, PortConfig, PublishMode, Task, TaskSpec
 from pyswarm.model.states import Protocol

@@ -23,23 +23,23 @@ from functools import partial
 from math import inf
 from unittest.mock import patch
 
-from pyswarm.backups import history, layout
-from pyswarm.backups.founding import SILENCE_S
-from pyswarm.backups.layout import Codec, Record
-from pyswarm.backups.policy import BackupPolicy
-from pyswarm.backups.reader import Reader
-from pyswarm.backups.requests import Create, Delete, Get, List, retrying
-from pyswarm.backups.writer import Writer
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
+from pyswarm._base.ids import new_id
+from pyswarm._core.backups import history, layout
+from pyswarm._core.backups.founding import SILENCE_S
+from pyswarm._core.backups.layout import Codec, Record
+from pyswarm._core.backups.policy import BackupPolicy
+from pyswarm._core.backups.reader import Reader
+from pyswarm._core.backups.requests import Create, Delete, Get, List, retrying
+from pyswarm._core.backups.writer import Writer
+from pyswarm._core.node import NodeRecord
+from pyswarm._core.sim.network import NetworkFaults
+from pyswarm._core.sim.object_store import SimulatedObjectStore, StoreFaults
+from pyswarm._core.sim.world import World
 from pyswarm.errors import DamagedBackup, NotABackup, NotFound, SwarmError, Unavailable
-from pyswarm.ids import new_id
 from pyswarm.model import ConfigSpec, Identity, Role, RootCAState, Sealed, Swarm, SwarmSpec
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.requests import CreateConfig
-from pyswarm.node import NodeRecord
-from pyswarm.sim.network import NetworkFaults
-from pyswarm.sim.object_store import SimulatedObjectStore, StoreFaults
-from pyswarm.sim.world import World
 
 FOREIGN = ("log/.DS_Store", "log/202701050930", "log/zz", "snapshots/README", "snapshots/2027-1-1")
 FLAKY = {"error": 0.1, "lost_reply": 0.1, "late": 0.05, "slow": 0.05, "stall": 0.02}

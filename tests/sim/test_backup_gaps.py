@@ -5,10 +5,10 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm.backups import history, layout
-from pyswarm.backups.founding import Founder
-from pyswarm.backups.reader import Reader
-from pyswarm.node.inputs import Wake
+from pyswarm._core.backups import history, layout
+from pyswarm._core.backups.founding import Founder
+from pyswarm._core.backups.reader import Reader
+from pyswarm._core.node.inputs import Wake
 from sim.test_failing_store import restored_names, started
 
 

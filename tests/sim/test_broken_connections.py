@@ -7,9 +7,9 @@ from math import inf
 
 import pytest
 
+from pyswarm._core.sim import Faults, Simulation
 from pyswarm.model import Role
 from pyswarm.model.requests import AcquireLock
-from pyswarm.sim import Faults, Simulation
 
 TTL = 8.0
 

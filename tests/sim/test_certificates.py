@@ -10,15 +10,15 @@ from typing import Any
 
 import pytest
 
+from pyswarm._core.node import Published
+from pyswarm._core.orchestrator import certificates as orchestrated
+from pyswarm._core.sim import Faults, Simulation, certificates as simulated, simulation
+from pyswarm._core.sim.certificates import newest_store, next_root
+from pyswarm._core.sim.workloads.certificates import DAY_S, YEAR_S, CertificateWorkload
+from pyswarm._core.store import Store
 from pyswarm.ca import Renewal
 from pyswarm.model import Role, replace
 from pyswarm.model.requests import UpdateNode
-from pyswarm.node import Published
-from pyswarm.orchestrator import certificates as orchestrated
-from pyswarm.sim import Faults, Simulation, certificates as simulated, simulation
-from pyswarm.sim.certificates import newest_store, next_root
-from pyswarm.sim.workloads.certificates import DAY_S, YEAR_S, CertificateWorkload
-from pyswarm.store import Store
 
 ROTATIONS = ((11, 2, 25.0), (87, 5, 60.0), (150, 2, 25.0))
 """Regression cases as (seed, workers, seconds).

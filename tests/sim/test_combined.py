@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from pyswarm.sim import Simulation
+from pyswarm._core.sim import Simulation
 
 DISASTERS = (
     *("old disks", "forced recoveries", "recoveries", "disks set aside", "clock jumps"),

@@ -4,10 +4,10 @@ from functools import partial
 
 import pytest
 
-from pyswarm.invariants.contention import check_contention
+from pyswarm._core.invariants.contention import check_contention
+from pyswarm._core.node import control
+from pyswarm._core.node.rebalancing import plan_moves
 from pyswarm.model.requests import MoveTasks
-from pyswarm.node import control
-from pyswarm.node.rebalancing import plan_moves
 from pyswarm.testing.placement import fleet, node, requests, service
 
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from pyswarm._core.node.objects import find_object
+from pyswarm._core.sim import Faults, Simulation
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.requests import CreateObject
-from pyswarm.node.objects import find_object
-from pyswarm.sim import Faults, Simulation
 
 TTL = 1000.0  # longer than the times that a step of the clock moves as recent
 

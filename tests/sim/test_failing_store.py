@@ -7,10 +7,10 @@ import sys
 
 import pytest
 
-from pyswarm.backups import history, layout, requests, writer
-from pyswarm.backups.founding import Empty, Founder
-from pyswarm.backups.reader import Reader
-from pyswarm.backups.requests import Create, Delete, Get, List
+from pyswarm._core.backups import history, layout, requests, writer
+from pyswarm._core.backups.founding import Empty, Founder
+from pyswarm._core.backups.reader import Reader
+from pyswarm._core.backups.requests import Create, Delete, Get, List
 from pyswarm.errors import DamagedBackup, NotABackup
 from sim.failing_store import History, run
 

@@ -5,7 +5,14 @@ from __future__ import annotations
 import pytest
 
 from formation_simulation import FormationSimulation
-from pyswarm.node.formation import FORGET_AFTER_S, Formation, FoundSwarm, NoAnswer, PeerState, Wait
+from pyswarm._core.node.formation import (
+    FORGET_AFTER_S,
+    Formation,
+    FoundSwarm,
+    NoAnswer,
+    PeerState,
+    Wait,
+)
 
 
 @pytest.mark.parametrize("seeds", [range(40), pytest.param(range(40, 600), marks=pytest.mark.long)])

@@ -7,15 +7,15 @@ from typing import Any
 
 import pytest
 
+from pyswarm._core.node.manager import Manager
+from pyswarm._core.sim import Faults, Simulation
+from pyswarm._core.sim.disk import DiskFaults
+from pyswarm._core.sim.world import SimulatedHost, World
+from pyswarm._core.store import Store
 from pyswarm.errors import SwarmError, Unavailable
 from pyswarm.model import Role, TaskState, service_spec
 from pyswarm.model.requests import CreateService
-from pyswarm.node.manager import Manager
 from pyswarm.raft import Pipeline, Ready
-from pyswarm.sim import Faults, Simulation
-from pyswarm.sim.disk import DiskFaults
-from pyswarm.sim.world import SimulatedHost, World
-from pyswarm.store import Store
 
 FILLING = Faults(
     disk_full_every_s=3.0, crash_every_s=8.0, disk=DiskFaults(stall=0.05, stall_max_s=2.0)

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from pyswarm._core.sim import Faults, Simulation
+from pyswarm._core.sim.campaign import run
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model.requests import AcquireLock
-from pyswarm.sim import Faults, Simulation
-from pyswarm.sim.campaign import run
 
 SEEDS = 2
 TTL = 8.0

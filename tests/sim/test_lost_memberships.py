@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from pyswarm._core.sim import World
+from pyswarm._core.sim.workloads.certificates import _is_member
+from pyswarm._core.sim.workloads.services import node_update
 from pyswarm.model import Role
-from pyswarm.sim import World
-from pyswarm.sim.workloads.certificates import _is_member
-from pyswarm.sim.workloads.services import node_update
 
 
 def swarm_of_two(role: Role):

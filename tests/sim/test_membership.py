@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import pytest
 
+from pyswarm._core.node import Halted, Published
+from pyswarm._core.sim import Simulation
+from pyswarm._core.sim.campaign import run
+from pyswarm._core.sim.world import World
 from pyswarm.model import Role, SwarmSpec, TaskState, service_spec
 from pyswarm.model.requests import CreateService
-from pyswarm.node import Halted, Published
-from pyswarm.sim import Simulation
-from pyswarm.sim.campaign import run
-from pyswarm.sim.world import World
 
 SEEDS = 4
 CHUNK = 2

@@ -11,7 +11,7 @@ from outages.application import first_value
 from outages.checks import violations
 from outages.history import History
 from outages.virtual import run_virtually
-from pyswarm.runtime import node
+from pyswarm._runtime import node
 
 
 @pytest.fixture(scope="module")

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from pyswarm._core.sim import Faults, Simulation
 from pyswarm.model import NetworkSpec, service_spec
 from pyswarm.model.requests import CreateNetwork, CreateService
-from pyswarm.sim import Faults, Simulation
 
 
 def test_network_updates_count_while_the_state_of_a_manager_is_damaged() -> None:

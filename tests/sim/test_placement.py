@@ -11,6 +11,12 @@ from typing import Any
 import attrs
 import pytest
 
+from pyswarm._core.node.rebalancing import plan_moves
+from pyswarm._core.sim import Faults, Simulation
+from pyswarm._core.sim.campaign import run
+from pyswarm._core.sim.executor import ExecutorFaults
+from pyswarm._core.sim.world import SimulatedHost
+from pyswarm._core.store import Store
 from pyswarm.model import (
     Availability,
     ContainerSpec,
@@ -23,12 +29,6 @@ from pyswarm.model import (
     UpdateOrder,
 )
 from pyswarm.model.requests import CreateService, MoveTasks, UpdateNode
-from pyswarm.node.rebalancing import plan_moves
-from pyswarm.sim import Faults, Simulation
-from pyswarm.sim.campaign import run
-from pyswarm.sim.executor import ExecutorFaults
-from pyswarm.sim.world import SimulatedHost
-from pyswarm.store import Store
 
 CHUNK = 3
 SLOW = Faults(executor=ExecutorFaults(prepare_max_s=4.0, start_max_s=2.0), clock_skew_max_s=0.0)

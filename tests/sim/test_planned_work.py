@@ -2,7 +2,7 @@
 
 import pytest
 
-from pyswarm.sim import Simulation
+from pyswarm._core.sim import Simulation
 
 
 @pytest.mark.seeds("seed", range(2))

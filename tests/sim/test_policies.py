@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm.sim import Simulation
+from pyswarm._core.sim import Simulation
 
 
 @pytest.mark.seeds("seed", range(4))

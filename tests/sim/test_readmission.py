@@ -5,16 +5,16 @@ from __future__ import annotations
 import attrs
 import pytest
 
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
+from pyswarm._core.sim import Certificates, World
+from pyswarm._core.sim.certificates import first_root, next_root
+from pyswarm._core.sim.replica_set import ReplicaSet, is_ready
+from pyswarm._core.sim.workloads.services import node_update
+from pyswarm._core.sim.world import EPOCH_S
 from pyswarm.model import Role, replace
 from pyswarm.model.replicas import ReplicaPolicy
 from pyswarm.model.requests import UpdateNode, UpdateSwarm
 from pyswarm.model.session import Trust
-from pyswarm.sim import Certificates, World
-from pyswarm.sim.certificates import first_root, next_root
-from pyswarm.sim.replica_set import ReplicaSet, is_ready
-from pyswarm.sim.workloads.services import node_update
-from pyswarm.sim.world import EPOCH_S
 
 
 def test_a_replica_that_was_removed_soon_after_its_promotion_joins_again() -> None:

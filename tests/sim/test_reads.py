@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from pyswarm._core.sim import Faults, Simulation
+from pyswarm._core.sim.workloads.services import node_update
 from pyswarm.model import Role
-from pyswarm.sim import Faults, Simulation
-from pyswarm.sim.workloads.services import node_update
 
 
 @pytest.mark.seeds("seed", range(2))

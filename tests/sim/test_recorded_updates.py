@@ -31,17 +31,17 @@ from typing import Any
 import attrs
 import pytest
 
-from pyswarm.agent import Exited, Operation, Perform, Started
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
+from pyswarm._base.machine import Effect
+from pyswarm._core.agent import Exited, Operation, Perform, Started
+from pyswarm._core.node import Published
+from pyswarm._core.sim.executor import ExecutorFaults, SimulatedExecutor
+from pyswarm._core.sim.world import SimulatedHost, World
+from pyswarm._core.store import Store
 from pyswarm.errors import SwarmError
-from pyswarm.machine import Effect
 from pyswarm.model import PortConfig, Protocol, PublishMode, Role, Service, service_spec
 from pyswarm.model.change import changed
 from pyswarm.model.requests import CreateService, UpdateService, UpdateSwarm
-from pyswarm.node import Published
-from pyswarm.sim.executor import ExecutorFaults, SimulatedExecutor
-from pyswarm.sim.world import SimulatedHost, World
-from pyswarm.store import Store
 
 GOLDEN = Path(__file__).parents[1] / "golden" / "updates.jsonl"
 RECORDED = {one["scenario"]: one for one in map(json.loads, GOLDEN.read_text().splitlines())}

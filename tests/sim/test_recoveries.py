@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
+from pyswarm._core.node.inputs import RefuseDisk
+from pyswarm._core.node.manager import RECOVERING
+from pyswarm._core.sim import World
+from pyswarm._core.sim.replica_set import ReplicaSet, is_ready
+from pyswarm._core.sim.workloads.services import node_update
+from pyswarm._core.sim.world import SimulatedHost
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model import Role
 from pyswarm.model.replicas import ReplicaPolicy
-from pyswarm.node.inputs import RefuseDisk
-from pyswarm.node.manager import RECOVERING
-from pyswarm.sim import World
-from pyswarm.sim.replica_set import ReplicaSet, is_ready
-from pyswarm.sim.workloads.services import node_update
-from pyswarm.sim.world import SimulatedHost
 
 
 @pytest.mark.parametrize("apart_s", [0.0, 0.4, 1.2])

@@ -5,14 +5,14 @@ from __future__ import annotations
 import attrs
 import pytest
 
+from pyswarm._core.node import manager
+from pyswarm._core.orchestrator.diagnosis import node_problem
+from pyswarm._core.replicas.supervisor import Supervisor
+from pyswarm._core.sim import Faults, Simulation
+from pyswarm._core.sim.world import World
 from pyswarm.model import NodeState, Role
 from pyswarm.model.replicas import REPLICA_LABEL, ReplicaPolicy
 from pyswarm.model.requests import AcquireLock, ReleaseLock, RenewLock
-from pyswarm.node import manager
-from pyswarm.orchestrator.diagnosis import node_problem
-from pyswarm.replicas.supervisor import Supervisor
-from pyswarm.sim import Faults, Simulation
-from pyswarm.sim.world import World
 
 
 def check(seed: int) -> None:

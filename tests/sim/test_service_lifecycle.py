@@ -12,12 +12,12 @@ from types import SimpleNamespace
 import attrs
 import pytest
 
-from pyswarm.invariants.state import waits_for_room
+from pyswarm._core.invariants.state import waits_for_room
+from pyswarm._core.node import Published
+from pyswarm._core.sim import Simulation
+from pyswarm._core.sim.campaign import Plan, run
 from pyswarm.model import Service, Task, TaskState, UpdateState, service_spec
 from pyswarm.model.objects import UpdateStatus
-from pyswarm.node import Published
-from pyswarm.sim import Simulation
-from pyswarm.sim.campaign import Plan, run
 
 SEEDS = 9
 CHUNK = 3

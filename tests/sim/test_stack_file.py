@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from pyswarm._core.sim import Simulation
 from pyswarm.cli.stack import production_of
-from pyswarm.sim import Simulation
 
 FILE = """
 services:

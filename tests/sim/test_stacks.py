@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm.node import Published
-from pyswarm.sim import Simulation
-from pyswarm.sim.campaign import run
+from pyswarm._core.node import Published
+from pyswarm._core.sim import Simulation
+from pyswarm._core.sim.campaign import run
 
 CHUNK = 3
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from pyswarm._core.node.objects import find_object
+from pyswarm._core.sim import Faults, Simulation
+from pyswarm._core.sim.workloads import combined, disasters
 from pyswarm.model.requests import CreateObject, RemoveObject
-from pyswarm.node.objects import find_object
-from pyswarm.sim import Faults, Simulation
-from pyswarm.sim.workloads import combined, disasters
 
 
 def ignore(value: object, error: object) -> None:

@@ -15,8 +15,8 @@ from typing import Any
 
 import pytest
 
-from pyswarm.sim import Faults, Simulation, replay
-from pyswarm.sim.campaign import Plan, run
+from pyswarm._core.sim import Faults, Simulation, replay
+from pyswarm._core.sim.campaign import Plan, run
 
 SEEDS = 6
 CHUNK = 3
@@ -62,7 +62,7 @@ def test_a_campaign_has_every_kind_of_fault() -> None:
 
 PROGRAM = """
 import json, sys
-from pyswarm.sim.campaign import run
+from pyswarm._core.sim.campaign import run
 print(json.dumps(run(seeds=2, first=40, seconds=20.0)))
 """
 

@@ -10,14 +10,14 @@ import pytest
 
 from planted import BUGS, OTHER_BUGS, check, hunt
 from planted.raft_groups import HANDOVERS
-from pyswarm.agent import Operation
-from pyswarm.node import NodeMachine
+from pyswarm._core.agent import Operation
+from pyswarm._core.node import NodeMachine
+from pyswarm._core.sim import Faults, Simulation, simulation
+from pyswarm._core.sim.campaign import Plan
+from pyswarm._core.sim.executor import SimulatedExecutor
+from pyswarm._core.sim.shrinking import Shrinker
+from pyswarm._core.sim.world import SimulatedHost, World
 from pyswarm.scheduler import Scheduler
-from pyswarm.sim import Faults, Simulation, simulation
-from pyswarm.sim.campaign import Plan
-from pyswarm.sim.executor import SimulatedExecutor
-from pyswarm.sim.shrinking import Shrinker
-from pyswarm.sim.world import SimulatedHost, World
 from pyswarm.testing.raft.sim import Simulation as RaftSimulation
 
 pytestmark = pytest.mark.long

@@ -8,10 +8,10 @@ from __future__ import annotations
 import attrs
 import pytest
 
+from pyswarm._core.sim.campaign import run
+from pyswarm._core.sim.world import World
 from pyswarm.model import ContainerSpec, ReplicatedJob, Role, Service, UpdateState, service_spec
 from pyswarm.model.requests import CreateService, UpdateService
-from pyswarm.sim.campaign import run
-from pyswarm.sim.world import World
 
 SEEDS = 4
 CHUNK = 2

@@ -6,16 +6,30 @@ comment.
 
 from __future__ import annotations
 
+LAYERS = (
+    "errors moved",
+    "_base",
+    "model raft scheduler ipam ca secretstore templating compose",
+    "_core",
+    "_io",
+    "runner storage executors raftnode",
+    "_runtime",
+    "_api",
+    "cluster daemon_client blocking",
+    "testing cli pyinstaller __main__",
+)
+"""The contents of ``src/pyswarm``, from the lowest layer up. No layer imports a later one."""
+
 # Every package may import these.
-VOCABULARY = {"errors", "_util", "ids", "env", "machine", "moved", "attrs"}
-RING_0 = {"errors", "_util", "ids", "env", "machine", "model", "document"}
+VOCABULARY = {"errors", "_base", "moved", "attrs"}
+RING_0 = {"errors", "_base", "model", "document"}
 RING_1 = {
     *("raft", "store", "scheduler", "orchestrator", "ipam", "ca", "secretstore", "templating"),
-    *("dispatch", "agent", "network", "docker.api", "compose"),
+    *("dispatch", "agent", "network", "docker_api", "compose"),
 }
 PURE = RING_0 | RING_1 | {"node", "backups", "replicas", "invariants", "sim"}  # rings 0-2
 CLOUD = ("obstore", "botocore", "google")  # the backup's client, and the readers of credentials
-IO = VOCABULARY | (PURE - {"sim"}) | {"ioutil", "version", "trio", "msgpack"}  # for all I/O code
+IO = VOCABULARY | (PURE - {"sim"}) | {"ioutil", "trio", "msgpack"}  # for all I/O code
 FACADE = IO | {"runtime", "sdk"}  # for code that is built on the SDK
 
 PUBLIC_PACKAGES = {"pyswarm"} | {
@@ -36,17 +50,14 @@ PUBLIC_PACKAGES = {"pyswarm"} | {
     )
 }
 
-# A row is a module or package directly under pyswarm; None means anything.
+# Within the order of the layers, each package may import only its row. The names omit the layer,
+# and None means anything.
 MAY_IMPORT: dict[str, set[str] | None] = {
     "errors": set(),
     "moved": set(),
-    "_util": {"errors", "moved", "attrs"},
-    "ids": {"errors", "env"},
-    "env": {"_util"},
-    "machine": VOCABULARY - {"machine"},
-    "version": set(),
-    "model": VOCABULARY | {"version", "cattrs", "cronsim", "msgpack"},
-    "document": {"errors", "_util", "yaml"},  # the only reader of YAML: plan files, stack files
+    "_base": {"errors", "moved", "attrs"},
+    "model": VOCABULARY | {"cattrs", "cronsim", "msgpack"},
+    "document": {"errors", "_base", "yaml"},  # the only reader of YAML: plan files, stack files
     "raft": VOCABULARY | {"msgpack"},
     "store": VOCABULARY | {"model", "msgpack", "typing_extensions"},
     "scheduler": VOCABULARY | {"model", "document"},
@@ -58,36 +69,35 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "dispatch": VOCABULARY | {"model", "store", "templating"},
     "agent": VOCABULARY | {"model"},
     "network": VOCABULARY | {"model"},
-    "docker.api": VOCABULARY | {"model", "store"},
+    "docker_api": VOCABULARY | {"model", "store"},
     "compose": VOCABULARY | {"model", "document"},
     "node": VOCABULARY | RING_0 | RING_1 | {"typing_extensions"},  # for a TypeVar's default
     "backups": VOCABULARY | RING_0 | RING_1 | {"node", "cryptography", "msgpack"},
     "replicas": VOCABULARY | {"model", "raft", "node", "backups"},
     "invariants": VOCABULARY | RING_0 | RING_1 | {"node"},
     "sim": VOCABULARY | PURE,
-    "docker": set(),
-    "ioutil": VOCABULARY | {"model", "agent", "docker.api", "trio", "outcome", "h11", "psutil"},
+    "ioutil": VOCABULARY | {"model", "agent", "docker_api", "trio", "outcome", "h11", "psutil"},
     "storage": IO | {"cryptography"},
     "raftnode": IO | {"storage", "typing_extensions"},
-    "docker.client": IO,
-    "docker.registry": IO | {"h11"},
+    "docker_client": IO,
+    "registry": IO | {"h11"},
     "dataplane": IO | {"cryptography", "dnslib", "pyroute2"},
-    "executors": IO | {"runner", "dataplane", "docker.client", "storage"},
+    "executors": IO | {"runner", "dataplane", "docker_client", "storage"},
     "runtime": IO | {"dataplane", "executors", "storage", "cryptography", *CLOUD},
     "runner": IO,
     # The SDK knows the backends only by their protocols. Its table of names is the exception.
-    "sdk": IO | {"runner", "runtime", "storage", "dataplane", "docker.registry"},
+    "sdk": IO | {"runner", "runtime", "storage", "dataplane", "registry"},
     # A replica serves the control protocol on its port. A task's socket depends on its executor.
     "sdk.backends.local": FACADE
-    | {"control", "dataplane", "executors", "storage", "docker.registry", "opentelemetry"},
+    | {"control", "dataplane", "executors", "storage", "registry", "opentelemetry"},
     "sdk.backends.child": VOCABULARY | {"control", "ioutil", "sdk", "sdk.backends.remote", "trio"},
     "sdk.backends.remote": VOCABULARY | {"control", "ioutil", "model", "sdk"},
     "sdk.backends.network": VOCABULARY | {"control", "ioutil", "sdk", "sdk.backends.remote"},
     "control": FACADE | {"storage"},
-    "sdk.backends.docker": FACADE | {"docker.client", "docker.registry"},
-    "docker.server": FACADE
+    "sdk.backends.docker": FACADE | {"docker_client", "registry"},
+    "docker_server": FACADE
     | {"dataplane"}
-    | {"sdk.backends.local", "docker.client", "docker.registry", "executors", "storage", "h11"},
+    | {"sdk.backends.local", "docker_client", "registry", "executors", "storage", "h11"},
     "web": FACADE | {"cryptography", "prometheus_client"},
     "daemon": FACADE
     | {
@@ -95,8 +105,8 @@ MAY_IMPORT: dict[str, set[str] | None] = {
         "sdk.backends.child",
         "sdk.backends.local",
         "sdk.backends.remote",
-        "docker.registry",
-        "docker.server",
+        "registry",
+        "docker_server",
         "storage",
         "web",
     },
@@ -119,7 +129,11 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "__init__": None,
 }
 # Never imported at module level, so that importing the package does not load them.
-ONLY_INSIDE_FUNCTIONS = {("env", "os"), ("document", "yaml"), *(("runtime", one) for one in CLOUD)}
+ONLY_INSIDE_FUNCTIONS = {
+    ("_base", "os"),
+    ("document", "yaml"),
+    *(("runtime", one) for one in CLOUD),
+}
 ONLY_INSIDE_FUNCTIONS |= {("backups", "cryptography")}
 
 # The standard modules that the pure packages may import. They do no I/O and never block.
@@ -133,21 +147,21 @@ HARMLESS = {
     "zlib",
 }
 # fmt: on
-TABLES_OF_NAMES = {"pyswarm.sdk"}  # may name anything, since they import it only on first use
+TABLES_OF_NAMES = {"pyswarm._api.sdk"}  # may name anything, since they import it only on first use
 STDLIB_EXCEPTIONS = {
     ("blocking", "pyswarm"): "the public classes, of which it makes blocking versions",
     ("node", "pyswarm"): "for an annotation that must not load the scheduler in a client",
     ("sdk", "pyswarm.Cluster"): "for annotations only: a lease gives access to a cluster",
-    ("_util", "importlib.import_module"): "names that are imported when first used",
+    ("_base", "importlib.import_module"): "names that are imported when first used",
     ("node", "inspect"): "whether an admission function is a coroutine function",
     ("scheduler", "inspect"): "whether a plug-in is a coroutine function",
     ("scheduler", "numbers.Real"): "whether a score is a number",
-    ("_util", "inspect"): "the signatures of functions",
+    ("_base", "inspect"): "the signatures of functions",
     ("store", "pickle"): "compresses the watch history, which never leaves the process",
     ("model", "linecache"): "the source of generated functions, for tracebacks",
     ("model", "os.PathLike"): "a path is accepted in place of a string",
-    ("env", "os"): "system_entropy, for parts used alone",
-    ("env", "random.Random"): "the generator that Rng wraps",
+    ("_base", "os"): "system_entropy, for parts used alone",
+    ("_base", "random.Random"): "the generator that Rng wraps",
     ("backups", "os.PathLike"): "a path is accepted in place of a string",
     ("model", "zoneinfo.ZoneInfo"): "the rules of time zones, which are the same everywhere",
     ("model", "annotationlib.Format"): "the type hints of an application's values",
@@ -176,6 +190,6 @@ MAY_LOAD = {  # on import, in a fresh process
     "templating": {"jinja2"},
 } | {
     unit: {"trio", "cryptography"}
-    for unit in MAY_IMPORT.keys() - PURE - {"__init__", "cli", "docker", "moved", "version"}
+    for unit in MAY_IMPORT.keys() - PURE - {"__init__", "cli", "moved"}
 }
-MAY_LOAD |= {unit: MAY_LOAD[unit] | {"h11"} for unit in ("docker.client", "docker.server", "web")}
+MAY_LOAD |= {unit: MAY_LOAD[unit] | {"h11"} for unit in ("docker_client", "docker_server", "web")}

@@ -14,7 +14,7 @@ from typing import Any
 
 import attrs
 
-from pyswarm._util.exports import defining_module
+from pyswarm._base.exports import defining_module
 from tidy import import_rules
 from tidy.source import ROOT
 

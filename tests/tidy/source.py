@@ -57,12 +57,16 @@ BACKENDS = ("local", "network", "remote", "child", "docker")
 def unit_of(name: str) -> str:
     """Return the row of the import table for a dotted name.
 
-    Each part of ``docker`` and each backend of the SDK has its own row.
+    A row omits the layer. Each backend of the SDK has its own row.
     """
     parts = name.split(".")[1:] or ["__init__"]
+    if parts[0] == "_runtime":
+        return "runtime"
+    if parts[0] in ("_core", "_io", "_api") or parts[:2] == ["_base", "document"]:
+        parts = parts[1:] or ["_base"]  # a layer's own ``__init__`` is as plain as that package
     if parts[:2] == ["sdk", "backends"] and parts[2:3] in ([name] for name in BACKENDS):
         return ".".join(parts[:3])
-    return ".".join(parts[:2]) if parts[0] == "docker" else parts[0]
+    return parts[0]
 
 
 def parse(name: str, path: Path, text: str) -> Module:

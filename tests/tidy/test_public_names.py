@@ -13,8 +13,8 @@ import pytest
 
 import pyswarm
 from pyswarm import blocking, errors
-from pyswarm._util.exports import defining_module
-from pyswarm.sdk.operations import ApiObject
+from pyswarm._api.sdk.operations import ApiObject
+from pyswarm._base.exports import defining_module
 from tidy.signatures import reference_modules
 from tidy.source import ROOT
 

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 import pyswarm
-from pyswarm._util.exports import defining_module
+from pyswarm._base.exports import defining_module
 from tidy import import_rules
 from tidy.signatures import PUBLIC_MODULES, mentions
 

@@ -2,7 +2,7 @@
 
 from itertools import islice
 
-from pyswarm._util.backoff import backoff, backoffs
+from pyswarm._base.backoff import backoff, backoffs
 
 
 def test_pauses_double_up_to_the_limit() -> None:

@@ -9,7 +9,7 @@ renew). The caller passes time (seconds since the epoch, UTC) and entropy. Modul
 
 from typing import TYPE_CHECKING
 
-from pyswarm._util.exports import export_classes, on_first_use
+from pyswarm._base.exports import export_classes, on_first_use
 from pyswarm.ca.token import HasDigest
 from pyswarm.errors import (
     CertificateRejected,

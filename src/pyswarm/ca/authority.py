@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import attrs
 
-from pyswarm.env import Entropy, system_entropy
+from pyswarm._base.env import Entropy, system_entropy
 from pyswarm.model.objects import RootCAState, RootRotation
 
 from .root import RootCA, Rotation

@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import NameOID
 from cryptography.x509.verification import PolicyBuilder
 
-from pyswarm._util.exports import exported_by
+from pyswarm._base.exports import exported_by
 from pyswarm.errors import InvalidCertificate
 from pyswarm.model.identity import Identity
 from pyswarm.model.states import Role

@@ -15,8 +15,8 @@ from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
 
-from pyswarm._util.arguments import as_bytes
-from pyswarm.env import Entropy, system_entropy
+from pyswarm._base.arguments import as_bytes
+from pyswarm._base.env import Entropy, system_entropy
 from pyswarm.errors import InvalidCertificate, SwarmError, Unauthenticated
 
 PrivateKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey

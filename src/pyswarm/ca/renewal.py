@@ -7,9 +7,9 @@ it tries again after random delays that grow exponentially. Times are in seconds
 
 from __future__ import annotations
 
-from pyswarm._util.arguments import check_type
-from pyswarm._util.backoff import backoff
-from pyswarm.env import Rng
+from pyswarm._base.arguments import check_type
+from pyswarm._base.backoff import backoff
+from pyswarm._base.env import Rng
 from pyswarm.errors import InvalidArgument
 
 NODE_EXPIRY_S = 90 * 24 * 3600.0

@@ -18,9 +18,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID, SignatureAlgorithmOID as Signature
 
-from pyswarm._util.arguments import as_bytes, as_tuple, check_type
-from pyswarm._util.exports import exported_by
-from pyswarm.env import Entropy, system_entropy
+from pyswarm._base.arguments import as_bytes, as_tuple, check_type
+from pyswarm._base.env import Entropy, system_entropy
+from pyswarm._base.exports import exported_by
 from pyswarm.errors import (
     CertificateRejected,
     FailedPrecondition,

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import attrs
 
-from pyswarm.env import Entropy, system_entropy
+from pyswarm._base.env import Entropy, system_entropy
 from pyswarm.errors import InvalidArgument, InvalidCertificate
 
 from .certificate import Issuer, dump_bundle, load_bundle, signed_by

@@ -15,10 +15,10 @@ from typing import Protocol
 
 import attrs
 
-from pyswarm._util.arguments import as_bytes, check_type
-from pyswarm.env import Entropy, system_entropy
+from pyswarm._base.arguments import as_bytes, check_type
+from pyswarm._base.env import Entropy, system_entropy
+from pyswarm._base.ids import base36
 from pyswarm.errors import FingerprintMismatch, InvalidJoinToken, WrongJoinToken
-from pyswarm.ids import base36
 from pyswarm.model.states import Role
 from pyswarm.model.strings import trimmed
 

@@ -18,15 +18,15 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from pyswarm._api.daemon.paths import CONTROL as SOCKET, LOCK, api_socket, control_socket
+from pyswarm._io.ioutil.addresses import is_swarm_url
 from pyswarm.cli.output import logs_as_warnings
 from pyswarm.cli.waiting import WaitNotices, lacks_leader
-from pyswarm.daemon.paths import CONTROL as SOCKET, LOCK, api_socket, control_socket
 from pyswarm.errors import InvalidArgument, SwarmError, Unavailable
-from pyswarm.ioutil.addresses import is_swarm_url
 
 if TYPE_CHECKING:
+    from pyswarm._io.docker_client.addresses import EngineAddress
     from pyswarm.blocking import Cluster, Daemon
-    from pyswarm.docker.client.addresses import EngineAddress
 
 TYPED_ADDRESS = "pyswarm.on"
 """The key in ``Context.meta`` of the last ``--on`` so far."""
@@ -68,7 +68,7 @@ def _choose_address(ctx: click.Context, param: click.Parameter, value: str | Non
 def _is_task_with_grants() -> bool:
     if "PYSWARM_SECRETS_DIR" not in os.environ:
         return False
-    from pyswarm.ioutil.task_identity import FILE_NAME
+    from pyswarm._io.ioutil.task_identity import FILE_NAME
 
     return os.path.exists(os.path.join(os.environ["PYSWARM_SECRETS_DIR"], FILE_NAME))
 
@@ -141,7 +141,7 @@ def _secret_for(address: str) -> list[str] | None:
 
 def read_secrets(path: str | None, needed_by: str, which: str) -> list[str]:
     """Return the lines of the ``--secret-file`` at ``path``, or else of ``$PYSWARM_SECRET``."""
-    from pyswarm.document.reader import decode
+    from pyswarm._base.document.reader import decode
 
     if path is None:
         text = os.environ.get("PYSWARM_SECRET", "")
@@ -207,7 +207,7 @@ def _suggest_stale(cluster: Cluster, error: Unavailable) -> None:
 
 def engine_of(address: str) -> EngineAddress:
     """Return the Engine API of the daemon or engine at ``address``."""
-    from pyswarm.docker.client.addresses import find_engine
+    from pyswarm._io.docker_client.addresses import find_engine
 
     address = _daemon_address(address)
     if _is_state_dir(address):

@@ -7,8 +7,8 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from pyswarm._api.sdk.backends.local.restoring import SILENT, Progress
 from pyswarm.cli.output import print_line, wants_json
-from pyswarm.sdk.backends.local.restoring import SILENT, Progress
 
 REPEAT_EVERY_S = 2.0
 

@@ -15,7 +15,7 @@ from pyswarm.cli.output import JSON, print_line, print_result, print_warning
 from pyswarm.errors import InvalidArgument
 
 if TYPE_CHECKING:
-    from pyswarm.backups.policy import BackupPolicy
+    from pyswarm._core.backups.policy import BackupPolicy
     from pyswarm.secretstore import UnlockKey
 
 SECRET_FILE = click.option(
@@ -34,7 +34,7 @@ def backup_secrets(path: str | None) -> list[str]:
 
 
 def _with_new_secret(location: str) -> BackupPolicy:
-    from pyswarm.backups.policy import BackupPolicy
+    from pyswarm._core.backups.policy import BackupPolicy
 
     if not (secret := os.environ.get("PYSWARM_NEW_SECRET", "").strip()):
         raise InvalidArgument(
@@ -75,8 +75,8 @@ def backups(
     import attrs
     import trio
 
+    from pyswarm._api.sdk.backends.local.restoring import summarize
     from pyswarm.cli.backup_progress import printed_progress
-    from pyswarm.sdk.backends.local.restoring import summarize
 
     secrets, key = backup_secrets(secret_file), _unlock_key(unlock_key)
     with printed_progress() as progress:
@@ -141,8 +141,8 @@ def restore(
     """
     import trio
 
+    from pyswarm._api.sdk.backends.local.restoring import is_continuous, is_location, restore_any
     from pyswarm.cli.backup_progress import printed_progress
-    from pyswarm.sdk.backends.local.restoring import is_continuous, is_location, restore_any
 
     if not is_location(source):
         ctx = click.get_current_context()

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from pyswarm._io.ioutil.addresses import is_swarm_url
 from pyswarm.cli.address import ON, STALE, TYPED_ADDRESS, connected, default_state_dir
 from pyswarm.cli.backups import SECRET_FILE, backups, restore
 from pyswarm.cli.completion import completion
@@ -37,11 +38,10 @@ from pyswarm.cli.status import logs, ls, ps, status
 from pyswarm.cli.swarm import swarm
 from pyswarm.cli.waiting import waiting_for
 from pyswarm.errors import FailedPrecondition, InvalidArgument, SwarmError, Unavailable
-from pyswarm.ioutil.addresses import is_swarm_url
 from pyswarm.model.strings import printable
 
 if TYPE_CHECKING:
-    from pyswarm.runtime.backup import Backup
+    from pyswarm._runtime.backup import Backup
 
 EXIT_REFUSED = 1
 
@@ -247,7 +247,7 @@ def plan(file: str, as_json: bool) -> None:
     FILE is JSON or YAML with the lists `nodes`, `services` and, optionally, `existing`; `-` reads
     standard input. For a compose file, use `pyswarm stack diff`.
     """
-    from pyswarm.document import read_document
+    from pyswarm._base.document import read_document
     from pyswarm.scheduler.planfile import parse_plan, plan_to_dict
 
     with click.open_file(file, "rb") as stream:
@@ -317,8 +317,8 @@ def backup(source: str, target: Path, stale: bool, as_json: bool) -> None:
 
 def _back_up(source: Path, target: Path, stale: bool) -> Backup:
     """Back up through the daemon that answers at ``source``, or else copy the files."""
-    from pyswarm.daemon.paths import control_socket
-    from pyswarm.runtime.backup import copy_stopped
+    from pyswarm._api.daemon.paths import control_socket
+    from pyswarm._runtime.backup import copy_stopped
 
     control = control_socket(source) if source.is_dir() else source
     if not control.is_socket():

@@ -16,6 +16,7 @@ from urllib.parse import quote
 
 import click
 
+from pyswarm._base.ids import abbreviates
 from pyswarm.cli.address import CONTROL, ON, connected, engine_of
 from pyswarm.cli.formatting import FORMAT, INSPECT_FORMAT
 from pyswarm.cli.names import remove_each
@@ -23,10 +24,9 @@ from pyswarm.cli.options import AliasGroup
 from pyswarm.cli.output import JSON, print_inspected, print_rows
 from pyswarm.cli.waiting import WaitNotices, waiting_for
 from pyswarm.errors import InvalidArgument, NotFound, SwarmError, Unavailable
-from pyswarm.ids import abbreviates
 
 if TYPE_CHECKING:
-    from pyswarm.docker.client.engine import EngineClient
+    from pyswarm._io.docker_client.engine import EngineClient
     from pyswarm.executors import Command, Execution
 
 T = TypeVar("T")
@@ -39,8 +39,8 @@ def _with_engine(control: str, action: Callable[[EngineClient], Awaitable[T]]) -
     """Run ``action`` with a client of the node's Engine API."""
     import trio
 
-    from pyswarm.docker.client.engine import EngineClient
-    from pyswarm.ioutil.errorgroups import plain_errors
+    from pyswarm._io.docker_client.engine import EngineClient
+    from pyswarm._io.ioutil.errorgroups import plain_errors
 
     client = EngineClient(engine_of(control))
     with WaitNotices(f"an answer from {control}").running(), plain_errors():
@@ -50,7 +50,7 @@ def _with_engine(control: str, action: Callable[[EngineClient], Awaitable[T]]) -
 async def _container_id(client: EngineClient, reference: str) -> str:
     """Return the container of the running task on this node that ``reference`` names. If a service
     has several tasks here, the first task by name is chosen."""
-    from pyswarm.docker.client.engine import fields, items
+    from pyswarm._io.docker_client.engine import fields, items
 
     def is_named(labels: Mapping[str, str]) -> bool:
         task = labels[f"{LABEL}task.name"]

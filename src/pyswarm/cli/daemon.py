@@ -13,22 +13,22 @@ from typing import Any
 import click
 import trio
 
-from pyswarm.agent import Executor
-from pyswarm.backups.policy import BackupPolicy
+from pyswarm._api.daemon import HostConfig
+from pyswarm._api.daemon.paths import CONTROL
+from pyswarm._api.daemon.process import DaemonConfig, run_daemon
+from pyswarm._core.agent import Executor
+from pyswarm._core.backups.policy import BackupPolicy
+from pyswarm._io.ioutil.observe import JsonFormatter
+from pyswarm._io.ioutil.paths import absolute_socket_path, checked_path
+from pyswarm._io.ioutil.tls_server import TlsFiles
+from pyswarm._runtime.bootstrap import with_checked_plugins
+from pyswarm._runtime.object_store import BackupLocation, as_policy
 from pyswarm.cli.backups import backup_secrets
 from pyswarm.cli.options import pairs as pairs
 from pyswarm.cluster import Cluster
-from pyswarm.daemon import HostConfig
-from pyswarm.daemon.paths import CONTROL
-from pyswarm.daemon.process import DaemonConfig, run_daemon
 from pyswarm.executors import Image
-from pyswarm.ioutil.observe import JsonFormatter
-from pyswarm.ioutil.paths import absolute_socket_path, checked_path
-from pyswarm.ioutil.tls_server import TlsFiles
 from pyswarm.model import GenericResource
 from pyswarm.model.strings import trimmed
-from pyswarm.runtime.bootstrap import with_checked_plugins
-from pyswarm.runtime.object_store import BackupLocation, as_policy
 
 LOG_FORMAT = "%(asctime)s %(levelname)s %(message)s"
 PLUGIN_OPTIONS = ("admission", "filters", "strategy", "ipam")
@@ -135,7 +135,7 @@ def executor_maker(
             "--live-restore applies only to process tasks, so it cannot be used with --engine"
         )
     if engine:
-        from pyswarm.docker.client import find_engine
+        from pyswarm._io.docker_client import find_engine
         from pyswarm.executors.container import ContainerExecutor
 
         address = find_engine(engine)
@@ -154,7 +154,8 @@ def executor_maker(
 def run(options: dict[str, Any]) -> None:
     """Run the daemon until a signal ends it."""
     if options["host"] or options["read_only_host"] or options["engine"] or options["web"]:
-        import_module("pyswarm.docker.server")  # a missing extra is reported before any change
+        # A missing extra is reported before any change.
+        import_module("pyswarm._api.docker_server")
     level = logging.DEBUG if options["debug"] else logging.INFO
     handler = logging.StreamHandler()
     handler.setFormatter(JsonFormatter() if options["log_json"] else logging.Formatter(LOG_FORMAT))

@@ -16,16 +16,16 @@ from typing import TYPE_CHECKING, Any, cast
 
 import trio
 
+from pyswarm._api.sdk import Blocked, Drain, Member
+from pyswarm._api.sdk.nodes import NodeHandle
+from pyswarm._api.sdk.services import ServiceHandle
+from pyswarm._api.sdk.tasks import TaskHandle
+from pyswarm._core.node.calls import HandOver
+from pyswarm._io.ioutil.process_table import is_alive
 from pyswarm.cli.screen import Screen
 from pyswarm.cluster import Cluster
-from pyswarm.ioutil.process_table import is_alive
 from pyswarm.model import Task, TaskState
 from pyswarm.moved import released_names
-from pyswarm.node.calls import HandOver
-from pyswarm.sdk import Blocked, Drain, Member
-from pyswarm.sdk.nodes import NodeHandle
-from pyswarm.sdk.services import ServiceHandle
-from pyswarm.sdk.tasks import TaskHandle
 from pyswarm.testing import LocalSwarm
 
 STEP_TIMEOUT_S = 30.0  # how long any step may take before the demonstration fails

@@ -110,8 +110,8 @@ def env_file(path: str) -> list[str]:
     """Return the variables of a file as ``NAME=VALUE``. As in Docker, values are literal. A line
     with only a name takes its value from this process's environment, and is skipped if the variable
     is not set there."""
+    from pyswarm._base.document.reader import SIZE_MAX
     from pyswarm.compose.envfiles import literal_variables
-    from pyswarm.document.reader import SIZE_MAX
 
     with open(path, "rb") as file:
         variables = literal_variables(file.read(SIZE_MAX + 1), path, "write NAME=VALUE")

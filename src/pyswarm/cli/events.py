@@ -66,7 +66,7 @@ def _filter_values(event: Event, nodes: Mapping[str, str]) -> dict[str, str]:
 
 def _describe_event(event: Event, nodes: Mapping[str, str]) -> str:
     """Describe an event; "" for the intermediate steps of a task."""
-    from pyswarm.orchestrator.event_messages import describe_change
+    from pyswarm._core.orchestrator.event_messages import describe_change
 
     line = describe_change(event.old, event.new, event.because, nodes)
     return line or ("" if event.kind == "task" else str(event))

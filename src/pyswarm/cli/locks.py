@@ -17,7 +17,7 @@ from pyswarm.cli.waiting import waiting_for
 from pyswarm.errors import FailedPrecondition, PermissionDenied
 
 if TYPE_CHECKING:
-    from pyswarm.sdk.core import LockRow
+    from pyswarm._api.sdk.core import LockRow
 
 CANNOT_RUN, NOT_FOUND = 126, 127  # the exit statuses that shells use
 
@@ -123,8 +123,8 @@ def run(
     Example:
       pyswarm lock run migrate -- python manage.py migrate
     """
+    from pyswarm._api.sdk.leased_command import LeasedCommand, checked_command, has_terminal
     from pyswarm.cli.signal_relay import SignalRelay
-    from pyswarm.sdk.leased_command import LeasedCommand, checked_command, has_terminal
 
     arguments, in_foreground = checked_command(command), has_terminal()
     with SignalRelay() as relay, connected(control, write=True) as cluster:

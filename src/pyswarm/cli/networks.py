@@ -132,8 +132,8 @@ def inspect(names: tuple[str, ...], pretty: bool, stale: bool, control: str, as_
     """Print everything about networks, as JSON."""
 
     def to_engine_api(network: Network) -> dict[str, Any]:
-        from pyswarm.docker.api.convert.networks import show_network
-        from pyswarm.docker.api.versions import MAX_VERSION
+        from pyswarm._core.docker_api.convert.networks import show_network
+        from pyswarm._core.docker_api.versions import MAX_VERSION
 
         return show_network(network, MAX_VERSION)
 

@@ -130,7 +130,7 @@ def inspect(names: tuple[str, ...], pretty: bool, stale: bool, control: str, as_
         managers = {manager.node_id: manager for manager in cluster.status().managers}
 
     def to_engine_api(node: Node) -> dict[str, Any]:
-        from pyswarm.docker.api.convert.nodes import show_node
+        from pyswarm._core.docker_api.convert.nodes import show_node
 
         state = managers.get(node.id)
         if state is None:

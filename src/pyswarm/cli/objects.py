@@ -9,6 +9,7 @@ from typing import Any, BinaryIO
 import attrs
 import click
 
+from pyswarm._base.machine import Caller
 from pyswarm.cli.address import CONTROL, ON, STALE, connected
 from pyswarm.cli.formatting import FORMAT, chosen_template, go_fields
 from pyswarm.cli.names import remove_each
@@ -21,7 +22,6 @@ from pyswarm.cli.output import (
     print_result,
     print_rows,
 )
-from pyswarm.machine import Caller
 
 
 @attrs.frozen
@@ -157,8 +157,8 @@ def apply(files: tuple[BinaryIO, ...], control: str, as_json: bool) -> None:
     which are otherwise kept. A file has one object, a list, or several YAML documents. This command
     does not know the application's classes, so only admission functions can check a spec.
     """
-    from pyswarm.sdk.object_files import apply_objects, parse_objects
-    from pyswarm.sdk.sync import to_async
+    from pyswarm._api.sdk.object_files import apply_objects, parse_objects
+    from pyswarm._api.sdk.sync import to_async
 
     documents = [
         document

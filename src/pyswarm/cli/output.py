@@ -182,7 +182,7 @@ def yaml_of(data: object) -> str:
     """Return plain data as YAML. Strings that a parser could read as another type are quoted."""
     import yaml
 
-    from pyswarm.document import ScalarNode
+    from pyswarm._base.document import ScalarNode
 
     class Dumper(yaml.SafeDumper):
         def ignore_aliases(self, data: Any) -> bool:
@@ -294,9 +294,9 @@ def print_tasks(
 
     ``failures`` has the reasons, by a task's id, why the attempts before it failed.
     """
+    from pyswarm._core.orchestrator.diagnosis import failed_before
+    from pyswarm._core.orchestrator.event_messages import describe_problem, short_task_name
     from pyswarm.model.backoff import retry_note
-    from pyswarm.orchestrator.diagnosis import failed_before
-    from pyswarm.orchestrator.event_messages import describe_problem, short_task_name
 
     def error(task: Task) -> str:
         retry = retry_note(task, now)

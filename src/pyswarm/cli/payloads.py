@@ -86,7 +86,7 @@ def _group(kind: str, summary: str) -> click.Group:
     def inspect(
         names: tuple[str, ...], pretty: bool, stale: bool, control: str, as_json: bool
     ) -> None:
-        from pyswarm.docker.api.convert.payloads import show_config, show_secret
+        from pyswarm._core.docker_api.convert.payloads import show_config, show_secret
 
         engine_api_json: dict[str, object] = {}
 

@@ -19,16 +19,10 @@ from typing import TYPE_CHECKING
 import attrs
 
 from pyswarm import Blocked, Converged, Failed, Outcome
-from pyswarm.cli.output import print_line, print_warning, wants_json
-from pyswarm.cli.screen import bar
-from pyswarm.cli.waiting import waiting_for
-from pyswarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError
-from pyswarm.model import Replicated, Service, Task, TaskState
-from pyswarm.model.strings import printable
-from pyswarm.orchestrator.approval import is_paused_for_approval
-from pyswarm.orchestrator.budget import budget_waits
-from pyswarm.orchestrator.conditions import service_note
-from pyswarm.orchestrator.diagnosis import (
+from pyswarm._core.orchestrator.approval import is_paused_for_approval
+from pyswarm._core.orchestrator.budget import budget_waits
+from pyswarm._core.orchestrator.conditions import service_note
+from pyswarm._core.orchestrator.diagnosis import (
     describe_activity,
     has_problem,
     latest_task,
@@ -36,13 +30,19 @@ from pyswarm.orchestrator.diagnosis import (
     specific_reason,
     summarize,
 )
-from pyswarm.orchestrator.event_messages import (
+from pyswarm._core.orchestrator.event_messages import (
     describe_error,
     describe_problem,
     describe_task,
     short_task_name,
 )
-from pyswarm.orchestrator.task import is_job, is_unplaced
+from pyswarm._core.orchestrator.task import is_job, is_unplaced
+from pyswarm.cli.output import print_line, print_warning, wants_json
+from pyswarm.cli.screen import bar
+from pyswarm.cli.waiting import waiting_for
+from pyswarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError
+from pyswarm.model import Replicated, Service, Task, TaskState
+from pyswarm.model.strings import printable
 
 if TYPE_CHECKING:
     from rich.text import Text

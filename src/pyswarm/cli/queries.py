@@ -20,8 +20,8 @@ from pyswarm.cli.status import service_or_task
 from pyswarm.model import Service, Task
 
 if TYPE_CHECKING:
+    from pyswarm._core.node.whatif import WhatIf
     from pyswarm.blocking import Cluster
-    from pyswarm.node.whatif import WhatIf
     from pyswarm.scheduler import Explanation
 
 EXIT_FAILED = 1  # the exit code of `check` and `rebalance`, if something is wrong
@@ -35,7 +35,7 @@ NAMES_SHOWN = 5  # the most tasks that are named for one shared explanation
 @JSON
 def explain(reference: str, rank: bool, control: str, as_json: bool) -> None:
     """Explain why a service is not running, or why its tasks are where they are."""
-    from pyswarm.orchestrator.event_messages import short_task_name
+    from pyswarm._core.orchestrator.event_messages import short_task_name
 
     with connected(control) as cluster:
         subject = service_or_task(cluster, reference).value
@@ -75,10 +75,10 @@ def _problem_lines(
     cluster: Cluster, subject: Service | Task, tasks: Sequence[Task], nodes: Mapping[str, str]
 ) -> list[str]:
     """Return the lines that say what is wrong with a service or task, or that nothing is."""
+    from pyswarm._core.orchestrator.conditions import service_note
+    from pyswarm._core.orchestrator.diagnosis import has_problem, latest_task, summarize
+    from pyswarm._core.orchestrator.event_messages import describe_error, describe_problem
     from pyswarm.cli.progress import diagnose
-    from pyswarm.orchestrator.conditions import service_note
-    from pyswarm.orchestrator.diagnosis import has_problem, latest_task, summarize
-    from pyswarm.orchestrator.event_messages import describe_error, describe_problem
 
     culprit, lines = latest_task(filter(has_problem, tasks)), []
     if isinstance(subject, Service):
@@ -186,7 +186,7 @@ def whatif(
         "remove": list(remove),
     }
     if graceful:
-        from pyswarm.node.whatif import hypotheses
+        from pyswarm._core.node.whatif import hypotheses
 
         if not drain:
             raise click.UsageError("--graceful needs --drain")

@@ -14,10 +14,10 @@ from typing import Any
 
 import trio
 
+from pyswarm._core.orchestrator.event_messages import describe_change
 from pyswarm.errors import Compacted, SwarmError
 from pyswarm.model import TaskState
 from pyswarm.model.strings import printable
-from pyswarm.orchestrator.event_messages import describe_change
 
 REFRESH_S = 0.25  # how often the live table is drawn
 BAR_CELLS = 20  # the width of a progress bar, in characters

@@ -22,7 +22,7 @@ from typing import Any, Union, get_args, get_origin, get_type_hints
 import attrs
 import click
 
-from pyswarm._util.exports import defining_module
+from pyswarm._base.exports import defining_module
 from pyswarm.cli import docker_syntax
 from pyswarm.cli.completion import names_of
 from pyswarm.cli.options import counts, pairs

@@ -118,7 +118,7 @@ def _registry_auth(image: str) -> dict[str, str]:
     """Return the keyword with the docker CLI's credentials for an image, if it has any."""
     import trio
 
-    from pyswarm.docker.registry.dockerconfig import docker_credentials
+    from pyswarm._io.registry.dockerconfig import docker_credentials
 
     credentials, warnings = trio.run(docker_credentials, [image], os.environ)
     missing = f"the docker CLI has no credentials for {image}; `docker login` stores them"
@@ -196,9 +196,9 @@ def update(
       pyswarm service update --args 'sleep 7200' --env-add MODE=fast web
       pyswarm service update --image nginx:1.27 --update-parallelism 2 web
     """
+    from pyswarm._api.sdk.sources import with_host_paths
     from pyswarm.cli.service_flags import changes_of
     from pyswarm.model.change import changed
-    from pyswarm.sdk.sources import with_host_paths
 
     waiting = _pop_waiting_options(values)
     if not changes_of(values) and not with_registry_auth and not to_previous:
@@ -264,7 +264,7 @@ def resume(name: str, control: str, **values: Any) -> None:
 @JSON
 def inspect(names: tuple[str, ...], pretty: bool, stale: bool, control: str, as_json: bool) -> None:
     """Print everything about services, as JSON."""
-    from pyswarm.docker.api.convert.services import show_service
+    from pyswarm._core.docker_api.convert.services import show_service
 
     with connected(control) as cluster:
         services = for_each_name(names, lambda name: cluster.services.get(name, stale=stale).value)
@@ -318,8 +318,8 @@ def run(
       pyswarm run --constraint node.hostname==n2 uname -a
       pyswarm run --image alpine --reserve-cpu 2 sh -c 'echo hello'
     """
+    from pyswarm._core.orchestrator.event_messages import describe_error
     from pyswarm.cli.service_flags import options_of
-    from pyswarm.orchestrator.event_messages import describe_error
 
     options = options_of(values)
     if with_registry_auth:

@@ -18,8 +18,8 @@ from pyswarm.cli.output import JSON
 from pyswarm.errors import InvalidArgument
 
 if TYPE_CHECKING:
-    from pyswarm.sim import History
-    from pyswarm.sim.campaign import Plan
+    from pyswarm._core.sim import History
+    from pyswarm._core.sim.campaign import Plan
 
 SECONDS_DEFAULT = 60.0  # the virtual length of a history, enough for elections and updates
 MANAGERS_DEFAULT = 3  # the smallest swarm that survives the loss of a manager
@@ -103,8 +103,8 @@ def simulate(
     The same seeds give the same histories, and the same digest, on any machine. Exits 1 when an
     invariant is violated, with the command that replays the history.
     """
+    from pyswarm._core.sim import campaign
     from pyswarm.cli.stack import production_of
-    from pyswarm.sim import campaign
 
     plan = campaign.Plan(
         managers=managers,
@@ -162,7 +162,7 @@ def run_histories(plan: Plan, seeds: range, processes: int, log: Path | None) ->
 
 def read_log(log: Path, plan: Plan) -> dict[int, History]:
     """Return the results in a file, by seed. Its first line is the plan that they belong to."""
-    from pyswarm.sim import History, Violation
+    from pyswarm._core.sim import History, Violation
 
     head = repr(plan)
     if not log.exists():
@@ -195,7 +195,7 @@ def replay_command(plan: Plan, seed: int, files: tuple[str, ...]) -> str:
 
 def print_shrunk(plan: Plan, seed: int, files: tuple[str, ...]) -> None:
     """Print the smallest history found with the same violation."""
-    from pyswarm.sim.shrinking import Shrinker
+    from pyswarm._core.sim.shrinking import Shrinker
 
     shrinking = Shrinker(plan, seed)
     small = shrinking.run()

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from pyswarm._base.document.reader import SIZE_MAX
 from pyswarm.cli.address import ON
 from pyswarm.cli.options import AliasGroup
 from pyswarm.cli.output import (
@@ -22,13 +23,12 @@ from pyswarm.cli.output import (
     wants_json,
     yaml_of as yaml_of,
 )
-from pyswarm.document.reader import SIZE_MAX
 from pyswarm.errors import InvalidArgument
 
 if TYPE_CHECKING:
+    from pyswarm._core.sim.workloads import Production
     from pyswarm.compose import Stack
     from pyswarm.compose.variables import Dialect
-    from pyswarm.sim.workloads import Production
 
 STDIN = "-"
 DEFAULT_FILES = (
@@ -120,16 +120,16 @@ def read_stack(
 ) -> Stack:
     """Return the stack of the files that a command names. Print warnings, and exit if the files
     have errors or a swarm would reject the stack."""
-    from pyswarm.node.stack_rules import RULES
+    from pyswarm._core.node.stack_rules import RULES
 
     return _load(name, {**_sources(files, env_files, dialect, profiles), "rules": RULES})
 
 
 def production_of(files: tuple[str, ...]) -> Production:
     """Load stack files as a simulator workload, with the node labels listed under ``x-nodes``."""
+    from pyswarm._base.document import read_documents
+    from pyswarm._core.sim.workloads import Production
     from pyswarm.compose.files import REPLACING
-    from pyswarm.document import read_documents
-    from pyswarm.sim.workloads import Production
 
     loaded = read_stack("stack", files)
     nodes = [
@@ -205,8 +205,8 @@ def _read(path: str) -> bytes:
 
 def requests_of(found: Stack) -> list[dict[str, Any]]:
     """Return the requests that create the stack in an empty swarm, in their order."""
-    from pyswarm.docker.api.convert import show_config, show_secret, show_service_spec
-    from pyswarm.docker.api.convert.networks import show_network_request
+    from pyswarm._core.docker_api.convert import show_config, show_secret, show_service_spec
+    from pyswarm._core.docker_api.convert.networks import show_network_request
     from pyswarm.model import Config, Secret
 
     bodies = [("networks", show_network_request(spec)) for spec in found.networks.values()]

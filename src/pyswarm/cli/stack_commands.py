@@ -38,10 +38,10 @@ from pyswarm.errors import SwarmError
 from pyswarm.model.strings import printable
 
 if TYPE_CHECKING:
+    from pyswarm._api.sdk.stacks import StackOutcome
+    from pyswarm._core.node.stack_diff import StackDiff
     from pyswarm.blocking import Cluster, StackHandle
     from pyswarm.compose.variables import Dialect
-    from pyswarm.node.stack_diff import StackDiff
-    from pyswarm.sdk.stacks import StackOutcome
 
 EXIT_FAILED = 1
 # The exit code of `diff`, for scripts that check whether there is anything to deploy.

@@ -55,8 +55,8 @@ def _service_rows(
     cluster: Cluster, nodes: Sequence[Node], *, stale: bool = False
 ) -> Iterator[dict[str, Any]]:
     """Yield the state of each service as plain data."""
-    from pyswarm.orchestrator.conditions import service_note
-    from pyswarm.orchestrator.diagnosis import (
+    from pyswarm._core.orchestrator.conditions import service_note
+    from pyswarm._core.orchestrator.diagnosis import (
         describe_activity,
         service_state,
         specific_reason,
@@ -163,8 +163,8 @@ def _worker_status(node_status: Status) -> tuple[dict[str, Any], list[str]]:
 
 def _swarm_status(cluster: Cluster, node_status: Status) -> tuple[dict[str, Any], list[str]]:
     """Describe the state of the swarm, as JSON fields and as lines."""
-    from pyswarm.node.upgrade import describe_upgrade
-    from pyswarm.orchestrator.diagnosis import UNHEALTHY_STATES
+    from pyswarm._core.node.upgrade import describe_upgrade
+    from pyswarm._core.orchestrator.diagnosis import UNHEALTHY_STATES
 
     leader = next((manager.hostname for manager in node_status.managers if manager.is_leader), None)
     is_stale = leader is None or node_status.is_catching_up
@@ -247,7 +247,7 @@ def print_services(
     cluster: Cluster, only: Collection[str] | None = None, *, quiet: bool, stale: bool
 ) -> None:
     """Print all services, or ``only`` those with these ids."""
-    from pyswarm.orchestrator.event_messages import describe_error
+    from pyswarm._core.orchestrator.event_messages import describe_error
 
     nodes = [node.value for node in cluster.nodes.list(stale=stale)]
     rows = [
@@ -310,8 +310,8 @@ def list_tasks(
 ) -> None:
     """Print the tasks that match ``filters`` and belong to one of the named services or nodes,
     depending on ``kind``. Without names, the tasks of all of them are printed."""
+    from pyswarm._core.orchestrator.diagnosis import last_failures, slot_identity
     from pyswarm.model import TaskState
-    from pyswarm.orchestrator.diagnosis import last_failures, slot_identity
 
     if kind in filters:
         raise click.UsageError(f"--filter cannot select by {kind}, which the arguments do")

@@ -5,10 +5,10 @@ The package is pure: the caller passes the function that reads files, and no swa
 
 from typing import TYPE_CHECKING
 
-from pyswarm._util.exports import export_classes, on_first_use
+from pyswarm._base.document.place import Place
+from pyswarm._base.exports import export_classes, on_first_use
 from pyswarm.compose.stack import ExportedStack, External, Stack
 from pyswarm.compose.variables import Dialect
-from pyswarm.document.place import Place
 
 if TYPE_CHECKING:
     from pyswarm.compose.dotenv import read_dotenv

@@ -11,9 +11,9 @@ from collections import ChainMap
 from collections.abc import Mapping
 from types import MappingProxyType
 
+from pyswarm._base.document import Place
+from pyswarm._base.document.reader import decode
 from pyswarm.compose.variables import Dialect, Variables
-from pyswarm.document import Place
-from pyswarm.document.reader import decode
 from pyswarm.errors import InvalidArgument
 
 # The next entry may follow a closing quote on the same line.

@@ -1,9 +1,9 @@
 """A value of a stack file, with variable substitution and error collection.
 
-An :class:`Entry` is a :class:`~pyswarm.document.Place` (a value with its file, line and path) that
-lets parsing continue after an error, so that all errors are reported at once. :class:`Diagnostics`
-collects the warnings and the errors in the files, which are called *mistakes*. The attributes and
-parameters named ``notes`` refer to a ``Diagnostics``.
+An :class:`Entry` is a :class:`~pyswarm._base.document.Place` (a value with its file, line and path)
+that lets parsing continue after an error, so that all errors are reported at once.
+:class:`Diagnostics` collects the warnings and the errors in the files, which are called *mistakes*.
+The attributes and parameters named ``notes`` refer to a ``Diagnostics``.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ from functools import partial
 from itertools import count, islice
 from typing import Any, TypeVar
 
-from pyswarm._util.spelling import closest_match
+from pyswarm._base.document import MappingNode, Place, ScalarNode, SequenceNode
+from pyswarm._base.spelling import closest_match
 from pyswarm.compose.variables import Dialect, Variables
-from pyswarm.document import MappingNode, Place, ScalarNode, SequenceNode
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.strings import printable_lines
 

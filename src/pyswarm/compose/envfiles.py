@@ -13,11 +13,11 @@ from functools import partial
 
 import attrs
 
+from pyswarm._base.document import MappingNode, Place, ScalarNode
 from pyswarm.compose.dotenv import decode_lines, parse_dotenv
 from pyswarm.compose.entry import Entry, Severity
 from pyswarm.compose.values import flag, name, one_of, pairs
 from pyswarm.compose.variables import USE_COMPOSE
-from pyswarm.document import MappingNode, Place, ScalarNode
 from pyswarm.errors import InvalidArgument
 
 

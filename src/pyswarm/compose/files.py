@@ -16,6 +16,8 @@ from typing import Any
 
 import attrs
 
+from pyswarm._base.document import MappingNode, ScalarNode, read_documents
+from pyswarm._base.document.reader import SIZE_MAX
 from pyswarm.compose import resources
 from pyswarm.compose.dotenv import parse_dotenv
 from pyswarm.compose.entry import Diagnostics, Entry
@@ -26,8 +28,6 @@ from pyswarm.compose.resources import undefined_error
 from pyswarm.compose.services import HAS_MISTAKES, SERVICE, ObjectUse
 from pyswarm.compose.values import name, one_or_more, text
 from pyswarm.compose.variables import Variables
-from pyswarm.document import MappingNode, ScalarNode, read_documents
-from pyswarm.document.reader import SIZE_MAX
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.labels import FrozenDict
 

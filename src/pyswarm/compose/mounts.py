@@ -15,11 +15,11 @@ from typing import Any
 
 import attrs
 
+from pyswarm._base.document import ScalarNode
 from pyswarm.compose.entry import Entry
 from pyswarm.compose.keys import Ignored, Key, Keys, RejectedKey, merge_by_name, section
 from pyswarm.compose.resources import SharedResource, undefined_error
 from pyswarm.compose.values import flag, labels, name, one_of, size, text
-from pyswarm.document import ScalarNode
 from pyswarm.model.parse import parse_bytes
 from pyswarm.model.specs import PROPAGATIONS, BindOptions, Mount, TmpfsOptions, VolumeOptions
 from pyswarm.model.states import MountType

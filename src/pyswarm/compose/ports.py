@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 from typing import Any
 
+from pyswarm._base.document import ScalarNode
 from pyswarm.compose.entry import Entry, Severity
 from pyswarm.compose.keys import IgnoredKey, Key, Keys
 from pyswarm.compose.values import name, text
-from pyswarm.document import ScalarNode
 from pyswarm.model.limits import PORTS
 from pyswarm.model.parse import PORT_MAX, check_port_count, parse_ports
 from pyswarm.model.specs import PortConfig

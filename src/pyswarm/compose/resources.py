@@ -7,11 +7,11 @@ from typing import Any
 
 import attrs
 
+from pyswarm._base.document import ScalarNode
 from pyswarm.compose.entry import Entry
 from pyswarm.compose.keys import IgnoredKey, Key, Keys, merge_by_name, merge_values, section
 from pyswarm.compose.stack import NAMESPACE
 from pyswarm.compose.values import flag, labels, name, text
-from pyswarm.document import ScalarNode
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.specs import ConfigSpec, Driver, IPAMConfig, IPAMOptions, NetworkSpec, SecretSpec
 

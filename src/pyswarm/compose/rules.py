@@ -12,11 +12,11 @@ from typing import Any
 
 import attrs
 
-from pyswarm._util.exports import exported_by
+from pyswarm._base.document import SequenceNode
+from pyswarm._base.exports import exported_by
 from pyswarm.compose.entry import Diagnostics, Entry
 from pyswarm.compose.specs import Origin
 from pyswarm.compose.stack import Kind, Stack
-from pyswarm.document import SequenceNode
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.specs import ConfigSpec, SecretSpec, ServiceSpec
 from pyswarm.model.states import PublishMode

@@ -7,6 +7,7 @@ from typing import Any
 
 import attrs
 
+from pyswarm._base.document import MappingNode, ScalarNode
 from pyswarm.compose import deploy
 from pyswarm.compose.entry import Entry, Severity
 from pyswarm.compose.envfiles import env_files, environment
@@ -39,7 +40,6 @@ from pyswarm.compose.values import (
     texts,
     whole_number,
 )
-from pyswarm.document import MappingNode, ScalarNode
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.build import service_spec
 from pyswarm.model.images import ImageReference

@@ -11,8 +11,8 @@ from typing import Literal
 
 import attrs
 
+from pyswarm._base.document import Place
 from pyswarm.compose.docker_form import docker_form
-from pyswarm.document import Place
 from pyswarm.model.labels import NAMESPACE as NAMESPACE, FrozenDict
 from pyswarm.model.serializable import Json
 from pyswarm.model.specs import ConfigSpec, NetworkSpec, SecretSpec, ServiceSpec

@@ -10,8 +10,8 @@ import re
 from collections.abc import Callable
 from typing import Any
 
+from pyswarm._base.document import MappingNode, ScalarNode
 from pyswarm.compose.entry import Entry
-from pyswarm.document import MappingNode, ScalarNode
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.parse import parse_bytes, parse_cpus, parse_duration
 from pyswarm.model.value import INT_MAX

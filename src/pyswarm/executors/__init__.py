@@ -10,10 +10,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pyswarm._util.exports import on_first_use
+from pyswarm._base.exports import on_first_use
 
 if TYPE_CHECKING:
-    from pyswarm.agent.abilities import (
+    from pyswarm._core.agent.abilities import (
         AdoptedTask,
         AttachesToTasks,
         CopiesFiles,
@@ -34,8 +34,8 @@ if TYPE_CHECKING:
         TakesSignals,
         TellsWhetherClosed,
     )
-    from pyswarm.agent.context import task_context
-    from pyswarm.agent.executor import (
+    from pyswarm._core.agent.context import task_context
+    from pyswarm._core.agent.executor import (
         Attachment,
         Executor,
         Exited,
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
         TaskContext,
         Usage,
     )
-    from pyswarm.docker.client.addresses import EngineAddress
+    from pyswarm._io.docker_client.addresses import EngineAddress
     from pyswarm.errors import TaskFailed, TaskGone, TaskRejected, TemporaryFailure
     from pyswarm.executors.bridge import ExecutorBridge, open_bridge
     from pyswarm.executors.container.executor import ContainerExecutor
@@ -68,16 +68,16 @@ if not TYPE_CHECKING:  # type checkers would accept every misspelt name
     __getattr__ = on_first_use(
         __name__,
         {
-            "pyswarm.agent.abilities": """
+            "pyswarm._core.agent.abilities": """
         AdoptedTask AttachesToTasks CopiesFiles DeclaresFields EntersUserNamespaces Execution
         HasImageChecks HasImages HasVolumes JoinsNetworks ListsProcesses OutlivesNodes ReachesTasks
         RejoinsNetworks ReportsOutages RestoresTasks RunsCommands TakesSignals TellsWhetherClosed
     """,
-            "pyswarm.agent.context": "task_context",
-            "pyswarm.agent.executor": """
+            "pyswarm._core.agent.context": "task_context",
+            "pyswarm._core.agent.executor": """
         Attachment Executor Exited LogLine Started TaskContext Usage
     """,
-            "pyswarm.docker.client.addresses": "EngineAddress",
+            "pyswarm._io.docker_client.addresses": "EngineAddress",
             "pyswarm.errors": "TaskFailed TaskGone TaskRejected TemporaryFailure",
             "pyswarm.executors.bridge": "ExecutorBridge open_bridge",
             "pyswarm.executors.container.executor": "ContainerExecutor",

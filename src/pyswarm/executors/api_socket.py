@@ -14,8 +14,8 @@ from pathlib import Path
 
 import attrs
 
-from pyswarm.agent import TaskContext
-from pyswarm.ioutil import private_paths
+from pyswarm._core.agent import TaskContext
+from pyswarm._io.ioutil import private_paths
 from pyswarm.model.objects import Task
 from pyswarm.model.specs import Mount
 from pyswarm.model.states import MountType

@@ -9,7 +9,7 @@ import re
 
 import attrs
 
-from pyswarm.agent import TaskContext, TaskFile, TaskRejected
+from pyswarm._core.agent import TaskContext, TaskFile, TaskRejected
 from pyswarm.model.env_secrets import NAMES_VARIABLE, env_secrets_of
 
 VARIABLE_BYTES_MAX = 128 * 1024 - 1  # Linux starts no program with a longer ``NAME=value``

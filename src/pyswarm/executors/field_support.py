@@ -12,8 +12,8 @@ from typing import Any
 
 import attrs
 
-from pyswarm._util.exports import exported_by
-from pyswarm.agent.abilities import DeclaresFields
+from pyswarm._base.exports import exported_by
+from pyswarm._core.agent.abilities import DeclaresFields
 from pyswarm.errors import TaskRejected
 from pyswarm.model.probes import is_probe
 from pyswarm.model.resources import Limits, ResourceRequirements, Resources

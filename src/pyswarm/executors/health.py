@@ -1,4 +1,4 @@
-"""Runs tasks' health checks, by the rules of :mod:`pyswarm.agent.health`.
+"""Runs tasks' health checks, by the rules of :mod:`pyswarm._core.agent.health`.
 
 A task with a health check counts as started when its first probe succeeds. If the task exits before
 that, the START operation reports its exit. A task that becomes unhealthy at any time is shut down
@@ -18,9 +18,9 @@ from functools import partial
 import attrs
 import trio
 
-from pyswarm.agent.abilities import HasImageChecks
-from pyswarm.agent.executor import Executor, Exited, Started
-from pyswarm.agent.health import (
+from pyswarm._core.agent.abilities import HasImageChecks
+from pyswarm._core.agent.executor import Executor, Exited, Started
+from pyswarm._core.agent.health import (
     UNHEALTHY_CODE,
     UNHEALTHY_REASON,
     Health,
@@ -30,10 +30,10 @@ from pyswarm.agent.health import (
     healthcheck_of,
     probe_failure,
 )
+from pyswarm._io.ioutil.errorgroups import plain_errors
 from pyswarm.errors import SwarmError, TaskGone
 from pyswarm.executors.function import CallableExecutor
 from pyswarm.executors.probes import Address, NetworkProbes, OpenSocket
-from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.model.objects import Task
 from pyswarm.model.probes import is_probe
 from pyswarm.model.specs import Healthcheck, PortConfig

@@ -11,7 +11,7 @@ import re
 from collections.abc import Mapping
 from typing import TypeVar
 
-from pyswarm.agent.executor import TaskContext
+from pyswarm._core.agent.executor import TaskContext
 from pyswarm.errors import TaskRejected
 from pyswarm.model.engine import Image
 from pyswarm.model.specs import ContainerSpec

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from pyswarm.agent.abilities import TellsWhetherClosed
+from pyswarm._core.agent.abilities import TellsWhetherClosed
 from pyswarm.errors import InvalidArgument
 
 _HINT = "each node needs an executor of its own"

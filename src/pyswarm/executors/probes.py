@@ -15,12 +15,12 @@ from contextlib import suppress
 
 import trio
 
-from pyswarm.agent.abilities import ListsProcesses, ReachesTasks
-from pyswarm.dataplane.rootless.node_networks import ROUTER_ZONE
+from pyswarm._core.agent.abilities import ListsProcesses, ReachesTasks
+from pyswarm._io.dataplane.rootless.node_networks import ROUTER_ZONE
+from pyswarm._io.ioutil.addresses import HostPort, is_local_address
+from pyswarm._io.ioutil.process_table import listening
 from pyswarm.errors import SwarmError
 from pyswarm.executors.function import CallableExecutor
-from pyswarm.ioutil.addresses import HostPort, is_local_address
-from pyswarm.ioutil.process_table import listening
 from pyswarm.model.specs import Healthcheck
 
 _STATUS = re.compile(rb"HTTP/1\.[01] (\d{3})")

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import attrs
 
-from pyswarm.agent import Operation, OperationDone, Started
-from pyswarm.env import Clock
+from pyswarm._base.env import Clock
+from pyswarm._core.agent import Operation, OperationDone, Started
 
 
 @attrs.define

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from pyswarm.agent import FileSource, TaskContext, TaskRejected
-from pyswarm.agent.context import parse_environment
+from pyswarm._core.agent import FileSource, TaskContext, TaskRejected
+from pyswarm._core.agent.context import parse_environment
 from pyswarm.executors.env_secrets import secret_variables
 from pyswarm.model.objects import NodeDescription
 from pyswarm.model.references import CONFIGS_ROOT, SECRETS_ROOT, reference_parts, target_path

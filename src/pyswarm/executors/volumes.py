@@ -18,11 +18,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from pyswarm._io.ioutil.paths import make_directory
+from pyswarm._io.ioutil.temporary import remove_tree
 from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound, TaskRejected
 from pyswarm.executors.credentials import User
 from pyswarm.executors.volume_options import needs_mount, options_error
-from pyswarm.ioutil.paths import make_directory
-from pyswarm.ioutil.temporary import remove_tree
 from pyswarm.model.engine import Volume
 from pyswarm.model.specs import VolumeOptions
 

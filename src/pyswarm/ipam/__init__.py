@@ -6,7 +6,7 @@ Read in this order: ``ranges`` and ``serial`` (the two underlying sets of number
 clock, randomness or I/O.
 """
 
-from pyswarm._util.exports import export_classes
+from pyswarm._base.exports import export_classes
 from pyswarm.errors import (
     AddressesExhausted,
     AddressInUse,

@@ -11,7 +11,7 @@ import re
 from functools import lru_cache
 from ipaddress import AddressValueError, IPv4Address, IPv4Network, IPv6Address, IPv6Network
 
-from pyswarm._util.arguments import check_type
+from pyswarm._base.arguments import check_type
 from pyswarm.errors import InvalidArgument
 
 IPV4_BITS = 32

@@ -19,7 +19,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 
-from pyswarm._util.arguments import as_tuple, check_type
+from pyswarm._base.arguments import as_tuple, check_type
 from pyswarm.errors import InvalidArgument, InvalidPool, NotLeased, PoolExhausted, PoolOverlap
 from pyswarm.model import saved
 

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 
 import attrs
 
-from pyswarm._util.arguments import as_tuple, check_type
+from pyswarm._base.arguments import as_tuple, check_type
 from pyswarm.errors import InvalidArgument, NotLeased, PortInUse, PortsExhausted
 from pyswarm.model import saved
 

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from pyswarm._util.arguments import as_tuple
+from pyswarm._base.arguments import as_tuple
 from pyswarm.errors import AddressesExhausted, AddressInUse, AddressOutOfRange, NotLeased
 from pyswarm.model import saved
 

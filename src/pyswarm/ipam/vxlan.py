@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from pyswarm._util.arguments import as_tuple, check_type
+from pyswarm._base.arguments import as_tuple, check_type
 from pyswarm.errors import InvalidArgument, NotLeased, VxlanIdsExhausted
 from pyswarm.model import saved
 

@@ -25,7 +25,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pyswarm._util.exports import export_classes, on_first_use
+from pyswarm._base.exports import export_classes, on_first_use
 from pyswarm.model.labels import FrozenDict, Labels
 from pyswarm.model.objects import (CSINode, Certificate, Config, Endpoint, Extension, Failure,
     JobStatus, KINDS, KeptRoom, Lock, ManagerStatus, Network, NetworkAttachment, Node,

@@ -20,8 +20,8 @@ from typing import Annotated, Any, TypeAlias, TypedDict, get_type_hints
 
 import attrs
 
-from pyswarm._util.exports import exported_by
-from pyswarm._util.keywords import unknown_keyword
+from pyswarm._base.exports import exported_by
+from pyswarm._base.keywords import unknown_keyword
 from pyswarm.errors import InvalidArgument, NotFound
 from pyswarm.model.build import (
     KEYWORDS,

@@ -15,7 +15,7 @@ from typing import Any
 
 import attrs
 
-from pyswarm._util.exports import exported_by
+from pyswarm._base.exports import exported_by
 from pyswarm.model.code import code_digest, is_part
 from pyswarm.model.env_secrets import variable_of
 from pyswarm.model.references import reference_parts

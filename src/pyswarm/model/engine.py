@@ -7,7 +7,7 @@ from typing import Literal
 
 import attrs
 
-from pyswarm._util.exports import exported_by
+from pyswarm._base.exports import exported_by
 from pyswarm.model.specs import Healthcheck
 
 

@@ -6,7 +6,7 @@ that was added in format 2 is declared with ``attrs.field(default=…, metadata=
 
 - A node reports its format in its description, as an engine label, which every version accepts.
 - ``Swarm.format`` is the format that the swarm writes. The leader raises it once all managers can
-  read a newer one (:mod:`pyswarm.node.upgrade`).
+  read a newer one (:mod:`pyswarm._core.node.upgrade`).
 - A transaction leaves out newer fields (:func:`within`), which keep their defaults until the format
   is raised. A request that sets such a field is refused, with the name of the field.
 - Log entries, snapshots and disks state their format, so that an older release refuses them.
@@ -24,6 +24,7 @@ from typing import Any, Literal, TypeVar, cast
 
 import attrs
 
+from pyswarm._base.version import __version__
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model.budgets import BUDGETS_FORMAT
 from pyswarm.model.code import CODE_FORMAT, has_code
@@ -35,7 +36,6 @@ from pyswarm.model.policies import POLICIES_FORMAT
 from pyswarm.model.probes import PROBES_FORMAT, has_probe
 from pyswarm.model.replace import replace
 from pyswarm.model.specs import ServiceSpec
-from pyswarm.version import __version__
 
 T = TypeVar("T")
 

@@ -8,8 +8,8 @@ from urllib.parse import unquote
 
 import attrs
 
+from pyswarm._base.machine import Caller
 from pyswarm.errors import InvalidArgument, shown
-from pyswarm.machine import Caller
 from pyswarm.model.kinds import check_kind, kind_of_class
 from pyswarm.model.value import Spec
 

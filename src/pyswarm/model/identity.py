@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import attrs
 
-from pyswarm._util.exports import exported_by
+from pyswarm._base.exports import exported_by
 from pyswarm.errors import InvalidArgument, shown
 
 from .states import Role

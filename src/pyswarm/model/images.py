@@ -13,7 +13,7 @@ from functools import lru_cache
 
 import attrs
 
-from pyswarm._util.exports import exported_by
+from pyswarm._base.exports import exported_by
 from pyswarm.errors import InvalidArgument
 
 HUB = "docker.io"

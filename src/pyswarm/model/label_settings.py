@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 import attrs
 
-from pyswarm._util.spelling import closest_match
+from pyswarm._base.spelling import closest_match
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.budgets import MAX_UNAVAILABLE, check_budget
 from pyswarm.model.grants import GRANTS_LABEL, parse_grants

@@ -13,8 +13,8 @@ from typing import Any, TypeAlias
 
 import attrs
 
+from pyswarm._base.ids import abbreviates
 from pyswarm.errors import InvalidArgument
-from pyswarm.ids import abbreviates
 from pyswarm.model.build import KEYWORDS
 from pyswarm.model.keyword_rules import environment, network
 from pyswarm.model.parse import parse_host, parse_mount, parse_ports

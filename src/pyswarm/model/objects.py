@@ -10,7 +10,7 @@ from collections.abc import Mapping
 
 import attrs
 
-from pyswarm.machine import Caller
+from pyswarm._base.machine import Caller
 from pyswarm.model.labels import Labels, no_labels
 from pyswarm.model.resources import GenericResource, Platform, Resources
 from pyswarm.model.serializable import Serializable

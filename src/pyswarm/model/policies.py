@@ -12,7 +12,7 @@ from contextlib import suppress
 
 import attrs
 
-from pyswarm._util.exports import exported_by
+from pyswarm._base.exports import exported_by
 from pyswarm.errors import InvalidArgument, shown
 from pyswarm.model.budgets import MAX_UNAVAILABLE, max_unavailable
 from pyswarm.model.objects import Task

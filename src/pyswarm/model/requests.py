@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import attrs
 
-from pyswarm.machine import Caller
+from pyswarm._base.machine import Caller
 from pyswarm.model.identity import Identity
 from pyswarm.model.labels import Labels, no_labels
 from pyswarm.model.objects import Certificate, NodeDescription, RootCAState, Sealed, TaskStatus

@@ -20,7 +20,7 @@ from zoneinfo import ZoneInfo, available_timezones
 import attrs
 from cronsim import CronSim, CronSimError
 
-from pyswarm._util.spelling import closest_match
+from pyswarm._base.spelling import closest_match
 from pyswarm.errors import InvalidArgument
 
 FIELDS = (

@@ -12,8 +12,8 @@ Section and figure numbers in this package, such as (4.2.1), refer to Diego Onga
 hands to its driver; see ``ready``.
 """
 
-from pyswarm._util.exports import export_classes
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
+from pyswarm._base.exports import export_classes
 from pyswarm.errors import DiskLost
 from pyswarm.raft.entry import Start, Starts
 

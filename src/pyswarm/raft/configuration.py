@@ -19,7 +19,7 @@ from typing import Any, TypeAlias
 import attrs
 import msgpack
 
-from pyswarm._util.arguments import check_type
+from pyswarm._base.arguments import check_type
 from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.raft.entry import MemberID
 

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 import attrs
 
-from pyswarm.env import Entropy
+from pyswarm._base.env import Entropy
 from pyswarm.errors import FailedPrecondition
 from pyswarm.raft.configuration import (
     FORCED_ID_STEP,

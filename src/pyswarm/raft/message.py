@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import attrs
 
-from pyswarm.machine import frozen
+from pyswarm._base.machine import frozen
 from pyswarm.raft.configuration import Configuration
 from pyswarm.raft.entry import Entry, MemberID
 

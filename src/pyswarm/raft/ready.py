@@ -19,7 +19,7 @@ disk. Any number of Readys may be outstanding.
 
 from __future__ import annotations
 
-from pyswarm.machine import frozen
+from pyswarm._base.machine import frozen
 from pyswarm.raft.entry import Entry, HardState, MemberID
 from pyswarm.raft.message import Message
 from pyswarm.raft.snapshot import Snapshot

@@ -35,7 +35,7 @@ from __future__ import annotations
 
 import attrs
 
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
 from pyswarm.errors import DiskLost as DiskLost
 from pyswarm.raft.entry import MemberID, Start
 from pyswarm.raft.message import (

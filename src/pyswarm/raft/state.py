@@ -15,7 +15,7 @@ from typing import Any
 
 import attrs
 
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
 from pyswarm.raft.config import RaftConfig
 from pyswarm.raft.configuration import Configuration
 from pyswarm.raft.entry import Entry, HardState, MemberID, Starts

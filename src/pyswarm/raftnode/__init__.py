@@ -8,7 +8,7 @@ other members), with ``transport`` below them; and finally ``forwarder``, ``snap
 
 from __future__ import annotations
 
-from pyswarm._util.exports import export_classes
+from pyswarm._base.exports import export_classes
 from pyswarm.raft import DiskLost
 from pyswarm.raft.pipeline import RETRY_SECONDS as DISK_RETRY_SECONDS
 from pyswarm.raftnode.node import (

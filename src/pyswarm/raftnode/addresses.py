@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from ipaddress import ip_address
 from logging import Logger, getLogger
 
+from pyswarm._io.ioutil.addresses import is_local_address
 from pyswarm.errors import InvalidArgument
-from pyswarm.ioutil.addresses import is_local_address
 from pyswarm.raft import AddMember, MemberID, MembershipChange, UpdateMember
 from pyswarm.raft.configuration import Configuration
 

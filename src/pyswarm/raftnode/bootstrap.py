@@ -11,9 +11,9 @@ from collections.abc import Mapping
 
 import attrs
 
-from pyswarm.env import Rng, system_entropy
+from pyswarm._base.env import Rng, system_entropy
+from pyswarm._io.ioutil.waiter import Waiter
 from pyswarm.errors import InvalidArgument, MachineFailed
-from pyswarm.ioutil.waiter import Waiter
 from pyswarm.raft import (
     Configuration,
     HardState,

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import trio
 
+from pyswarm._io.ioutil.clock import lease_clock
 from pyswarm.errors import InvalidArgument
-from pyswarm.ioutil.clock import lease_clock
 from pyswarm.raft import Replica
 
 SLACK = 0.01  # the fraction of a tick by which rounding may make a timer early

@@ -6,9 +6,9 @@ from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from pyswarm.env import system_entropy
+from pyswarm._base.env import system_entropy
+from pyswarm._io.ioutil.waiter import Waiter
 from pyswarm.errors import SwarmError, Unavailable, from_wire
-from pyswarm.ioutil.waiter import Waiter
 from pyswarm.raft import Entry, Replica
 from pyswarm.raftnode.peers import Frame, Peers
 

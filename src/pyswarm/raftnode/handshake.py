@@ -18,8 +18,8 @@ from collections import deque
 from collections.abc import Iterator
 from typing import Any
 
+from pyswarm._io.ioutil.observe import log_event
 from pyswarm.errors import IncompatiblePeer, InvalidArgument, SwarmError
-from pyswarm.ioutil.observe import log_event
 from pyswarm.raft import DiskLost, MemberID
 
 FRAME_VERSION = 1  # the version of the frames; replicas' messages inside them have their own

@@ -22,12 +22,12 @@ from typing import Protocol, runtime_checkable
 
 import trio
 
+from pyswarm._io.ioutil import fork
+from pyswarm._io.ioutil.channel import Channel
+from pyswarm._io.ioutil.errorgroups import cause_of
+from pyswarm._io.ioutil.loops import trio_loop
+from pyswarm._io.ioutil.resolver import Resolver, connect_any
 from pyswarm.errors import InvalidArgument
-from pyswarm.ioutil import fork
-from pyswarm.ioutil.channel import Channel
-from pyswarm.ioutil.errorgroups import cause_of
-from pyswarm.ioutil.loops import trio_loop
-from pyswarm.ioutil.resolver import Resolver, connect_any
 from pyswarm.raft.wire import MESSAGE_BYTES_MAX
 from pyswarm.raftnode.addresses import is_wildcard
 

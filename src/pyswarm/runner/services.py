@@ -15,7 +15,7 @@ from typing import Any
 
 import attrs
 
-from pyswarm.agent.executor import TaskContext, TaskFile
+from pyswarm._core.agent.executor import TaskContext, TaskFile
 from pyswarm.model.functions import CONTEXT_FILE, FIRST_NAMES_FILE, RUNNER, SERVE
 from pyswarm.model.objects import Task
 from pyswarm.model.references import SECRETS_ROOT
@@ -84,7 +84,7 @@ def _read(kind: str, path: str) -> bytes:
 
 def serve(name: str) -> int:
     """Run the function ``module:name`` until it returns or is stopped; return the exit code."""
-    from pyswarm.ioutil.signals import stop_signal
+    from pyswarm._io.ioutil.signals import stop_signal
 
     sys.stdout.reconfigure(line_buffering=True)  # type: ignore[union-attr]
     context = _read_context()

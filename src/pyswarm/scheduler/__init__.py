@@ -14,7 +14,7 @@ node, as in a global service. A *turn* is a position in the scheduler's queue.
 
 from __future__ import annotations
 
-from pyswarm._util.exports import export_classes
+from pyswarm._base.exports import export_classes
 from pyswarm.model.policies import Policy
 from pyswarm.scheduler.builders import NodeKeys, pending_task, ready_node
 from pyswarm.scheduler.constraint import Constraint

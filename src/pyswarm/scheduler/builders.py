@@ -7,7 +7,7 @@ from typing import TypedDict, Unpack
 
 import attrs
 
-from pyswarm._util.arguments import check_type
+from pyswarm._base.arguments import check_type
 from pyswarm.model import Node, Service, ServiceSpec, Task
 from pyswarm.scheduler.plan import planned_task
 from pyswarm.scheduler.planfile import parse_plan

@@ -15,8 +15,8 @@ from functools import cached_property
 
 import attrs
 
-from pyswarm._util.arguments import check_type
-from pyswarm._util.notebook import table
+from pyswarm._base.arguments import check_type
+from pyswarm._base.notebook import table
 from pyswarm.model.objects import Task
 from pyswarm.model.serializable import Serializable
 from pyswarm.model.states import TaskState

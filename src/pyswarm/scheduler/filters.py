@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from operator import attrgetter
 from typing import Protocol, cast
 
-from pyswarm._util.arguments import check_function
+from pyswarm._base.arguments import check_function
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.objects import OUTAGE_LABEL
 from pyswarm.model.policies import untolerated

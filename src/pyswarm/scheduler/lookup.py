@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
 
-from pyswarm._util.spelling import closest_match
+from pyswarm._base.spelling import closest_match
 from pyswarm.errors import NotFound
 from pyswarm.model.objects import Node
 

@@ -13,8 +13,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 import attrs
 
-from pyswarm._util.arguments import as_tuple, check_type
-from pyswarm._util.notebook import table
+from pyswarm._base.arguments import as_tuple, check_type
+from pyswarm._base.notebook import table
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.objects import Endpoint, Network, NetworkAttachment, Node, Service, Task
 from pyswarm.model.policies import policy_of, untolerated, with_slot_nodes

@@ -1,10 +1,10 @@
 """Plan files: the nodes, services and tasks for a placement plan, in JSON or YAML.
 
-:func:`parse_plan` takes plain data or a document from :func:`pyswarm.document.read_document`. It
-raises :class:`~pyswarm.errors.InvalidArgument` for unknown fields, wrong units and duplicate names,
-and the message gives the location (``plan.yaml:7: services[0].ports[1]: …``). Services are built by
-:func:`~pyswarm.model.build.service_spec`, so each value means the same as elsewhere. All keys but
-names are optional::
+:func:`parse_plan` takes plain data or a document from :func:`pyswarm._base.document.read_document`.
+It raises :class:`~pyswarm.errors.InvalidArgument` for unknown fields, wrong units and duplicate
+names, and the message gives the location (``plan.yaml:7: services[0].ports[1]: …``). Services are
+built by :func:`~pyswarm.model.build.service_spec`, so each value means the same as elsewhere. All
+keys but names are optional::
 
     {"nodes": [{"name", "id", "labels", "engine_labels", "cpus", "memory", "availability", "state",
                 "role", "os", "arch", "addr", "plugins": ["Volume/NAME"], "generic": {"gpu": 2},
@@ -34,7 +34,7 @@ from typing import Any, TypeVar
 
 import attrs
 
-from pyswarm.document import Place
+from pyswarm._base.document import Place
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.build import service_spec
 from pyswarm.model.draining import GRACEFUL, drained, is_graceful

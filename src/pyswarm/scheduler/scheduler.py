@@ -23,7 +23,7 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from operator import attrgetter
 
-from pyswarm._util.arguments import as_tuple, check_type
+from pyswarm._base.arguments import as_tuple, check_type
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import saved
 from pyswarm.model.objects import Service

@@ -16,7 +16,7 @@ from operator import attrgetter
 
 import attrs
 
-from pyswarm._util.arguments import check_type
+from pyswarm._base.arguments import check_type
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.objects import Network, Node, Service, Task
 from pyswarm.model.policies import NO_POLICY, Policy, has_policy_labels, parse_policy, policy_of

@@ -6,7 +6,7 @@ may refer to), ``files`` (the files in a task) and ``store`` (all of it for use 
 Importing this package does not load ``cryptography``.
 """
 
-from pyswarm._util.exports import export_classes
+from pyswarm._base.exports import export_classes
 from pyswarm.errors import InvalidUnlockKey, PayloadDamaged, UnknownSealingKey
 
 from .files import TaskFile, config_path, files_for_task, secret_path

@@ -13,7 +13,7 @@ import attrs
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
-from pyswarm.env import Entropy
+from pyswarm._base.env import Entropy
 from pyswarm.errors import InvalidArgument
 
 KEY_BYTES = 32

@@ -21,8 +21,8 @@ import hmac
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from pyswarm._util.arguments import as_bytes, as_tuple, check_type
-from pyswarm.env import Entropy, system_entropy
+from pyswarm._base.arguments import as_bytes, as_tuple, check_type
+from pyswarm._base.env import Entropy, system_entropy
 from pyswarm.errors import PayloadDamaged, UnknownSealingKey
 from pyswarm.model import saved
 from pyswarm.model.objects import Sealed, SealingKey

@@ -21,10 +21,10 @@ from typing import Any
 
 import attrs
 
-from pyswarm._util.arguments import as_bytes, check_type
-from pyswarm.env import Entropy, Rng, system_entropy
+from pyswarm._base.arguments import as_bytes, check_type
+from pyswarm._base.env import Entropy, Rng, system_entropy
+from pyswarm._base.ids import new_id
 from pyswarm.errors import InvalidArgument, NotFound, PermissionDenied, SwarmError
-from pyswarm.ids import new_id
 from pyswarm.model.objects import Sealed, Secret, Task
 from pyswarm.model.references import check_files
 from pyswarm.model.specs import SecretReference, SecretSpec

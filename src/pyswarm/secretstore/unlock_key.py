@@ -12,7 +12,7 @@ import re
 
 import attrs
 
-from pyswarm.env import Entropy, system_entropy
+from pyswarm._base.env import Entropy, system_entropy
 from pyswarm.errors import InvalidUnlockKey
 from pyswarm.model.strings import trimmed
 

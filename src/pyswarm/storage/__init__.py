@@ -6,7 +6,7 @@ those on disk: ``files``, ``writer``, ``keys``, ``wal``, ``snapshots``, ``filest
 The format of the files is in :mod:`pyswarm.raft.records`.
 """
 
-from pyswarm._util.exports import export_classes
+from pyswarm._base.exports import export_classes
 from pyswarm.errors import (
     DirectoryInUse,
     DiskFull,

@@ -25,11 +25,11 @@ from typing import Protocol
 
 import trio
 
-from pyswarm.env import Entropy, system_entropy
+from pyswarm._base.env import Entropy, system_entropy
+from pyswarm._io.ioutil import fork
+from pyswarm._io.ioutil.paths import checked_path
+from pyswarm._io.ioutil.private_paths import hide_from_tasks
 from pyswarm.errors import DirectoryInUse
-from pyswarm.ioutil import fork
-from pyswarm.ioutil.paths import checked_path
-from pyswarm.ioutil.private_paths import hide_from_tasks
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage.errors import disk_errors, read_errors
 from pyswarm.storage.files import Files, SystemFiles, remove_file

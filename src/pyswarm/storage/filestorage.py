@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from pathlib import Path
 
-from pyswarm.env import system_entropy
+from pyswarm._base.env import system_entropy
+from pyswarm._io.ioutil.paths import checked_path
 from pyswarm.errors import SwarmError, WriteFailed
-from pyswarm.ioutil.paths import checked_path
 from pyswarm.raft.records import HEADER_BYTES, damaged
 from pyswarm.raft.snapshot import Snapshot
 from pyswarm.storage.errors import disk_errors, read_errors

@@ -28,7 +28,8 @@ import msgpack
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from pyswarm.env import Entropy, system_entropy
+from pyswarm._base.env import Entropy, system_entropy
+from pyswarm._io.ioutil.paths import checked_path
 from pyswarm.errors import (
     FailedPrecondition,
     MissingFile,
@@ -36,7 +37,6 @@ from pyswarm.errors import (
     WrongDataKey,
     WrongUnlockKey,
 )
-from pyswarm.ioutil.paths import checked_path
 from pyswarm.raft.records import KEY_CHECK_BYTES, SALT_BYTES, FileHeader, RecordCodec, damaged
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage.errors import NewerFormat, disk_errors

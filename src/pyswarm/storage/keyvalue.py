@@ -22,7 +22,7 @@ from typing import Any, Protocol
 import msgpack
 import trio
 
-from pyswarm.env import system_entropy
+from pyswarm._base.env import system_entropy
 from pyswarm.errors import MissingFile, ReadFailed, StorageLocked, WriteFailed, WrongUnlockKey
 from pyswarm.raft.configuration import decode_configuration, encode_configuration
 from pyswarm.raft.entry import Entry, EntryKind, HardState

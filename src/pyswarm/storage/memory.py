@@ -12,8 +12,8 @@ from collections.abc import Callable, Mapping
 import attrs
 import trio
 
-from pyswarm.env import system_entropy
-from pyswarm.ioutil.loops import run_under_trio
+from pyswarm._base.env import system_entropy
+from pyswarm._io.ioutil.loops import run_under_trio
 from pyswarm.raft.snapshot import Snapshot
 from pyswarm.raft.storedlog import StoredLog
 from pyswarm.secretstore import UnlockKey

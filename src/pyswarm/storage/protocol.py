@@ -16,8 +16,8 @@ from typing import Protocol, runtime_checkable
 
 import attrs
 
-from pyswarm._util.durations import Durations
-from pyswarm.machine import frozen
+from pyswarm._base.durations import Durations
+from pyswarm._base.machine import frozen
 from pyswarm.raft.entry import Entry, HardState
 from pyswarm.raft.snapshot import Snapshot
 

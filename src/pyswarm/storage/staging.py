@@ -19,9 +19,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from tempfile import mkdtemp
 
+from pyswarm._io.ioutil import fork
+from pyswarm._io.ioutil.paths import absolute_path, checked_path
 from pyswarm.errors import AlreadyExists
-from pyswarm.ioutil import fork
-from pyswarm.ioutil.paths import absolute_path, checked_path
 from pyswarm.storage.errors import disk_errors
 from pyswarm.storage.files import SystemFiles
 

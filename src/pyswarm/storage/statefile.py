@@ -20,8 +20,8 @@ from typing import Any
 import msgpack
 import trio
 
+from pyswarm._io.ioutil.paths import checked_path
 from pyswarm.errors import SwarmError, WriteFailed
-from pyswarm.ioutil.paths import checked_path
 from pyswarm.raft.records import (
     FORMAT,
     FRAME_BYTES,

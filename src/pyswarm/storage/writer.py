@@ -27,9 +27,9 @@ from typing import Any, Protocol
 
 import trio
 
+from pyswarm._io.ioutil.clock import perf_counter
+from pyswarm._io.ioutil.loops import run_under_trio
 from pyswarm.errors import Cancelled
-from pyswarm.ioutil.clock import perf_counter
-from pyswarm.ioutil.loops import run_under_trio
 from pyswarm.storage.protocol import Done, SyncTimes
 
 SCHEDSTAT = "/proc/thread-self/schedstat"

@@ -6,7 +6,7 @@ to a jinja2 tree), ``engine`` (runs templates within limits) and ``task`` (the p
 service). :func:`expand` can be used alone. Importing this package does not load jinja2.
 """
 
-from pyswarm._util.exports import export_classes
+from pyswarm._base.exports import export_classes
 from pyswarm.errors import TemplateError, TemplateFailure
 
 from .engine import STEPS_MAX, Lookup, check, expand

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pyswarm._util.exports import on_first_use
+from pyswarm._base.exports import on_first_use
 
 if TYPE_CHECKING:
     from pyswarm.testing.behaviours import Behaviours

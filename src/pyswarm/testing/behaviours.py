@@ -10,8 +10,8 @@ import attrs
 import trio
 import trio.testing
 
-from pyswarm._util.exports import exported_by
-from pyswarm.agent import TaskContext
+from pyswarm._base.exports import exported_by
+from pyswarm._core.agent import TaskContext
 from pyswarm.model.specs import ContainerSpec, Healthcheck
 
 __all__ = ["Behaviours", "ShellBehaviours", "CallableBehaviours"]

@@ -26,7 +26,7 @@ import attrs
 import trio
 import trio.testing
 
-from pyswarm.agent import (
+from pyswarm._core.agent import (
     Executor,
     LogLine,
     Prober,

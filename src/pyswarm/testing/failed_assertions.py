@@ -10,9 +10,9 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
+from pyswarm._io.ioutil.errorgroups import is_exit, leaves
+from pyswarm._io.ioutil.observe import error_listeners
 from pyswarm.errors import SwarmError
-from pyswarm.ioutil.errorgroups import is_exit, leaves
-from pyswarm.ioutil.observe import error_listeners
 
 
 @contextmanager

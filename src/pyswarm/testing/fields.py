@@ -12,8 +12,8 @@ from typing import cast
 
 import attrs
 
-from pyswarm.agent import TaskContext, TaskFailed, TaskRejected
-from pyswarm.agent.abilities import DeclaresFields
+from pyswarm._core.agent import TaskContext, TaskFailed, TaskRejected
+from pyswarm._core.agent.abilities import DeclaresFields
 from pyswarm.model.specs import (
     BindOptions,
     ConfigReference,

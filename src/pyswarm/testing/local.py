@@ -28,10 +28,34 @@ from typing import TYPE_CHECKING, Any, Literal, TypeAlias, Unpack
 import attrs
 import trio
 
-from pyswarm import sdk
-from pyswarm._util.exports import exported_by
-from pyswarm._util.keywords import check_keywords, checks_keywords
-from pyswarm.agent import Executor
+from pyswarm._api import sdk
+from pyswarm._api.sdk.backends.local.member import Member
+from pyswarm._api.sdk.backends.local.readiness import POLL_S
+from pyswarm._api.sdk.backends.protocols import Backend
+from pyswarm._api.sdk.node_options import SharedOptions
+from pyswarm._api.sdk.operations import ApiObject, InProcess, local
+from pyswarm._api.sdk.sync import to_async
+from pyswarm._base.exports import exported_by
+from pyswarm._base.keywords import check_keywords, checks_keywords
+from pyswarm._core.agent import Executor
+from pyswarm._io.ioutil import internals
+from pyswarm._io.ioutil.clock import simulated_clock
+from pyswarm._io.ioutil.errorgroups import first_error, plain_errors
+from pyswarm._io.ioutil.loops import (
+    AsyncioLoop,
+    LoopThread,
+    TrioLoop,
+    current_loop,
+    trio_loop,
+    user_loop,
+)
+from pyswarm._io.ioutil.paths import checked_path
+from pyswarm._io.ioutil.startable import Closeable, HostedBlock, Startable
+from pyswarm._io.ioutil.virtual_process import adopting_tasks, current_process
+from pyswarm._io.ioutil.virtual_threads import VirtualBlock
+from pyswarm._io.ioutil.waiter import checked_timeout
+from pyswarm._runtime import MemoryNetwork
+from pyswarm._runtime.network import Transport
 from pyswarm.cluster import Cluster
 from pyswarm.errors import (
     DeadlineExceeded,
@@ -45,32 +69,8 @@ from pyswarm.errors import (
     shown,
 )
 from pyswarm.executors import CallableExecutor
-from pyswarm.ioutil import internals
-from pyswarm.ioutil.clock import simulated_clock
-from pyswarm.ioutil.errorgroups import first_error, plain_errors
-from pyswarm.ioutil.loops import (
-    AsyncioLoop,
-    LoopThread,
-    TrioLoop,
-    current_loop,
-    trio_loop,
-    user_loop,
-)
-from pyswarm.ioutil.paths import checked_path
-from pyswarm.ioutil.startable import Closeable, HostedBlock, Startable
-from pyswarm.ioutil.virtual_process import adopting_tasks, current_process
-from pyswarm.ioutil.virtual_threads import VirtualBlock
-from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.model import Node
 from pyswarm.model.parse import parse_duration
-from pyswarm.runtime import MemoryNetwork
-from pyswarm.runtime.network import Transport
-from pyswarm.sdk.backends.local.member import Member
-from pyswarm.sdk.backends.local.readiness import POLL_S
-from pyswarm.sdk.backends.protocols import Backend
-from pyswarm.sdk.node_options import SharedOptions
-from pyswarm.sdk.operations import ApiObject, InProcess, local
-from pyswarm.sdk.sync import to_async
 from pyswarm.storage import MemoryDirectory
 from pyswarm.testing.failed_assertions import listening, raise_assertion
 from pyswarm.testing.local_node import Application, LocalExecutor, LocalNode

@@ -10,21 +10,21 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 import trio
 
-from pyswarm.agent import TaskContext
+from pyswarm._api.sdk.backends.local.member import Member
+from pyswarm._api.sdk.sync import to_blocking
+from pyswarm._core.agent import TaskContext
+from pyswarm._io.ioutil.clock import virtual_clock
+from pyswarm._io.ioutil.errorgroups import plain_errors
+from pyswarm._io.ioutil.loops import trio_loop, user_loop
+from pyswarm._io.ioutil.stop_signal import StopSignal
+from pyswarm._io.ioutil.user_calls import SupervisedCall, call_user, can_use_threads, is_async
+from pyswarm._io.ioutil.virtual_process import VirtualProcess, current_process
+from pyswarm._io.ioutil.virtual_threads import ProcessExit, VirtualThread, current_virtual_thread
 from pyswarm.cluster import Cluster
 from pyswarm.errors import FailedPrecondition, SwarmError, TaskRejected, exception_text
 from pyswarm.executors import CallableExecutor
 from pyswarm.executors.function import TaskFunction
-from pyswarm.ioutil.clock import virtual_clock
-from pyswarm.ioutil.errorgroups import plain_errors
-from pyswarm.ioutil.loops import trio_loop, user_loop
-from pyswarm.ioutil.stop_signal import StopSignal
-from pyswarm.ioutil.user_calls import SupervisedCall, call_user, can_use_threads, is_async
-from pyswarm.ioutil.virtual_process import VirtualProcess, current_process
-from pyswarm.ioutil.virtual_threads import ProcessExit, VirtualThread, current_virtual_thread
 from pyswarm.runner.functions import load
-from pyswarm.sdk.backends.local.member import Member
-from pyswarm.sdk.sync import to_blocking
 from pyswarm.testing.real_time_pause import RealTimePauser
 
 if TYPE_CHECKING:

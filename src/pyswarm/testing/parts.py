@@ -14,18 +14,18 @@ from uuid import uuid4
 
 import trio
 
+from pyswarm._io.ioutil.clock import wall_time
+from pyswarm._io.ioutil.loops import run_under_trio
+from pyswarm._io.ioutil.user_calls import call_user
+from pyswarm._runtime.network import Transport
+from pyswarm._runtime.secret_drivers import DRIVER_SECONDS_MAX, DriverFunction, DriverRequest
+from pyswarm._runtime.tls.external import SigningFunction, probe
 from pyswarm.cluster import Cluster
 from pyswarm.errors import AlreadyExists, SwarmError
 from pyswarm.executors import CallableExecutor
-from pyswarm.ioutil.clock import wall_time
-from pyswarm.ioutil.loops import run_under_trio
-from pyswarm.ioutil.user_calls import call_user
 from pyswarm.ipam import IpamDriver, SubnetRequest
 from pyswarm.ipam.driver import granted_subnets
 from pyswarm.model import IPAMOptions, NetworkSpec
-from pyswarm.runtime.network import Transport
-from pyswarm.runtime.secret_drivers import DRIVER_SECONDS_MAX, DriverFunction, DriverRequest
-from pyswarm.runtime.tls.external import SigningFunction, probe
 from pyswarm.secretstore import check_payload_size
 from pyswarm.storage import Storage
 

@@ -15,8 +15,8 @@ from collections.abc import Mapping
 
 import attrs
 
-from pyswarm.agent import TaskContext, TaskFailed, TaskRejected, swarm_environment
-from pyswarm.agent.abilities import (
+from pyswarm._core.agent import TaskContext, TaskFailed, TaskRejected, swarm_environment
+from pyswarm._core.agent.abilities import (
     AttachesToTasks,
     CopiesFiles,
     DeclaresFields,

@@ -14,10 +14,10 @@ from typing import Any
 
 import trio
 
+from pyswarm._io.ioutil import internals
+from pyswarm._io.ioutil.loops import AsyncioLoop, user_loop
+from pyswarm._io.ioutil.virtual_process import VirtualProcess
 from pyswarm.errors import Cancelled
-from pyswarm.ioutil import internals
-from pyswarm.ioutil.loops import AsyncioLoop, user_loop
-from pyswarm.ioutil.virtual_process import VirtualProcess
 
 ROUNDS_MAX = 100
 """How many rounds of the loop a pause waits for the busy tasks of its process before it begins."""

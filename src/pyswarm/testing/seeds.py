@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from pyswarm._util.arguments import as_tuple
+from pyswarm._base.arguments import as_tuple
 from pyswarm.testing.virtual.history import History, collecting
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ from typing import Any, Unpack
 
 from hypothesis import strategies as st
 
-from pyswarm._util.keywords import check_keywords
+from pyswarm._base.keywords import check_keywords
 from pyswarm.model import Node, ServiceSpec
 from pyswarm.model.labels import FrozenDict
 from pyswarm.testing import placement

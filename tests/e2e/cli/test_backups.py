@@ -19,8 +19,8 @@ from click.testing import CliRunner
 
 import pyswarm
 from pyswarm import blocking
+from pyswarm._runtime.object_store import DirectoryStore
 from pyswarm.cli import backup_progress, backups
-from pyswarm.runtime.object_store import DirectoryStore
 from swarms import WAIT_S, free_ports
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(sys.platform != "linux", reason="a daemon")]

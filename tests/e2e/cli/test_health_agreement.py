@@ -27,9 +27,9 @@ from click.testing import CliRunner
 from engines import IMAGE, engine
 from hosts import NEEDS_HOSTS, ip, switched
 from pyswarm import SwarmError
+from pyswarm._io.dataplane.overlay import missing, namespaces
 from pyswarm.blocking import Cluster, Daemon
 from pyswarm.cli.commands import pyswarm
-from pyswarm.dataplane.overlay import missing, namespaces
 from swarms import WAIT_S
 
 pytestmark = [

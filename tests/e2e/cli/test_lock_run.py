@@ -14,7 +14,7 @@ import pytest
 
 from e2e.sdk.test_calling_styles import daemon
 from pyswarm import DeadlineExceeded, InvalidArgument, blocking
-from pyswarm.sdk.leased_command import LeasedCommand
+from pyswarm._api.sdk.leased_command import LeasedCommand
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 

@@ -17,10 +17,10 @@ import trio
 from click.testing import CliRunner, Result
 
 from pyswarm import CallableExecutor, Cluster, LeaseLost, MemoryNetwork
+from pyswarm._api.daemon import HostConfig, control, open_host
+from pyswarm._api.daemon.process import DaemonConfig, run_daemon
+from pyswarm._io.registry import Credentials
 from pyswarm.cli.commands import pyswarm
-from pyswarm.daemon import HostConfig, control, open_host
-from pyswarm.daemon.process import DaemonConfig, run_daemon
-from pyswarm.docker.registry import Credentials
 from swarms import until
 
 FAST = "--update-monitor 10ms --rollback-monitor 10ms"

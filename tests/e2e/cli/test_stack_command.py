@@ -12,9 +12,9 @@ import trio
 from click.testing import CliRunner, Result
 
 from pyswarm import Cluster, Daemon
+from pyswarm._api.daemon import HostConfig, control, open_host
+from pyswarm._runtime import MemoryNetwork
 from pyswarm.cli.commands import pyswarm
-from pyswarm.daemon import HostConfig, control, open_host
-from pyswarm.runtime import MemoryNetwork
 from swarms import executor
 
 FILE = """

@@ -13,10 +13,10 @@ import yaml
 from click.testing import CliRunner
 
 from pyswarm import CallableExecutor, Cluster, Daemon, MemoryNetwork, cli
-from pyswarm.agent import TaskRejected
+from pyswarm._api.daemon import HostConfig, control, open_host
+from pyswarm._core.agent import TaskRejected
+from pyswarm._io.ioutil.observe import JsonFormatter, log_event
 from pyswarm.cli.commands import pyswarm
-from pyswarm.daemon import HostConfig, control, open_host
-from pyswarm.ioutil.observe import JsonFormatter, log_event
 from swarms import WAIT_S
 
 TEXT = "a\x1b]0;title\x07\x9b2J\u202e\rb\nFORGED 3/3"

@@ -18,10 +18,10 @@ import pytest
 import trio
 
 from pyswarm import Cluster, Daemon
-from pyswarm.docker.api.host_operations import HostState
+from pyswarm._api.sdk import Converged
+from pyswarm._core.docker_api.host_operations import HostState
 from pyswarm.errors import InvalidArgument, SwarmError, Unavailable
 from pyswarm.model import NodeState, SwarmSpec
-from pyswarm.sdk import Converged
 from swarms import WAIT_S
 
 LOOK_S = 0.1

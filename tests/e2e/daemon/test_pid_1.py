@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from pyswarm.ioutil.capabilities import can_make_namespaces
+from pyswarm._io.ioutil.capabilities import can_make_namespaces
 from swarms import WAIT_S
 
 HELD = """

@@ -10,9 +10,9 @@ import pytest
 import trio
 
 from pyswarm import CallableExecutor, Cluster
-from pyswarm.control.frames import Frames, Op
+from pyswarm._api.control.frames import Frames, Op
+from pyswarm._core.store import Store, records
 from pyswarm.errors import OutOfSequence, Unavailable
-from pyswarm.store import Store, records
 
 
 @dataclass

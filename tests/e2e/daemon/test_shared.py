@@ -19,8 +19,8 @@ import trio
 import pyswarm
 from documented import BLOCK, ROOT
 from pyswarm import Cluster, blocking
-from pyswarm.control.frames import Frames, Op
-from pyswarm.runtime import bootstrap
+from pyswarm._api.control.frames import Frames, Op
+from pyswarm._runtime import bootstrap
 from pyswarm.storage import DirectoryInUse, MemoryDirectory
 from swarms import WAIT_S, executor, free_ports, until
 

@@ -7,7 +7,7 @@ import subprocess
 import pytest
 
 from hosts import NEEDS_HOSTS, hosts, on
-from pyswarm.dataplane.overlay import missing
+from pyswarm._io.dataplane.overlay import missing
 from swarms import WAIT_S
 
 pytestmark = [NEEDS_HOSTS, pytest.mark.skipif(bool(missing()), reason=missing()), pytest.mark.long]

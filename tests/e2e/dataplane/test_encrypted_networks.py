@@ -12,17 +12,17 @@ from typing import Any
 import pytest
 
 from hosts import NEEDS_HOSTS, hosts
-from pyswarm.dataplane.overlay import missing, namespaces
-from pyswarm.dataplane.overlay.keys import key_pair, lacks_wireguard
+from pyswarm._core.network import NetworksView, difference, overlay_rules
+from pyswarm._core.network.overlay import mac_of
+from pyswarm._io.dataplane.overlay import missing, namespaces
+from pyswarm._io.dataplane.overlay.keys import key_pair, lacks_wireguard
 from pyswarm.model import IPAMConfig, Network, NetworkSpec
 from pyswarm.model.objects import VXLAN_OPTION
 from pyswarm.model.session import NetworkMember, NetworkNews
-from pyswarm.network import NetworksView, difference, overlay_rules
-from pyswarm.network.overlay import mac_of
 
 if missing():
     pytest.skip(missing(), allow_module_level=True)
-from pyswarm.dataplane.overlay.fabric import Fabric, TaskInterface
+from pyswarm._io.dataplane.overlay.fabric import Fabric, TaskInterface
 
 pytestmark = NEEDS_HOSTS
 

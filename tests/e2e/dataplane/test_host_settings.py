@@ -7,7 +7,7 @@ import subprocess
 import pytest
 
 from hosts import NEEDS_HOSTS, hosts, on
-from pyswarm.dataplane.overlay import missing
+from pyswarm._io.dataplane.overlay import missing
 from swarms import WAIT_S
 
 pytestmark = [NEEDS_HOSTS, pytest.mark.skipif(bool(missing()), reason=missing())]
@@ -15,7 +15,7 @@ pytestmark = [NEEDS_HOSTS, pytest.mark.skipif(bool(missing()), reason=missing())
 PRELUDE = """
 import os, socket, subprocess, time
 from pathlib import Path
-from pyswarm.dataplane.overlay import filters
+from pyswarm._io.dataplane.overlay import filters
 FORWARD = Path("/proc/sys/net/ipv4/ip_forward")
 REDIRECTS = Path("/proc/sys/net/ipv4/conf/all/accept_redirects")
 FORWARD.write_text("0"), REDIRECTS.write_text("0")
@@ -24,7 +24,7 @@ def settings():
 """
 
 FORWARDING = """
-from pyswarm.dataplane.overlay import forwarding
+from pyswarm._io.dataplane.overlay import forwarding
 def ip(words):
     subprocess.run(["ip", "link", *words.split()], check=True)
 def start(name):

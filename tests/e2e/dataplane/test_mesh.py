@@ -16,7 +16,7 @@ import trio
 from documented import released_marks, versions
 from e2e.docker_cli import HAS_CLI, NEEDS_CLI, opened
 from pyswarm import Cluster, TlsNetwork
-from pyswarm.agent import TaskContext
+from pyswarm._core.agent import TaskContext
 from pyswarm.executors import CallableExecutor, Image, ProcessExecutor
 from swarms import WAIT_S, free_ports, until
 

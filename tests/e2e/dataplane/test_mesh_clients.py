@@ -16,10 +16,10 @@ import pytest
 import trio
 
 from pyswarm import Cluster, TlsNetwork
-from pyswarm.agent import TaskContext
-from pyswarm.dataplane.mesh import loop, mesh, relay, tcp_proxy, tunnels
+from pyswarm._core.agent import TaskContext
+from pyswarm._io.dataplane.mesh import loop, mesh, relay, tcp_proxy, tunnels
+from pyswarm._runtime.tls.endpoint import TlsEndpoint
 from pyswarm.executors import CallableExecutor, ProcessExecutor
-from pyswarm.runtime.tls.endpoint import TlsEndpoint
 from pyswarm.testing.executors import Bench, ShellBehaviours
 from swarms import free_ports, until
 

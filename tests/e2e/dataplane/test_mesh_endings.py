@@ -16,8 +16,8 @@ from functools import partial
 import attrs
 import pytest
 
+from pyswarm._io.dataplane.mesh import loop, task_search, tcp_proxy, tunnels
 from pyswarm.blocking import Cluster
-from pyswarm.dataplane.mesh import loop, task_search, tcp_proxy, tunnels
 from pyswarm.executors import CallableExecutor
 from swarms import WAIT_S, free_ports
 

@@ -10,9 +10,9 @@ from contextlib import contextmanager
 
 import pytest
 
-from pyswarm.dataplane.mesh.loop import PollLoop
-from pyswarm.dataplane.mesh.pipe import Pipe
-from pyswarm.dataplane.mesh.relay import SMALL_BYTES, Relay, RelayEnd
+from pyswarm._io.dataplane.mesh.loop import PollLoop
+from pyswarm._io.dataplane.mesh.pipe import Pipe
+from pyswarm._io.dataplane.mesh.relay import SMALL_BYTES, Relay, RelayEnd
 
 PATIENCE_S = 60
 

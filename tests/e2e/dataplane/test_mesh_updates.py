@@ -12,10 +12,10 @@ import pytest
 import trio
 
 from pyswarm import Cluster, TlsNetwork
-from pyswarm.agent import TaskContext
+from pyswarm._core.agent import TaskContext
+from pyswarm._core.network.proxy_protocol import proxy_header
+from pyswarm._io.ioutil.observe import Counters
 from pyswarm.executors import CallableExecutor
-from pyswarm.ioutil.observe import Counters
-from pyswarm.network.proxy_protocol import proxy_header
 from pyswarm.storage import MemoryDirectory
 from swarms import free_ports, until
 

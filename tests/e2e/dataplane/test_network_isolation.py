@@ -7,7 +7,7 @@ import subprocess
 import pytest
 
 from hosts import NEEDS_HOSTS, hosts, on
-from pyswarm.dataplane.overlay import missing
+from pyswarm._io.dataplane.overlay import missing
 from swarms import WAIT_S
 
 pytestmark = [NEEDS_HOSTS, pytest.mark.skipif(bool(missing()), reason=missing()), pytest.mark.long]
@@ -16,7 +16,7 @@ PROGRAM = """
 import os, socket, subprocess, sys, time
 from pathlib import Path
 from pyswarm.blocking import Cluster
-from pyswarm.dataplane.overlay import filters, namespaces
+from pyswarm._io.dataplane.overlay import filters, namespaces
 del os.environ["PYSWARM_HOST_NETWORK"]
 os.environ["PYSWARM_GATEWAY_POOL"] = "10.200.0.0/20"
 

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from hosts import NEEDS_HOSTS, hosts, on
-from pyswarm.dataplane.overlay import missing
+from pyswarm._io.dataplane.overlay import missing
 from swarms import WAIT_S
 
 pytestmark = [pytest.mark.long, NEEDS_HOSTS, pytest.mark.skipif(bool(missing()), reason=missing())]

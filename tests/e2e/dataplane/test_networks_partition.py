@@ -11,9 +11,9 @@ import pytest
 
 from hosts import NEEDS_HOSTS, ip, on, switched
 from pyswarm import Cluster, Converged, ProcessExecutor
-from pyswarm.dataplane.overlay import missing, task_networks
-from pyswarm.dataplane.overlay.pings import Pings
-from pyswarm.network.reachability import CONFIRM_ROUNDS
+from pyswarm._core.network.reachability import CONFIRM_ROUNDS
+from pyswarm._io.dataplane.overlay import missing, task_networks
+from pyswarm._io.dataplane.overlay.pings import Pings
 from swarms import WAIT_S, until
 
 pytestmark = [NEEDS_HOSTS, pytest.mark.skipif(bool(missing()), reason=missing())]

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from e2e.dataplane.test_networks_rootless import HAS_ALL, NOBODY, as_nobody, python, tun
-from pyswarm.dataplane.overlay.task_networks import missing
+from pyswarm._io.dataplane.overlay.task_networks import missing
 from swarms import WAIT_S
 
 __all__ = ["tun"]

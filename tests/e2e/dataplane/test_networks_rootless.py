@@ -15,9 +15,9 @@ from pathlib import Path
 import pytest
 
 import pyswarm
-from pyswarm.dataplane.rootless.userns import PROGRAMS, STACKS, TUN, missing
+from pyswarm._io.dataplane.rootless.userns import PROGRAMS, STACKS, TUN, missing
+from pyswarm._io.ioutil.capabilities import can_make_namespaces
 from pyswarm.executors.process import sandbox
-from pyswarm.ioutil.capabilities import can_make_namespaces
 from swarms import WAIT_S
 
 NOBODY = 65534
@@ -164,7 +164,7 @@ def tun() -> Iterator[Path]:
 
 def test_node_reports_an_inaccessible_tun_device(tun: Path) -> None:
     """Otherwise the node would advertise networking, and none of its tasks would start."""
-    ask = "from pyswarm.dataplane.rootless.userns import missing; print(missing())"
+    ask = "from pyswarm._io.dataplane.rootless.userns import missing; print(missing())"
     interpreter = python()
     assert as_nobody(interpreter, "-c", ask).stdout == "\n"
     tun.chmod(0o600)
@@ -186,7 +186,7 @@ def test_three_tasks_of_an_ordinary_user_listen_at_port_80_of_one_host() -> None
 
 KILLED = """
 import os, signal
-from pyswarm.dataplane.rootless.userns import UserNamespace
+from pyswarm._io.dataplane.rootless.userns import UserNamespace
 space = UserNamespace()
 space.plug([("10.0.1.2", "10.0.1.0/24")], has_default_route=True)
 keeper, stack = space._processes

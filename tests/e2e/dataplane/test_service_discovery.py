@@ -13,9 +13,9 @@ import pytest
 import trio
 
 from pyswarm import Cluster, TlsNetwork
-from pyswarm.dataplane.overlay import missing
+from pyswarm._io.dataplane.overlay import missing
+from pyswarm._io.ioutil.capabilities import can_make_namespaces
 from pyswarm.executors import Image, ProcessExecutor
-from pyswarm.ioutil.capabilities import can_make_namespaces
 from pyswarm.model import DNSConfig
 from swarms import WAIT_S, free_ports
 

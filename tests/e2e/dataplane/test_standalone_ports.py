@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from pyswarm import CallableExecutor, Cluster, Converged, TaskContext, blocking
-from pyswarm.dataplane.mesh import proxy
+from pyswarm._io.dataplane.mesh import proxy
 from swarms import WAIT_S, free_ports, until
 
 SERVER = """

@@ -23,6 +23,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from engines import IMAGE, EngineProcess, engine
 from pyswarm import Cluster
+from pyswarm._api.sdk import Blocked, Converged
+from pyswarm._api.sdk.backends.docker.backend import DockerBackend
 from pyswarm.errors import (
     AlreadyExists,
     DeadlineExceeded,
@@ -36,8 +38,6 @@ from pyswarm.errors import (
     Unimplemented,
 )
 from pyswarm.model import Grants
-from pyswarm.sdk import Blocked, Converged
-from pyswarm.sdk.backends.docker.backend import DockerBackend
 from registries import NEEDS_REGISTRY, REGISTRY, push, registry
 from sshserver import HAS_SSHD, NEEDS_SSHD, ssh_server
 from swarms import free_ports, one_node

@@ -17,14 +17,14 @@ import pytest
 import trio
 from docker.errors import APIError
 
-from pyswarm import sdk
-from pyswarm.daemon import Host, HostConfig, open_host
-from pyswarm.docker.api.host_operations import InitSwarm
-from pyswarm.docker.api.messages import Response
-from pyswarm.docker.server.server import Engine, serve
+from pyswarm._api import sdk
+from pyswarm._api.daemon import Host, HostConfig, open_host
+from pyswarm._api.docker_server.server import Engine, serve
+from pyswarm._core.docker_api.host_operations import InitSwarm
+from pyswarm._core.docker_api.messages import Response
+from pyswarm._io.ioutil.listener import parse_address
+from pyswarm._runtime import MemoryNetwork, TlsNetwork
 from pyswarm.errors import AlreadyExists, InvalidArgument
-from pyswarm.ioutil.listener import parse_address
-from pyswarm.runtime import MemoryNetwork, TlsNetwork
 from swarms import executor, free_ports, until
 
 

@@ -16,9 +16,9 @@ import pytest
 
 from e2e.executors.container.test_daemon import Daemon
 from engines import IMAGE, PATIENCE_S, engine
+from pyswarm._io.dataplane.overlay import missing
 from pyswarm.cli.output import write_files, yaml_of
 from pyswarm.compose import export_stack, load_stack
-from pyswarm.dataplane.overlay import missing
 from pyswarm.model import Config, Network, Service
 
 PAGE = Path(__file__).parents[3] / "docs" / "how-to" / "containers.md"

@@ -11,12 +11,12 @@ import pytest
 import trio
 
 from e2e.docker.test_engine_api import hosted
-from pyswarm.docker.api.host_operations import InitSwarm
-from pyswarm.docker.api.routes import TABLES
-from pyswarm.docker.client import EngineAddress, EngineClient
-from pyswarm.docker.client.engine import EngineRefusal
-from pyswarm.docker.server.read_only import ALLOWED, REFUSAL
-from pyswarm.docker.server.server import serve
+from pyswarm._api.docker_server.read_only import ALLOWED, REFUSAL
+from pyswarm._api.docker_server.server import serve
+from pyswarm._core.docker_api.host_operations import InitSwarm
+from pyswarm._core.docker_api.routes import TABLES
+from pyswarm._io.docker_client import EngineAddress, EngineClient
+from pyswarm._io.docker_client.engine import EngineRefusal
 
 DISGUISED = (
     "/services/web%2Flogs?stdout=1",

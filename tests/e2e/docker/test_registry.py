@@ -24,10 +24,10 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from cryptography.x509.oid import NameOID
 
-from pyswarm.agent import TaskContext
-from pyswarm.docker.api.messages import Response
-from pyswarm.docker.registry import Credentials, RegistryClient
-from pyswarm.docker.server.server import Engine
+from pyswarm._api.docker_server.server import Engine
+from pyswarm._core.agent import TaskContext
+from pyswarm._core.docker_api.messages import Response
+from pyswarm._io.registry import Credentials, RegistryClient
 from pyswarm.errors import InvalidArgument, NotFound, Unauthenticated, Unavailable
 from pyswarm.executors import CallableExecutor, Image, ProcessExecutor
 from pyswarm.model import ContainerSpec, Platform, ServiceSpec, TaskSpec

@@ -19,17 +19,18 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from e2e.docker_cli import HAS_CLI, NEEDS_CLI
-from pyswarm import Caller, Cluster, InvalidArgument, PermissionDenied, sdk
+from pyswarm import Caller, Cluster, InvalidArgument, PermissionDenied
+from pyswarm._api import sdk
+from pyswarm._api.daemon import HostConfig, open_host
+from pyswarm._api.docker_server import server
+from pyswarm._core.docker_api.host_operations import InitSwarm, JoinSwarm
+from pyswarm._io.docker_client import EngineAddress, EngineClient
+from pyswarm._io.docker_client.engine import EngineRefusal
+from pyswarm._io.ioutil import tls_server as tls
+from pyswarm._io.ioutil.listener import parse_address
+from pyswarm._runtime import MemoryNetwork
 from pyswarm.cli.commands import pyswarm
-from pyswarm.daemon import HostConfig, open_host
-from pyswarm.docker.api.host_operations import InitSwarm, JoinSwarm
-from pyswarm.docker.client import EngineAddress, EngineClient
-from pyswarm.docker.client.engine import EngineRefusal
-from pyswarm.docker.server import server
-from pyswarm.ioutil import tls_server as tls
-from pyswarm.ioutil.listener import parse_address
 from pyswarm.raft import RaftConfig
-from pyswarm.runtime import MemoryNetwork
 from swarms import executor, free_ports, until
 
 PEM, PKCS8 = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from pyswarm.agent.executor import STOP_GRACE_SECONDS
+from pyswarm._core.agent.executor import STOP_GRACE_SECONDS
 from pyswarm.executors.function import LOG_LINES_MAX
 from pyswarm.executors.process.executor import INHERITED
 from pyswarm.executors.process.logfiles import LOG_FILES_MAX, LOG_SIZE_BYTES_MAX

@@ -19,7 +19,7 @@ import pytest
 import trio
 
 from documented import BLOCK, released_marks, versions
-from pyswarm.daemon.child import LINGER_S
+from pyswarm._api.daemon.child import LINGER_S
 from swarms import free_ports, until
 
 DEADLINE_S = 120

@@ -4,10 +4,15 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from pyswarm.agent.health import INTERVAL_SECONDS, RETRIES, START_INTERVAL_SECONDS, TIMEOUT_SECONDS
+from pyswarm._core.agent.health import (
+    INTERVAL_SECONDS,
+    RETRIES,
+    START_INTERVAL_SECONDS,
+    TIMEOUT_SECONDS,
+)
+from pyswarm._runtime.secret_drivers import DRIVER_SECONDS_MAX
 from pyswarm.model.change import LIST_OPTIONS
 from pyswarm.model.defaults import RESTART_DELAY, ROLLBACK_MONITOR, TASK_HISTORY, UPDATE_MONITOR
-from pyswarm.runtime.secret_drivers import DRIVER_SECONDS_MAX
 
 PAGE = Path(__file__).parents[3] / "docs" / "reference" / "services.md"
 TEXT = " ".join(PAGE.read_text(encoding="utf-8").split())

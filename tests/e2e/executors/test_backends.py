@@ -20,7 +20,7 @@ import pytest
 
 from backend_table import CASES
 from engines import engine
-from pyswarm.docker.api.client.versions import FIELDS_SINCE
+from pyswarm._core.docker_api.client.versions import FIELDS_SINCE
 from pyswarm.executors.container.field_support import RELEASES, SINCE, honours
 from pyswarm.executors.field_support import (
     FUNCTIONS,

@@ -11,7 +11,9 @@ import pytest
 import trio
 import trio.testing
 
-from pyswarm.agent import (
+from pyswarm._base.env import Rng
+from pyswarm._base.machine import Effect
+from pyswarm._core.agent import (
     Agent,
     AgentStopped,
     Executor,
@@ -31,12 +33,10 @@ from pyswarm.agent import (
     TemporaryFailure,
     Usage,
 )
-from pyswarm.env import Rng
 from pyswarm.errors import SwarmError
 from pyswarm.executors import CallableExecutor, open_bridge
 from pyswarm.executors.images import NOT_A_CONTAINER
 from pyswarm.executors.process.executor import ProcessExecutor
-from pyswarm.machine import Effect
 from pyswarm.model.objects import Node, NodeDescription, Sealed, Task
 from pyswarm.model.session import Assignments, Dependency, Plain, SessionOpened
 from pyswarm.model.specs import ConfigReference, ContainerSpec, Healthcheck, SecretReference

@@ -9,8 +9,8 @@ import attrs
 import pytest
 import trio
 
-from pyswarm.agent import Exited, TaskContext, TaskFailed, TaskRejected, TemporaryFailure
-from pyswarm.agent.abilities import Execution
+from pyswarm._core.agent import Exited, TaskContext, TaskFailed, TaskRejected, TemporaryFailure
+from pyswarm._core.agent.abilities import Execution
 from pyswarm.errors import FailedPrecondition
 from pyswarm.executors import CallableExecutor, ProcessExecutor
 from pyswarm.executors.field_support import Support, names

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm.agent import Executor, TaskRejected, task_context
+from pyswarm._core.agent import Executor, TaskRejected, task_context
 from pyswarm.executors import CallableExecutor, Image, ProcessExecutor
 from pyswarm.executors.field_support import EXECUTORS, PROCESSES, Support, as_ordinary_user, names
 from pyswarm.model import ContainerSpec, Task, TaskSpec

@@ -11,7 +11,7 @@ import pytest
 import trio
 import trio.lowlevel
 
-from pyswarm.agent import Exited, TaskContext, TaskFailed
+from pyswarm._core.agent import Exited, TaskContext, TaskFailed
 from pyswarm.executors import CallableExecutor
 from pyswarm.executors.function import LOG_LINES_MAX, TaskFunction, TaskLog
 from pyswarm.model.specs import ContainerSpec

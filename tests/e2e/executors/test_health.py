@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from e2e.executors.test_bridge import open_harness
-from pyswarm.agent import TaskContext
+from pyswarm._core.agent import TaskContext
 from pyswarm.executors import CallableExecutor
 from pyswarm.executors.process.executor import ProcessExecutor
 from pyswarm.model.specs import ContainerSpec, Healthcheck

@@ -14,7 +14,7 @@ import pytest
 import trio
 
 from documented import released_marks, versions
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
 from pyswarm.errors import InvalidArgument, Unavailable
 from pyswarm.raft import AddMember, PromoteMember, RaftConfig, RemoveMember
 from pyswarm.raftnode import RaftNode, run_raft

@@ -17,7 +17,7 @@ import trio
 from trio.testing import MockClock
 
 from e2e.raftnode.test_node import Group, group, tls_contexts, until
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
 from pyswarm.errors import InvalidArgument, Unavailable
 from pyswarm.raft import AddMember, Configuration, Member, Snapshot, split_chunks
 from pyswarm.raftnode import RaftNode, SlicedStateMachine, StateMachine, run_raft

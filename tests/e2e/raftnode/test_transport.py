@@ -13,7 +13,7 @@ import trio
 from trio.testing import MockClock
 
 from e2e.raftnode.test_node import Log, group, tls_contexts, until
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
 from pyswarm.errors import NotFound, Unavailable
 from pyswarm.raft import AddMember, RemoveMember
 from pyswarm.raftnode import RaftNode, run_raft

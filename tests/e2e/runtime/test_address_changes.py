@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from pyswarm import Cluster
+from pyswarm._io.ioutil import addresses
+from pyswarm._runtime import TlsNetwork
 from pyswarm.errors import ManagerMoved
-from pyswarm.ioutil import addresses
-from pyswarm.runtime import TlsNetwork
 from swarms import WAIT_S, executor, until
 
 

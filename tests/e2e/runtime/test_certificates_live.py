@@ -12,6 +12,12 @@ import pytest
 import trio
 
 from pyswarm import Cluster, blocking
+from pyswarm._api.sdk import Converged
+from pyswarm._core.node.messages import JoinRequest
+from pyswarm._io.ioutil.clock import SystemClock
+from pyswarm._runtime import MemoryNetwork, TlsNetwork
+from pyswarm._runtime.node_disk import open_disk
+from pyswarm._runtime.tls import Credentials, SigningRequest, joining
 from pyswarm.ca import FingerprintMismatch, RootCA
 from pyswarm.errors import (
     FailedPrecondition,
@@ -21,13 +27,7 @@ from pyswarm.errors import (
     Locked,
 )
 from pyswarm.executors import CallableExecutor
-from pyswarm.ioutil.clock import SystemClock
 from pyswarm.model import NodeDescription
-from pyswarm.node.messages import JoinRequest
-from pyswarm.runtime import MemoryNetwork, TlsNetwork
-from pyswarm.runtime.node_disk import open_disk
-from pyswarm.runtime.tls import Credentials, SigningRequest, joining
-from pyswarm.sdk import Converged
 from swarms import WAIT_S, executor, sleeper, until
 
 

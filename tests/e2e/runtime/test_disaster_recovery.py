@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 from pyswarm import Cluster
+from pyswarm._api.sdk import Position
+from pyswarm._runtime import MemoryNetwork
+from pyswarm._runtime.backup import verify
 from pyswarm.errors import Compacted, FailedPrecondition, InvalidArgument, Unavailable
 from pyswarm.model import NodeState, Role, TaskState
-from pyswarm.runtime import MemoryNetwork
-from pyswarm.runtime.backup import verify
-from pyswarm.sdk import Position
 from pyswarm.testing import LocalSwarm
 from swarms import IMAGES, WAIT_S, executor, one_node, until
 

@@ -11,10 +11,10 @@ import pytest
 
 from e2e.runtime.test_certificates_live import contents, credentials, founded, joined, keep
 from pyswarm import Cluster, FailedPrecondition, TlsNetwork, Unauthenticated, Unavailable
+from pyswarm._runtime.tls import Credentials, expiry
 from pyswarm.ca import RootCA, create_key
 from pyswarm.errors import CertificateRejected
 from pyswarm.model import NodeState
-from pyswarm.runtime.tls import Credentials, expiry
 from swarms import WAIT_S, executor, until
 
 DAY_S = 86_400.0

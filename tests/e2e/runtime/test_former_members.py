@@ -13,18 +13,18 @@ import trio
 
 import pyswarm
 from pyswarm import Cluster, TlsNetwork
+from pyswarm._core.dispatch.network_table import secret_of
+from pyswarm._core.node.nodes import drop_replica
+from pyswarm._core.node.rights import earliest_start
+from pyswarm._io.dataplane.mesh.tunnel import ACCEPT, HEAD, OPEN, StreamRequest
+from pyswarm._io.ioutil.clock import wall_time
+from pyswarm._runtime.tls.endpoint import TlsEndpoint
+from pyswarm._runtime.tls.readmission import Readmission
 from pyswarm.ca import RootCA
-from pyswarm.dataplane.mesh.tunnel import ACCEPT, HEAD, OPEN, StreamRequest
-from pyswarm.dispatch.network_table import secret_of
 from pyswarm.errors import DeadlineExceeded, InvalidArgument, PayloadDamaged, SwarmError
 from pyswarm.executors import ProcessExecutor
-from pyswarm.ioutil.clock import wall_time
 from pyswarm.model import Identity, Role
 from pyswarm.model.auth import sealed_auth
-from pyswarm.node.nodes import drop_replica
-from pyswarm.node.rights import earliest_start
-from pyswarm.runtime.tls.endpoint import TlsEndpoint
-from pyswarm.runtime.tls.readmission import Readmission
 from pyswarm.secretstore import Sealer
 from pyswarm.testing import LocalSwarm
 from swarms import WAIT_S, executor, free_ports, until

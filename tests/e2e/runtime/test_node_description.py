@@ -8,9 +8,9 @@ import attrs
 import pytest
 
 from pyswarm import ProcessExecutor
+from pyswarm._api.sdk.backends.local import startup as describing
 from pyswarm.errors import Unavailable
 from pyswarm.model import NodeDescription, Resources
-from pyswarm.sdk.backends.local import startup as describing
 from swarms import WAIT_S, executor, one_node, until
 
 

@@ -21,18 +21,18 @@ import pytest
 import trio
 
 from pyswarm import Cluster
+from pyswarm._core.node.messages import ForwardRequest, JoinRequest, RaftPacket
+from pyswarm._io.ioutil.shared_secret import unverified_context
+from pyswarm._runtime import TlsNetwork
+from pyswarm._runtime.tls import Credentials, connection, endpoint, frames, wire
+from pyswarm._runtime.tls.credentials import joining_context
+from pyswarm._runtime.tls.exchange import Hello, RootRequest, RootResponse
 from pyswarm.ca import RootCA
-from pyswarm.ioutil.shared_secret import unverified_context
 from pyswarm.model import Identity, NodeDescription, Role
 from pyswarm.model.requests import CreateNetwork, Request
 from pyswarm.model.session import Heartbeat, OpenSession
 from pyswarm.model.specs import NetworkSpec
-from pyswarm.node.messages import ForwardRequest, JoinRequest, RaftPacket
 from pyswarm.raft.message import VoteRequest
-from pyswarm.runtime import TlsNetwork
-from pyswarm.runtime.tls import Credentials, connection, endpoint, frames, wire
-from pyswarm.runtime.tls.credentials import joining_context
-from pyswarm.runtime.tls.exchange import Hello, RootRequest, RootResponse
 from swarms import WAIT_S, executor, until
 
 pytestmark = pytest.mark.skipif(

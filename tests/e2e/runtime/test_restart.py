@@ -9,9 +9,9 @@ import pytest
 import trio
 
 from pyswarm import Cluster, MemoryNetwork, Unavailable
+from pyswarm._runtime import location
 from pyswarm.model import NodeDescription, Role
 from pyswarm.model.requests import JoinNode
-from pyswarm.runtime import location
 from pyswarm.storage import MemoryDirectory
 from swarms import WAIT_S, executor, free_ports, until
 

@@ -14,19 +14,19 @@ import pytest
 import trio
 
 from pyswarm import Cluster
+from pyswarm._core.node.control import check_caller
+from pyswarm._core.node.join import REMOVED_CODE
+from pyswarm._core.node.rights import earliest_start
+from pyswarm._io.ioutil.addresses import split
+from pyswarm._io.ioutil.channel import Channel
+from pyswarm._io.ioutil.shared_secret import unverified_context
+from pyswarm._runtime.tls import Credentials, connection, wire
+from pyswarm._runtime.tls.exchange import Hello
 from pyswarm.ca import RootCA, create_csr, create_key
 from pyswarm.errors import PermissionDenied
-from pyswarm.ioutil.addresses import split
-from pyswarm.ioutil.channel import Channel
-from pyswarm.ioutil.shared_secret import unverified_context
 from pyswarm.model import Identity, NodeDescription, Request, Role, requests
 from pyswarm.model.formats import introduced
 from pyswarm.model.session import SessionRefused
-from pyswarm.node.control import check_caller
-from pyswarm.node.join import REMOVED_CODE
-from pyswarm.node.rights import earliest_start
-from pyswarm.runtime.tls import Credentials, connection, wire
-from pyswarm.runtime.tls.exchange import Hello
 from swarms import executor, until
 from unit.runtime.tls.test_message_authorization import ANYONE, EVERYTHING, INSIDE, MEMBERS
 

@@ -11,11 +11,11 @@ import pytest
 import trio
 
 from pyswarm import Cluster
+from pyswarm._api.sdk import Converged
+from pyswarm._runtime import MemoryNetwork, TlsNetwork
 from pyswarm.ca import FingerprintMismatch, RootCA
 from pyswarm.ca.token import JoinToken
 from pyswarm.errors import AlreadyExists, InvalidArgument, Unavailable
-from pyswarm.runtime import MemoryNetwork, TlsNetwork
-from pyswarm.sdk import Converged
 from swarms import WAIT_S, executor, until
 
 FOUNDER = "127.0.0.2:0"
@@ -158,7 +158,7 @@ async def test_address_in_use_raises_already_exists() -> None:
 
 async def test_joining_an_unreachable_address_raises_unavailable() -> None:
     with pytest.raises(Unavailable), trio.fail_after(WAIT_S * 2):
-        from pyswarm.runtime.tls import joining
+        from pyswarm._runtime.tls import joining
 
         joining_s, joining.JOIN_TIMEOUT_S = joining.JOIN_TIMEOUT_S, 0.5
         try:

@@ -14,6 +14,11 @@ import pytest
 import trio
 
 from pyswarm import Cluster
+from pyswarm._api.sdk.backends.local.departure import ManagerLeaves
+from pyswarm._core.node.messages import JoinRequest
+from pyswarm._runtime import TlsNetwork
+from pyswarm._runtime.tls import TlsEndpoint, connection, endpoint, joining
+from pyswarm._runtime.tls.exchange import CertificateRequest, CertificateResponse
 from pyswarm.ca import JoinToken, NodeCertificate
 from pyswarm.errors import (
     AlreadyExists,
@@ -24,11 +29,6 @@ from pyswarm.errors import (
     Unavailable,
 )
 from pyswarm.model import NodeDescription, Role
-from pyswarm.node.messages import JoinRequest
-from pyswarm.runtime import TlsNetwork
-from pyswarm.runtime.tls import TlsEndpoint, connection, endpoint, joining
-from pyswarm.runtime.tls.exchange import CertificateRequest, CertificateResponse
-from pyswarm.sdk.backends.local.departure import ManagerLeaves
 from swarms import WAIT_S, executor, until
 
 
@@ -109,7 +109,7 @@ async def test_a_joiner_that_dies_with_its_certificate_joins_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The interrupted join leaves no usable state on disk, and a node entry that can be removed."""
-    from pyswarm.runtime import bootstrap as founding
+    from pyswarm._runtime import bootstrap as founding
 
     async with founded() as founder:
         token = await founder.join_token("worker")

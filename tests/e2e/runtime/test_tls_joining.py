@@ -12,13 +12,13 @@ import pytest
 import trio
 
 from pyswarm import Cluster
+from pyswarm._core.node.messages import JoinRequest
+from pyswarm._runtime import Counters, MemoryNetwork, TlsNetwork
+from pyswarm._runtime.tls import Credentials, TlsEndpoint, joining, renewer
+from pyswarm._runtime.tls.exchange import CertificateRequest
 from pyswarm.ca import JoinToken, renewal
 from pyswarm.errors import FailedPrecondition, InvalidArgument, Unavailable
 from pyswarm.model import NodeDescription, Role
-from pyswarm.node.messages import JoinRequest
-from pyswarm.runtime import Counters, MemoryNetwork, TlsNetwork
-from pyswarm.runtime.tls import Credentials, TlsEndpoint, joining, renewer
-from pyswarm.runtime.tls.exchange import CertificateRequest
 from pyswarm.storage import MemoryDirectory
 from swarms import WAIT_S, executor, until
 

@@ -12,8 +12,8 @@ import pytest
 import trio
 
 from pyswarm import CallableExecutor, Cluster, Converged, LocalSwarm, blocking
+from pyswarm._io.ioutil.startable import Startable
 from pyswarm.errors import FailedPrecondition, NotFound, Unavailable
-from pyswarm.ioutil.startable import Startable
 from pyswarm.raftnode import MemoryTransport, RaftNode, run_raft
 from pyswarm.storage import FileDirectory, Identity
 from swarms import WAIT_S

@@ -10,8 +10,8 @@ import pytest
 import trio
 
 from pyswarm import Cluster
+from pyswarm._runtime import MemoryNetwork
 from pyswarm.errors import InvalidArgument, Locked
-from pyswarm.runtime import MemoryNetwork
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import FileDirectory, StorageLocked, WrongUnlockKey
 from pyswarm.testing import LocalSwarm

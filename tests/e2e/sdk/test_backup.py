@@ -14,8 +14,13 @@ import trio
 from click.testing import CliRunner
 
 from pyswarm import Cluster
+from pyswarm._api.daemon.host import HostConfig, open_host
+from pyswarm._api.sdk.backends.local.backup import restore
+from pyswarm._api.sdk.sources import read_payload
+from pyswarm._runtime import MemoryNetwork, commit_hint
+from pyswarm._runtime.backup import DamagedBackup, verify
+from pyswarm._runtime.node_disk import open_disk
 from pyswarm.cli.commands import pyswarm as command
-from pyswarm.daemon.host import HostConfig, open_host
 from pyswarm.errors import (
     AlreadyExists,
     FailedPrecondition,
@@ -25,11 +30,6 @@ from pyswarm.errors import (
 )
 from pyswarm.executors import ProcessExecutor
 from pyswarm.model import TaskState
-from pyswarm.runtime import MemoryNetwork, commit_hint
-from pyswarm.runtime.backup import DamagedBackup, verify
-from pyswarm.runtime.node_disk import open_disk
-from pyswarm.sdk.backends.local.backup import restore
-from pyswarm.sdk.sources import read_payload
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import DiskFull, FileDirectory, StorageLocked, WriteFailed, WrongUnlockKey
 from pyswarm.storage.files import SystemFiles
@@ -330,7 +330,7 @@ async def test_commands_are_served_during_a_backup(
 ) -> None:
     """Commands are served between slices, and the backup holds the state at its start."""
     # With few slices, the count would depend on how long the thread takes that writes the files.
-    monkeypatch.setattr("pyswarm.store.snapshot.CHUNK_OBJECTS_MAX", 1)
+    monkeypatch.setattr("pyswarm._core.store.snapshot.CHUNK_OBJECTS_MAX", 1)
     async with one_node() as cluster:
         for number in range(200):
             await cluster.services.create(f"s{number}", image="sleeper", replicas=0)

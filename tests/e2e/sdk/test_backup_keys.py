@@ -11,11 +11,11 @@ import trio
 
 import pyswarm
 from pyswarm import BackupPolicy, Cluster
-from pyswarm.backups import layout
+from pyswarm._api.sdk.backends.local.restoring import summarize
+from pyswarm._core.backups import layout
+from pyswarm._io.ioutil.shared_secret import derive_keys
 from pyswarm.errors import InvalidArgument, WrongSecret
-from pyswarm.ioutil.shared_secret import derive_keys
 from pyswarm.model.auth import sealed_auth
-from pyswarm.sdk.backends.local.restoring import summarize
 from swarms import WAIT_S, executor, until
 
 OLD, NEW = "old" * 11, "new" * 11

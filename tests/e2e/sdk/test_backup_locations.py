@@ -13,11 +13,11 @@ import pyswarm
 from e2e.sdk.test_continuous_backup import backed_up, names, node, policy
 from e2e.sdk.test_forming import SECRET, replicas, until_voters
 from pyswarm import BackupPolicy, Cluster
-from pyswarm.backups import agreement
+from pyswarm._api.sdk.backends.local import startup
+from pyswarm._core.backups import agreement
+from pyswarm._runtime import backup_stream, self_check
 from pyswarm.cli import backups
 from pyswarm.model.formats import FORMAT
-from pyswarm.runtime import backup_stream, self_check
-from pyswarm.sdk.backends.local import startup
 from swarms import until
 
 pytestmark = pytest.mark.long

@@ -22,10 +22,10 @@ from e2e.sdk.test_continuous_backup import (
     with_configs,
 )
 from pyswarm import AlreadyExists, BackupPolicy, Cluster, InvalidArgument
-from pyswarm.backups import layout, reader, writer
-from pyswarm.backups.requests import PAGE_NAMES, Get, Pause, TimeLimits
-from pyswarm.runtime.backup_restore import new_reader
-from pyswarm.runtime.object_store import BackupLocation, DirectoryStore
+from pyswarm._core.backups import layout, reader, writer
+from pyswarm._core.backups.requests import PAGE_NAMES, Get, Pause, TimeLimits
+from pyswarm._runtime.backup_restore import new_reader
+from pyswarm._runtime.object_store import BackupLocation, DirectoryStore
 from swarms import WAIT_S, executor, until
 
 

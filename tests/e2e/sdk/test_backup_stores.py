@@ -31,15 +31,15 @@ import trio
 import pyswarm
 from e2e.sdk.test_continuous_backup import SECRET, backed_up, names, node, problems
 from pyswarm import BackupPolicy, Cluster
-from pyswarm.backups import layout, requests
+from pyswarm._api.sdk.backends.local.restoring import summarize
+from pyswarm._core.backups import layout, requests
+from pyswarm._io.ioutil import internals
+from pyswarm._io.ioutil.paths import as_private_file
+from pyswarm._io.ioutil.tls_server import certificate_context
+from pyswarm._runtime.cloud_store import CloudStore
+from pyswarm._runtime.listing_proxy import renaming_foreign_keys
 from pyswarm.ca import Identity, RootCA, create_csr, create_key
-from pyswarm.ioutil import internals
-from pyswarm.ioutil.paths import as_private_file
-from pyswarm.ioutil.tls_server import certificate_context
 from pyswarm.model import Role
-from pyswarm.runtime.cloud_store import CloudStore
-from pyswarm.runtime.listing_proxy import renaming_foreign_keys
-from pyswarm.sdk.backends.local.restoring import summarize
 from swarms import WAIT_S, executor, free_ports, until
 
 pytest.importorskip("obstore")
@@ -273,7 +273,7 @@ def own_names(location: str, after: str = "", **options) -> list[str]:
 @pytest.mark.long
 @pytest.mark.parametrize(("scheme", "prefix"), [("s3", ""), ("gs", "a/my app"), ("az", "r&d")])
 def test_keys_that_obstore_rejects_hide_no_other_name(refusing, monkeypatch, scheme, prefix):
-    monkeypatch.setattr("pyswarm.runtime.cloud_store.PAGE_NAMES", 2)
+    monkeypatch.setattr("pyswarm._runtime.cloud_store.PAGE_NAMES", 2)
     refusing.fault = odd_bucket(prefix)
     options = {"base_url" if scheme == "gs" else "endpoint": refusing.url, "skip_signature": True}
     options |= {"account_name": ACCOUNT} if scheme == "az" else {}

@@ -8,6 +8,9 @@ from typing import Any
 import pytest
 
 from pyswarm import Cluster
+from pyswarm._core.node.calls import Barrier
+from pyswarm._core.node.whatif import Drain, Scale
+from pyswarm._runtime import MemoryNetwork
 from pyswarm.errors import (
     AlreadyExists,
     FailedPrecondition,
@@ -21,9 +24,6 @@ from pyswarm.errors import (
 from pyswarm.executors import CallableExecutor
 from pyswarm.model import ContainerSpec, Global, Replicated, ServiceSpec, TaskSpec
 from pyswarm.model.requests import RemoveNode
-from pyswarm.node.calls import Barrier
-from pyswarm.node.whatif import Drain, Scale
-from pyswarm.runtime import MemoryNetwork
 from pyswarm.testing import LocalSwarm
 from swarms import WAIT_S, one_node
 
@@ -367,7 +367,7 @@ async def test_overloaded_node_rejects_further_calls(monkeypatch: pytest.MonkeyP
     async with LocalSwarm(managers=1, workers=1) as swarm:
         node = swarm["node-1"]._store_backend.node
         with monkeypatch.context() as patch:
-            patch.setattr("pyswarm.runtime.node.INBOX_MAX", 0)
+            patch.setattr("pyswarm._runtime.node.INBOX_MAX", 0)
             with pytest.raises(Unavailable, match="0 inputs are queued for this node") as caught:
                 await node.call(Barrier())
             assert caught.value.outcome == "not_applied"

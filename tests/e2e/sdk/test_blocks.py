@@ -19,7 +19,7 @@ import trio
 
 import pyswarm
 from pyswarm import CallableExecutor, LeaseLost, MemoryNetwork, SwarmError, Unavailable, blocking
-from pyswarm.sdk.backends.local import startup
+from pyswarm._api.sdk.backends.local import startup
 from swarms import WAIT_S
 
 SHORT_TTL = 2.0

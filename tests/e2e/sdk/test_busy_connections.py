@@ -12,11 +12,11 @@ from e2e.sdk.test_credentials import Report
 from e2e.sdk.test_misused_credentials import manager_and_task
 from e2e.sdk.test_network_clients import connect, running
 from pyswarm import Cluster, ResourceExhausted
-from pyswarm.control import server
-from pyswarm.control.call_limits import CallLimits
-from pyswarm.control.client import Connection
-from pyswarm.control.codec import Wire
-from pyswarm.control.frames import Op
+from pyswarm._api.control import server
+from pyswarm._api.control.call_limits import CallLimits
+from pyswarm._api.control.client import Connection
+from pyswarm._api.control.codec import Wire
+from pyswarm._api.control.frames import Op
 from pyswarm.model import Resource
 from swarms import WAIT_S, until
 

@@ -22,9 +22,9 @@ import trio.testing
 
 import pyswarm
 from pyswarm import CallableExecutor, Converged, MemoryNetwork, blocking
-from pyswarm.daemon import HostConfig, control, open_host
+from pyswarm._api.daemon import HostConfig, control, open_host
+from pyswarm._io.ioutil.calls import Workers
 from pyswarm.errors import AlreadyExists, DeadlineExceeded, NotFound, OutOfSequence, Unavailable
-from pyswarm.ioutil.calls import Workers
 from swarms import WAIT_S
 
 

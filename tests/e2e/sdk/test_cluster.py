@@ -11,6 +11,9 @@ import pytest
 import trio
 
 from pyswarm import Cluster, ProcessExecutor
+from pyswarm._api.sdk import Blocked, Converged, Failed
+from pyswarm._core.node.whatif import AddService, ChangeService, Drain, Lose, Remove, Scale
+from pyswarm._runtime import MemoryNetwork
 from pyswarm.errors import Compacted, DeadlineExceeded, FailedPrecondition, NotFound, Unavailable
 from pyswarm.executors import CallableExecutor
 from pyswarm.model import (
@@ -24,9 +27,6 @@ from pyswarm.model import (
     TaskState,
     UpdateState,
 )
-from pyswarm.node.whatif import AddService, ChangeService, Drain, Lose, Remove, Scale
-from pyswarm.runtime import MemoryNetwork
-from pyswarm.sdk import Blocked, Converged, Failed
 from pyswarm.storage import MemoryDirectory
 from pyswarm.testing import LocalSwarm
 from swarms import WAIT_S, executor, one_node, until

@@ -30,11 +30,11 @@ from pyswarm import (
     ResourceExhausted,
     service_spec,
 )
+from pyswarm._api.sdk import code as uploads, code_files
+from pyswarm._api.web.details import service_details
+from pyswarm._core.orchestrator import replicated
 from pyswarm.executors.code import checked_archive
 from pyswarm.model.code import parts_of
-from pyswarm.orchestrator import replicated
-from pyswarm.sdk import code as uploads, code_files
-from pyswarm.web.details import service_details
 from swarms import IMAGES
 
 KEEP_S = 20  # in place of ten minutes, whose heartbeats take long to simulate
@@ -51,8 +51,8 @@ def write(root: Path, files: dict[str, str | bytes]) -> Path:
 
 @pytest.fixture(autouse=True)
 def _short_periods(monkeypatch):
-    monkeypatch.setattr("pyswarm.orchestrator.code.KEEP_S", KEEP_S)
-    monkeypatch.setattr("pyswarm.sdk.code.KEEP_S", KEEP_S)
+    monkeypatch.setattr("pyswarm._core.orchestrator.code.KEEP_S", KEEP_S)
+    monkeypatch.setattr("pyswarm._api.sdk.code.KEEP_S", KEEP_S)
 
 
 @pytest.fixture

@@ -15,13 +15,13 @@ import trio
 import pyswarm
 from e2e.sdk.test_forming import SECRET, replicas
 from pyswarm import BackupPolicy, Cluster
-from pyswarm.backups import founding, writer
-from pyswarm.node import shutdown
-from pyswarm.node.divergence import DIVERGED
-from pyswarm.node.inputs import RefuseDisk
+from pyswarm._api.sdk.backends.local.restoring import summarize
+from pyswarm._core.backups import founding, writer
+from pyswarm._core.node import shutdown
+from pyswarm._core.node.divergence import DIVERGED
+from pyswarm._core.node.inputs import RefuseDisk
+from pyswarm._runtime import backup_restore, backup_stream
 from pyswarm.raft.starts import OUTDATED
-from pyswarm.runtime import backup_restore, backup_stream
-from pyswarm.sdk.backends.local.restoring import summarize
 from swarms import WAIT_S, executor, free_ports, until
 
 OTHER_SECRET = pyswarm.new_secret()

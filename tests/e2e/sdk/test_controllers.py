@@ -630,7 +630,7 @@ async def test_a_removal_does_not_overtake_the_registration_of_a_finalizer(
     async def note(db, cluster):
         finalized.append(db.pending_delete)
 
-    monkeypatch.setattr("pyswarm.sdk.controllers.RETRY_S", 100.0)  # the removal comes first
+    monkeypatch.setattr("pyswarm._api.sdk.controllers.RETRY_S", 100.0)  # the removal comes first
     async with LocalSwarm(managers=2, workers=0, virtual_time=True) as swarm:
         cluster = swarm["node-1"]
         orders = await cluster.objects(Database).create("orders", Database())

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 import pyswarm
-import pyswarm.daemon.rpc_methods
+import pyswarm._api.daemon.rpc_methods
 from e2e.sdk.test_forming import SECRET, replicas, until_voters
 from e2e.sdk.test_network_clients import connect, dial
 from pyswarm import (
@@ -27,18 +27,18 @@ from pyswarm import (
     WrongSecret,
     blocking,
 )
-from pyswarm.control import guard
-from pyswarm.control.authentication import NamedKeys, authenticate_replica, parse_secret
-from pyswarm.control.failover import UrlFailover
-from pyswarm.control.frames import Frames, Op
-from pyswarm.ioutil.addresses import split
-from pyswarm.ioutil.tls_server import TlsStream
+from pyswarm._api.control import guard
+from pyswarm._api.control.authentication import NamedKeys, authenticate_replica, parse_secret
+from pyswarm._api.control.failover import UrlFailover
+from pyswarm._api.control.frames import Frames, Op
+from pyswarm._api.sdk.object_requests import ObjectRequests
+from pyswarm._api.sdk.operations import all_targets, remote_methods
+from pyswarm._core.node import access
+from pyswarm._core.node.manager import Manager
+from pyswarm._io.ioutil.addresses import split
+from pyswarm._io.ioutil.tls_server import TlsStream
 from pyswarm.model import requests
 from pyswarm.model.limits import Limit
-from pyswarm.node import access
-from pyswarm.node.manager import Manager
-from pyswarm.sdk.object_requests import ObjectRequests
-from pyswarm.sdk.operations import all_targets, remote_methods
 from swarms import WAIT_S, executor, free_ports, until
 
 
@@ -369,7 +369,7 @@ async def test_neither_side_of_a_credential_can_pose_as_the_other(tmp_path):
         holder, backend = parse_secret(secret), cluster._store_backend
         assert not holder.keys.verifies(holder.keys.sign(b"server"), b"server")
         stored = backend.store.by_name("resource", "pyswarm.credential/reports")
-        sealed = pyswarm.node.credentials.credential_of(stored).keys
+        sealed = pyswarm._core.node.credentials.credential_of(stored).keys
         on_disk = type(holder.keys)(await backend.open_sealed(sealed))
         assert on_disk.data[:32] not in stored.spec.payload
         for claimed in (NamedKeys("reports", on_disk), NamedKeys("other", holder.keys)):
@@ -393,7 +393,7 @@ async def test_each_limit_of_a_credential_refuses_only_that_credential(monkeypat
     }
     for (module, name), maximum in limits.items():
         monkeypatch.setattr(module, name, Limit(getattr(module, name).quantity, maximum))
-    monkeypatch.setattr("pyswarm.sdk.backends.local.clients.CONNECTIONS", guard.CONNECTIONS)
+    monkeypatch.setattr("pyswarm._api.sdk.backends.local.clients.CONNECTIONS", guard.CONNECTIONS)
 
     async def exhausted(call, quantity):
         with pytest.raises(ResourceExhausted, match=f"credential reports .* {quantity}"):
@@ -539,7 +539,7 @@ async def test_a_client_follows_the_only_manager_to_a_node_that_joined_later():
 
 
 async def test_an_older_client_cannot_remove_the_grants_that_it_does_not_see(tmp_path, monkeypatch):
-    monkeypatch.setattr("pyswarm.control.client.FORMAT", 5)
+    monkeypatch.setattr("pyswarm._api.control.client.FORMAT", 5)
     async with replicas(tmp_path, 1) as swarm:
         await swarm.start(0)
         current = await swarm.running[0].services.create("web", image="sleeper", grants=REPORTS)

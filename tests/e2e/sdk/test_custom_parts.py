@@ -21,12 +21,12 @@ from pyswarm import (
     encode_message,
     testing,
 )
+from pyswarm._api.sdk import core
+from pyswarm._core.node.messages import LeaveNotice
 from pyswarm.ca import RootCA
 from pyswarm.model import Identity, IPAMConfig, IPAMOptions
-from pyswarm.node.messages import LeaveNotice
 from pyswarm.raft import Configuration, Entry, EntryKind, HardState, Member, Snapshot
 from pyswarm.raft.storedlog import StoredLog
-from pyswarm.sdk import core
 from pyswarm.storage import Batch, DamagedRecords, Identity as Owner, MemoryDirectory, Recovered
 from pyswarm.storage.keyvalue import KeyValueDirectory
 from swarms import executor, one_node, until

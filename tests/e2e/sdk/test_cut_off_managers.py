@@ -7,7 +7,7 @@ import trio
 
 from e2e.sdk.test_credentials import REPORTS, Flag
 from pyswarm import Cluster, PeerUnreachable, Unavailable
-from pyswarm.node.manager import Manager
+from pyswarm._core.node.manager import Manager
 from pyswarm.testing import LocalSwarm
 
 

@@ -21,6 +21,8 @@ from e2e.sdk.test_network_clients import connect, running
 from e2e.sdk.test_rescue import replicas
 from engines import IMAGE, engine, missing
 from pyswarm import Cluster, Grants, blocking
+from pyswarm._api.sdk.deadlines import ANSWER_S
+from pyswarm._api.sdk.operations import ApiObject
 from pyswarm.errors import (
     DeadlineExceeded,
     InvalidArgument,
@@ -30,8 +32,6 @@ from pyswarm.errors import (
     Unimplemented,
 )
 from pyswarm.model import Availability
-from pyswarm.sdk.deadlines import ANSWER_S
-from pyswarm.sdk.operations import ApiObject
 from pyswarm.testing import LocalSwarm
 from swarms import IMAGES, WAIT_S, free_ports
 

@@ -14,10 +14,10 @@ import pytest
 import trio
 
 from pyswarm import blocking
+from pyswarm._api.sdk import Converged
+from pyswarm._runtime import MemoryNetwork
 from pyswarm.cluster import Cluster, run_in_asyncio
 from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound
-from pyswarm.runtime import MemoryNetwork
-from pyswarm.sdk import Converged
 from pyswarm.storage import MemoryDirectory
 from swarms import WAIT_S, executor
 

@@ -9,12 +9,12 @@ import pytest
 import trio
 
 from pyswarm import ChangeService, Cluster, Failed
+from pyswarm._api.web.details import service_details
 from pyswarm.compose import export_stack
 from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.model import service_spec
 from pyswarm.model.differences import differences
 from pyswarm.testing import LocalSwarm
-from pyswarm.web.details import service_details
 
 VALUE = "tulip-{{.Task.ID}}-$HOME"
 

@@ -12,9 +12,9 @@ import trio
 from prometheus_client import CollectorRegistry
 
 from pyswarm import Cluster, Drain, InvalidArgument, NotFound, Remove, TlsNetwork
+from pyswarm._api.sdk.backends.local.backup import restore
 from pyswarm.model import IPAMConfig, IPAMOptions, LogDriver, Replicated, ReplicatedJob
 from pyswarm.model.labels import NAMESPACE
-from pyswarm.sdk.backends.local.backup import restore
 from pyswarm.testing import LocalSwarm
 from swarms import executor, free_ports, one_node
 

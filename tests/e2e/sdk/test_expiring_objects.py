@@ -19,12 +19,12 @@ from pyswarm import (
     OutOfSequence,
     PermissionDenied,
 )
+from pyswarm._api.sdk.backends.local.backup import restore
+from pyswarm._api.sdk.object_requests import ObjectRequests
+from pyswarm._core.node import expiry, leadership
+from pyswarm._core.node.object_watch import ObjectMirror
+from pyswarm._runtime.request_ids import repeatable
 from pyswarm.model.requests import RequestScope
-from pyswarm.node import expiry, leadership
-from pyswarm.node.object_watch import ObjectMirror
-from pyswarm.runtime.request_ids import repeatable
-from pyswarm.sdk.backends.local.backup import restore
-from pyswarm.sdk.object_requests import ObjectRequests
 from pyswarm.testing import LocalSwarm
 
 

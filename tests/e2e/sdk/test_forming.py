@@ -16,13 +16,13 @@ import trio
 
 import pyswarm
 from pyswarm import Cluster, InvalidArgument, MemoryNetwork
+from pyswarm._api.sdk.backends.local import forming
+from pyswarm._io.ioutil.channel import Channel
+from pyswarm._io.ioutil.shared_secret import unverified_context
+from pyswarm._runtime.tls.credentials import Credentials
 from pyswarm.ca import RootCA
-from pyswarm.ioutil.channel import Channel
-from pyswarm.ioutil.shared_secret import unverified_context
 from pyswarm.model import Identity, Role
 from pyswarm.model.replicas import ReplicaPolicy
-from pyswarm.runtime.tls.credentials import Credentials
-from pyswarm.sdk.backends.local import forming
 from swarms import WAIT_S, executor, free_ports, until
 
 SECRET = pyswarm.new_secret()

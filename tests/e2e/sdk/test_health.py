@@ -10,9 +10,9 @@ import trio
 from prometheus_client import CollectorRegistry
 
 from pyswarm import Cluster, Daemon, Health, Unavailable
+from pyswarm._api.sdk.backends.docker.backend import DockerBackend
+from pyswarm._api.sdk.backends.remote import RemoteBackend
 from pyswarm.model import Grants
-from pyswarm.sdk.backends.docker.backend import DockerBackend
-from pyswarm.sdk.backends.remote import RemoteBackend
 from pyswarm.testing import LocalSwarm
 from swarms import free_ports, until
 

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from pyswarm import NotFound
-from pyswarm.sdk import health_checks
+from pyswarm._api.sdk import health_checks
 from pyswarm.testing import LocalSwarm
 from swarms import IMAGES
 

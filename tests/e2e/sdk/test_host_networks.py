@@ -15,8 +15,8 @@ import trio
 import pyswarm
 from hosts import NEEDS_HOSTS, ip, on, switched
 from pyswarm import Cluster, PeerUnreachable
-from pyswarm.dataplane.overlay.task_networks import missing
-from pyswarm.ioutil.resolver import LookupFailed, Resolver
+from pyswarm._io.dataplane.overlay.task_networks import missing
+from pyswarm._io.ioutil.resolver import LookupFailed, Resolver
 from swarms import WAIT_S, free_ports
 
 SECRET = pyswarm.new_secret()

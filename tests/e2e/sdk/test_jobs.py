@@ -64,7 +64,7 @@ def test_run_refuses_invalid_arguments(cluster, command, options) -> None:
 
 
 async def test_a_short_job_takes_three_commits(monkeypatch) -> None:
-    monkeypatch.setattr("pyswarm.agent.reporter.TRANSIENT_DELAY_SECONDS", 60.0)
+    monkeypatch.setattr("pyswarm._core.agent.reporter.TRANSIENT_DELAY_SECONDS", 60.0)
     async with Cluster.init() as cluster:
         await cluster.wait_ready()
         before = await cluster.configs.create("before", b"x")
@@ -98,7 +98,7 @@ def test_a_job_that_is_refused_leaves_neither_a_lock_nor_its_arguments() -> None
 
 
 def test_jobs_run_in_a_swarm_that_cannot_start_them_in_one_commit(cluster, monkeypatch) -> None:
-    monkeypatch.setattr("pyswarm.sdk.jobs.ONE_COMMIT_FORMAT", FORMAT + 1)
+    monkeypatch.setattr("pyswarm._api.sdk.jobs.ONE_COMMIT_FORMAT", FORMAT + 1)
     assert cluster.call(math.sqrt, 4) == 2
 
 
@@ -295,7 +295,7 @@ def test_later_options_can_turn_retries_off() -> None:
 
 
 def test_the_job_of_a_dead_caller_is_removed(monkeypatch) -> None:
-    monkeypatch.setattr("pyswarm.sdk.jobs.LEASE_S", 2.0)
+    monkeypatch.setattr("pyswarm._api.sdk.jobs.LEASE_S", 2.0)
 
     async def scenario(swarm, starts) -> None:
         async with trio.open_nursery() as nursery:

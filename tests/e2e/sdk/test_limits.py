@@ -10,9 +10,12 @@ import pytest
 import trio
 
 from pyswarm import AddService, Cluster, Daemon
-from pyswarm.control import frames
-from pyswarm.daemon import HostConfig, control, open_host
-from pyswarm.docker.server.server import serve
+from pyswarm._api.control import frames
+from pyswarm._api.daemon import HostConfig, control, open_host
+from pyswarm._api.docker_server.server import serve
+from pyswarm._api.sdk import jobs
+from pyswarm._core.node import batch
+from pyswarm._runtime import MemoryNetwork
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import (
     IPAMConfig,
@@ -22,9 +25,6 @@ from pyswarm.model import (
     limits,
     service_spec,
 )
-from pyswarm.node import batch
-from pyswarm.runtime import MemoryNetwork
-from pyswarm.sdk import jobs
 from swarms import executor
 
 LARGE = "x" * 3_000_000

@@ -10,8 +10,8 @@ import pytest
 import trio
 
 from pyswarm import Cluster, DeadlineExceeded, InvalidArgument, LeaseLost, Unavailable, blocking
+from pyswarm._api.sdk.backends.local.backup import restore
 from pyswarm.errors import FailedPrecondition, NotFound
-from pyswarm.sdk.backends.local.backup import restore
 from pyswarm.testing import LocalSwarm
 from swarms import WAIT_S, one_node, until
 
@@ -295,7 +295,7 @@ async def test_an_operator_takes_a_lock_away() -> None:
 
 @pytest.mark.long
 async def test_a_lock_without_waiting_gives_up_on_a_suspended_node(monkeypatch) -> None:
-    monkeypatch.setattr("pyswarm.sdk.locks.TRY_TIMEOUT_S", 0.2, raising=False)
+    monkeypatch.setattr("pyswarm._api.sdk.locks.TRY_TIMEOUT_S", 0.2, raising=False)
     others = set(psutil.Process().children())
     async with Cluster.init(own_process=True) as cluster:
         [node] = set(psutil.Process().children()) - others

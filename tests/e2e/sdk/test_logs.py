@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 import trio
 
+from pyswarm._api.sdk.logs import BATCHES_AHEAD
+from pyswarm._runtime.log_broker import BATCH_LINES_MAX
 from pyswarm.errors import InvalidArgument
-from pyswarm.runtime.log_broker import BATCH_LINES_MAX
-from pyswarm.sdk.logs import BATCHES_AHEAD
 from pyswarm.testing import LocalSwarm
 from swarms import WAIT_S
 

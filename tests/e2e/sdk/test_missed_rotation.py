@@ -9,7 +9,7 @@ import pytest
 
 from e2e.sdk.test_forming import replicas, until_voters, voters_of
 from e2e.sdk.test_one_swarm import put_back
-from pyswarm.replicas import supervisor
+from pyswarm._core.replicas import supervisor
 from pyswarm.storage import FileDirectory
 from swarms import until
 

@@ -16,12 +16,12 @@ from e2e.sdk.test_credentials import (
     send,
 )
 from pyswarm import AlreadyExists, Cluster, Grants, Internal, InvalidArgument, ResourceExhausted
-from pyswarm.control import guard
-from pyswarm.control.frames import Op
+from pyswarm._api.control import guard
+from pyswarm._api.control.frames import Op
+from pyswarm._core.node import access
+from pyswarm._runtime.relay import FromTask
 from pyswarm.model.limits import Limit
 from pyswarm.model.requests import RequestScope
-from pyswarm.node import access
-from pyswarm.runtime.relay import FromTask
 from pyswarm.testing import LocalSwarm
 
 

@@ -9,11 +9,11 @@ import pytest
 import trio
 
 from pyswarm import Cluster, LocalSwarm
+from pyswarm._api.sdk import Converged
+from pyswarm._core.node.whatif import Drain
 from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound, Unavailable
 from pyswarm.model import NodeState, Role, TaskState
-from pyswarm.node.whatif import Drain
 from pyswarm.raft import RaftConfig
-from pyswarm.sdk import Converged
 from swarms import IMAGES, WAIT_S, executor, until
 
 HEARTBEAT_S = 2.0  # a node is down after three of them, or six after an election

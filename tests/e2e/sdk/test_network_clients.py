@@ -17,16 +17,16 @@ import pyswarm
 from e2e.sdk.test_forming import SECRET, replicas, until_voters
 from e2e.test_lazy_imports import MACHINERY
 from pyswarm import Cluster, FailedPrecondition, InvalidArgument, PeerUnreachable, WrongSecret
+from pyswarm._api.control import failover
+from pyswarm._api.control.frames import MAGIC, VERSION, Frames
+from pyswarm._io.ioutil.addresses import split
+from pyswarm._io.ioutil.channel import Channel
+from pyswarm._io.ioutil.shared_secret import CONTROL_PROTOCOL, derive_keys, unverified_context
+from pyswarm._io.ioutil.tls_server import TlsStream
+from pyswarm._runtime.tls.credentials import Credentials
+from pyswarm._runtime.tls.endpoint import HANDSHAKES_MAX
 from pyswarm.ca import RootCA
-from pyswarm.control import failover
-from pyswarm.control.frames import MAGIC, VERSION, Frames
-from pyswarm.ioutil.addresses import split
-from pyswarm.ioutil.channel import Channel
-from pyswarm.ioutil.shared_secret import CONTROL_PROTOCOL, derive_keys, unverified_context
-from pyswarm.ioutil.tls_server import TlsStream
 from pyswarm.model import Identity, Role
-from pyswarm.runtime.tls.credentials import Credentials
-from pyswarm.runtime.tls.endpoint import HANDSHAKES_MAX
 from swarms import WAIT_S, executor, free_ports, until
 
 

@@ -7,9 +7,9 @@ import trio
 
 from e2e.sdk.test_rescue import SECRET, Note, replicas, write
 from pyswarm import Cluster
+from pyswarm._core.node import divergence
+from pyswarm._core.replicas import supervisor
 from pyswarm.model import replace
-from pyswarm.node import divergence
-from pyswarm.replicas import supervisor
 
 pytestmark = pytest.mark.long
 

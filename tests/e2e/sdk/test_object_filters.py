@@ -10,10 +10,10 @@ from e2e.sdk.test_calling_styles import caller, done, entered, first  # noqa: F4
 from e2e.sdk.test_credentials import Report, limited_to, manager, send
 from e2e.sdk.test_object_cache import Flag, follower_of, virtual
 from pyswarm import Grants, InvalidArgument
-from pyswarm.control.frames import Op
+from pyswarm._api.control.frames import Op
+from pyswarm._api.sdk.object_requests import ObjectRequests
+from pyswarm._core.store import indexes
 from pyswarm.model.object_filter import ObjectFilter
-from pyswarm.sdk.object_requests import ObjectRequests
-from pyswarm.store import indexes
 
 NAMES = [a + b + c for a in ("a", "B", "é") for b in ("", "/", "*", " x") for c in ("", "1", "Z")]
 LABELS = [{}, {"a": "1"}, {"a": "2", "b": "1"}, {"a": "1", "b": "1"}, {"a": ""}, {"a=1": "2"}]

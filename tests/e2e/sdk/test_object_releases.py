@@ -8,7 +8,7 @@ import trio
 
 import pyswarm
 from pyswarm import FailedPrecondition, InvalidArgument, UndecodableObject
-from pyswarm.sdk.object_requests import object_problems
+from pyswarm._api.sdk.object_requests import object_problems
 from pyswarm.testing import LocalSwarm
 
 

@@ -22,9 +22,9 @@ from pyswarm import (
     Unavailable,
     UndecodableObject,
 )
-from pyswarm.daemon import HostConfig, control, open_host
-from pyswarm.sdk.backends.local.backup import restore
-from pyswarm.store import watch
+from pyswarm._api.daemon import HostConfig, control, open_host
+from pyswarm._api.sdk.backends.local.backup import restore
+from pyswarm._core.store import watch
 from swarms import WAIT_S, until
 
 

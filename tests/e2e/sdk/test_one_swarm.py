@@ -17,12 +17,12 @@ import trio
 import pyswarm
 from e2e.sdk.test_forming import SECRET, replicas, until_voters
 from pyswarm import Cluster, PeerUnreachable
+from pyswarm._core.node import divergence
+from pyswarm._core.replicas import startup, supervisor
+from pyswarm._runtime import bootstrap
+from pyswarm._runtime.node_disk import set_aside
+from pyswarm._runtime.recovery import ReopenOptions
 from pyswarm.model import replace
-from pyswarm.node import divergence
-from pyswarm.replicas import startup, supervisor
-from pyswarm.runtime import bootstrap
-from pyswarm.runtime.node_disk import set_aside
-from pyswarm.runtime.recovery import ReopenOptions
 from pyswarm.storage import FileDirectory
 from pyswarm.storage.files import SystemFiles
 from pyswarm.testing import LocalSwarm

@@ -10,7 +10,12 @@ import pytest
 import trio
 
 from pyswarm import CallableExecutor, Cluster
-from pyswarm.docker.api.errors import status_and_text
+from pyswarm._core.docker_api.errors import status_and_text
+from pyswarm._core.node import held_replies
+from pyswarm._core.node.calls import RequestForwarder
+from pyswarm._core.node.messages import ForwardReply, ForwardRequest, JoinReply
+from pyswarm._core.store import records
+from pyswarm._io.ioutil import clock
 from pyswarm.errors import (
     AlreadyExists,
     DeadlineExceeded,
@@ -22,12 +27,7 @@ from pyswarm.errors import (
     SwarmError,
     Unavailable,
 )
-from pyswarm.ioutil import clock
 from pyswarm.model.requests import ReleaseLock
-from pyswarm.node import held_replies
-from pyswarm.node.calls import RequestForwarder
-from pyswarm.node.messages import ForwardReply, ForwardRequest, JoinReply
-from pyswarm.store import records
 from pyswarm.testing import LocalSwarm
 
 

@@ -23,8 +23,8 @@ from prometheus_client import CollectorRegistry
 import node_parts
 import pyswarm
 from pyswarm import CallableExecutor, MemoryNetwork, ProcessExecutor, errors
+from pyswarm._io.ioutil.observe import Counters
 from pyswarm.blocking import Cluster
-from pyswarm.ioutil.observe import Counters
 from pyswarm.storage import MemoryDirectory
 
 WAIT_S = 60

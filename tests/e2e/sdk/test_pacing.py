@@ -8,7 +8,7 @@ import trio
 from e2e.sdk.test_credentials import Flag, Report, limited_to, manager
 from e2e.sdk.test_misused_credentials import manager_and_task
 from pyswarm import Grants, ResourceExhausted
-from pyswarm.control import guard, pacing, permissions, server
+from pyswarm._api.control import guard, pacing, permissions, server
 
 
 async def fill(cluster, prefix, count):

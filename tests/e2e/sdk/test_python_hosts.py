@@ -18,8 +18,8 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 
 from pyswarm import Cluster, InvalidArgument
+from pyswarm._io.ioutil.capabilities import can_make_namespaces
 from pyswarm.executors import CallableExecutor
-from pyswarm.ioutil.capabilities import can_make_namespaces
 from swarms import WAIT_S, free_ports
 
 APACHE, MODULES = "/usr/sbin/apache2", "/usr/lib/apache2/modules"

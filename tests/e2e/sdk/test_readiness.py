@@ -20,9 +20,9 @@ from pyswarm import (
     blocking,
     service_spec,
 )
+from pyswarm._io.ioutil.process_table import listening
 from pyswarm.executors import CallableExecutor
 from pyswarm.executors.probes import NetworkProbes
-from pyswarm.ioutil.process_table import listening
 from pyswarm.model import Healthcheck
 from swarms import WAIT_S, free_ports
 

@@ -12,14 +12,14 @@ import trio
 
 import pyswarm
 from pyswarm import Cluster, FailedPrecondition, PermissionDenied
-from pyswarm.node.formation import PeerState
-from pyswarm.node.inputs import RefuseDisk
+from pyswarm._api.sdk.backends.local import forming
+from pyswarm._api.sdk.backends.local.backup import restore
+from pyswarm._core.node.formation import PeerState
+from pyswarm._core.node.inputs import RefuseDisk
+from pyswarm._core.replicas import supervisor
+from pyswarm._runtime import commit_hint
+from pyswarm._runtime.tls.forming import ask_peer
 from pyswarm.raft.starts import OUTDATED
-from pyswarm.replicas import supervisor
-from pyswarm.runtime import commit_hint
-from pyswarm.runtime.tls.forming import ask_peer
-from pyswarm.sdk.backends.local import forming
-from pyswarm.sdk.backends.local.backup import restore
 from pyswarm.secretstore import UnlockKey
 from swarms import WAIT_S, executor, free_ports
 

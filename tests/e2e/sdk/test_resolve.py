@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from pyswarm import Cluster, blocking
+from pyswarm._runtime import MemoryNetwork
 from pyswarm.errors import NotFound, Unavailable
-from pyswarm.runtime import MemoryNetwork
 from pyswarm.storage import MemoryDirectory
 from pyswarm.testing import LocalSwarm
 from swarms import executor, one_node, until

@@ -14,14 +14,14 @@ import trio
 import trio.lowlevel
 
 from pyswarm import ChangeService, Load, blocking, by_cpu
+from pyswarm._api.sdk import Blocked, Converged, Failed
+from pyswarm._core.node.explain import service_note
+from pyswarm._io.ioutil.clock import SystemClock
+from pyswarm._runtime.secret_drivers import DriverRequest
 from pyswarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.executors import CallableExecutor, ProcessExecutor
-from pyswarm.ioutil.clock import SystemClock
 from pyswarm.model import TaskState, UpdateState
 from pyswarm.model.change import changed
-from pyswarm.node.explain import service_note
-from pyswarm.runtime.secret_drivers import DriverRequest
-from pyswarm.sdk import Blocked, Converged, Failed
 from pyswarm.testing import LocalSwarm
 from swarms import IMAGES, WAIT_S, one_node, until
 

@@ -9,6 +9,7 @@ import trio
 
 from e2e.sdk.test_credentials import limited_to, manager
 from pyswarm import Cluster, Grants
+from pyswarm._api.web.details import service_details
 from pyswarm.errors import (
     DeadlineExceeded,
     FailedPrecondition,
@@ -18,7 +19,6 @@ from pyswarm.errors import (
     PermissionDenied,
 )
 from pyswarm.testing import LocalSwarm
-from pyswarm.web.details import service_details
 from swarms import IMAGES, until
 
 

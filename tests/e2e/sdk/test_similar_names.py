@@ -6,8 +6,8 @@ import pytest
 import trio
 
 from pyswarm import LocalSwarm, NotFound
+from pyswarm._core.node import payloads, rotations
 from pyswarm.model import replace
-from pyswarm.node import payloads, rotations
 
 
 def swarm_that_reports_to(seen):

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from pyswarm import Cluster
-from pyswarm.docker.api.convert import show_service_spec
+from pyswarm._core.docker_api.convert import show_service_spec
 from pyswarm.errors import FailedPrecondition, NotFound, Unimplemented
 from stack_form import differences, normal
 from swarms import one_node

@@ -14,12 +14,13 @@ import pytest
 import trio
 
 from pyswarm import CallableExecutor, Cluster, Converged, Daemon, Failed, blocking
-from pyswarm.agent import TaskContext
+from pyswarm._api.daemon import HostConfig, control, open_host
+from pyswarm._base.document import Place
+from pyswarm._core.agent import TaskContext
+from pyswarm._io.registry import Credentials
+from pyswarm._runtime import MemoryNetwork
 from pyswarm.compose import External, Stack
 from pyswarm.compose.stack import NAMESPACE
-from pyswarm.daemon import HostConfig, control, open_host
-from pyswarm.docker.registry import Credentials
-from pyswarm.document import Place
 from pyswarm.errors import (
     DeadlineExceeded,
     FailedPrecondition,
@@ -40,7 +41,6 @@ from pyswarm.model import (
     ServiceSpec,
     TaskSpec,
 )
-from pyswarm.runtime import MemoryNetwork
 from swarms import WAIT_S, executor, one_node, sleeper
 
 LABELS = {NAMESPACE: "shop"}

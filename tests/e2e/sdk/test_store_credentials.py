@@ -26,7 +26,7 @@ from e2e.sdk.test_backup_stores import (  # noqa: F401  (two of these are fixtur
     refusing,
 )
 from pyswarm import BackupPolicy, InvalidArgument
-from pyswarm.runtime.cloud_store import CloudStore
+from pyswarm._runtime.cloud_store import CloudStore
 
 pytest.importorskip("obstore")
 

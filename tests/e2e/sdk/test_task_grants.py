@@ -7,9 +7,9 @@ import trio
 import trio.testing
 
 from pyswarm import Cluster, Grants, InvalidArgument, PermissionDenied, blocking, service_spec
+from pyswarm._api.control.frames import Frames
+from pyswarm._core.docker_api.convert.services import show_service_spec
 from pyswarm.compose import load_stack
-from pyswarm.control.frames import Frames
-from pyswarm.docker.api.convert.services import show_service_spec
 from pyswarm.model.change import changed
 from pyswarm.model.grants import parse_grants
 from pyswarm.testing import LocalSwarm

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from pyswarm.agent import TaskContext
+from pyswarm._core.agent import TaskContext
 from pyswarm.errors import InvalidArgument
 from pyswarm.executors import CallableExecutor
 from swarms import WAIT_S, one_node, until

@@ -9,11 +9,11 @@ from e2e.sdk.test_credentials import Report, limited_to, manager
 from e2e.sdk.test_locks import queued
 from e2e.sdk.test_object_cache import Flag, virtual
 from pyswarm import Grants
-from pyswarm.node.listeners import BOOKMARK_EVERY
-from pyswarm.runtime.node import RunningNode
-from pyswarm.sdk import locks
-from pyswarm.sdk.object_requests import ObjectRequests
-from pyswarm.store import watch
+from pyswarm._api.sdk import locks
+from pyswarm._api.sdk.object_requests import ObjectRequests
+from pyswarm._core.node.listeners import BOOKMARK_EVERY
+from pyswarm._core.store import watch
+from pyswarm._runtime.node import RunningNode
 from swarms import until
 
 

@@ -10,11 +10,11 @@ import pytest
 import trio
 
 from pyswarm import Cluster
+from pyswarm._runtime import MemoryNetwork
 from pyswarm.errors import DeadlineExceeded, Unavailable
 from pyswarm.model import Request, TaskState, service_spec
 from pyswarm.model.requests import CreateService
 from pyswarm.raft.starts import unanswered_peers
-from pyswarm.runtime import MemoryNetwork
 from pyswarm.storage import directory
 from pyswarm.storage.files import SystemFiles
 from pyswarm.testing import LocalSwarm

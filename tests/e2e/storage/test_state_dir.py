@@ -12,8 +12,8 @@ import pytest
 import trio
 
 from pyswarm import Cluster
+from pyswarm._runtime import MemoryNetwork
 from pyswarm.errors import FailedPrecondition
-from pyswarm.runtime import MemoryNetwork
 from pyswarm.storage import (
     DamagedRecords,
     DirectoryInUse,

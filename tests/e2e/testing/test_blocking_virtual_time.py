@@ -14,8 +14,8 @@ import pytest
 import trio
 
 from pyswarm import blocking
+from pyswarm._io.ioutil import virtual_threads
 from pyswarm.errors import FailedPrecondition, SwarmError, Unimplemented
-from pyswarm.ioutil import virtual_threads
 from pyswarm.testing import LocalSwarm
 
 

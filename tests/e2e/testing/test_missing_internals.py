@@ -12,8 +12,8 @@ import pytest
 import trio
 
 from pyswarm import CallableExecutor, Cluster, blocking
+from pyswarm._io.ioutil import internals, wsgi_servers
 from pyswarm.errors import Unimplemented
-from pyswarm.ioutil import internals, wsgi_servers
 from pyswarm.testing import LocalSwarm, VirtualEventLoop
 
 RELEASES = {"trio": f"trio {trio.__version__}", "asyncio": f"Python {platform.python_version()}"}

@@ -19,8 +19,8 @@ import trio
 import trio.testing
 
 from pyswarm import CallableExecutor, Cluster
+from pyswarm._core.sim.logdisk import LogDisk
 from pyswarm.errors import FailedPrecondition, InvalidArgument, Unimplemented
-from pyswarm.sim.logdisk import LogDisk
 from pyswarm.testing import LocalSwarm, placement
 
 EXAMPLES = Path(__file__).parents[3] / "examples"

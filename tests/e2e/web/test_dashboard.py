@@ -15,9 +15,9 @@ import trio
 
 from browser import CHROMIUM, browser
 from pyswarm import Cluster, Grants
+from pyswarm._api.web import feed
 from pyswarm.errors import InvalidArgument
 from pyswarm.testing import LocalSwarm
-from pyswarm.web import feed
 
 HOSTILE = "<img src=x onerror=alert(1)>"
 

@@ -18,9 +18,9 @@ from typing import Any
 import attrs
 import pytest
 
+from pyswarm._core.orchestrator.rollout import progress
 from pyswarm.model.specs import ContainerSpec, Replicated, RestartPolicy, ServiceSpec, UpdateConfig
 from pyswarm.model.states import Availability, FailureAction, NodeState, UpdateOrder
-from pyswarm.orchestrator.rollout import progress
 from unit.orchestrator.harness import Program, ReconcilerHarness, make_spec
 
 SCRIPTS = sorted(Path(__file__).parent.glob("*.txt"))

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from pyswarm.agent import (
+from pyswarm._base.env import Rng
+from pyswarm._base.machine import Effect
+from pyswarm._core.agent import (
     Agent,
     FromManager,
     ManagersKnown,
@@ -15,9 +17,7 @@ from pyswarm.agent import (
     SaveTask,
     ToManager,
 )
-from pyswarm.env import Rng
 from pyswarm.errors import SwarmError
-from pyswarm.machine import Effect
 from pyswarm.model.objects import Node, NodeDescription, Task
 from pyswarm.model.session import (
     Assignments,

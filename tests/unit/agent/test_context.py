@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm.agent import TaskFile, TaskRejected, parse_environment, task_context
+from pyswarm._core.agent import TaskFile, TaskRejected, parse_environment, task_context
 from pyswarm.model.objects import Endpoint, NetworkAttachment, Task
 from pyswarm.model.specs import AttachmentSpec, ContainerSpec, EndpointSpec, PortConfig, TaskSpec
 from pyswarm.model.states import Protocol, PublishMode

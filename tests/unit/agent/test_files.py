@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm.agent import Operation, Perform, SavedTask, Tick
+from pyswarm._core.agent import Operation, Perform, SavedTask, Tick
 from pyswarm.model.objects import TaskStatus
 from pyswarm.model.references import CONFIGS_ROOT, SECRETS_ROOT, target_path
 from pyswarm.model.session import Dependency, Plain

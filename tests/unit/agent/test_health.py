@@ -4,9 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm.agent.executor import Exited
-from pyswarm.agent.health import Health, HealthState, healthcheck_of, probe_command, probe_failure
-from pyswarm.agent.progress import STEPS, after_operation, mark_unhealthy
+from pyswarm._core.agent.executor import Exited
+from pyswarm._core.agent.health import (
+    Health,
+    HealthState,
+    healthcheck_of,
+    probe_command,
+    probe_failure,
+)
+from pyswarm._core.agent.progress import STEPS, after_operation, mark_unhealthy
 from pyswarm.model.objects import Task, TaskStatus
 from pyswarm.model.specs import ContainerSpec, Healthcheck, TaskSpec
 from pyswarm.model.states import TaskState

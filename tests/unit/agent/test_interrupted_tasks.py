@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm.agent import Exited, Operation, Started, Stop, Tick
+from pyswarm._core.agent import Exited, Operation, Started, Stop, Tick
 from pyswarm.model.states import TaskState
 
 from .harness import AgentHarness, make_task, performed, saved

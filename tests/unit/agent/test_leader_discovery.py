@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm.agent import ManagersKnown, SessionLost, Tick, ToManager
-from pyswarm.agent.session import ANSWER_SECONDS
-from pyswarm.dispatch.dispatcher import TAKEOVER_PERIODS
-from pyswarm.env import Rng
-from pyswarm.machine import Effect
+from pyswarm._base.env import Rng
+from pyswarm._base.machine import Effect
+from pyswarm._core.agent import ManagersKnown, SessionLost, Tick, ToManager
+from pyswarm._core.agent.session import ANSWER_SECONDS
+from pyswarm._core.dispatch.dispatcher import TAKEOVER_PERIODS
 from pyswarm.model.objects import Node
 from pyswarm.model.session import (
     Assignments,

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from itertools import pairwise
 
-from pyswarm.agent import (
+from pyswarm._base.machine import Effect
+from pyswarm._core.agent import (
     ManagersKnown,
     SessionFound,
     SessionLost,
@@ -13,7 +14,6 @@ from pyswarm.agent import (
     Tick,
     ToManager,
 )
-from pyswarm.machine import Effect
 from pyswarm.model.objects import Node
 from pyswarm.model.session import OpenSession, SessionOpened, SessionRefused
 from unit.agent.harness import LEADER, OTHER, AgentHarness

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm.agent import (
+from pyswarm._core.agent import (
     Exited,
     Operation,
     SavedTask,
@@ -16,7 +16,7 @@ from pyswarm.agent import (
     TemporaryFailure,
     Tick,
 )
-from pyswarm.agent.progress import next_step
+from pyswarm._core.agent.progress import next_step
 from pyswarm.errors import Internal, SwarmError
 from pyswarm.model.objects import TaskStatus
 from pyswarm.model.states import DESIRED_STATES, TaskState

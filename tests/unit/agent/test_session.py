@@ -5,7 +5,8 @@ from __future__ import annotations
 import attrs
 import pytest
 
-from pyswarm.agent import (
+from pyswarm._base.env import Rng
+from pyswarm._core.agent import (
     AgentStopped,
     DescriptionChanged,
     FromManager,
@@ -17,9 +18,8 @@ from pyswarm.agent import (
     Stop,
     Tick,
 )
-from pyswarm.agent.remotes import BAD, BIAS, GOOD, Remotes
-from pyswarm.agent.reporter import TRANSIENT_DELAY_SECONDS
-from pyswarm.env import Rng
+from pyswarm._core.agent.remotes import BAD, BIAS, GOOD, Remotes
+from pyswarm._core.agent.reporter import TRANSIENT_DELAY_SECONDS
 from pyswarm.model.formats import introduced
 from pyswarm.model.objects import Network, Node, NodeDescription, TaskStatus
 from pyswarm.model.replace import replace

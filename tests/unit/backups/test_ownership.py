@@ -6,8 +6,8 @@ from itertools import product
 
 import pytest
 
-from pyswarm.backups.layout import Record, StoredSnapshot, owner_name
-from pyswarm.backups.ownership import (
+from pyswarm._core.backups.layout import Record, StoredSnapshot, owner_name
+from pyswarm._core.backups.ownership import (
     Activity,
     Head,
     Superseded,
@@ -17,9 +17,9 @@ from pyswarm.backups.ownership import (
     has_later_writes,
     obstacle,
 )
+from pyswarm._core.node.formation import PeerState
+from pyswarm._core.node.history import Mark, Position
 from pyswarm.errors import Unavailable
-from pyswarm.node.formation import PeerState
-from pyswarm.node.history import Mark, Position
 
 EARLIER, EPOCH, LATER, UNRELATED = (generation << 32 | 7 for generation in (4, 5, 6, 900))
 OWNER, MARK = owner_name("ours", EPOCH), Mark(0, 0, 1)

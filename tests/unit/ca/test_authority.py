@@ -5,6 +5,7 @@ from __future__ import annotations
 import attrs
 import pytest
 
+from pyswarm._base.env import Rng
 from pyswarm.ca import (
     CertificateRejected,
     Identity,
@@ -17,7 +18,6 @@ from pyswarm.ca import (
     create_key,
 )
 from pyswarm.ca.authority import apply_rotation_request, initial_state, running_rotation, signer
-from pyswarm.env import Rng
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Role, TLSInfo
 

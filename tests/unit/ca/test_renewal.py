@@ -8,8 +8,8 @@ import sys
 import pytest
 
 import pyswarm.ca
+from pyswarm._base.env import Rng
 from pyswarm.ca import check_expiry, renewal_time, retry_delay
-from pyswarm.env import Rng
 from pyswarm.errors import InvalidArgument
 
 DAYS_90 = 90 * 86_400.0

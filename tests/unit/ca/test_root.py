@@ -18,6 +18,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from pyswarm._base.env import Rng
 from pyswarm.ca import (
     CertificateRejected,
     Identity,
@@ -31,7 +32,6 @@ from pyswarm.ca import (
 )
 from pyswarm.ca.certificate import dump_bundle, load_bundle, to_datetime
 from pyswarm.ca.keys import dump_key, load_key, public_der, public_key_of
-from pyswarm.env import Rng
 from pyswarm.errors import FailedPrecondition, Unauthenticated
 from pyswarm.model.states import Role
 

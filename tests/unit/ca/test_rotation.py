@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from pyswarm._base.env import Rng
 from pyswarm.ca import (
     CertificateRejected,
     Identity,
@@ -15,7 +16,6 @@ from pyswarm.ca import (
     decide_rotation,
 )
 from pyswarm.ca.certificate import load_bundle
-from pyswarm.env import Rng
 from pyswarm.errors import FailedPrecondition, InvalidArgument
 from pyswarm.model.states import Role
 

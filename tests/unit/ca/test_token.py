@@ -8,6 +8,7 @@ from pathlib import Path
 import attrs
 import pytest
 
+from pyswarm._base.env import Rng
 from pyswarm.ca import (
     FingerprintMismatch,
     InvalidJoinToken,
@@ -16,7 +17,6 @@ from pyswarm.ca import (
     WrongJoinToken,
     role_of_token,
 )
-from pyswarm.env import Rng
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.states import Role
 

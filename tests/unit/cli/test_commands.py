@@ -116,7 +116,7 @@ def history(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, Any]]:
         figures |= {"settled_s": 9.0, "settled_half_s": 1.0, "settled_99_s": 8.0}
         return {**figures, "violations": found, "digest": "d1"}
 
-    monkeypatch.setattr("pyswarm.sim.campaign.run", campaign)
+    monkeypatch.setattr("pyswarm._core.sim.campaign.run", campaign)
     return violations
 
 

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
+from pyswarm._api.sdk.update_status import UpdateStep
+from pyswarm._core.node.convergence import Converged
 from pyswarm.cli import screen as module
 from pyswarm.cli.screen import Screen, bar
-from pyswarm.node.convergence import Converged
-from pyswarm.sdk.update_status import UpdateStep
 
 
 class Service:

@@ -7,13 +7,13 @@ import shlex
 import click
 import pytest
 
+from pyswarm._api.sdk.jobs import Job
 from pyswarm.cli.service_flags import changes_of, options_of
 from pyswarm.cli.services import create, run, update
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import BindOptions, Mount, MountType, service_spec
 from pyswarm.model.build import KEYWORDS
 from pyswarm.model.change import LIST_OPTIONS, changed
-from pyswarm.sdk.jobs import Job
 
 OWN = (
     "to_previous",

@@ -16,10 +16,10 @@ from typing import Any
 import attrs
 import pytest
 
+from pyswarm._core.docker_api.convert import GoStruct, service_spec_of
+from pyswarm._core.docker_api.convert.shapes import SERVICE_SPEC
 from pyswarm.cli.stack import requests_of, yaml_of
 from pyswarm.compose import Stack, load_stack, merge_files
-from pyswarm.docker.api.convert import GoStruct, service_spec_of
-from pyswarm.docker.api.convert.shapes import SERVICE_SPEC
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import ServiceSpec
 from stack_form import differences, normal

@@ -6,8 +6,8 @@ from collections.abc import Mapping
 
 import pytest
 
+from pyswarm._base.document.reader import SIZE_MAX
 from pyswarm.compose import Stack, load_stack, merge_files
-from pyswarm.document.reader import SIZE_MAX
 from pyswarm.errors import InvalidArgument
 
 

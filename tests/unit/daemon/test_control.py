@@ -17,11 +17,11 @@ import trio.testing
 from click.testing import CliRunner
 
 from first_mistakes import check_first_mistakes
-from pyswarm import AddService, Cluster, Converged, Daemon, Drain, Scale, blocking, sdk
-from pyswarm.cli.commands import pyswarm
-from pyswarm.control import server
-from pyswarm.control.codec import Wire
-from pyswarm.control.frames import (
+from pyswarm import AddService, Cluster, Converged, Daemon, Drain, Scale, blocking
+from pyswarm._api import sdk
+from pyswarm._api.control import server
+from pyswarm._api.control.codec import Wire
+from pyswarm._api.control.frames import (
     ANSWER_BYTES_MAX,
     HEAD,
     MAGIC,
@@ -30,9 +30,13 @@ from pyswarm.control.frames import (
     Frames,
     Op,
 )
-from pyswarm.daemon import Host, HostConfig, control, open_host
-from pyswarm.daemon.process import notify
-from pyswarm.docker.api import host_operations
+from pyswarm._api.daemon import Host, HostConfig, control, open_host
+from pyswarm._api.daemon.process import notify
+from pyswarm._api.sdk.operations import all_targets
+from pyswarm._core.docker_api import host_operations
+from pyswarm._runtime import MemoryNetwork, TlsNetwork
+from pyswarm._runtime.backup import Backup
+from pyswarm.cli.commands import pyswarm
 from pyswarm.errors import (
     AlreadyExists,
     FailedPrecondition,
@@ -45,9 +49,6 @@ from pyswarm.errors import (
     encode_error,
 )
 from pyswarm.model import NodeState, ServiceSpec, objects, specs
-from pyswarm.runtime import MemoryNetwork, TlsNetwork
-from pyswarm.runtime.backup import Backup
-from pyswarm.sdk.operations import all_targets
 from swarms import WAIT_S, executor, until
 
 

@@ -12,17 +12,17 @@ import attrs
 import pytest
 import trio
 
-from pyswarm import sdk
-from pyswarm.agent import outage
+from pyswarm._api import sdk
+from pyswarm._api.daemon import Host, HostConfig, host, open_host
+from pyswarm._core.agent import outage
+from pyswarm._core.docker_api import host_operations
+from pyswarm._core.docker_api.host_operations import HostState, InitSwarm, JoinSwarm
+from pyswarm._runtime import MemoryNetwork, TlsNetwork, bootstrap as founding
+from pyswarm._runtime.tls import joining
 from pyswarm.ca import InvalidJoinToken, JoinToken, RootCA
-from pyswarm.daemon import Host, HostConfig, host, open_host
-from pyswarm.docker.api import host_operations
-from pyswarm.docker.api.host_operations import HostState, InitSwarm, JoinSwarm
 from pyswarm.errors import AlreadyExists, InvalidArgument, SwarmError, Unavailable
 from pyswarm.ipam import InvalidPool
 from pyswarm.model import SwarmSpec
-from pyswarm.runtime import MemoryNetwork, TlsNetwork, bootstrap as founding
-from pyswarm.runtime.tls import joining
 from pyswarm.secretstore import InvalidUnlockKey, UnlockKey
 from pyswarm.storage import DirectoryInUse
 from swarms import WAIT_S, executor, until

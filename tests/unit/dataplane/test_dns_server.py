@@ -13,11 +13,11 @@ import pytest
 import trio
 from dnslib import EDNS0, QTYPE, RCODE, RR, TXT, A, DNSQuestion, DNSRecord
 
-from pyswarm.dataplane.dns import Forwarder, NameServer, ResolvConf, forwarder, server
+from pyswarm._core.network import Asker, Names, NetworksView
+from pyswarm._io.dataplane.dns import Forwarder, NameServer, ResolvConf, forwarder, server
 from pyswarm.model import Network
 from pyswarm.model.session import NetworkMember, NetworkNews, NetworkService
 from pyswarm.model.specs import IPAMConfig, NetworkSpec
-from pyswarm.network import Asker, Names, NetworksView
 
 HOST = "127.0.0.1"
 BACK = Asker(("back",))

@@ -7,7 +7,11 @@ from ipaddress import IPv4Network
 import pytest
 
 from pyswarm import Cluster
-from pyswarm.dataplane.overlay.gateway_subnet import POOL_VARIABLE, configured_pools, free_subnet
+from pyswarm._io.dataplane.overlay.gateway_subnet import (
+    POOL_VARIABLE,
+    configured_pools,
+    free_subnet,
+)
 from pyswarm.errors import InvalidArgument
 
 

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import trio
 
-from pyswarm.agent import TaskContext, task_context
-from pyswarm.dataplane.hosts_files import HOSTS, OWN_FILES_MAX, HostsFiles
+from pyswarm._core.agent import TaskContext, task_context
+from pyswarm._core.network import Asker, Names, NetworksView
+from pyswarm._io.dataplane.hosts_files import HOSTS, OWN_FILES_MAX, HostsFiles
 from pyswarm.model import ContainerSpec, Task, TaskSpec
 from pyswarm.model.session import NetworkNews
-from pyswarm.network import Asker, Names, NetworksView
 from unit.network.test_names import BACK, task
 
 ASKER = Asker(("back",))

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from queue import SimpleQueue
 
-from pyswarm.dataplane.mesh.loop import PollLoop
+from pyswarm._io.dataplane.mesh.loop import PollLoop
 
 
 def test_timeout_does_not_count_the_idle_time_before_it_was_set(monkeypatch):
     now, calls = 0.0, SimpleQueue()
-    monkeypatch.setattr("pyswarm.dataplane.mesh.loop.monotonic", lambda: now)
+    monkeypatch.setattr("pyswarm._io.dataplane.mesh.loop.monotonic", lambda: now)
     loop = PollLoop("test")
 
     def stay_idle():

@@ -11,14 +11,14 @@ import pytest
 import trio
 import trio.testing
 
-from pyswarm.agent import NetworksChanged
-from pyswarm.dataplane.overlay import TaskNetworks
+from pyswarm._core.agent import NetworksChanged
+from pyswarm._core.network import NetworksView
+from pyswarm._core.network.overlay import Segment
+from pyswarm._io.dataplane.overlay import TaskNetworks
 from pyswarm.errors import TaskRejected
 from pyswarm.model import ContainerSpec, Network, NetworkAttachment, NetworkSpec, Task, TaskSpec
 from pyswarm.model.objects import VXLAN_OPTION
 from pyswarm.model.session import NetworkMember, NetworkNews
-from pyswarm.network import NetworksView
-from pyswarm.network.overlay import Segment
 
 
 class FakeKernel:
@@ -124,7 +124,7 @@ async def test_a_network_that_comes_back_after_a_failure_is_made_again(
     failed, token = trio.Event(), trio.lowlevel.current_trio_token()
     kernel = Failing()
     kernel.may_remove.set()
-    monkeypatch.setattr("pyswarm.dataplane.overlay.task_networks.RETRY_S", 0.01)
+    monkeypatch.setattr("pyswarm._io.dataplane.overlay.task_networks.RETRY_S", 0.01)
     networks = TaskNetworks(SimpleNamespace(node_id="n1", networks=()), NetworksView(), print)
     networks.is_on = True
     monkeypatch.setattr(networks, "_kernel", kernel)
@@ -155,7 +155,7 @@ async def test_a_first_task_and_a_first_network_share_one_fabric(
         opened.append(FakeKernel())
         return opened[-1]
 
-    monkeypatch.setattr("pyswarm.dataplane.overlay.task_networks._open", open_kernel)
+    monkeypatch.setattr("pyswarm._io.dataplane.overlay.task_networks._open", open_kernel)
     agent: Any = SimpleNamespace(node_id="n1", networks=(), managers=())
     networks = TaskNetworks(agent, NetworksView(), print)
     networks.is_on = True
@@ -196,7 +196,7 @@ async def test_a_node_that_stops_while_its_fabric_is_created_removes_it(monkeypa
         may_end.wait()
         return SimpleNamespace(apply=lambda *_: None, close=lambda: closed.append(True))
 
-    module = "pyswarm.dataplane.overlay.task_networks"
+    module = "pyswarm._io.dataplane.overlay.task_networks"
     monkeypatch.setattr(f"{module}._open", open_kernel)
     monkeypatch.setattr(f"{module}._clean_up_after_killed_nodes", lambda: None)
     monkeypatch.setattr(f"{module}.has_overlay_networking", lambda _: True)

@@ -10,10 +10,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from pyswarm.dataplane.mesh import udp_proxy
-from pyswarm.dataplane.mesh.loop import PollLoop
-from pyswarm.network import Forward, Port, Target
-from pyswarm.network.proxy_protocol import proxy_header
+from pyswarm._core.network import Forward, Port, Target
+from pyswarm._core.network.proxy_protocol import proxy_header
+from pyswarm._io.dataplane.mesh import udp_proxy
+from pyswarm._io.dataplane.mesh.loop import PollLoop
 
 WAIT_S = 30.0
 
@@ -23,7 +23,7 @@ class PublishedPort:
 
     def __init__(self, client, task, monkeypatch):
         self.client, self.task, self.now, self.lookups = client, task, 0.0, SimpleQueue()
-        monkeypatch.setattr("pyswarm.dataplane.mesh.loop.monotonic", lambda: self.now)
+        monkeypatch.setattr("pyswarm._io.dataplane.mesh.loop.monotonic", lambda: self.now)
         self.loop = PollLoop("test")
         callbacks = SimpleNamespace(
             unreachable_nodes={},

@@ -6,16 +6,17 @@ from typing import Any
 
 import pytest
 
-from pyswarm.dispatch import Dispatcher
-from pyswarm.dispatch.dispatcher import (
+from pyswarm._base.env import Rng
+from pyswarm._base.machine import Reason
+from pyswarm._core.dispatch import Dispatcher
+from pyswarm._core.dispatch.dispatcher import (
     GRACE_PERIODS,
     PERIOD_JITTER,
     RATE_COUNT,
     RATE_WINDOW_S,
     TAKEOVER_PERIODS,
 )
-from pyswarm.env import Rng
-from pyswarm.machine import Reason
+from pyswarm._core.store import Commit, Store
 from pyswarm.model import (
     Availability,
     Certificate,
@@ -45,7 +46,6 @@ from pyswarm.model.session import (
     StatusRecorded,
     Trust,
 )
-from pyswarm.store import Commit, Store
 
 WHY = Reason("test")
 MANAGERS = (ManagerAddress("m", "m:1"),)

@@ -1,8 +1,8 @@
 """A leader with many sessions has their heartbeats arrive in groups."""
 
-from pyswarm.dispatch import Dispatcher
-from pyswarm.dispatch.dispatcher import GROUPED_FROM_SESSIONS
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
+from pyswarm._core.dispatch import Dispatcher
+from pyswarm._core.dispatch.dispatcher import GROUPED_FROM_SESSIONS
 from unit.dispatch.test_dispatcher import LONGEST, MANAGERS, PERIOD, SHORTEST, DispatcherHarness
 
 

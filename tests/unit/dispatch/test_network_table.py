@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm.agent.context import own_addresses
-from pyswarm.dispatch.network_table import task_on
+from pyswarm._core.agent.context import own_addresses
+from pyswarm._core.dispatch.network_table import task_on
 from pyswarm.model import NetworkAttachment, Task, TaskState, service_spec
 from unit.node.control_harness import ControlHarness
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from pyswarm.dispatch.session import Session, is_stable
-from pyswarm.machine import Reason
+from pyswarm._base.machine import Reason
+from pyswarm._core.dispatch.session import Session, is_stable
+from pyswarm._core.store import Store
 from pyswarm.model import (
     Config,
     ConfigReference,
@@ -21,7 +22,6 @@ from pyswarm.model import (
     TaskState,
     replace,
 )
-from pyswarm.store import Store
 
 WHY = Reason("test")
 

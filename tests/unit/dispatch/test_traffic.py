@@ -6,9 +6,10 @@ from typing import Any
 
 import attrs
 
-from pyswarm.dispatch import Dispatcher
-from pyswarm.env import Rng
-from pyswarm.machine import Reason
+from pyswarm._base.env import Rng
+from pyswarm._base.machine import Reason
+from pyswarm._core.dispatch import Dispatcher
+from pyswarm._core.store import Store
 from pyswarm.model import (
     Endpoint,
     Node,
@@ -23,7 +24,6 @@ from pyswarm.model import (
 )
 from pyswarm.model.formats import introduced
 from pyswarm.model.session import Assignments, Traffic
-from pyswarm.store import Store
 
 WHY = Reason("test")
 PORTS = Endpoint(ports=(PortConfig(80, 8080),))

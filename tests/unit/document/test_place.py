@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from pyswarm.document import Place, read_document
+from pyswarm._base.document import Place, read_document
 from pyswarm.errors import InvalidArgument
 
 READERS = {

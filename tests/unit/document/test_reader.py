@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import yaml
 
-from pyswarm.document import MappingNode, ScalarNode, read_document, read_documents
+from pyswarm._base.document import MappingNode, ScalarNode, read_document, read_documents
 from pyswarm.errors import FailedPrecondition, InvalidArgument
 
 

@@ -7,14 +7,17 @@ from typing import Any
 import attrs
 import pytest
 
-from pyswarm.env import Rng
-from pyswarm.invariants.state import (
+from pyswarm._base.env import Rng
+from pyswarm._base.machine import Reason
+from pyswarm._core.invariants.state import (
     ForwardOnly,
     OneLeaderPerTerm,
     SameCommits,
     check_rebuilt_reconcilers,
 )
-from pyswarm.machine import Reason
+from pyswarm._core.node import Observed, Published
+from pyswarm._core.sim import Violation, check_settled, check_view
+from pyswarm._core.store import Change, Commit, Store
 from pyswarm.model import (
     Availability,
     Endpoint,
@@ -38,9 +41,6 @@ from pyswarm.model import (
     VirtualIP,
     replace,
 )
-from pyswarm.node import Observed, Published
-from pyswarm.sim import Violation, check_settled, check_view
-from pyswarm.store import Change, Commit, Store
 
 WHY = Reason("test")
 

@@ -7,14 +7,16 @@ from typing import Any
 
 import attrs
 
-from pyswarm.invariants.approvals import check_approvals
-from pyswarm.invariants.schedules import ScheduledRuns, check_overlaps
-from pyswarm.invariants.tasks import (
+from pyswarm._base.machine import Reason
+from pyswarm._core.invariants.approvals import check_approvals
+from pyswarm._core.invariants.schedules import ScheduledRuns, check_overlaps
+from pyswarm._core.invariants.tasks import (
     SecretsReachOnlyTheirNodes,
     UpdatesRespectSettings,
     check_lifecycles,
 )
-from pyswarm.machine import Reason
+from pyswarm._core.node import Published, SendTo
+from pyswarm._core.store import Change, Commit, Store
 from pyswarm.model import (
     JobStatus,
     Replicated,
@@ -32,8 +34,6 @@ from pyswarm.model import (
     service_spec,
 )
 from pyswarm.model.session import Assignments, Dependency, Plain
-from pyswarm.node import Published, SendTo
-from pyswarm.store import Change, Commit, Store
 
 WHY = Reason("test")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from pyswarm.ioutil.errorgroups import run_alongside
+from pyswarm._io.ioutil.errorgroups import run_alongside
 
 
 async def test_background_error_is_raised_without_a_group() -> None:

@@ -11,10 +11,10 @@ import pytest
 import trio
 import trio.testing
 
+from pyswarm._io.ioutil.channel import Channel
+from pyswarm._runtime.tls import Credentials
 from pyswarm.ca import RootCA
-from pyswarm.ioutil.channel import Channel
 from pyswarm.model import Identity, Role
-from pyswarm.runtime.tls import Credentials
 
 NOW = time.time()
 ROOT = RootCA.create(NOW)

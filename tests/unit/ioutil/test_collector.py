@@ -9,7 +9,7 @@ import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from pyswarm import CallableExecutor, Cluster
-from pyswarm.ioutil.collector import THAW_EVERY_S, keep_frozen
+from pyswarm._io.ioutil.collector import THAW_EVERY_S, keep_frozen
 
 
 @pytest.fixture

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pyswarm.ioutil.concurrency import RECENT_S, BurstHint, ConcurrencyHint
+from pyswarm._io.ioutil.concurrency import RECENT_S, BurstHint, ConcurrencyHint
 
 SOON = RECENT_S / 4
 LATER = RECENT_S * 2

@@ -2,8 +2,8 @@
 
 import pytest
 
+from pyswarm._io.ioutil.errorgroups import plain_errors
 from pyswarm.errors import Cancelled
-from pyswarm.ioutil.errorgroups import plain_errors
 
 
 def test_ctrl_c_in_a_node_is_raised_without_the_calls_that_it_ended():

@@ -5,9 +5,9 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from pyswarm._io.ioutil.loops import LoopThread
+from pyswarm._io.ioutil.startable import HostedBlock
 from pyswarm.errors import Cancelled
-from pyswarm.ioutil.loops import LoopThread
-from pyswarm.ioutil.startable import HostedBlock
 
 
 @pytest.fixture

@@ -13,12 +13,12 @@ import trio
 import trio.testing
 from hypothesis import given, settings, strategies as st
 
-from pyswarm.docker.api.errors import answer_to
-from pyswarm.docker.api.messages import Response, Streamed
-from pyswarm.docker.api.rendering import json_response
+from pyswarm._core.docker_api.errors import answer_to
+from pyswarm._core.docker_api.messages import Response, Streamed
+from pyswarm._core.docker_api.rendering import json_response
+from pyswarm._io.ioutil import httpserver
+from pyswarm._io.ioutil.httpserver import HttpServer, Streaming
 from pyswarm.errors import NotFound
-from pyswarm.ioutil import httpserver
-from pyswarm.ioutil.httpserver import HttpServer, Streaming
 
 GET = b"GET /x HTTP/1.1\r\nHost: h\r\n\r\n"
 

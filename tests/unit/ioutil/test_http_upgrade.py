@@ -9,9 +9,9 @@ from typing import Any
 import trio
 import trio.testing
 
-from pyswarm.docker.api.messages import Response, Streamed
-from pyswarm.ioutil.httpserver import HttpServer, Streaming
-from pyswarm.ioutil.listener import SocketStream
+from pyswarm._core.docker_api.messages import Response, Streamed
+from pyswarm._io.ioutil.httpserver import HttpServer, Streaming
+from pyswarm._io.ioutil.listener import SocketStream
 
 HEAD = b"POST /x HTTP/1.1\r\nHost: h\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n"
 

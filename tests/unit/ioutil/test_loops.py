@@ -15,9 +15,9 @@ import pytest
 import trio
 import trio.testing
 
+from pyswarm._api.sdk.streams import Stream
+from pyswarm._io.ioutil.loops import LoopThread, current_loop, trio_loop
 from pyswarm.errors import Cancelled, NotFound, Unimplemented
-from pyswarm.ioutil.loops import LoopThread, current_loop, trio_loop
-from pyswarm.sdk.streams import Stream
 
 
 @asynccontextmanager

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
 from pyswarm.ipam import Holder, PortAllocator, Subnet
 
 pytestmark = pytest.mark.long

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm.dispatch.session import Session
+from pyswarm._core.dispatch.session import Session
 from pyswarm.model import Network, NetworkSpec, PortConfig, Task, assignment_parts, service_spec
 from pyswarm.model.assignment_parts import join_parts, split
 from pyswarm.model.limits import size_of

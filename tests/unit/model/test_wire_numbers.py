@@ -13,7 +13,7 @@ from types import ModuleType
 import attrs
 import pytest
 
-from pyswarm._util.exports import defining_module
+from pyswarm._base.exports import defining_module
 from pyswarm.model import container, identity, objects, requests, session, specs, trust, work
 from pyswarm.model.objects import Certificate, Swarm
 from pyswarm.model.states import Role

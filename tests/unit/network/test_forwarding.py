@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from pyswarm._core.network import Balancer, Port, Target, TrafficView, data_plane
+from pyswarm._core.network.proxy_protocol import SIGNATURE, proxy_header
 from pyswarm.model import PortConfig, PublishMode
 from pyswarm.model.session import Backend, Frontend, Traffic
 from pyswarm.model.states import Protocol
-from pyswarm.network import Balancer, Port, Target, TrafficView, data_plane
-from pyswarm.network.proxy_protocol import SIGNATURE, proxy_header
 
 
 def frontend(service: str, *ports: tuple[int, int]) -> Frontend:

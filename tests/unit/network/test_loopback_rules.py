@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import attrs
 
+from pyswarm._core.network import LoopbackListener, NetworksView, Port, listener_rules
+from pyswarm._core.network.loopback import loopback_of
 from pyswarm.model import Network, PortConfig, PublishMode
 from pyswarm.model.session import NetworkMember, NetworkNews, NetworkService
 from pyswarm.model.specs import IPAMConfig, NetworkSpec
-from pyswarm.network import LoopbackListener, NetworksView, Port, listener_rules
-from pyswarm.network.loopback import loopback_of
 
 NETWORK = Network("back", NetworkSpec(name="back"), ipam=(IPAMConfig("10.0.1.0/24"),))
 LISTENS = PortConfig(5432, publish_mode=PublishMode.HOST)

@@ -7,11 +7,11 @@ from random import Random
 
 import pytest
 
+from pyswarm._core.network import Answer, Asker, Names, NetworksView, answer
+from pyswarm._core.network.hosts import LINES_MAX, HostsTable
 from pyswarm.model import Network, PortConfig
 from pyswarm.model.session import NetworkMember, NetworkNews, NetworkService
 from pyswarm.model.specs import IPAMConfig, NetworkSpec
-from pyswarm.network import Answer, Asker, Names, NetworksView, answer
-from pyswarm.network.hosts import LINES_MAX, HostsTable
 
 
 def network(id: str, subnet: str) -> Network:

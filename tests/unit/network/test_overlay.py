@@ -5,11 +5,8 @@ from __future__ import annotations
 import attrs
 import pytest
 
-from pyswarm.model import IPAMConfig, Network, NetworkSpec
-from pyswarm.model.objects import VXLAN_OPTION
-from pyswarm.model.session import NetworkMember, NetworkNews, NetworkService
-from pyswarm.network import Asker, Names, NetworksView, answer, difference, overlay_rules
-from pyswarm.network.overlay import (
+from pyswarm._core.network import Asker, Names, NetworksView, answer, difference, overlay_rules
+from pyswarm._core.network.overlay import (
     LoadBalancingRule,
     Neighbour,
     OwnAddress,
@@ -20,7 +17,10 @@ from pyswarm.network.overlay import (
     inner_address,
     mac_of,
 )
-from pyswarm.network.reachability import CONFIRM_ROUNDS, PROBED_MAX, ReachabilityTracker
+from pyswarm._core.network.reachability import CONFIRM_ROUNDS, PROBED_MAX, ReachabilityTracker
+from pyswarm.model import IPAMConfig, Network, NetworkSpec
+from pyswarm.model.objects import VXLAN_OPTION
+from pyswarm.model.session import NetworkMember, NetworkNews, NetworkService
 
 SUBNET = (IPAMConfig("10.0.1.0/24"),)
 NET = Network("net", NetworkSpec("net"), ipam=SUBNET, driver_state={VXLAN_OPTION: "4097"})

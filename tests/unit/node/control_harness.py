@@ -4,8 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
-from pyswarm.env import Rng
-from pyswarm.machine import Reason
+from pyswarm._base.env import Rng
+from pyswarm._base.machine import Reason
+from pyswarm._core.node import control
+from pyswarm._core.node.admission import Admission
+from pyswarm._core.node.context import Context
+from pyswarm._core.node.networks import create_predefined
+from pyswarm._core.orchestrator.leases import Leases
+from pyswarm._core.store import Store, Transaction
 from pyswarm.model import (
     ManagerStatus,
     Node,
@@ -18,12 +24,6 @@ from pyswarm.model import (
     SwarmSpec,
 )
 from pyswarm.model.objects import RootCAState
-from pyswarm.node import control
-from pyswarm.node.admission import Admission
-from pyswarm.node.context import Context
-from pyswarm.node.networks import create_predefined
-from pyswarm.orchestrator.leases import Leases
-from pyswarm.store import Store, Transaction
 
 WHY = Reason("test")
 

@@ -14,7 +14,8 @@ from typing import Any
 
 import attrs
 
-from pyswarm.agent import (
+from pyswarm._base.env import Rng
+from pyswarm._core.agent import (
     AgentStopped,
     Exited,
     NetworksChanged,
@@ -25,23 +26,8 @@ from pyswarm.agent import (
     Started,
     TrafficChanged,
 )
-from pyswarm.env import Rng
-from pyswarm.errors import SwarmError
-from pyswarm.invariants.state import check_rebuilt_reconcilers
-from pyswarm.model import (
-    Identity,
-    NodeDescription,
-    Platform,
-    Request,
-    Resources,
-    Role,
-    Swarm,
-    SwarmSpec,
-)
-from pyswarm.model.formats import FORMAT, introduced
-from pyswarm.model.objects import RootCAState
-from pyswarm.model.session import ManagerAddress
-from pyswarm.node import (
+from pyswarm._core.invariants.state import check_rebuilt_reconcilers
+from pyswarm._core.node import (
     Barrier,
     Call,
     DropLog,
@@ -64,13 +50,27 @@ from pyswarm.node import (
     Wake,
     WrapKeys,
 )
-from pyswarm.node.membership import member_context
-from pyswarm.node.messages import JoinReply, JoinRequest, RaftPacket
-from pyswarm.node.record import RECORD
+from pyswarm._core.node.membership import member_context
+from pyswarm._core.node.messages import JoinReply, JoinRequest, RaftPacket
+from pyswarm._core.node.record import RECORD
+from pyswarm._core.sim.disk import DiskFaults, SimulatedDisk
+from pyswarm._core.store import Commit, Store
+from pyswarm.errors import SwarmError
+from pyswarm.model import (
+    Identity,
+    NodeDescription,
+    Platform,
+    Request,
+    Resources,
+    Role,
+    Swarm,
+    SwarmSpec,
+)
+from pyswarm.model.formats import FORMAT, introduced
+from pyswarm.model.objects import RootCAState
+from pyswarm.model.session import ManagerAddress
 from pyswarm.raft import Ready, force_new_cluster
 from pyswarm.raft.message import AppendEntries
-from pyswarm.sim.disk import DiskFaults, SimulatedDisk
-from pyswarm.store import Commit, Store
 
 TICK_S = 0.0625
 """A little more than a tick, and a power of two, so that times are exact."""

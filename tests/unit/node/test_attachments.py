@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from pyswarm._core.node import control
+from pyswarm._core.node.lookup import list_objects
 from pyswarm.errors import (
     AlreadyExists,
     FailedPrecondition,
@@ -15,8 +17,6 @@ from pyswarm.model import Availability, Identity, NetworkSpec, NodeSpec, Role, T
 from pyswarm.model.formats import check_within
 from pyswarm.model.requests import CreateNetwork, RemoveNetwork, SetAttachments
 from pyswarm.model.specs import AttachmentSpec, NetworkAttachmentConfig
-from pyswarm.node import control
-from pyswarm.node.lookup import list_objects
 from unit.node.control_harness import ControlHarness
 
 

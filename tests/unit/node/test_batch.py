@@ -5,6 +5,8 @@ from __future__ import annotations
 import attrs
 import pytest
 
+from pyswarm._core.node.admission import Admission
+from pyswarm._core.node.batch import PAYLOADS_BYTES_MAX
 from pyswarm.errors import AlreadyExists, FailedPrecondition, NotFound, ResourceExhausted
 from pyswarm.model import (
     ContainerSpec,
@@ -25,8 +27,6 @@ from pyswarm.model.requests import (
     Together,
     UpdateService,
 )
-from pyswarm.node.admission import Admission
-from pyswarm.node.batch import PAYLOADS_BYTES_MAX
 from unit.node.control_harness import ControlHarness, sealed
 
 SERVICE = ServiceSpec(

@@ -7,13 +7,13 @@ import typing
 import attrs
 import pytest
 
+from pyswarm._core.node.timekeeping import CORRECT_AFTER_S, agreed_step
+from pyswarm._core.store.clock_steps import time_fields
 from pyswarm.errors import SwarmError
 from pyswarm.model import service_spec
 from pyswarm.model.objects import KINDS
 from pyswarm.model.requests import AcquireLock, CreateService, ReleaseLock, RemoveService
-from pyswarm.node.timekeeping import CORRECT_AFTER_S, agreed_step
 from pyswarm.raft import Configuration, Member
-from pyswarm.store.clock_steps import time_fields
 from unit.node.stepped_cluster import EPOCH_S, SteppedCluster
 
 HOUR, YEAR = 3600.0, 365 * 86400.0

@@ -7,6 +7,7 @@ from typing import Any
 import attrs
 import pytest
 
+from pyswarm._core.node import control, nodes
 from pyswarm.errors import (
     FailedPrecondition,
     Internal,
@@ -41,7 +42,6 @@ from pyswarm.model.requests import (
     UpdateSwarm,
 )
 from pyswarm.model.specs import ExternalCA
-from pyswarm.node import control, nodes
 from unit.node.control_harness import ControlHarness
 
 

@@ -6,8 +6,10 @@ from typing import Any
 
 import pytest
 
+from pyswarm._base.machine import Reason
+from pyswarm._core.node.convergence import Blocked, Converged, ConvergenceWatcher, Failed
+from pyswarm._core.store import Store
 from pyswarm.errors import NotFound
-from pyswarm.machine import Reason
 from pyswarm.model import (
     ContainerSpec,
     Global,
@@ -27,8 +29,6 @@ from pyswarm.model import (
     UpdateState,
     UpdateStatus,
 )
-from pyswarm.node.convergence import Blocked, Converged, ConvergenceWatcher, Failed
-from pyswarm.store import Store
 
 NEW = TaskSpec(container=ContainerSpec("new"))
 OLD = TaskSpec(container=ContainerSpec("old"))

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm.node.timekeeping import CORRECT_AFTER_S
-from pyswarm.sim import World
+from pyswarm._core.node.timekeeping import CORRECT_AFTER_S
+from pyswarm._core.sim import World
 
 
 def test_a_sole_manager_that_was_founded_with_a_fast_clock_returns_to_the_true_time() -> None:

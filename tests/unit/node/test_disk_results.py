@@ -5,11 +5,11 @@ from __future__ import annotations
 
 import pytest
 
+from pyswarm._core.node import KeysWrapped, Persisted, SnapshotSaved
+from pyswarm._core.node.snapshots import SAVE_RETRY_S
 from pyswarm.errors import Unavailable
 from pyswarm.model import NodeState, Role, SwarmSpec, replace, service_spec
 from pyswarm.model.requests import CreateService, LeaveNode, UpdateNode, UpdateSwarm
-from pyswarm.node import KeysWrapped, Persisted, SnapshotSaved
-from pyswarm.node.snapshots import SAVE_RETRY_S
 from pyswarm.raft import HardState
 from pyswarm.raft.pipeline import RETRY_SECONDS
 from unit.node.stepped_cluster import SteppedCluster, SteppedHost

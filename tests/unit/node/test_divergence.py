@@ -6,14 +6,14 @@ from itertools import count
 
 import pytest
 
+from pyswarm._core.node.checks import NO_MAJORITY_PROBLEM
+from pyswarm._core.node.divergence import FIRST_COMPARISON_CHECKS, PAUSE_MIN_CHECKS
+from pyswarm._core.node.messages import ManagerCheck
+from pyswarm._core.node.timekeeping import CORRECT_AFTER_S
+from pyswarm._core.store.comparison import SlicedDigest
 from pyswarm.model import replace, service_spec
 from pyswarm.model.labels import FrozenDict
 from pyswarm.model.requests import CreateService, UpdateSwarm
-from pyswarm.node.checks import NO_MAJORITY_PROBLEM
-from pyswarm.node.divergence import FIRST_COMPARISON_CHECKS, PAUSE_MIN_CHECKS
-from pyswarm.node.messages import ManagerCheck
-from pyswarm.node.timekeeping import CORRECT_AFTER_S
-from pyswarm.store.comparison import SlicedDigest
 from unit.node.stepped_cluster import SteppedCluster, SteppedHost
 
 VERDICT_S = FIRST_COMPARISON_CHECKS + 5

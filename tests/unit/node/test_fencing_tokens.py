@@ -4,15 +4,15 @@ import random
 
 import pytest
 
-from pyswarm.env import Rng
-from pyswarm.machine import Reason
+from pyswarm._base.env import Rng
+from pyswarm._base.machine import Reason
+from pyswarm._core.node.context import Context
+from pyswarm._core.node.locks import acquire_lock, expire_lock, queue_of, release_lock
+from pyswarm._core.orchestrator.leases import Leases
+from pyswarm._core.store import Store
 from pyswarm.model import Swarm
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.requests import AcquireLock, ReleaseLock
-from pyswarm.node.context import Context
-from pyswarm.node.locks import acquire_lock, expire_lock, queue_of, release_lock
-from pyswarm.orchestrator.leases import Leases
-from pyswarm.store import Store
 
 NOW = 1_700_000_000.0
 

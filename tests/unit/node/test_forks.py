@@ -7,10 +7,10 @@ import copy
 import attrs
 import pytest
 
+from pyswarm._core.node import FromPeer
 from pyswarm.model import ContainerSpec, ServiceSpec, TaskSpec
 from pyswarm.model.requests import CreateService
 from pyswarm.model.session import OpenSession, SessionRefused
-from pyswarm.node import FromPeer
 from unit.node.stepped_cluster import MANAGER_TOKEN, SteppedCluster
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from pyswarm.node.history import Mark, Position, Relation, compare, has_branched_off
+from pyswarm._core.node.history import Mark, Position, Relation, compare, has_branched_off
 
 FIRST, SECOND = Mark(1, 1000, 0xA), Mark(15, 2000, 0xB)
 REAL = Position(0, 20, (FIRST, SECOND))

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from pyswarm.node import SendTo, Wake
-from pyswarm.node.messages import RaftPacket
+from pyswarm._core.node import SendTo, Wake
+from pyswarm._core.node.messages import RaftPacket
 from pyswarm.raft.message import VoteRequest
 from unit.node.stepped_cluster import TICK_S, SteppedCluster, SteppedHost
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from pyswarm._core.node import FromPeer, snapshots
+from pyswarm._core.node.turn import TURN_BYTES_MAX
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import (
     Sealed,
@@ -19,8 +21,6 @@ from pyswarm.model import (
 from pyswarm.model.references import with_container
 from pyswarm.model.requests import CreateSecret, CreateService, Together, UpdateService
 from pyswarm.model.session import Assignments, ReportStatus
-from pyswarm.node import FromPeer, snapshots
-from pyswarm.node.turn import TURN_BYTES_MAX
 from unit.node.stepped_cluster import SteppedCluster
 
 MEGABYTE = {"A": "x" * 1_000_000}

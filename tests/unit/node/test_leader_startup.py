@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from pyswarm._core.node import leadership
+from pyswarm._core.orchestrator.order import RECONCILERS
 from pyswarm.model import NodeState, SwarmSpec, service_spec
 from pyswarm.model.requests import CreateService
-from pyswarm.node import leadership
-from pyswarm.orchestrator.order import RECONCILERS
 from unit.node.stepped_cluster import SteppedCluster
 
 

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
+from pyswarm._core.node.inputs import Wake
 from pyswarm.errors import InvalidArgument, SwarmError, Unavailable
 from pyswarm.model import TaskState, service_spec
 from pyswarm.model.requests import CreateService, UpdateService
-from pyswarm.node.inputs import Wake
 from unit.node.stepped_cluster import Packet, SteppedCluster, SteppedHost, is_append
 
 WEB = CreateService(service_spec("web", image="web", replicas=2))

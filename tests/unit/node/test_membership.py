@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm.agent.events import Tick
+from pyswarm._core.agent.events import Tick
+from pyswarm._core.node import FromPeer
+from pyswarm._core.node.calls import HandOver, Leave
+from pyswarm._core.node.messages import JoinReply, RaftPacket
 from pyswarm.errors import FailedPrecondition, InvalidArgument
 from pyswarm.model import NodeSpec, NodeState, Role, SwarmSpec, replace, service_spec
 from pyswarm.model.requests import CreateService, LeaveNode, RemoveNode, UpdateNode
 from pyswarm.model.session import SessionRefused
-from pyswarm.node import FromPeer
-from pyswarm.node.calls import HandOver, Leave
-from pyswarm.node.messages import JoinReply, RaftPacket
 from pyswarm.raft import Role as RaftRole
 from unit.node.stepped_cluster import MANAGER_TOKEN, WORKER_TOKEN, Packet, SteppedCluster
 

@@ -6,6 +6,8 @@ from __future__ import annotations
 import attrs
 import pytest
 
+from pyswarm._core.node import FromPeer
+from pyswarm._core.node.messages import ForwardReply, ForwardRequest, RaftPacket
 from pyswarm.errors import FailedPrecondition, PermissionDenied, Unavailable
 from pyswarm.model import (
     Availability,
@@ -27,8 +29,6 @@ from pyswarm.model.requests import (
     UpdateNode,
 )
 from pyswarm.model.session import OpenSession, ReportStatus, SessionRefused
-from pyswarm.node import FromPeer
-from pyswarm.node.messages import ForwardReply, ForwardRequest, RaftPacket
 from pyswarm.raft.message import VoteRequest
 from unit.node.stepped_cluster import (
     MANAGER_TOKEN,

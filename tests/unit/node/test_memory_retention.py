@@ -5,8 +5,12 @@ from __future__ import annotations
 import gc
 import types
 
-from pyswarm.docker.api import rendering
-from pyswarm.machine import Reason
+from pyswarm._api.sdk.events import Event
+from pyswarm._api.web import feed
+from pyswarm._base.machine import Reason
+from pyswarm._core.docker_api import rendering
+from pyswarm._core.node import snapshots
+from pyswarm._core.store import watch
 from pyswarm.model import (
     IPAMConfig,
     IPAMOptions,
@@ -31,11 +35,7 @@ from pyswarm.model.requests import (
     RemoveService,
     UpdateService,
 )
-from pyswarm.node import snapshots
 from pyswarm.scheduler import Scheduler, rankings
-from pyswarm.sdk.events import Event
-from pyswarm.store import watch
-from pyswarm.web import feed
 from swarms import WAIT_S, one_node, until
 from unit.node.stepped_cluster import SteppedCluster
 

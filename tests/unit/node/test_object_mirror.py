@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from pyswarm._core.node.object_watch import ObjectMirror
 from pyswarm.model import Resource, ResourceSpec, replace
-from pyswarm.node.object_watch import ObjectMirror
 
 OBJECT = Resource("id", ResourceSpec("Kind/name", "Kind", b"1"), version=7, updated_at=1000.0)
 

@@ -2,11 +2,11 @@
 
 import pytest
 
-from pyswarm.machine import Reason
+from pyswarm._base.machine import Reason
+from pyswarm._core.node.history import Mark, add_mark
+from pyswarm._core.node.object_watch import ObjectCursor, ObjectMirror
+from pyswarm._core.store import Store
 from pyswarm.model import Resource, ResourceSpec, Swarm
-from pyswarm.node.history import Mark, add_mark
-from pyswarm.node.object_watch import ObjectCursor, ObjectMirror
-from pyswarm.store import Store
 
 
 def history(*steps: int | str) -> Store:

@@ -6,8 +6,10 @@ from collections.abc import Sequence
 
 import pytest
 
-from pyswarm.env import Rng
-from pyswarm.machine import Reason
+from pyswarm._base.env import Rng
+from pyswarm._base.machine import Reason
+from pyswarm._core.node.reconcilers import Reconcilers
+from pyswarm._core.store import Change, Store, Transaction
 from pyswarm.model import (
     Driver,
     Network,
@@ -18,8 +20,6 @@ from pyswarm.model import (
     Volume,
     VolumeSpec,
 )
-from pyswarm.node.reconcilers import Reconcilers
-from pyswarm.store import Change, Store, Transaction
 
 WHY = Reason("test")
 SECRET = Secret(id="s", spec=SecretSpec(name="s"))

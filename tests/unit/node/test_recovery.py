@@ -6,13 +6,13 @@ from copy import deepcopy
 
 import pytest
 
+from pyswarm._core.node import NodeRecord, manager
+from pyswarm._core.node.snapshots import SnapshotRestorer, SnapshotTaker, restore
+from pyswarm._core.store import Store, snapshot as store_snapshot
 from pyswarm.errors import FailedPrecondition, InvalidArgument
 from pyswarm.model import SwarmSpec, TaskState, replace, service_spec
 from pyswarm.model.requests import CreateService
-from pyswarm.node import NodeRecord, manager
-from pyswarm.node.snapshots import SnapshotRestorer, SnapshotTaker, restore
 from pyswarm.raft import DiskLost
-from pyswarm.store import Store, snapshot as store_snapshot
 from unit.node.stepped_cluster import SteppedCluster
 
 

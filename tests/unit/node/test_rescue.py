@@ -5,10 +5,10 @@ import os
 import attrs
 import pytest
 
+from pyswarm._core.node.formation import PeerState
+from pyswarm._core.node.history import Mark, Position
+from pyswarm._core.node.rescue import QuorumExists, choose_survivor
 from pyswarm.errors import FailedPrecondition
-from pyswarm.node.formation import PeerState
-from pyswarm.node.history import Mark, Position
-from pyswarm.node.rescue import QuorumExists, choose_survivor
 from pyswarm.raft.disaster import EPOCH_BITS, succeeds, successor_epoch
 
 

@@ -6,16 +6,16 @@ from collections import deque
 
 import pytest
 
-from pyswarm.backups.writer import must_flush
+from pyswarm._core.backups.writer import must_flush
+from pyswarm._core.node import FromPeer, Wake, held_replies
+from pyswarm._core.node.inputs import take_next_input
+from pyswarm._core.node.messages import ForwardReply, ForwardRequest
+from pyswarm._core.sim.workloads.services import node_update
 from pyswarm.errors import AlreadyExists
 from pyswarm.model import Availability, Request, service_spec
 from pyswarm.model.requests import CreateService, RemoveService
 from pyswarm.model.session import OpenSession, SessionRefused
-from pyswarm.node import FromPeer, Wake, held_replies
-from pyswarm.node.inputs import take_next_input
-from pyswarm.node.messages import ForwardReply, ForwardRequest
 from pyswarm.raft.message import AppendReply
-from pyswarm.sim.workloads.services import node_update
 from unit.node.stepped_cluster import SteppedCluster
 
 WEB = CreateService(service_spec("web", image="web", replicas=0))

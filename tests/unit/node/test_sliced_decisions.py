@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from pyswarm._core.node import Wake
 from pyswarm.errors import InvalidArgument, Unavailable
 from pyswarm.model import service_spec
 from pyswarm.model.requests import CreateService, Together
-from pyswarm.node import Wake
 from unit.node.stepped_cluster import SteppedCluster
 
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm.machine import Reason
+from pyswarm._base.machine import Reason
+from pyswarm._core.node import leadership, supervisor
+from pyswarm._core.orchestrator import replicated
+from pyswarm._core.orchestrator.allocate import Allocator
+from pyswarm._core.orchestrator.reaper import Reaper
 from pyswarm.model import Availability, TaskState, replace, service_spec
 from pyswarm.model.requests import CreateService, RemoveService, UpdateNode, UpdateService
-from pyswarm.node import leadership, supervisor
-from pyswarm.orchestrator import replicated
-from pyswarm.orchestrator.allocate import Allocator
-from pyswarm.orchestrator.reaper import Reaper
 from pyswarm.scheduler import Scheduler
 from unit.node.stepped_cluster import SteppedCluster
 

@@ -6,6 +6,11 @@ from typing import Any
 
 import pytest
 
+from pyswarm._core.node import Call, FromPeer, Persisted, control, leadership
+from pyswarm._core.node.context import Context
+from pyswarm._core.node.inputs import CallBatch
+from pyswarm._core.store import TURN_CHANGES_MAX, Transaction
+from pyswarm._core.store.records import REQUEST_SECONDS
 from pyswarm.errors import AlreadyExists, Internal, OutOfSequence, Unavailable
 from pyswarm.model import Availability, Request, TaskState, replace, service_spec
 from pyswarm.model.formats import introduced
@@ -18,11 +23,6 @@ from pyswarm.model.requests import (
 )
 from pyswarm.model.session import OpenSession, SessionOpened
 from pyswarm.model.specs import NetworkSpec
-from pyswarm.node import Call, FromPeer, Persisted, control, leadership
-from pyswarm.node.context import Context
-from pyswarm.node.inputs import CallBatch
-from pyswarm.store import TURN_CHANGES_MAX, Transaction
-from pyswarm.store.records import REQUEST_SECONDS
 from unit.node.stepped_cluster import TICK_S, SteppedCluster, description, is_append
 
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 
 import pytest
 
+from pyswarm._core.node import quota, upgrade
 from pyswarm.errors import FailedPrecondition, SwarmError
 from pyswarm.model import replace, service_spec
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.replicas import REPLICA_LABEL, ReplicaPolicy
 from pyswarm.model.requests import CreateService, Together
-from pyswarm.node import quota, upgrade
 from unit.node import stepped_cluster
 from unit.node.stepped_cluster import SteppedCluster
 from unit.node.test_upgrade import SPEC, signals, versions  # noqa: F401 - a fixture

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 import attrs
 import pytest
 
+from pyswarm._base.machine import Reason
 from pyswarm.errors import FailedPrecondition
-from pyswarm.machine import Reason
 from pyswarm.model import (
     Global,
     NodeDescription,

@@ -5,15 +5,15 @@ from __future__ import annotations
 import attrs
 import pytest
 
+from pyswarm._core.node import FromPeer
+from pyswarm._core.node.join import REMOVED_AFTER_S
+from pyswarm._core.node.messages import RaftPacket
+from pyswarm._core.node.voters import REPLACE_AFTER_S
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model import Role, replace, service_spec
 from pyswarm.model.replicas import REPLICA_LABEL, ReplicaPolicy
 from pyswarm.model.requests import CreateService, LeaveNode, UpdateNode
 from pyswarm.model.session import SessionRefused
-from pyswarm.node import FromPeer
-from pyswarm.node.join import REMOVED_AFTER_S
-from pyswarm.node.messages import RaftPacket
-from pyswarm.node.voters import REPLACE_AFTER_S
 from unit.node import stepped_cluster
 from unit.node.stepped_cluster import MANAGER_TOKEN, SteppedCluster
 

@@ -12,8 +12,13 @@ from typing import Any
 
 import attrs
 
-from pyswarm.env import Rng
-from pyswarm.machine import Reason
+from pyswarm._base.env import Rng
+from pyswarm._base.machine import Reason
+from pyswarm._core.node.context import Context
+from pyswarm._core.node.services import update_service
+from pyswarm._core.orchestrator.leases import Leases
+from pyswarm._core.orchestrator.order import RECONCILERS
+from pyswarm._core.store import Commit, Store, Transaction
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.label_settings import pause_after
 from pyswarm.model.objects import (
@@ -43,11 +48,6 @@ from pyswarm.model.specs import (
     TaskSpec,
 )
 from pyswarm.model.states import Availability, NodeState, TaskState, UpdateState
-from pyswarm.node.context import Context
-from pyswarm.node.services import update_service
-from pyswarm.orchestrator.leases import Leases
-from pyswarm.orchestrator.order import RECONCILERS
-from pyswarm.store import Commit, Store, Transaction
 
 WHY = Reason("test")
 ROUNDS_MAX = 32

@@ -5,6 +5,9 @@ from __future__ import annotations
 import attrs
 import pytest
 
+from pyswarm._core.node.convergence import ConvergenceWatcher
+from pyswarm._core.orchestrator.address_usage import VXLAN_OPTION
+from pyswarm._core.orchestrator.leases import Leases
 from pyswarm.ipam import PoolExhausted, PoolOverlap, PortInUse
 from pyswarm.model.objects import Endpoint, Service
 from pyswarm.model.session import OVERLAY_LABEL
@@ -20,9 +23,6 @@ from pyswarm.model.specs import (
     UpdateConfig,
 )
 from pyswarm.model.states import Availability, EndpointMode, Protocol, PublishMode, TaskState
-from pyswarm.node.convergence import ConvergenceWatcher
-from pyswarm.orchestrator.address_usage import VXLAN_OPTION
-from pyswarm.orchestrator.leases import Leases
 
 from .harness import WHY, ReconcilerHarness, make_spec
 

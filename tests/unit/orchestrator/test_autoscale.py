@@ -7,9 +7,9 @@ from typing import Any
 import attrs
 import pytest
 
+from pyswarm._core.orchestrator.autoscale import REASON_MAX, Load, ScalingLimits, by_cpu, load_of
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Service, service_spec
-from pyswarm.orchestrator.autoscale import REASON_MAX, Load, ScalingLimits, by_cpu, load_of
 
 WEB = Service("web", service_spec("web", image="web", replicas=4, limit_cpu=0.5))
 

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from pyswarm.docker.api.convert.tasks import show_task
-from pyswarm.machine import Reason
+from pyswarm._base.machine import Reason
+from pyswarm._core.docker_api.convert.tasks import show_task
+from pyswarm._core.node.explain import explain_task
+from pyswarm._core.orchestrator.event_messages import describe_change
 from pyswarm.model.backoff import STEADY_S, retry_note
 from pyswarm.model.defaults import RESTART_DELAYS
 from pyswarm.model.specs import RestartPolicy
 from pyswarm.model.states import RestartCondition, TaskState
-from pyswarm.node.explain import explain_task
-from pyswarm.orchestrator.event_messages import describe_change
 
 from .harness import Program, ReconcilerHarness, make_spec
 

@@ -4,13 +4,13 @@ import attrs
 import pytest
 
 from pyswarm import service_spec
-from pyswarm.invariants import check_view
-from pyswarm.invariants.planned import check_planned_work
-from pyswarm.invariants.slots import SlotChecker
+from pyswarm._core.invariants import check_view
+from pyswarm._core.invariants.planned import check_planned_work
+from pyswarm._core.invariants.slots import SlotChecker
+from pyswarm._core.node.convergence import Converged, ConvergenceWatcher
 from pyswarm.model import Availability, NodeState, Resources, TaskState, UpdateState, replace
 from pyswarm.model.draining import DRAIN_ORDER, DRAIN_PACE
 from pyswarm.model.specs import Placement
-from pyswarm.node.convergence import Converged, ConvergenceWatcher
 
 from .harness import WHY, Program, ReconcilerHarness
 

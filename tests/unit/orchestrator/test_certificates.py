@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
+from pyswarm._core.orchestrator.certificates import NODES_PER_ROUND, ROUND_S, Certificates
+from pyswarm._core.store import Transaction
 from pyswarm.model import Node, NodeDescription, NodeState, RootCAState, RootRotation, TLSInfo
 from pyswarm.model.replace import replace
-from pyswarm.orchestrator.certificates import NODES_PER_ROUND, ROUND_S, Certificates
-from pyswarm.store import Transaction
 
 from .harness import WHY, ReconcilerHarness
 

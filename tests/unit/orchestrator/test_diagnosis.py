@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import trio
 
+from pyswarm._core.orchestrator.diagnosis import service_state, specific_reason, summarize
 from pyswarm.model import Node
-from pyswarm.orchestrator.diagnosis import service_state, specific_reason, summarize
 from pyswarm.testing import LocalSwarm
 
 

@@ -6,15 +6,15 @@ from typing import Any
 
 import pytest
 
-from pyswarm.env import Rng
-from pyswarm.machine import Reason
+from pyswarm._base.env import Rng
+from pyswarm._base.machine import Reason
+from pyswarm._core.orchestrator.enforce import Enforcer
+from pyswarm._core.store import Store
 from pyswarm.model.objects import Node, NodeDescription, Service, Task
 from pyswarm.model.replace import replace
 from pyswarm.model.resources import NANO, GenericResource, ResourceRequirements, Resources
 from pyswarm.model.specs import ContainerSpec, NodeSpec, Placement, ServiceSpec, TaskSpec
 from pyswarm.model.states import Availability, NodeState, TaskState
-from pyswarm.orchestrator.enforce import Enforcer
-from pyswarm.store import Store
 
 WHY = Reason("test")
 ZONE = Placement(constraints=("node.labels.zone==a",))

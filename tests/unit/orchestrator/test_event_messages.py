@@ -5,12 +5,16 @@ from __future__ import annotations
 import attrs
 import pytest
 
-from pyswarm.machine import Reason
+from pyswarm._base.machine import Reason
+from pyswarm._core.orchestrator.diagnosis import diagnose_tasks
+from pyswarm._core.orchestrator.event_messages import (
+    describe_change,
+    describe_error,
+    describe_problem,
+)
 from pyswarm.model import Node, NodeState, Replicated, ServiceSpec, TaskSpec, TaskState
 from pyswarm.model.objects import NodeDescription, Service, Task
 from pyswarm.model.specs import ContainerSpec, Healthcheck
-from pyswarm.orchestrator.diagnosis import diagnose_tasks
-from pyswarm.orchestrator.event_messages import describe_change, describe_error, describe_problem
 
 NODES = {"n1": "node-1"}
 SERVICE = Service("s", ServiceSpec("web", TaskSpec(), mode=Replicated(2)), 1)

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+from pyswarm._core.node.explain import explain_service, explain_task
+from pyswarm._core.store import Change, Store
 from pyswarm.model import Node, TaskState, replace
 from pyswarm.model.session import NO_OVERLAY_LABEL
 from pyswarm.model.specs import NetworkAttachmentConfig
-from pyswarm.node.explain import explain_service, explain_task
-from pyswarm.store import Change, Store
 
 from .harness import WHY, ReconcilerHarness, make_spec
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from pytest import MonkeyPatch
 
-from pyswarm.machine import Reason
+from pyswarm._base.machine import Reason
+from pyswarm._core.orchestrator.jobs import Jobs
+from pyswarm._core.orchestrator.restart import Restarts
+from pyswarm._core.store import Transaction
 from pyswarm.model.objects import Task
 from pyswarm.model.specs import Placement, RestartPolicy
 from pyswarm.model.states import Availability, NodeState, RestartCondition, TaskState
-from pyswarm.orchestrator.jobs import Jobs
-from pyswarm.orchestrator.restart import Restarts
-from pyswarm.store import Transaction
 
 from .harness import GlobalJob, Program, ReconcilerHarness, ReplicatedJob, make_spec
 

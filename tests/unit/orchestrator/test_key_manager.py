@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pyswarm.orchestrator.key_manager import INTERVAL_S, KeyManager
+from pyswarm._core.orchestrator.key_manager import INTERVAL_S, KeyManager
 from unit.orchestrator.harness import WHY, ReconcilerHarness
 
 

@@ -6,19 +6,19 @@ from typing import Any
 
 import pytest
 
-from pyswarm.env import Rng
-from pyswarm.machine import Reason
+from pyswarm._base.env import Rng
+from pyswarm._base.machine import Reason
+from pyswarm._core.node.explain import explain_task
+from pyswarm._core.orchestrator.place import Placer
+from pyswarm._core.store import Store
 from pyswarm.model.objects import Network, NetworkAttachment, Node, NodeDescription, Plugin, Task
 from pyswarm.model.replace import replace
 from pyswarm.model.resources import NANO, ResourceRequirements, Resources
 from pyswarm.model.session import OVERLAY_LABEL, TUNNEL_LABEL
 from pyswarm.model.specs import NetworkSpec, NodeSpec, Placement, Preference, TaskSpec
 from pyswarm.model.states import Availability, NodeState, TaskState
-from pyswarm.node.explain import explain_task
-from pyswarm.orchestrator.place import Placer
 from pyswarm.scheduler import NodeInfo, Scheduler, TaskGroup
 from pyswarm.scheduler.shape import Shape
-from pyswarm.store import Store
 
 WHY = Reason("test")
 

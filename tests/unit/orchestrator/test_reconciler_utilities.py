@@ -7,15 +7,15 @@ from pathlib import Path
 
 import pytest
 
-import pyswarm.orchestrator
-from pyswarm.machine import Reason
+import pyswarm._core.orchestrator
+from pyswarm._base.machine import Reason
+from pyswarm._core.orchestrator.deadlines import Deadlines
+from pyswarm._core.orchestrator.reasons import CODES, because, sentence
+from pyswarm._core.orchestrator.recent import Age, RecentHolders
+from pyswarm._core.orchestrator.replicated import victim_slots
 from pyswarm.model.objects import Task
 from pyswarm.model.specs import ContainerSpec, TaskSpec
 from pyswarm.model.states import TaskState
-from pyswarm.orchestrator.deadlines import Deadlines
-from pyswarm.orchestrator.reasons import CODES, because, sentence
-from pyswarm.orchestrator.recent import Age, RecentHolders
-from pyswarm.orchestrator.replicated import victim_slots
 
 
 def test_deadlines_can_be_rescheduled_and_removed() -> None:
@@ -81,7 +81,7 @@ def test_scale_down_chooses_the_expected_slots(
 
 
 def test_every_reason_is_in_the_table_and_every_entry_is_used() -> None:
-    folder = Path(pyswarm.orchestrator.__file__).parent
+    folder = Path(pyswarm._core.orchestrator.__file__).parent
     paths = [
         *sorted(folder.glob("*.py")),
         folder.parent / "docker" / "api" / "client" / "mirror.py",

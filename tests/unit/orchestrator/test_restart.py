@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from pyswarm._core.node.explain import explain_task
 from pyswarm.model.specs import Placement, RestartPolicy
 from pyswarm.model.states import Availability, NodeState, RestartCondition, TaskOrigin, TaskState
-from pyswarm.node.explain import explain_task
 
 from .harness import Program, ReconcilerHarness, make_spec
 

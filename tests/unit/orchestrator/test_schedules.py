@@ -4,9 +4,14 @@ from __future__ import annotations
 
 import pytest
 
+from pyswarm._core.orchestrator.schedules import (
+    CHECKS_PER_STEP_MAX,
+    WRONG_CLOCK_S,
+    Schedules,
+    run_due,
+)
+from pyswarm._core.store import Store
 from pyswarm.model import JobStatus, Service, Swarm, TaskState, service_spec
-from pyswarm.orchestrator.schedules import CHECKS_PER_STEP_MAX, WRONG_CLOCK_S, Schedules, run_due
-from pyswarm.store import Store
 
 from .harness import WHY, Program, ReconcilerHarness, ReplicatedJob, make_spec
 

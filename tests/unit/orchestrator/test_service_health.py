@@ -11,9 +11,9 @@ import trio
 from prometheus_client import CollectorRegistry
 
 from pyswarm import CallableExecutor
+from pyswarm._api.web.overview import Overview
 from pyswarm.model import Healthcheck, UpdateState
 from pyswarm.testing import LocalSwarm
-from pyswarm.web.overview import Overview
 
 COMPLETED = "service_completed_successfully"
 NEVER_READY = Healthcheck(("CMD", "never"), start_period=86400, start_interval=600)

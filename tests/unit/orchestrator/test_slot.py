@@ -2,7 +2,9 @@
 
 import pytest
 
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
+from pyswarm._core.orchestrator.slot import Slot, change_slot
+from pyswarm._core.orchestrator.task import new_task
 from pyswarm.model import (
     Availability,
     NodeState,
@@ -14,8 +16,6 @@ from pyswarm.model import (
 )
 from pyswarm.model.budgets import budget_of
 from pyswarm.model.specs import Placement
-from pyswarm.orchestrator.slot import Slot, change_slot
-from pyswarm.orchestrator.task import new_task
 
 from .harness import WHY, Program, ReconcilerHarness, make_spec
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import attrs
 import pytest
 
+from pyswarm._core.store import Transaction
 from pyswarm.model.replace import replace
 from pyswarm.model.specs import (
     ContainerSpec,
@@ -17,7 +18,6 @@ from pyswarm.model.specs import (
     UpdateConfig,
 )
 from pyswarm.model.states import TaskState, UpdateOrder, UpdateState
-from pyswarm.store import Transaction
 
 from .harness import WHY, Program, ReconcilerHarness, reported
 

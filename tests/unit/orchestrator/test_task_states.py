@@ -4,14 +4,14 @@ import attrs
 import pytest
 
 from pyswarm import service_spec
-from pyswarm.invariants import check_view
-from pyswarm.invariants.planned import check_planned_work
+from pyswarm._core.invariants import check_view
+from pyswarm._core.invariants.planned import check_planned_work
+from pyswarm._core.node.convergence import Blocked, Converged, ConvergenceWatcher
 from pyswarm.model import Availability, NodeState, Resources, TaskState, UpdateState, replace
 from pyswarm.model.backoff import NODE_RESTARTED
 from pyswarm.model.draining import DRAIN_ORDER, DRAIN_PACE
 from pyswarm.model.specs import Placement, RestartPolicy, UpdateConfig
 from pyswarm.model.states import UpdateOrder
-from pyswarm.node.convergence import Blocked, Converged, ConvergenceWatcher
 
 from .harness import WHY, Program, ReconcilerHarness, reported
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 import attrs
 import pytest
 
+from pyswarm._core.orchestrator.approval import is_paused_for_approval
+from pyswarm._core.orchestrator.rollout import progress
 from pyswarm.errors import OutOfSequence
 from pyswarm.model.label_settings import PAUSE_AFTER
 from pyswarm.model.objects import Config
@@ -25,8 +27,6 @@ from pyswarm.model.states import (
     UpdateOrder,
     UpdateState,
 )
-from pyswarm.orchestrator.approval import is_paused_for_approval
-from pyswarm.orchestrator.rollout import progress
 
 from .harness import WHY, EndpointSpec, Global, Program, ReconcilerHarness, make_spec
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
 from pyswarm.raft import (
     AddMember,
     DemoteMember,

@@ -8,7 +8,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from pyswarm._util.durations import BUCKET_SECONDS
+from pyswarm._base.durations import BUCKET_SECONDS
 from pyswarm.errors import Unavailable
 from pyswarm.raft import SNAPSHOT_CHUNK_BYTES_MAX, TICK_SECONDS, RaftConfig
 from pyswarm.raft.replica import SLOW_FOLLOWER_ENTRIES

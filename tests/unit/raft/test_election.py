@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 import pytest
 
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
 from pyswarm.errors import InvalidArgument
 from pyswarm.raft import HardState, Message, RaftConfig, Replica, Role
 from pyswarm.raft.dispatch import HANDLERS

@@ -3,7 +3,7 @@ without further writes (dissertation, 4.2.1)."""
 
 from __future__ import annotations
 
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
 from pyswarm.raft import AddMember, Configuration, Member, RaftConfig, Replica
 from pyswarm.raft.entry import HardState
 

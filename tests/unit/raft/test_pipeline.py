@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
 from pyswarm.raft import (
     Configuration,
     HardState,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
 from pyswarm.errors import InvalidArgument, ResourceExhausted, Unavailable
 from pyswarm.raft import Entry, EntryKind, HardState, ProgressState, RaftConfig, Replica, Role
 from pyswarm.raft.config import ENTRY_BYTES_MAX

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgpack
 import pytest
 
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
 from pyswarm.errors import FailedPrecondition, InvalidArgument
 from pyswarm.raft import (
     Configuration,

@@ -10,9 +10,8 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from pyswarm.agent import LogLine
-from pyswarm.errors import InvalidArgument, SwarmError
-from pyswarm.runtime.log_broker import (
+from pyswarm._core.agent import LogLine
+from pyswarm._runtime.log_broker import (
     POLL_S,
     LogBroker,
     LogQuery,
@@ -20,6 +19,7 @@ from pyswarm.runtime.log_broker import (
     LogsRequest,
     LogsResponse,
 )
+from pyswarm.errors import InvalidArgument, SwarmError
 
 READER, READER_ADDR, STREAM = SimpleNamespace(swarm_id="s", is_manager=True, node_id="m"), "a", 7
 

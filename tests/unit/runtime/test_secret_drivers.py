@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from pyswarm.agent import FileSource, TaskRejected
+from pyswarm._core.agent import FileSource, TaskRejected
+from pyswarm._core.store import Store
+from pyswarm._runtime.secret_drivers import SecretDrivers
 from pyswarm.model.session import Driven
 from pyswarm.model.specs import Driver
-from pyswarm.runtime.secret_drivers import SecretDrivers
-from pyswarm.store import Store
 
 SOURCE = FileSource("secret", "id", "key", "/run/secrets/key", Driven(Driver("vault"), {}, ""))
 

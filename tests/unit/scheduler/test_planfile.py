@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from pyswarm.document import read_document
+from pyswarm._base.document import read_document
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.resources import NANO, GenericResource
 from pyswarm.model.states import Availability, NodeState, PublishMode, Role

@@ -12,7 +12,9 @@ import pytest
 import trio
 
 from pyswarm import AddService, service_spec
-from pyswarm.document import read_document
+from pyswarm._base.document import read_document
+from pyswarm._core.orchestrator.enforce import unfit_tasks
+from pyswarm._core.store import Store
 from pyswarm.errors import FailedPrecondition, InvalidArgument
 from pyswarm.executors import CallableExecutor
 from pyswarm.model import GenericResource
@@ -20,9 +22,7 @@ from pyswarm.model.change import changed
 from pyswarm.model.formats import check_within, within
 from pyswarm.model.requests import CreateService
 from pyswarm.model.shares import shares_as_labels
-from pyswarm.orchestrator.enforce import unfit_tasks
 from pyswarm.scheduler import Scheduler, parse_plan, plan
-from pyswarm.store import Store
 from pyswarm.testing import LocalSwarm
 from pyswarm.testing.placement import node, service
 

@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 from pyswarm import Cluster, Daemon, InvalidArgument
-from pyswarm.daemon import HostConfig, open_host
-from pyswarm.daemon.control import serving
+from pyswarm._api.daemon import HostConfig, open_host
+from pyswarm._api.daemon.control import serving
+from pyswarm._api.sdk import services
 from pyswarm.model import Mount, MountType, service_spec
-from pyswarm.sdk import services
 from swarms import executor
 
 

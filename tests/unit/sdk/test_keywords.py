@@ -7,9 +7,9 @@ import pytest
 
 from first_mistakes import MISTAKES, check_first_mistakes, message
 from pyswarm import Cluster, InvalidArgument, LocalSwarm, NetworkSpec, NodeSpec, blocking
+from pyswarm._api.sdk import options
 from pyswarm.errors import UnknownKeyword
 from pyswarm.scheduler import planfile
-from pyswarm.sdk import options
 from pyswarm.testing import placement
 
 

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
+from pyswarm._api.sdk.logs import TaskLine, log_query, rfc3339
+from pyswarm._runtime.log_broker import LogQuery
 from pyswarm.errors import InvalidArgument
-from pyswarm.runtime.log_broker import LogQuery
-from pyswarm.sdk.logs import TaskLine, log_query, rfc3339
 
 NOW = 1_763_845_200.0  # 2025-11-22T21:00:00Z
 

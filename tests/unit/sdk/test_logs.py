@@ -11,16 +11,16 @@ from typing import Any
 
 import trio
 
-from pyswarm.agent import LogLine
-from pyswarm.docker.api.messages import Response
-from pyswarm.docker.server.server import Engine
+from pyswarm._api.docker_server.server import Engine
+from pyswarm._api.sdk.logs import INCOMPLETE, LogOptions, read_logs
+from pyswarm._base.machine import Reason
+from pyswarm._core.agent import LogLine
+from pyswarm._core.docker_api.messages import Response
+from pyswarm._core.store import Store
+from pyswarm._io.ioutil.httpserver import Streaming
+from pyswarm._runtime.log_broker import LineSink, LogQuery
 from pyswarm.errors import NotFound, SwarmError, Unavailable, Unimplemented
-from pyswarm.ioutil.httpserver import Streaming
-from pyswarm.machine import Reason
 from pyswarm.model import LogDriver, Node, NodeState, Task, TaskSpec, TaskState
-from pyswarm.runtime.log_broker import LineSink, LogQuery
-from pyswarm.sdk.logs import INCOMPLETE, LogOptions, read_logs
-from pyswarm.store import Store
 from unit.docker.api.test_recorded_errors import INIT, hosted
 
 JSON = {"content-type": "application/json"}

@@ -9,10 +9,10 @@ from enum import Enum
 import attrs
 
 from pyswarm import Cluster, Daemon, LocalSwarm, Status
-from pyswarm.control.wire_classes import MODEL, value_classes
-from pyswarm.document import Place
-from pyswarm.sdk.operations import ApiObject, all_targets, operation_of, remote_methods
-from pyswarm.store import Change
+from pyswarm._api.control.wire_classes import MODEL, value_classes
+from pyswarm._api.sdk.operations import ApiObject, all_targets, operation_of, remote_methods
+from pyswarm._base.document import Place
+from pyswarm._core.store import Change
 
 LIFECYCLE = {"start", "aclose"}
 SENT_IN_PARTS = (Change, Place)
@@ -38,7 +38,9 @@ def test_every_async_method_and_stream_is_declared() -> None:
         or "Stream[" in method.__annotations__.get("return", "")
         if operation_of(method) is None
     ]
-    assert not undeclared, "add @reads, @writes, @streams or @local from pyswarm.sdk.operations"
+    assert not undeclared, (
+        "add @reads, @writes, @streams or @local from pyswarm._api.sdk.operations"
+    )
 
 
 def test_a_class_with_remote_methods_has_a_name_on_the_socket() -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pyswarm._api.sdk.rotation import with_new_version
 from pyswarm.model import (
     Config,
     ConfigReference,
@@ -13,7 +14,6 @@ from pyswarm.model import (
     TaskSpec,
     validate_service_spec,
 )
-from pyswarm.sdk.rotation import with_new_version
 
 
 def test_credential_spec_follows_its_rotated_config() -> None:

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from pyswarm._api.sdk.deployment import read_stack
 from pyswarm.compose import load_stack
 from pyswarm.errors import InvalidArgument
-from pyswarm.sdk.deployment import read_stack
 
 ENDLESS = """
 services: {web: {image: nginx, secrets: [key]}}

@@ -4,11 +4,11 @@ import importlib
 import sys
 import threading
 
-from pyswarm.sdk import operations
+from pyswarm._api.sdk import operations
 
 MODULE = """
 import sys
-from pyswarm.sdk.operations import ApiObject
+from pyswarm._api.sdk.operations import ApiObject
 
 class Slow(ApiObject, target="slow"):
     pass

@@ -8,11 +8,11 @@ import trio
 from click.testing import CliRunner
 
 from pyswarm import Cluster, Daemon, TlsNetwork
+from pyswarm._api.daemon import HostConfig, open_host
+from pyswarm._api.daemon.control import serving
+from pyswarm._io.ioutil.listener import parse_address
 from pyswarm.ca import JoinToken, RootCA
 from pyswarm.cli.commands import pyswarm
-from pyswarm.daemon import HostConfig, open_host
-from pyswarm.daemon.control import serving
-from pyswarm.ioutil.listener import parse_address
 from pyswarm.model import NetworkSpec, ServiceSpec, service_spec
 from swarms import executor
 

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from pyswarm import Cluster, FailedPrecondition, InvalidArgument, blocking
+from pyswarm._api.sdk.object_files import parse_objects
 from pyswarm.raftnode import MemoryTransport, RaftNode
-from pyswarm.sdk.object_files import parse_objects
 from pyswarm.storage import MemoryStorage
 
 

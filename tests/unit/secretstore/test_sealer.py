@@ -8,7 +8,7 @@ import sys
 import attrs
 import pytest
 
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.objects import Sealed, SealingKey
 from pyswarm.secretstore import PayloadDamaged, Sealer, UnknownSealingKey, new_sealing_key

@@ -7,7 +7,7 @@ import json
 
 import pytest
 
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
 from pyswarm.errors import AlreadyExists, InvalidArgument, NotFound, PermissionDenied
 from pyswarm.model.objects import Task
 from pyswarm.model.specs import ContainerSpec, SecretReference, TaskSpec

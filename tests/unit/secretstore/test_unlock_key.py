@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
 from pyswarm.errors import InvalidArgument
 from pyswarm.secretstore import InvalidUnlockKey, UnlockKey
 

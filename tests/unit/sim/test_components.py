@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm.agent import Exited, Operation, OperationDone, Perform, Started
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
+from pyswarm._core.agent import Exited, Operation, OperationDone, Perform, Started
+from pyswarm._core.sim import Faults, World
+from pyswarm._core.sim.disk import DiskFaults, SimulatedDisk, WriteOutcome
+from pyswarm._core.sim.executor import ExecutorFaults, SimulatedExecutor
+from pyswarm._core.sim.network import NetworkFaults, SimulatedNetwork
 from pyswarm.model import ContainerSpec, NodeDescription, Role, Task, TaskSpec
 from pyswarm.raft import Entry, EntryKind, HardState, Ready
-from pyswarm.sim import Faults, World
-from pyswarm.sim.disk import DiskFaults, SimulatedDisk, WriteOutcome
-from pyswarm.sim.executor import ExecutorFaults, SimulatedExecutor
-from pyswarm.sim.network import NetworkFaults, SimulatedNetwork
 
 NODE = NodeDescription()
 

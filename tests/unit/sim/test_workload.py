@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from pyswarm.env import Rng
-from pyswarm.machine import Reason
+from pyswarm._base.env import Rng
+from pyswarm._base.machine import Reason
+from pyswarm._core.node.membership import member_context
+from pyswarm._core.sim.workloads.services import Workload
+from pyswarm._core.store import Store
 from pyswarm.model import Node, NodeSpec, Role
-from pyswarm.node.membership import member_context
 from pyswarm.raft import Configuration, Member
-from pyswarm.sim.workloads.services import Workload
-from pyswarm.store import Store
 
 WHY = Reason("test")
 

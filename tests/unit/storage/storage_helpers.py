@@ -7,7 +7,7 @@ from pathlib import Path
 
 from storage_crash_files import QuietFiles
 
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
 from pyswarm.raft import Configuration, Entry, EntryKind, HardState, Member, Snapshot
 from pyswarm.storage import Batch, DiskThread, FileStorage, Identity, KeyRing, Recovered
 from pyswarm.storage.files import Files

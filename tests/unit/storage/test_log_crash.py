@@ -12,7 +12,7 @@ import pytest
 from storage_crash_files import CrashFiles, PowerLost, QuietFiles
 from storage_helpers import IDENTITY, Log, batch, entries, entry, snapshot
 
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
 from pyswarm.raft import Entry, HardState, Snapshot
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import Batch, DiskThread, FileStorage, KeyRing, Recovered

@@ -12,7 +12,10 @@ import pytest
 import trio
 from storage_helpers import entries, entry, snapshot
 
-from pyswarm.agent import SavedTask
+from pyswarm._core.agent import SavedTask
+from pyswarm._core.node import NodeRecord, RecoveredLog
+from pyswarm._core.node.record import RECORD
+from pyswarm._runtime.node_disk import Disk, open_disk
 from pyswarm.errors import NewerFormat
 from pyswarm.model import (
     ContainerSpec,
@@ -26,11 +29,8 @@ from pyswarm.model import (
 from pyswarm.model.grants import Grants
 from pyswarm.model.session import ManagerAddress
 from pyswarm.model.states import Role
-from pyswarm.node import NodeRecord, RecoveredLog
-from pyswarm.node.record import RECORD
 from pyswarm.raft import HardState, Ready, SlicePacker
 from pyswarm.raft.records import TRAILER_BYTES
-from pyswarm.runtime.node_disk import Disk, open_disk
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import DiskFull, FileDirectory, MissingFile, OtherNode, ReadFailed
 from pyswarm.storage.directory import lock_file

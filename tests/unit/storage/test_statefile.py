@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from storage_helpers import Answers
 
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import DamagedRecords, DiskThread, KeyRing, StateFile, statefile as module
 from pyswarm.storage.files import SystemFiles

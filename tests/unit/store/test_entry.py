@@ -5,10 +5,11 @@ from __future__ import annotations
 import msgpack
 import pytest
 
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
+from pyswarm._base.ids import new_id
+from pyswarm._base.machine import Reason
+from pyswarm._core.store import Store, Transaction
 from pyswarm.errors import Internal, InvalidArgument
-from pyswarm.ids import new_id
-from pyswarm.machine import Reason
 from pyswarm.model import (
     ContainerSpec,
     Node,
@@ -20,7 +21,6 @@ from pyswarm.model import (
     TaskState,
     replace,
 )
-from pyswarm.store import Store, Transaction
 
 WHY = Reason("test", ("web", 3, 0.5))
 CONTAINER = ContainerSpec("host", env=("A=" + "b" * 300,))

@@ -5,14 +5,14 @@ import random
 import attrs
 import pytest
 
+from pyswarm._base.machine import Caller, Reason
+from pyswarm._core.node.object_watch import ObjectCursor, ObjectMirror
+from pyswarm._core.store import Change, Commit, Store, watch
+from pyswarm._core.store.packing import pack
 from pyswarm.errors import Compacted
-from pyswarm.machine import Caller, Reason
 from pyswarm.model import RequestRecord, Resource, ResourceSpec, Swarm, replace
 from pyswarm.model.codegen import builder_of
 from pyswarm.model.objects import KINDS
-from pyswarm.node.object_watch import ObjectCursor, ObjectMirror
-from pyswarm.store import Change, Commit, Store, watch
-from pyswarm.store.packing import pack
 
 WHY = Reason("test", (1, "a"), Caller(via="python"))
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm.machine import Reason
+from pyswarm._base.machine import Reason
+from pyswarm._core.store import Store, expire_requests, records
 from pyswarm.model import RequestRecord
-from pyswarm.store import Store, expire_requests, records
 
 WHY = Reason("test")
 

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from pyswarm._base.machine import Reason
+from pyswarm._core.store import SnapshotReader, Store
+from pyswarm._core.store.snapshot import CHUNK_OBJECTS_MAX
 from pyswarm.errors import InvalidArgument, NewerFormat
-from pyswarm.machine import Reason
 from pyswarm.model import (
     Config,
     ConfigSpec,
@@ -18,8 +20,6 @@ from pyswarm.model import (
     TaskSpec,
     replace,
 )
-from pyswarm.store import SnapshotReader, Store
-from pyswarm.store.snapshot import CHUNK_OBJECTS_MAX
 
 WHY = Reason("test")
 TASKS = 2 * CHUNK_OBJECTS_MAX + 3

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from pyswarm._base.machine import Reason
+from pyswarm._core.store import TURN_CHANGES_MAX, Store, Transaction
 from pyswarm.errors import AlreadyExists, NotFound, OutOfSequence
-from pyswarm.machine import Reason
 from pyswarm.model import (
     Node,
     NodeDescription,
@@ -17,7 +18,6 @@ from pyswarm.model import (
     TaskState,
     replace,
 )
-from pyswarm.store import TURN_CHANGES_MAX, Store, Transaction
 
 WHY = Reason("test")
 SPEC = ServiceSpec("web", TaskSpec())

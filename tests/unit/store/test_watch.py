@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from pyswarm._base.machine import Reason
+from pyswarm._core.store import Store
 from pyswarm.errors import Compacted
-from pyswarm.machine import Reason
 from pyswarm.model import Node, RequestRecord
-from pyswarm.store import Store
 
 WHY = Reason("test")
 

@@ -9,9 +9,9 @@ import pytest
 from click.testing import CliRunner
 
 from pyswarm import service_spec
+from pyswarm._core.node.preview import missing_tasks
 from pyswarm.cli.commands import pyswarm
 from pyswarm.errors import InvalidArgument
-from pyswarm.node.preview import missing_tasks
 from pyswarm.scheduler import parse_plan
 from pyswarm.testing import placement as p
 from pyswarm.testing.placement import survival, timing

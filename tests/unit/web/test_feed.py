@@ -7,9 +7,9 @@ from contextlib import aclosing
 import pytest
 import trio
 
+from pyswarm._api.web.feed import Feed
+from pyswarm._api.web.overview import Overview
 from pyswarm.testing import LocalSwarm
-from pyswarm.web.feed import Feed
-from pyswarm.web.overview import Overview
 
 pytestmark = pytest.mark.virtual_time
 

@@ -10,9 +10,9 @@ import trio
 
 from e2e.sdk.test_held_objects import Member
 from pyswarm import Grants, Health, Problem
+from pyswarm._api.web.feed import PROBLEMS_MAX, status_row
+from pyswarm._api.web.server import WebServer
 from pyswarm.testing import LocalSwarm
-from pyswarm.web.feed import PROBLEMS_MAX, status_row
-from pyswarm.web.server import WebServer
 
 pytestmark = pytest.mark.virtual_time
 

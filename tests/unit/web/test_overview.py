@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import attrs
 
+from pyswarm._api.web.overview import Overview
 from pyswarm.model import Node, NodeState, ServiceSpec, TaskSpec, TaskState
 from pyswarm.model.objects import Service, Task
-from pyswarm.web.overview import Overview
 
 
 def _service(**fields) -> Service:

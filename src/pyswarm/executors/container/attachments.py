@@ -12,11 +12,11 @@ from typing import Any
 
 import trio
 
-from pyswarm._util.backoff import backoffs
-from pyswarm.agent import Exited, TaskFailed
-from pyswarm.docker.client.engine import EngineClient, fields
-from pyswarm.docker.client.logs import is_running
-from pyswarm.docker.client.output import FrameSplitter
+from pyswarm._base.backoff import backoffs
+from pyswarm._core.agent import Exited, TaskFailed
+from pyswarm._io.docker_client.engine import EngineClient, fields
+from pyswarm._io.docker_client.logs import is_running
+from pyswarm._io.docker_client.output import FrameSplitter
 from pyswarm.errors import SwarmError, Unavailable
 from pyswarm.executors.container.execs import POLL_FIRST_S, POLL_MAX_S, ContainerExecution
 from pyswarm.model.engine import Command
@@ -42,7 +42,7 @@ async def attach(
 
 
 class ContainerAttachment(ContainerExecution):
-    """Implements :class:`pyswarm.agent.abilities.Execution` for a container itself."""
+    """Implements :class:`pyswarm._core.agent.abilities.Execution` for a container itself."""
 
     exit_code: int | None
 

@@ -10,10 +10,17 @@ from typing import Any
 import attrs
 import trio
 
-from pyswarm.agent import Exited, Started, TaskFailed, TaskGone
-from pyswarm.agent.executor import drop_line
-from pyswarm.agent.progress import exit_error_text
-from pyswarm.docker.client.engine import EngineClient, EngineRefusal, NoSuchObject, fields, items
+from pyswarm._core.agent import Exited, Started, TaskFailed, TaskGone
+from pyswarm._core.agent.executor import drop_line
+from pyswarm._core.agent.progress import exit_error_text
+from pyswarm._io.docker_client.engine import (
+    EngineClient,
+    EngineRefusal,
+    NoSuchObject,
+    fields,
+    items,
+)
+from pyswarm._io.ioutil.errorgroups import run_alongside
 from pyswarm.errors import Unavailable
 from pyswarm.executors.container.execs import CANNOT_RUN, NOT_FOUND
 from pyswarm.executors.container.field_support import dropped_limits
@@ -34,7 +41,6 @@ from pyswarm.executors.container.states import (
     start_status,
 )
 from pyswarm.executors.container.watch import EngineWatch
-from pyswarm.ioutil.errorgroups import run_alongside
 
 RETRY_DELAY_S = 1.0  # the delay before retrying an engine that did not answer
 

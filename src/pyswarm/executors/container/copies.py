@@ -6,9 +6,14 @@ import posixpath
 from collections.abc import AsyncGenerator, AsyncIterable, Iterator
 from contextlib import contextmanager
 
-from pyswarm.docker.client.engine import ANSWER_BYTES_MAX, EngineClient, EngineRefusal, NoSuchObject
+from pyswarm._io.docker_client.engine import (
+    ANSWER_BYTES_MAX,
+    EngineClient,
+    EngineRefusal,
+    NoSuchObject,
+)
+from pyswarm._io.ioutil.errorgroups import run_alongside
 from pyswarm.errors import FailedPrecondition, NotFound
-from pyswarm.ioutil.errorgroups import run_alongside
 
 
 async def copy_out(

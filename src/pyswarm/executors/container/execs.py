@@ -14,12 +14,12 @@ from typing import Any
 
 import trio
 
-from pyswarm._util.backoff import backoffs
-from pyswarm.agent import TaskFailed
-from pyswarm.docker.client.engine import EngineClient, EngineRefusal
-from pyswarm.docker.client.output import FrameSplitter
+from pyswarm._base.backoff import backoffs
+from pyswarm._core.agent import TaskFailed
+from pyswarm._io.docker_client.engine import EngineClient, EngineRefusal
+from pyswarm._io.docker_client.output import FrameSplitter
+from pyswarm._io.ioutil.httpclient import CHUNK_BYTES
 from pyswarm.errors import SwarmError
-from pyswarm.ioutil.httpclient import CHUNK_BYTES
 from pyswarm.model.engine import Command
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
@@ -50,7 +50,7 @@ async def execute(client: EngineClient, container_id: str, command: Command) -> 
 
 
 class ContainerExecution:
-    """Implements :class:`pyswarm.agent.abilities.Execution`."""
+    """Implements :class:`pyswarm._core.agent.abilities.Execution`."""
 
     def __init__(self, client: EngineClient, path: str, command: Command) -> None:
         self.pid: int = 0

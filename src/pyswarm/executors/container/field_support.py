@@ -11,8 +11,8 @@ from typing import Any
 
 import attrs
 
-from pyswarm.agent import TaskRejected
-from pyswarm.docker.client.engine import fields
+from pyswarm._core.agent import TaskRejected
+from pyswarm._io.docker_client.engine import fields
 from pyswarm.executors.field_support import Support, names, reject_unsupported
 from pyswarm.model.probes import is_probe
 from pyswarm.model.specs import ContainerSpec

@@ -14,8 +14,8 @@ from typing import Any
 
 import trio
 
-from pyswarm.agent.executor import Exited
-from pyswarm.agent.health import (
+from pyswarm._core.agent.executor import Exited
+from pyswarm._core.agent.health import (
     INTERVAL_SECONDS,
     UNHEALTHY_CODE,
     UNHEALTHY_REASON,
@@ -23,7 +23,7 @@ from pyswarm.agent.health import (
     health_note,
     probe_failure,
 )
-from pyswarm.docker.client.engine import EngineClient, fields, items
+from pyswarm._io.docker_client.engine import EngineClient, fields, items
 from pyswarm.errors import SwarmError, Unavailable
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")

@@ -13,9 +13,9 @@ from typing import Any
 
 import attrs
 
-from pyswarm.agent import TaskRejected
-from pyswarm.agent.executor import drop_line
-from pyswarm.docker.client.engine import EngineClient, NoSuchObject, fields, items
+from pyswarm._core.agent import TaskRejected
+from pyswarm._core.agent.executor import drop_line
+from pyswarm._io.docker_client.engine import EngineClient, NoSuchObject, fields, items
 from pyswarm.errors import InvalidArgument
 from pyswarm.executors.container.pulls import Pulls
 from pyswarm.model.engine import Image

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping
 
 import trio
 
-from pyswarm.docker.client.engine import EngineClient, items
+from pyswarm._io.docker_client.engine import EngineClient, items
 from pyswarm.errors import SwarmError
 from pyswarm.executors.container.mutations import delete
 from pyswarm.executors.container.ownership import NODE_LABEL, abandoned_containers, is_abandoned

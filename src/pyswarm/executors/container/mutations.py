@@ -12,8 +12,8 @@ from typing import Any
 
 import trio
 
-from pyswarm.agent import TemporaryFailure
-from pyswarm.docker.client.engine import EngineClient, EngineRefusal, NoSuchObject, items
+from pyswarm._core.agent import TemporaryFailure
+from pyswarm._io.docker_client.engine import EngineClient, EngineRefusal, NoSuchObject, items
 from pyswarm.executors.container.volumes import borrows_volume
 
 # how long an engine may refuse to remove a container before the agent gets the error

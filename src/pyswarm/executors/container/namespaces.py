@@ -31,11 +31,11 @@ from typing import Any
 import attrs
 import trio
 
-from pyswarm.agent import TaskContext, TaskFailed, TaskFile, TemporaryFailure
-from pyswarm.agent.executor import Attachment
-from pyswarm.dataplane.host_ports import in_namespace
-from pyswarm.dataplane.hosts_files import HOSTS, NAMESPACE_DNS_ADDRESS, hosts_file
-from pyswarm.docker.client.engine import EngineClient, EngineRefusal, NoSuchObject, fields
+from pyswarm._core.agent import TaskContext, TaskFailed, TaskFile, TemporaryFailure
+from pyswarm._core.agent.executor import Attachment
+from pyswarm._io.dataplane.host_ports import in_namespace
+from pyswarm._io.dataplane.hosts_files import HOSTS, NAMESPACE_DNS_ADDRESS, hosts_file
+from pyswarm._io.docker_client.engine import EngineClient, EngineRefusal, NoSuchObject, fields
 from pyswarm.executors.container.mutations import create, delete, shield_request
 from pyswarm.executors.container.networks import (
     Endpoints,
@@ -279,7 +279,7 @@ def named_hosts_file(task: TaskContext, container_id: str) -> list[TaskFile]:
 def engine_resolver_file(task: TaskContext, engine_conf: str) -> list[TaskFile]:
     """Return the ``resolv.conf`` with the search domains and options of the engine, where the
     service sets none; nothing if they are unknown or the service provides the file."""
-    from pyswarm.dataplane.dns import ResolvConf  # this package is slow to import
+    from pyswarm._io.dataplane.dns import ResolvConf  # this package is slow to import
 
     if not engine_conf or task.files["/etc/resolv.conf"] != _resolver_file(task.container):
         return []
@@ -292,7 +292,7 @@ def has_engine_servers(engine_conf: str) -> bool:
     """Return whether a container's ``resolv.conf`` has the servers of the engine's ``dns`` setting,
     which no request reveals. Without it, the file has the host's servers except those on loopback,
     or else public ones."""
-    from pyswarm.dataplane.dns import ResolvConf, ResolvFile  # this package is slow to import
+    from pyswarm._io.dataplane.dns import ResolvConf, ResolvFile  # this package is slow to import
 
     defaults = [host for host, _ in ResolvFile().read().servers]
     if defaults == [SYSTEMD_STUB]:

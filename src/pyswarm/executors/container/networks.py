@@ -13,8 +13,8 @@ from urllib.parse import quote
 
 import trio
 
-from pyswarm.agent import TaskContext
-from pyswarm.docker.client.engine import EngineClient, EngineRefusal, NoSuchObject, fields
+from pyswarm._core.agent import TaskContext
+from pyswarm._io.docker_client.engine import EngineClient, EngineRefusal, NoSuchObject, fields
 from pyswarm.model.objects import PREDEFINED_LABEL, Network
 
 NETWORK_LABEL = "org.pyswarm.network.id"

@@ -15,7 +15,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from pyswarm.docker.client.engine import fields
+from pyswarm._io.docker_client.engine import fields
 
 TASK_LABEL, NODE_LABEL = "org.pyswarm.task", "org.pyswarm.node"
 """The labels by which a node recognises its containers."""

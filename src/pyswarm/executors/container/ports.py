@@ -12,9 +12,9 @@ import socket
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from pyswarm.agent import TaskContext, parse_environment
-from pyswarm.dataplane.host_ports import port_name
-from pyswarm.docker.client.engine import fields, items
+from pyswarm._core.agent import TaskContext, parse_environment
+from pyswarm._io.dataplane.host_ports import port_name
+from pyswarm._io.docker_client.engine import fields, items
 from pyswarm.model.specs import PortConfig
 from pyswarm.model.states import Protocol, PublishMode
 

@@ -15,8 +15,8 @@ from typing import Any
 import attrs
 import trio
 
-from pyswarm.docker.client.engine import EngineClient, EngineRefusal, fields
-from pyswarm.ioutil.errorgroups import run_alongside
+from pyswarm._io.docker_client.engine import EngineClient, EngineRefusal, fields
+from pyswarm._io.ioutil.errorgroups import run_alongside
 from pyswarm.model.images import ImageReference
 
 PROGRESS_INTERVAL_S = 2.0

@@ -7,8 +7,15 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
 
-from pyswarm.agent import Exited, Started, TaskFailed, TaskGone, TaskRejected, TemporaryFailure
-from pyswarm.docker.client.engine import EngineRefusal, fields
+from pyswarm._core.agent import (
+    Exited,
+    Started,
+    TaskFailed,
+    TaskGone,
+    TaskRejected,
+    TemporaryFailure,
+)
+from pyswarm._io.docker_client.engine import EngineRefusal, fields
 from pyswarm.errors import Unavailable
 from pyswarm.executors.container.ports import host_ports
 

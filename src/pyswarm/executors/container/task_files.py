@@ -20,13 +20,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, BinaryIO
 
-from pyswarm.agent import TaskContext, TaskFile, TaskRejected
-from pyswarm.docker.client.addresses import EngineAddress
-from pyswarm.docker.client.engine import items
+from pyswarm._core.agent import TaskContext, TaskFile, TaskRejected
+from pyswarm._io.docker_client.addresses import EngineAddress
+from pyswarm._io.docker_client.engine import items
+from pyswarm._io.ioutil.paths import make_directory
+from pyswarm._io.ioutil.programs import run_program
+from pyswarm._io.ioutil.temporary import TemporaryDirectory, is_temporary, sweep
 from pyswarm.executors.directories import MEMORY_PLACE, is_memory, relative
-from pyswarm.ioutil.paths import make_directory
-from pyswarm.ioutil.programs import run_program
-from pyswarm.ioutil.temporary import TemporaryDirectory, is_temporary, sweep
 
 
 class TaskFiles:

@@ -14,9 +14,15 @@ from urllib.parse import quote
 
 import trio
 
-from pyswarm.agent import TaskRejected
-from pyswarm.docker.client.engine import EngineClient, EngineRefusal, NoSuchObject, fields, items
-from pyswarm.docker.client.output import seconds
+from pyswarm._core.agent import TaskRejected
+from pyswarm._io.docker_client.engine import (
+    EngineClient,
+    EngineRefusal,
+    NoSuchObject,
+    fields,
+    items,
+)
+from pyswarm._io.docker_client.output import seconds
 from pyswarm.errors import FailedPrecondition, NotFound
 from pyswarm.executors.credentials import User
 from pyswarm.executors.volumes import Volumes

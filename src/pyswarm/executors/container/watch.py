@@ -14,11 +14,11 @@ from typing import Any
 
 import trio
 
-from pyswarm._util.backoff import backoffs
-from pyswarm.docker.client.engine import EngineClient, fields
+from pyswarm._base.backoff import backoffs
+from pyswarm._io.docker_client.engine import EngineClient, fields
+from pyswarm._io.ioutil.errorgroups import run_alongside
 from pyswarm.errors import SwarmError
 from pyswarm.executors.container.leftovers import Leftovers
-from pyswarm.ioutil.errorgroups import run_alongside
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
 

@@ -21,9 +21,9 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from pyswarm._io.ioutil.paths import make_directory
+from pyswarm._io.ioutil.temporary import FileLock
 from pyswarm.errors import TaskRejected
-from pyswarm.ioutil.paths import make_directory
-from pyswarm.ioutil.temporary import FileLock
 from pyswarm.model.resources import NANO, ResourceRequirements
 
 ROOT = Path("/sys/fs/cgroup")

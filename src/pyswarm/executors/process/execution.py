@@ -22,8 +22,8 @@ from typing import Any
 import attrs
 import trio
 
+from pyswarm._io.ioutil import fork
 from pyswarm.errors import TaskFailed, TaskRejected
-from pyswarm.ioutil import fork
 from pyswarm.model.engine import Command
 
 CHUNK_BYTES = 65536  # the default capacity of a pipe

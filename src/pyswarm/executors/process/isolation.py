@@ -19,11 +19,11 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
+from pyswarm._io.ioutil import private_paths
+from pyswarm._io.ioutil.capabilities import effective as effective_capabilities
+from pyswarm._io.ioutil.interpreter import KEYWORD_HINT, Interpreter
+from pyswarm._io.ioutil.programs import source
 from pyswarm.errors import TaskFailed
-from pyswarm.ioutil import private_paths
-from pyswarm.ioutil.capabilities import effective as effective_capabilities
-from pyswarm.ioutil.interpreter import KEYWORD_HINT, Interpreter
-from pyswarm.ioutil.programs import source
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
 

@@ -18,15 +18,15 @@ from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 
+from pyswarm._io.ioutil import fork
+from pyswarm._io.ioutil.fork import no_fork
+from pyswarm._io.ioutil.interpreter import Interpreter, find_interpreter
+from pyswarm._io.ioutil.open_files import restore_limit
+from pyswarm._io.ioutil.programs import ReapedProcess, source
+from pyswarm._io.ioutil.thread import DedicatedThread
 from pyswarm.errors import TaskFailed
 from pyswarm.executors.process.execution import encode_frame
 from pyswarm.executors.process.isolation import run_helper
-from pyswarm.ioutil import fork
-from pyswarm.ioutil.fork import no_fork
-from pyswarm.ioutil.interpreter import Interpreter, find_interpreter
-from pyswarm.ioutil.open_files import restore_limit
-from pyswarm.ioutil.programs import ReapedProcess, source
-from pyswarm.ioutil.thread import DedicatedThread
 
 ZYGOTE = "pyswarm.executors.process.zygote"
 PROGRAMS = (

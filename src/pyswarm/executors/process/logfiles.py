@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from pyswarm.agent.executor import LogLine, Stream
+from pyswarm._core.agent.executor import LogLine, Stream
 from pyswarm.errors import Internal, TaskRejected
 from pyswarm.executors.process.logwriter import LINE_BYTES_MAX, MAGIC, OFFSET, RECORD
 from pyswarm.model.specs import LogDriver

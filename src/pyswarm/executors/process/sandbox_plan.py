@@ -16,8 +16,11 @@ from typing import TypeAlias
 
 import attrs
 
-from pyswarm.agent.executor import TaskContext
-from pyswarm.dataplane.hosts_files import hosts_file
+from pyswarm._core.agent.executor import TaskContext
+from pyswarm._io.dataplane.hosts_files import hosts_file
+from pyswarm._io.ioutil.capabilities import capabilities_to_drop, capability_numbers
+from pyswarm._io.ioutil.paths import make_directory, native_path
+from pyswarm._io.ioutil.task_identity import SOCKET_TARGET
 from pyswarm.errors import TaskRejected
 from pyswarm.executors.credentials import User
 from pyswarm.executors.directories import closed_parents, make_private, open_state_directory
@@ -25,9 +28,6 @@ from pyswarm.executors.field_support import NEEDS_ROOT, UNKNOWN_MOUNTS
 from pyswarm.executors.process.volume_mounts import VolumeMount
 from pyswarm.executors.volume_options import needs_mount
 from pyswarm.executors.volumes import Volumes, anonymous_name
-from pyswarm.ioutil.capabilities import capabilities_to_drop, capability_numbers
-from pyswarm.ioutil.paths import make_directory, native_path
-from pyswarm.ioutil.task_identity import SOCKET_TARGET
 from pyswarm.model.parse import tmpfs_options
 from pyswarm.model.specs import ContainerSpec, DNSConfig, Mount, VolumeOptions
 from pyswarm.model.states import MountType
@@ -310,7 +310,7 @@ def _check_namespaced(name: str, namespaced: tuple[str, ...]) -> bool:
 def _plan_etc_files(task: TaskContext, directories: TaskDirectories) -> list[PlannedMount]:
     """Plan ``/etc/hosts`` and ``/etc/resolv.conf`` for a task whose spec sets them, or that is on a
     network: it resolves other tasks' names through these files
-    (:mod:`pyswarm.dataplane.hosts_files`)."""
+    (:mod:`pyswarm._io.dataplane.hosts_files`)."""
     container, planned = task.container, []
     dns = container.dns
     server, _, port = task.env.get("PYSWARM_DNS", "").rpartition(":")
@@ -336,7 +336,7 @@ def resolver_file(container: ContainerSpec, server: str = "") -> str:
     """Return the text of ``/etc/resolv.conf``; the host's settings apply unless the service
     overrides them. ``server`` is the task's own DNS server, which forwards to the upstream servers
     and resolves names without dots."""
-    from pyswarm.dataplane.dns import ResolvFile  # this package is slow to import
+    from pyswarm._io.dataplane.dns import ResolvFile  # this package is slow to import
 
     dns = container.dns or DNSConfig()
     host = ResolvFile().read()

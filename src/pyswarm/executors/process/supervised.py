@@ -17,7 +17,9 @@ from contextlib import contextmanager, suppress
 import attrs
 import trio
 
-from pyswarm.agent.executor import Exited
+from pyswarm._core.agent.executor import Exited
+from pyswarm._io.ioutil import fork
+from pyswarm._io.ioutil.process_table import kill_rest
 from pyswarm.errors import TaskFailed, TaskGone, TemporaryFailure
 from pyswarm.executors.process.execution import (
     CANNOT_RUN,
@@ -30,8 +32,6 @@ from pyswarm.executors.process.execution import (
     encode_frame,
 )
 from pyswarm.executors.process.launcher import Launcher, ZygoteClient
-from pyswarm.ioutil import fork
-from pyswarm.ioutil.process_table import kill_rest
 from pyswarm.model.engine import Command
 
 KILLED = Exited(KILLED_CODE)

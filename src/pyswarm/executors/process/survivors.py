@@ -25,16 +25,16 @@ from pathlib import Path
 import attrs
 import msgpack
 
-from pyswarm.agent.abilities import AdoptedTask
-from pyswarm.agent.context import task_context
+from pyswarm._core.agent.abilities import AdoptedTask
+from pyswarm._core.agent.context import task_context
+from pyswarm._io.ioutil import fork
+from pyswarm._io.ioutil.clock import monotonic
+from pyswarm._io.ioutil.paths import make_directory
+from pyswarm._io.ioutil.process_table import kill_rest
+from pyswarm._io.ioutil.temporary import remove_tree
 from pyswarm.executors.process.handover import OUTCOME, SOCKET
 from pyswarm.executors.process.supervised import TASK_TOKEN_VARIABLE, Launch
 from pyswarm.executors.process.task import ProcessTask
-from pyswarm.ioutil import fork
-from pyswarm.ioutil.clock import monotonic
-from pyswarm.ioutil.paths import make_directory
-from pyswarm.ioutil.process_table import kill_rest
-from pyswarm.ioutil.temporary import remove_tree
 from pyswarm.model.objects import Task
 from pyswarm.model.specs import ContainerSpec, PortConfig, TaskSpec
 from pyswarm.model.wire import decode_trusted, encode

@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 import trio
 
-from pyswarm.agent.executor import TaskContext
+from pyswarm._core.agent.executor import TaskContext
 from pyswarm.executors.process.supervised import Launch, SupervisedTask
 from pyswarm.executors.process.volume_mounts import VolumeMount
 from pyswarm.model.specs import PortConfig

@@ -14,6 +14,8 @@ from collections.abc import Mapping, Sequence
 
 import attrs
 
+from pyswarm._io.ioutil.resolver import LookupFailed, look_up
+from pyswarm._io.ioutil.thread import DedicatedThread
 from pyswarm.errors import TaskFailed
 from pyswarm.executors.process import sandbox
 from pyswarm.executors.volume_options import (
@@ -27,8 +29,6 @@ from pyswarm.executors.volume_options import (
     parse_options,
     value_of,
 )
-from pyswarm.ioutil.resolver import LookupFailed, look_up
-from pyswarm.ioutil.thread import DedicatedThread
 
 NETWORK_FILE_SYSTEMS = ("nfs", "cifs")
 """Kinds of file systems whose server may be given by name; the kernel wants an address."""

@@ -13,7 +13,7 @@ and ``assert_spread`` are fixtures too. The module also works without pytest::
 A label, node or service that matches nothing raises :class:`~pyswarm.errors.NotFound`.
 """
 
-from pyswarm._util.exports import export_classes
+from pyswarm._base.exports import export_classes
 from pyswarm.errors import UnprovedWarning
 from pyswarm.testing.placement.assertions import (
     HasPlacement,

@@ -30,10 +30,10 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 
 import attrs
 
+from pyswarm._core.node.preview import is_placed
+from pyswarm._core.orchestrator.rollout import settings
+from pyswarm._core.orchestrator.task import is_pinned
 from pyswarm.model import UpdateOrder
-from pyswarm.node.preview import is_placed
-from pyswarm.orchestrator.rollout import settings
-from pyswarm.orchestrator.task import is_pinned
 from pyswarm.scheduler.shape import Level
 from pyswarm.testing.placement.bounds import Bounds, ServiceBounds
 from pyswarm.testing.placement.headroom import Demand

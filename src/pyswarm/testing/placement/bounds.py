@@ -32,6 +32,12 @@ from math import inf
 
 import attrs
 
+from pyswarm._core.node.preview import abandoned_slots, is_placed, unfinished_updates
+from pyswarm._core.orchestrator.allocate import Allocator
+from pyswarm._core.orchestrator.place import load_scheduler
+from pyswarm._core.orchestrator.rollout import settings
+from pyswarm._core.orchestrator.task import is_pinned, is_unplaced, should_restart
+from pyswarm._core.store import Store
 from pyswarm.model import (
     Network,
     Node,
@@ -47,17 +53,11 @@ from pyswarm.model.budgets import max_unavailable
 from pyswarm.model.draining import is_draining, paces, starts_first
 from pyswarm.model.policies import Policy, policy_of
 from pyswarm.model.session import OVERLAY_LABEL
-from pyswarm.node.preview import abandoned_slots, is_placed, unfinished_updates
-from pyswarm.orchestrator.allocate import Allocator
-from pyswarm.orchestrator.place import load_scheduler
-from pyswarm.orchestrator.rollout import settings
-from pyswarm.orchestrator.task import is_pinned, is_unplaced, should_restart
 from pyswarm.scheduler import NodeInfo, Scheduler
 from pyswarm.scheduler.group import is_planned
 from pyswarm.scheduler.neighbours import on_neighbours
 from pyswarm.scheduler.node import is_invalid_node
 from pyswarm.scheduler.shape import Shape
-from pyswarm.store import Store
 from pyswarm.testing.placement.headroom import Demand, Headroom, Size, size_of
 
 

@@ -10,11 +10,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Hashable, Iterable, Iterator, Sequence
 
+from pyswarm._core.node.preview import Action
+from pyswarm._core.orchestrator.task import is_pinned
 from pyswarm.model import Replicated
 from pyswarm.model.draining import GRACEFUL, drained, starts_first
 from pyswarm.model.replace import replace
-from pyswarm.node.preview import Action
-from pyswarm.orchestrator.task import is_pinned
 from pyswarm.testing.placement.bounds import Bounds, ServiceBounds, is_restarted, paced_limit
 from pyswarm.testing.placement.history import Step
 from pyswarm.testing.placement.timing import OrderSearch, Outcome, TooManyOrders, work_of

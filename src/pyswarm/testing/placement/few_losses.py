@@ -17,7 +17,7 @@ from collections.abc import Collection, Iterator, Sequence
 from itertools import combinations
 from typing import NamedTuple, TypeVar
 
-from pyswarm.orchestrator.task import is_pinned
+from pyswarm._core.orchestrator.task import is_pinned
 from pyswarm.scheduler.group import queued_at
 from pyswarm.scheduler.strategy import Score, paths_of
 from pyswarm.testing.placement.bounds import Bounds

@@ -10,15 +10,15 @@ from typing import Unpack
 
 import attrs
 
-from pyswarm._util.keywords import check_keywords
+from pyswarm._base.document import read_document
+from pyswarm._base.document.composer import refusal
+from pyswarm._base.document.reader import SIZE_MAX, decode, refuse_comments
+from pyswarm._base.keywords import check_keywords
+from pyswarm._core.docker_api.convert.objects import node_of
+from pyswarm._core.node.stack_rules import RULES
 from pyswarm.compose import Dialect, load_stack
-from pyswarm.docker.api.convert.objects import node_of
-from pyswarm.document import read_document
-from pyswarm.document.composer import refusal
-from pyswarm.document.reader import SIZE_MAX, decode, refuse_comments
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Network, Node, ServiceSpec
-from pyswarm.node.stack_rules import RULES
 from pyswarm.scheduler import PlanInput, parse_plan
 from pyswarm.testing.placement.fleets import Fleet, FleetOptions
 

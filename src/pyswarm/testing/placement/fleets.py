@@ -19,7 +19,19 @@ from typing import TypedDict
 
 import attrs
 
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
+from pyswarm._core.node.admission import Admission, AdmissionFunction, admission_functions
+from pyswarm._core.node.context import Context
+from pyswarm._core.node.preview import (
+    TURN_S,
+    Action,
+    Preview,
+    is_placed,
+    missing_tasks,
+    unfinished_updates,
+)
+from pyswarm._core.orchestrator.budget import unfinished_drains
+from pyswarm._core.store import Store, Transaction
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import (
     Availability,
@@ -35,24 +47,12 @@ from pyswarm.model import (
 )
 from pyswarm.model.draining import DRAIN_PACE, GRACEFUL, drained, is_graceful, with_labels
 from pyswarm.model.policies import GANG, NO_POLICY, policy_of
-from pyswarm.node.admission import Admission, AdmissionFunction, admission_functions
-from pyswarm.node.context import Context
-from pyswarm.node.preview import (
-    TURN_S,
-    Action,
-    Preview,
-    is_placed,
-    missing_tasks,
-    unfinished_updates,
-)
-from pyswarm.orchestrator.budget import unfinished_drains
 from pyswarm.scheduler import STRATEGIES, Filter, FilterFunction, Plan, Strategy
 from pyswarm.scheduler.lookup import not_found
 from pyswarm.scheduler.neighbours import on_neighbours
 from pyswarm.scheduler.node import is_invalid_node
 from pyswarm.scheduler.policy import MakeScheduler, scheduler_maker
 from pyswarm.scheduler.strategy import strategy_of
-from pyswarm.store import Store, Transaction
 from pyswarm.testing.placement import requests
 from pyswarm.testing.placement.bounds import Bounds, bounds_of, paced_limit
 from pyswarm.testing.placement.builders import LabelValues, select

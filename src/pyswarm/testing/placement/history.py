@@ -21,12 +21,12 @@ from operator import attrgetter
 
 import attrs
 
+from pyswarm._core.node.preview import Action, Preview, copy_of, is_placed
+from pyswarm._core.store import Change, Commit, Store
 from pyswarm.model import Node, ServiceSpec, Task
-from pyswarm.node.preview import Action, Preview, copy_of, is_placed
 from pyswarm.scheduler import Assignment, PendingTask, Plan, Scheduler
 from pyswarm.scheduler.node import is_invalid_node
 from pyswarm.scheduler.plan import node_names
-from pyswarm.store import Change, Commit, Store
 from pyswarm.testing.placement import requests
 from pyswarm.testing.placement.balance import mark_complete
 from pyswarm.testing.placement.bounds import Bounds, bounds_of

@@ -6,9 +6,9 @@ decide the result.
 
 from __future__ import annotations
 
+from pyswarm._core.node.preview import Action, Preview
+from pyswarm._io.ioutil.observe import log_event
 from pyswarm.errors import exception_text
-from pyswarm.ioutil.observe import log_event
-from pyswarm.node.preview import Action, Preview
 from pyswarm.scheduler import Scheduler
 
 

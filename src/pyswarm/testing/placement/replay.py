@@ -13,7 +13,12 @@ from typing import Protocol
 import attrs
 import trio
 
-from pyswarm.agent import TaskContext
+from pyswarm._core.agent import TaskContext
+from pyswarm._core.node.preview import quorum_warning
+from pyswarm._core.orchestrator.budget import budget_waits
+from pyswarm._core.orchestrator.moves import is_updating
+from pyswarm._core.orchestrator.rollout import Rollout
+from pyswarm._core.store import Reader
 from pyswarm.cluster import Cluster
 from pyswarm.errors import DeadlineExceeded, InvalidArgument
 from pyswarm.executors import CallableExecutor
@@ -31,14 +36,9 @@ from pyswarm.model import (
     TaskState,
 )
 from pyswarm.model.references import reference_parts, references, with_id_and_name, with_references
-from pyswarm.node.preview import quorum_warning
-from pyswarm.orchestrator.budget import budget_waits
-from pyswarm.orchestrator.moves import is_updating
-from pyswarm.orchestrator.rollout import Rollout
 from pyswarm.scheduler.constraint import parse_all
 from pyswarm.scheduler.plan import node_names
 from pyswarm.scheduler.planfile import networks_of
-from pyswarm.store import Reader
 from pyswarm.testing.placement.fleets import Fleet
 from pyswarm.testing.placement.requests import deployment_order, with_image
 

@@ -11,8 +11,17 @@ from collections.abc import Container, Iterable, Sequence
 
 import attrs
 
+from pyswarm._base.machine import Reason
+from pyswarm._core.node import control
+from pyswarm._core.node.context import Context
+from pyswarm._core.node.networks import INGRESS
+from pyswarm._core.node.preview import TURN_S
+from pyswarm._core.node.stacks import with_chosen_versions
+from pyswarm._core.orchestrator.ports import is_ingress
+from pyswarm._core.orchestrator.replicated import Replicated
+from pyswarm._core.orchestrator.task import is_pinned
+from pyswarm._core.store import Reader, Store, Transaction
 from pyswarm.errors import InvalidArgument
-from pyswarm.machine import Reason
 from pyswarm.model import (
     Config,
     ConfigSpec,
@@ -37,16 +46,7 @@ from pyswarm.model.images import is_image_reference
 from pyswarm.model.policies import policy_of
 from pyswarm.model.references import reference_parts, references, with_container
 from pyswarm.model.requests import CreateNetwork, CreateService, RemoveService, UpdateService
-from pyswarm.node import control
-from pyswarm.node.context import Context
-from pyswarm.node.networks import INGRESS
-from pyswarm.node.preview import TURN_S
-from pyswarm.node.stacks import with_chosen_versions
-from pyswarm.orchestrator.ports import is_ingress
-from pyswarm.orchestrator.replicated import Replicated
-from pyswarm.orchestrator.task import is_pinned
 from pyswarm.scheduler.planfile import networks_of
-from pyswarm.store import Reader, Store, Transaction
 
 START = 1_700_000_000.0  # the cluster time at which every fleet begins
 IMAGE = "placeholder"

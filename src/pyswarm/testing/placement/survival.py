@@ -21,15 +21,15 @@ from math import inf
 
 import attrs
 
+from pyswarm._core.node.preview import is_placed, missing_tasks, quorum_warning
+from pyswarm._core.store import Store
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import NodeState, Role, Task, replace
-from pyswarm.node.preview import is_placed, missing_tasks, quorum_warning
 from pyswarm.scheduler import STRATEGIES
 from pyswarm.scheduler.filters import quantity
 from pyswarm.scheduler.group import queued_at
 from pyswarm.scheduler.lookup import label_values
 from pyswarm.scheduler.plan import node_names
-from pyswarm.store import Store
 from pyswarm.testing.placement.balance import are_complete
 from pyswarm.testing.placement.bounds import bounds_of
 from pyswarm.testing.placement.few_losses import FewLosses

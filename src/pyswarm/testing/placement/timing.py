@@ -27,19 +27,19 @@ from math import ceil, inf
 
 import attrs
 
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
+from pyswarm._core.node.context import Context
+from pyswarm._core.node.nodes import record_status
+from pyswarm._core.node.preview import Action, Preview, copy_of
+from pyswarm._core.orchestrator.moves import is_updating
+from pyswarm._core.orchestrator.rollout import settings
+from pyswarm._core.orchestrator.task import is_invalid_node, is_unplaced
+from pyswarm._core.store import Commit, Store, Transaction
 from pyswarm.model import Node, NodeState, Service, Task, TaskOrigin, TaskState, TaskStatus
 from pyswarm.model.draining import is_draining, paces
-from pyswarm.node.context import Context
-from pyswarm.node.nodes import record_status
-from pyswarm.node.preview import Action, Preview, copy_of
-from pyswarm.orchestrator.moves import is_updating
-from pyswarm.orchestrator.rollout import settings
-from pyswarm.orchestrator.task import is_invalid_node, is_unplaced
 from pyswarm.scheduler.group import queue_time, queued_at
 from pyswarm.scheduler.preemption import Size, size_of
 from pyswarm.scheduler.reservations import holds_room
-from pyswarm.store import Commit, Store, Transaction
 from pyswarm.testing.unproved import warn_unproved
 
 WORK_MAX = 250_000

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
 from pyswarm.raft import (
     Configuration,
     Entry,

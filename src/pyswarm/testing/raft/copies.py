@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
 from pyswarm.raft import MemberID
 from pyswarm.raft.storedlog import StoredLog
 from pyswarm.testing.raft.host import RaftHost

@@ -6,10 +6,10 @@ from typing import Any
 
 import attrs
 
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
+from pyswarm._core.sim.logdisk import DiskFaults, LogDisk
+from pyswarm._core.sim.network import NetworkFaults
 from pyswarm.raft import MemberID, Pipeline, Replica, Role, Snapshot
-from pyswarm.sim.logdisk import DiskFaults, LogDisk
-from pyswarm.sim.network import NetworkFaults
 
 TICK_MS = 50
 

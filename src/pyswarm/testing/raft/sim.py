@@ -26,7 +26,7 @@ import argparse
 import warnings
 from collections.abc import Callable, Sequence
 
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
 from pyswarm.errors import SwarmError
 from pyswarm.raft import (
     AddMember,

@@ -13,7 +13,9 @@ import heapq
 from collections.abc import Callable
 from typing import cast
 
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
+from pyswarm._core.sim.logdisk import LogDisk, WriteOutcome
+from pyswarm._core.sim.network import SimulatedNetwork
 from pyswarm.errors import SwarmError
 from pyswarm.raft import (
     Configuration,
@@ -31,8 +33,6 @@ from pyswarm.raft import (
     encode,
     split_chunks,
 )
-from pyswarm.sim.logdisk import LogDisk, WriteOutcome
-from pyswarm.sim.network import SimulatedNetwork
 from pyswarm.testing.linearizable import Operation
 from pyswarm.testing.raft.checkers import Checkers
 from pyswarm.testing.raft.copies import OldCopies

@@ -16,8 +16,8 @@ from contextvars import Context
 from queue import SimpleQueue
 from typing import Any
 
+from pyswarm._io.ioutil import internals
 from pyswarm.errors import Unimplemented
-from pyswarm.ioutil import internals
 
 _Submit = Callable[[Callable[..., object]], "asyncio.Future[Any]"]
 _Callback = tuple[asyncio.Handle, Future[object] | None, bool]

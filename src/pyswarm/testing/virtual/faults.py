@@ -15,11 +15,11 @@ from typing import Protocol
 import attrs
 import trio
 
+from pyswarm._api.sdk.backends.local.member import Member
+from pyswarm._base.env import Rng
+from pyswarm._core.sim.faults import Faults
 from pyswarm.cluster import Cluster
-from pyswarm.env import Rng
 from pyswarm.errors import SwarmError
-from pyswarm.sdk.backends.local.member import Member
-from pyswarm.sim.faults import Faults
 from pyswarm.testing.local_node import LocalNode
 from pyswarm.testing.virtual.world import VirtualWorld
 

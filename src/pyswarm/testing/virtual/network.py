@@ -7,14 +7,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
+from pyswarm._runtime.network import MemoryEndpoint, MemoryNetwork
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Identity
-from pyswarm.runtime.network import MemoryEndpoint, MemoryNetwork
 
 if TYPE_CHECKING:
-    from pyswarm.ioutil.virtual_clock import VirtualClock
-    from pyswarm.ioutil.virtual_process import VirtualProcess
-    from pyswarm.sim.network import SimulatedNetwork
+    from pyswarm._core.sim.network import SimulatedNetwork
+    from pyswarm._io.ioutil.virtual_clock import VirtualClock
+    from pyswarm._io.ioutil.virtual_process import VirtualProcess
 
 
 class SwarmNetwork(MemoryNetwork):

@@ -10,24 +10,24 @@ from typing import Any
 import attrs
 import trio
 
-from pyswarm.agent import Operation, OperationDone, Perform
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
+from pyswarm._base.machine import Effect, Reason
+from pyswarm._core.agent import Operation, OperationDone, Perform
+from pyswarm._core.invariants.state import Violation, check_view
+from pyswarm._core.invariants.watch import checkers_by_effect
+from pyswarm._core.node import FromExecutor, NodeMachine, Observed, PersistLog, Published, SendTo
+from pyswarm._core.node.messages import RaftPacket
+from pyswarm._core.node.work_report import as_ranges
+from pyswarm._core.orchestrator.moves import is_updating
+from pyswarm._core.sim.faults import Faults
+from pyswarm._core.sim.logdisk import DiskFaults, LogDisk
+from pyswarm._core.sim.network import NetworkFaults, SimulatedNetwork
+from pyswarm._core.sim.world import EPOCH_S
+from pyswarm._core.store import Change, Commit
+from pyswarm._io.ioutil.virtual_clock import START_S, VirtualClock, open_virtual_clock
 from pyswarm.errors import TaskFailed, TaskRejected
-from pyswarm.invariants.state import Violation, check_view
-from pyswarm.invariants.watch import checkers_by_effect
-from pyswarm.ioutil.virtual_clock import START_S, VirtualClock, open_virtual_clock
-from pyswarm.machine import Effect, Reason
 from pyswarm.model import Lock, NodeState, Task, TaskState
 from pyswarm.model.formats import FORMAT
-from pyswarm.node import FromExecutor, NodeMachine, Observed, PersistLog, Published, SendTo
-from pyswarm.node.messages import RaftPacket
-from pyswarm.node.work_report import as_ranges
-from pyswarm.orchestrator.moves import is_updating
-from pyswarm.sim.faults import Faults
-from pyswarm.sim.logdisk import DiskFaults, LogDisk
-from pyswarm.sim.network import NetworkFaults, SimulatedNetwork
-from pyswarm.sim.world import EPOCH_S
-from pyswarm.store import Change, Commit
 from pyswarm.testing.virtual.disk import VirtualDirectory
 from pyswarm.testing.virtual.history import History
 from pyswarm.testing.virtual.network import VirtualNetwork

@@ -18,9 +18,9 @@ import trio
 from e2e.docker_cli import HAS_CLI, NEEDS_CLI, PATIENCE_S
 from e2e.executors.container.test_daemon import Daemon
 from engines import IMAGE, engine
-from pyswarm.dataplane.overlay import missing
-from pyswarm.docker.client import EngineAddress, EngineClient
-from pyswarm.docker.client.engine import EngineRefusal
+from pyswarm._io.dataplane.overlay import missing
+from pyswarm._io.docker_client import EngineAddress, EngineClient
+from pyswarm._io.docker_client.engine import EngineRefusal
 from swarms import free_ports
 
 pytestmark = [

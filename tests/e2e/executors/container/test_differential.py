@@ -19,9 +19,9 @@ import trio
 
 from e2e.executors.container.test_daemon import Daemon
 from engines import IMAGE, PATIENCE_S, engine
-from pyswarm.dataplane.overlay import missing
-from pyswarm.docker.client import EngineAddress, EngineClient
-from pyswarm.docker.client.engine import EngineRefusal
+from pyswarm._io.dataplane.overlay import missing
+from pyswarm._io.docker_client import EngineAddress, EngineClient
+from pyswarm._io.docker_client.engine import EngineRefusal
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(missing()), reason=missing())]
 

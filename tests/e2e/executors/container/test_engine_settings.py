@@ -12,7 +12,7 @@ import pytest
 from e2e.docker_cli import HAS_CLI, NEEDS_CLI
 from e2e.executors.container.test_daemon import swarm
 from engines import IMAGE, NAMES, engine
-from pyswarm.dataplane.overlay import missing
+from pyswarm._io.dataplane.overlay import missing
 
 pytestmark = [
     pytest.mark.long,

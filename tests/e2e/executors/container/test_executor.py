@@ -27,9 +27,9 @@ from cryptography.x509.oid import NameOID
 from e2e.container_crash_points import NODE, outlive, task as task_on_networks
 from engines import IMAGE, NAMES_AS_PARAMS, EngineProcess, engine
 from pyswarm import Healthcheck
-from pyswarm.agent import Exited, TaskFailed, TaskFile, TemporaryFailure, task_context
-from pyswarm.agent.abilities import Execution
-from pyswarm.docker.client import EngineClient, engine as client, find_engine
+from pyswarm._core.agent import Exited, TaskFailed, TaskFile, TemporaryFailure, task_context
+from pyswarm._core.agent.abilities import Execution
+from pyswarm._io.docker_client import EngineClient, engine as client, find_engine
 from pyswarm.errors import Unavailable
 from pyswarm.executors.container import ContainerExecutor, executor as container_executor, watch
 from pyswarm.executors.container.container import TaskContainer

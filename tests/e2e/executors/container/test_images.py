@@ -15,8 +15,8 @@ import trio
 from e2e.executors.container.test_daemon import swarm
 from engines import NAMES_AS_PARAMS, EngineProcess, busybox, engine
 from pyswarm import Cluster, ContainerExecutor
-from pyswarm.agent import Exited, TaskRejected
-from pyswarm.docker.client import EngineAddress, EngineClient
+from pyswarm._core.agent import Exited, TaskRejected
+from pyswarm._io.docker_client import EngineAddress, EngineClient
 from pyswarm.executors.container import pulls
 from pyswarm.testing.executors import Bench, ShellBehaviours
 from registries import HTPASSWD, NEEDS_REGISTRY, REGISTRY, push, registry

@@ -10,8 +10,8 @@ import trio
 from e2e.executors.container.test_daemon import Daemon
 from engines import IMAGE, NAMES, busybox, engine
 from pyswarm import ContainerExecutor, NotFound
-from pyswarm.docker.client import EngineAddress, EngineClient
-from pyswarm.docker.client.engine import EngineRefusal
+from pyswarm._io.docker_client import EngineAddress, EngineClient
+from pyswarm._io.docker_client.engine import EngineRefusal
 from pyswarm.model import ContainerSpec, Mount, MountType
 from pyswarm.testing.executors import Bench, ShellBehaviours
 

@@ -11,10 +11,10 @@ import pytest
 import trio
 
 from engines import IMAGE, NAMES_AS_PARAMS, PATIENCE_S, EngineProcess, engine
-from pyswarm.agent import task_context
-from pyswarm.docker.client import logs
+from pyswarm._core.agent import task_context
+from pyswarm._io.docker_client import logs
+from pyswarm._io.ioutil.errorgroups import run_alongside
 from pyswarm.executors.container import ContainerExecutor
-from pyswarm.ioutil.errorgroups import run_alongside
 from pyswarm.model import ContainerSpec, Task, TaskSpec
 from pyswarm.testing.executors import Bench, ShellBehaviours
 

@@ -15,7 +15,7 @@ import pytest
 from e2e.docker_cli import HAS_CLI, NEEDS_CLI, PATIENCE_S
 from e2e.executors.container.test_daemon import swarm
 from engines import IMAGE, EngineProcess, engine
-from pyswarm.dataplane.overlay import missing
+from pyswarm._io.dataplane.overlay import missing
 from swarms import free_ports
 
 TRAEFIK = shutil.which("traefik")

@@ -9,8 +9,8 @@ import trio
 
 from e2e.executors.container.test_daemon import Daemon
 from engines import IMAGE, NAMES, engine
-from pyswarm.docker.client import EngineAddress, EngineClient
-from pyswarm.docker.client.engine import EngineRefusal
+from pyswarm._io.docker_client import EngineAddress, EngineClient
+from pyswarm._io.docker_client.engine import EngineRefusal
 
 pytestmark = pytest.mark.long
 

@@ -15,12 +15,12 @@ from typing import Any, cast
 
 import pytest
 
-from pyswarm.agent import task_context
+from pyswarm._core.agent import task_context
+from pyswarm._io.ioutil.capabilities import can_make_namespaces
 from pyswarm.executors import ProcessExecutor
 from pyswarm.executors.process import cgroups
 from pyswarm.executors.process.cgroups import CONTROLLERS, Cgroups
 from pyswarm.executors.process.supervisor import Supervisor
-from pyswarm.ioutil.capabilities import can_make_namespaces
 from pyswarm.model import ContainerSpec, Task, TaskSpec
 from pyswarm.model.resources import Limits, ResourceRequirements
 

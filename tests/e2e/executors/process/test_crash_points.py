@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from pyswarm.ioutil.capabilities import can_make_namespaces
+from pyswarm._io.ioutil.capabilities import can_make_namespaces
 
 TESTS = Path(__file__).parents[3]
 STEPS_MIN = 15

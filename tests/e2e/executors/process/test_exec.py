@@ -12,12 +12,12 @@ from pathlib import Path
 import pytest
 import trio
 
-from pyswarm.agent import TaskFailed, task_context
-from pyswarm.agent.executor import TaskFile
+from pyswarm._core.agent import TaskFailed, task_context
+from pyswarm._core.agent.executor import TaskFile
+from pyswarm._io.ioutil.capabilities import can_make_namespaces
 from pyswarm.executors import ProcessExecutor
 from pyswarm.executors.process.cgroups import Cgroups
 from pyswarm.executors.process.execution import CommandFailed, Execution
-from pyswarm.ioutil.capabilities import can_make_namespaces
 from pyswarm.model import ContainerSpec, Task, TaskSpec
 from pyswarm.model.engine import Command
 from pyswarm.model.resources import Limits, ResourceRequirements

@@ -15,15 +15,15 @@ import attrs
 import pytest
 import trio
 
-from pyswarm.agent import Executor, TaskFailed, TaskFile, TaskRejected
+from pyswarm._core.agent import Executor, TaskFailed, TaskFile, TaskRejected
+from pyswarm._io.ioutil.process_table import children_of, is_alive
+from pyswarm._io.ioutil.signals import stop_signal
+from pyswarm._io.ioutil.temporary import sweep
 from pyswarm.executors import Image
 from pyswarm.executors.credentials import User
 from pyswarm.executors.directories import Directories
 from pyswarm.executors.images import NOT_A_CONTAINER
 from pyswarm.executors.process.executor import ProcessExecutor
-from pyswarm.ioutil.process_table import children_of, is_alive
-from pyswarm.ioutil.signals import stop_signal
-from pyswarm.ioutil.temporary import sweep
 from pyswarm.model.resources import GenericResource
 from pyswarm.model.specs import ContainerSpec, LogDriver, Privileges, Ulimit
 from pyswarm.testing.executors import Bench, ShellBehaviours
@@ -178,7 +178,7 @@ async def test_unusable_python_interpreter_raises_an_error(tmp_path: Path) -> No
 
 NODE = """
 import sys, trio
-from pyswarm.agent import TaskFile
+from pyswarm._core.agent import TaskFile
 from pyswarm.executors.process.executor import ProcessExecutor
 from pyswarm.testing.executors import Bench, ShellBehaviours
 async def main():

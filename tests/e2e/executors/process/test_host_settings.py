@@ -13,18 +13,18 @@ from pathlib import Path
 import pytest
 
 from e2e.executors.process.test_sandbox import AS_ROOT, NOBODY, file, lines, run, sh
-from pyswarm.agent import task_context
-from pyswarm.dataplane.dns import ResolvFile
+from pyswarm._core.agent import task_context
+from pyswarm._io.dataplane.dns import ResolvFile
+from pyswarm._io.ioutil.temporary import TemporaryDirectory, remove_tree, sweep
 from pyswarm.executors import ProcessExecutor
 from pyswarm.executors.process.sandbox_plan import resolver_file
-from pyswarm.ioutil.temporary import TemporaryDirectory, remove_tree, sweep
 from pyswarm.model import Task, TaskSpec
 
 HOST_PROGRAM = r"""
 import os, signal, socket, trio
-from pyswarm.agent import TaskFile, task_context
+from pyswarm._core.agent import TaskFile, task_context
 from pyswarm.executors import ProcessExecutor
-from pyswarm.ioutil.programs import run_program
+from pyswarm._io.ioutil.programs import run_program
 from pyswarm.model import ContainerSpec, Task, TaskSpec
 
 for number in (signal.SIGCHLD, signal.SIGTERM, signal.SIGINT):
@@ -128,5 +128,5 @@ def test_the_resolver_file_of_the_host_is_parsed_as_the_c_library_does(
 ) -> None:
     path = tmp_path / "resolv.conf"
     path.write_bytes(b"# caf\xe9\nnameserver\t192.0.2.1\ndomain example.test\n")
-    monkeypatch.setattr("pyswarm.dataplane.dns.ResolvFile", lambda: ResolvFile(path))
+    monkeypatch.setattr("pyswarm._io.dataplane.dns.ResolvFile", lambda: ResolvFile(path))
     assert resolver_file(sh("")) == "nameserver 192.0.2.1\nsearch example.test\n"

@@ -16,10 +16,10 @@ import trio
 
 from e2e.executors.process.test_sandbox import AS_ROOT, NOBODY, PYTHONS, file, may_run, run, sh
 from pyswarm import Cluster, Daemon
-from pyswarm.agent import task_context
+from pyswarm._core.agent import task_context
+from pyswarm._io.ioutil.private_paths import hide_from_tasks, is_node_entry
 from pyswarm.executors import ProcessExecutor
 from pyswarm.executors.process import isolation, landlock
-from pyswarm.ioutil.private_paths import hide_from_tasks, is_node_entry
 from pyswarm.model import Mount, Task, TaskSpec
 from pyswarm.model.engine import Command
 from pyswarm.model.states import MountType

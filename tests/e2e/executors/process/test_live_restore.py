@@ -18,15 +18,15 @@ import pytest
 import trio
 
 from pyswarm import Cluster, FailedPrecondition, InvalidArgument, ProcessExecutor
+from pyswarm._api.daemon import HostConfig, open_host
+from pyswarm._core.docker_api.host_operations import HostState, InitSwarm
+from pyswarm._io.ioutil.private_paths import hide_from_tasks
+from pyswarm._io.ioutil.process_table import descendants, is_alive
+from pyswarm._runtime.node_disk import Disk
 from pyswarm.cli.daemon import executor_maker
-from pyswarm.daemon import HostConfig, open_host
-from pyswarm.docker.api.host_operations import HostState, InitSwarm
 from pyswarm.executors import Command, TaskFailed, TaskFile, TaskGone, task_context
 from pyswarm.executors.process import executor as process_executor
-from pyswarm.ioutil.private_paths import hide_from_tasks
-from pyswarm.ioutil.process_table import descendants, is_alive
 from pyswarm.model import ContainerSpec, Mount, SwarmSpec, Task, TaskSpec, TaskState
-from pyswarm.runtime.node_disk import Disk
 from pyswarm.storage import MemoryDirectory
 from pyswarm.testing.executors import Bench, ShellBehaviours
 from swarms import WAIT_S, until

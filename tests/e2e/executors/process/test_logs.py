@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from pyswarm.agent import LogLine
+from pyswarm._core.agent import LogLine
 from pyswarm.errors import Internal
 from pyswarm.executors.process.logfiles import LogReader, generations
 from pyswarm.executors.process.logwriter import LINE_BYTES_MAX, MAGIC, RECORD, Log

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from pyswarm.agent import Exited, task_context
+from pyswarm._core.agent import Exited, task_context
 from pyswarm.executors import ProcessExecutor
 from pyswarm.executors.process.cgroups import Cgroups
 from pyswarm.model import ContainerSpec, Task, TaskSpec

@@ -12,7 +12,7 @@ from textwrap import dedent, indent
 
 import pytest
 
-from pyswarm.ioutil.process_table import is_alive
+from pyswarm._io.ioutil.process_table import is_alive
 from swarms import WAIT_S, free_ports, until
 
 pytestmark = [
@@ -26,7 +26,7 @@ EXAMPLE = Path(__file__).parents[4] / "examples" / "routing_mesh.py"
 PROGRAM = """
 import os, signal, sys, attrs, trio
 from pyswarm import Cluster, TlsNetwork
-from pyswarm.agent import TaskRejected
+from pyswarm._core.agent import TaskRejected
 from pyswarm.model.specs import Privileges
 from pyswarm.executors import ProcessExecutor
 from pyswarm.testing.executors import EXECUTOR_CHECKS, Bench, ShellBehaviours, check_executor
@@ -70,7 +70,7 @@ def printed(tmp_path: Path, body: str) -> list[str]:
 def test_the_executor_passes_the_conformance_kit(tmp_path: Path) -> None:
     body = """
     await check_executor(ProcessExecutor, SHELL, checks=(*EXECUTOR_CHECKS, *PROGRAM_CHECKS))
-    print("pyswarm.ioutil.procfs" in sys.modules)
+    print("pyswarm._io.ioutil.procfs" in sys.modules)
     """
     assert printed(tmp_path, body) == ["False"]
 

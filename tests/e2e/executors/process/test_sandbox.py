@@ -21,15 +21,15 @@ import pytest
 import trio
 
 from e2e.private_namespaces import MS_SHARED, groups_of, mounted
-from pyswarm.agent import Exited, Started, TaskFailed, TaskRejected, task_context
-from pyswarm.agent.executor import Attachment, TaskFile
+from pyswarm._core.agent import Exited, Started, TaskFailed, TaskRejected, task_context
+from pyswarm._core.agent.executor import Attachment, TaskFile
+from pyswarm._io.ioutil.capabilities import can_make_namespaces
 from pyswarm.errors import FailedPrecondition, NotFound
 from pyswarm.executors import Image, ProcessExecutor
 from pyswarm.executors.health import HealthWatch
 from pyswarm.executors.process import sandbox
 from pyswarm.executors.process.cgroups import Cgroups
 from pyswarm.executors.process.execution import CommandFailed
-from pyswarm.ioutil.capabilities import can_make_namespaces
 from pyswarm.model import ContainerSpec, Mount, Task, TaskSpec
 from pyswarm.model.engine import Command
 from pyswarm.model.resources import GenericResource, Limits, ResourceRequirements
@@ -529,8 +529,8 @@ async def test_cpu_limit_is_applied() -> None:
 
 NODE = """
 import sys, trio
-from pyswarm.agent import task_context
-from pyswarm.agent.executor import TaskFile
+from pyswarm._core.agent import task_context
+from pyswarm._core.agent.executor import TaskFile
 from pyswarm.model import ContainerSpec, Mount, Task, TaskSpec
 from pyswarm.model.engine import Command
 from pyswarm.model.resources import Limits, ResourceRequirements

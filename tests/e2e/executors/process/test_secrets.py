@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from pyswarm.agent import TaskFile
+from pyswarm._core.agent import TaskFile
 from pyswarm.executors import directories
 from pyswarm.executors.process.executor import ProcessExecutor
 from pyswarm.testing.executors import Bench, ShellBehaviours
@@ -81,7 +81,7 @@ NODE = textwrap.dedent(
     import sys, trio
     from pyswarm.executors.process.executor import ProcessExecutor
     from pyswarm.testing.executors import Bench, ShellBehaviours
-    from pyswarm.agent import TaskFile
+    from pyswarm._core.agent import TaskFile
 
     async def main():
         bench = Bench(ProcessExecutor(sys.argv[1]), ShellBehaviours())

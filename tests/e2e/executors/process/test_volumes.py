@@ -17,10 +17,10 @@ import pytest
 import trio
 
 from e2e.private_namespaces import mounted
-from pyswarm.agent import TaskContext, TaskFailed, TaskRejected, task_context
+from pyswarm._core.agent import TaskContext, TaskFailed, TaskRejected, task_context
+from pyswarm._io.ioutil.capabilities import can_make_namespaces
 from pyswarm.executors import ProcessExecutor
 from pyswarm.executors.process import volume_mounts
-from pyswarm.ioutil.capabilities import can_make_namespaces
 from pyswarm.model import ContainerSpec, Mount, Task, TaskSpec
 from pyswarm.model.specs import VolumeOptions
 

@@ -7,7 +7,7 @@ from base64 import b64decode as b64decode
 from pathlib import Path
 from typing import Any
 
-from pyswarm.docker.api.convert.objects import (
+from pyswarm._core.docker_api.convert.objects import (
     _common_fields,
     config_of as config,
     network_of as network,
@@ -15,7 +15,7 @@ from pyswarm.docker.api.convert.objects import (
     secret_of as secret,
     service_of as service,
 )
-from pyswarm.docker.api.convert.task_objects import TaskConverter
+from pyswarm._core.docker_api.convert.task_objects import TaskConverter
 from pyswarm.model import IPAMConfig, IPAMOptions, Network, NetworkSpec, Task
 
 __all__ = ["attached", "config", "network", "node", "recorded", "secret", "service", "task"]

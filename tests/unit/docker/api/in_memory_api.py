@@ -9,14 +9,14 @@ from typing import Any
 
 import attrs
 
-from pyswarm.docker.api import operations
-from pyswarm.docker.api.errors import answer_to
-from pyswarm.docker.api.host_info import HostInfo
-from pyswarm.docker.api.host_operations import HostState, HostStatus
-from pyswarm.docker.api.local import AttachedNetworks, Container, Containers
-from pyswarm.docker.api.messages import Response
-from pyswarm.docker.api.rendering import RenderCache
-from pyswarm.docker.api.routes import request_of, route
+from pyswarm._core.docker_api import operations
+from pyswarm._core.docker_api.errors import answer_to
+from pyswarm._core.docker_api.host_info import HostInfo
+from pyswarm._core.docker_api.host_operations import HostState, HostStatus
+from pyswarm._core.docker_api.local import AttachedNetworks, Container, Containers
+from pyswarm._core.docker_api.messages import Response
+from pyswarm._core.docker_api.rendering import RenderCache
+from pyswarm._core.docker_api.routes import request_of, route
 from pyswarm.errors import HostRefusal, NotFound, SwarmError, Unavailable
 from pyswarm.model import Sealed
 from pyswarm.model.unmet_limits import unmet_limits

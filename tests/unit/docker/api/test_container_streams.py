@@ -9,18 +9,18 @@ import attrs
 import pytest
 
 from engine_api_harness import talk, told
-from pyswarm.agent import LogLine
-from pyswarm.docker.api.host_info import HostInfo
-from pyswarm.docker.api.local import (
+from pyswarm._core.agent import LogLine
+from pyswarm._core.docker_api.host_info import HostInfo
+from pyswarm._core.docker_api.local import (
     Container,
     ContainerLogOptions,
     Containers,
     ProcessListing,
     UsageSample,
 )
-from pyswarm.docker.api.logs import MULTIPLEXED, RAW
-from pyswarm.docker.api.messages import Response, Streamed
-from pyswarm.docker.api.operations import (
+from pyswarm._core.docker_api.logs import MULTIPLEXED, RAW
+from pyswarm._core.docker_api.messages import Response, Streamed
+from pyswarm._core.docker_api.operations import (
     LocalOperation,
     LogsMissing,
     Read,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from pyswarm.docker.api import gojson, routes, versions
-from pyswarm.ioutil import httpserver
+from pyswarm._core.docker_api import gojson, routes, versions
+from pyswarm._io.ioutil import httpserver
 
 PAGE = Path(__file__).parents[4] / "docs" / "reference" / "docker.md"
 TEXT = PAGE.read_text(encoding="utf-8")

@@ -12,9 +12,10 @@ from typing import Any
 import attrs
 import pytest
 
-from pyswarm.docker.api.client import Mirror, SwarmPart, adapt_to_version, call_for
-from pyswarm.docker.api.convert.payloads import unsealed
-from pyswarm.env import Rng
+from pyswarm._base.env import Rng
+from pyswarm._core.docker_api.client import Mirror, SwarmPart, adapt_to_version, call_for
+from pyswarm._core.docker_api.convert.payloads import unsealed
+from pyswarm._core.node.whatif import Scale, what_if
 from pyswarm.errors import FailedPrecondition, Unimplemented
 from pyswarm.model import ConfigSpec, MountType, Replicated, SecretSpec
 from pyswarm.model.requests import (
@@ -24,7 +25,6 @@ from pyswarm.model.requests import (
     MoveTasks,
     UpdateService,
 )
-from pyswarm.node.whatif import Scale, what_if
 from unit.docker.api.test_mirror import answers
 
 OLDEST = (1, 24)

@@ -8,11 +8,11 @@ import attrs
 import pytest
 
 from engine_api_harness import talk, told
-from pyswarm.docker.api.execs import NO_COMMAND, PRIVILEGED
-from pyswarm.docker.api.local import Container, Containers, Exec, ExecOutput
-from pyswarm.docker.api.logs import MULTIPLEXED, RAW
-from pyswarm.docker.api.messages import Response, Streamed
-from pyswarm.docker.api.operations import LocalOperation, RunExec
+from pyswarm._core.docker_api.execs import NO_COMMAND, PRIVILEGED
+from pyswarm._core.docker_api.local import Container, Containers, Exec, ExecOutput
+from pyswarm._core.docker_api.logs import MULTIPLEXED, RAW
+from pyswarm._core.docker_api.messages import Response, Streamed
+from pyswarm._core.docker_api.operations import LocalOperation, RunExec
 from pyswarm.model import ContainerSpec, Task, TaskSpec, TaskState
 from pyswarm.model.engine import Command
 

@@ -19,14 +19,14 @@ import pytest
 import trio
 from hypothesis import given, settings, strategies as st
 
-from pyswarm.daemon import Host, HostConfig, open_host
-from pyswarm.docker.api import routes
-from pyswarm.docker.api.errors import BUG
-from pyswarm.docker.api.host_operations import InitSwarm
-from pyswarm.docker.api.messages import Response
-from pyswarm.docker.server.server import Engine
-from pyswarm.ioutil.httpserver import HttpServer, Streaming
-from pyswarm.runtime import MemoryNetwork
+from pyswarm._api.daemon import Host, HostConfig, open_host
+from pyswarm._api.docker_server.server import Engine
+from pyswarm._core.docker_api import routes
+from pyswarm._core.docker_api.errors import BUG
+from pyswarm._core.docker_api.host_operations import InitSwarm
+from pyswarm._core.docker_api.messages import Response
+from pyswarm._io.ioutil.httpserver import HttpServer, Streaming
+from pyswarm._runtime import MemoryNetwork
 from swarms import executor
 
 EXAMPLES = 12

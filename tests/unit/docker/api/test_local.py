@@ -10,12 +10,13 @@ from urllib.parse import quote
 import pytest
 
 from engine_api_harness import talk, told
-from pyswarm.agent import LogLine
-from pyswarm.docker.api.container_view import format_duration
-from pyswarm.docker.api.local import Container, ContainerLogOptions, Containers, container_id
-from pyswarm.docker.api.logs import MULTIPLEXED, RAW
-from pyswarm.docker.api.messages import Response, Streamed
-from pyswarm.docker.api.operations import LocalOperation, Read, ReadLocalLogs, WaitForExit
+from pyswarm._api.sdk.logs import TaskLine
+from pyswarm._core.agent import LogLine
+from pyswarm._core.docker_api.container_view import format_duration
+from pyswarm._core.docker_api.local import Container, ContainerLogOptions, Containers, container_id
+from pyswarm._core.docker_api.logs import MULTIPLEXED, RAW
+from pyswarm._core.docker_api.messages import Response, Streamed
+from pyswarm._core.docker_api.operations import LocalOperation, Read, ReadLocalLogs, WaitForExit
 from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.model import (
     ContainerSpec,
@@ -27,7 +28,6 @@ from pyswarm.model import (
     TaskState,
 )
 from pyswarm.model.engine import Image, Volume
-from pyswarm.sdk.logs import TaskLine
 
 NOW = 1_000_000.0
 

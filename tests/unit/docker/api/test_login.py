@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from engine_api_harness import talk, told
-from pyswarm.docker.api.operations import LogIn
+from pyswarm._core.docker_api.operations import LogIn
 from pyswarm.errors import Unauthenticated, Unavailable
 
 GIVEN = {"username": "u", "password": "pass"}

@@ -7,7 +7,8 @@ from typing import Any
 import attrs
 import pytest
 
-from pyswarm.docker.api.client import (
+from pyswarm._base.env import Rng
+from pyswarm._core.docker_api.client import (
     DIGEST_LABEL,
     Mirror,
     NeedsWholeSwarm,
@@ -19,9 +20,10 @@ from pyswarm.docker.api.client import (
     has_matching_digest,
     parts_to_fetch,
 )
-from pyswarm.docker.api.client.patch import merge_change
-from pyswarm.docker.api.client.task_variables import with_variables
-from pyswarm.env import Rng
+from pyswarm._core.docker_api.client.patch import merge_change
+from pyswarm._core.docker_api.client.task_variables import with_variables
+from pyswarm._core.invariants.state import check_view
+from pyswarm._core.node.whatif import Scale, what_if
 from pyswarm.errors import (
     FailedPrecondition,
     Locked,
@@ -30,11 +32,9 @@ from pyswarm.errors import (
     Unavailable,
     Unimplemented,
 )
-from pyswarm.invariants.state import check_view
 from pyswarm.model import Replicated
 from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.requests import RemoveTask, UpdateNode, UpdateSecret, UpdateService
-from pyswarm.node.whatif import Scale, what_if
 from unit.docker.api.golden_objects import recorded
 
 

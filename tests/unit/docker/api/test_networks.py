@@ -7,14 +7,14 @@ from typing import Any
 
 import pytest
 
-from pyswarm.docker.api.host_operations import (
+from pyswarm._core.docker_api.host_operations import (
     NEVER_JOINED,
     WORKER,
     HostState,
     HostStatus,
     NoManager,
 )
-from pyswarm.docker.api.local import AttachedNetworks
+from pyswarm._core.docker_api.local import AttachedNetworks
 from pyswarm.errors import Unavailable
 from pyswarm.model import Network, NetworkAttachment, Service, TaskState, replace
 from unit.docker.api import golden_objects as made

@@ -10,7 +10,7 @@ from urllib.parse import quote
 
 import pytest
 
-from pyswarm.docker.api.host_operations import NEVER_JOINED, NoManager
+from pyswarm._core.docker_api.host_operations import NEVER_JOINED, NoManager
 from pyswarm.model import Endpoint, VirtualIP, replace
 from unit.docker.api.in_memory_api import InMemoryApi
 

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from golden.differences import DIFFERENCES, Difference
-from pyswarm.docker.api.host_operations import (
+from pyswarm._core.docker_api.host_operations import (
     NEVER_JOINED,
     WORKER,
     HostState,
@@ -20,10 +20,10 @@ from pyswarm.docker.api.host_operations import (
     NoManager,
     SwarmLocked,
 )
-from pyswarm.docker.api.local import AttachedNetworks
+from pyswarm._core.docker_api.local import AttachedNetworks
+from pyswarm._core.node.manager import NO_LEADER
 from pyswarm.errors import Unavailable
 from pyswarm.model import Node
-from pyswarm.node.manager import NO_LEADER
 from recorded import replay
 from recorded.replay import RECORDS, Replay, problems
 from unit.docker.api.in_memory_api import SELF, InMemoryApi

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from pyswarm.docker.api import bodies, gojson
-from pyswarm.docker.api.errors import Refused
-from pyswarm.docker.api.messages import HttpRequest
+from pyswarm._core.docker_api import bodies, gojson
+from pyswarm._core.docker_api.errors import Refused
+from pyswarm._core.docker_api.messages import HttpRequest
 
 SPEC = bodies.Struct(
     "swarm.ServiceSpec",

@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 
 from engine_api_harness import talk, told
-from pyswarm.docker.api import filters
-from pyswarm.docker.api.errors import Refused, status_and_text as diagnosis_of
-from pyswarm.docker.api.host_operations import NoManager
-from pyswarm.docker.api.messages import HttpRequest, Response, Route
-from pyswarm.docker.api.routes import Router, request_of
+from pyswarm._core.docker_api import filters
+from pyswarm._core.docker_api.errors import Refused, status_and_text as diagnosis_of
+from pyswarm._core.docker_api.host_operations import NoManager
+from pyswarm._core.docker_api.messages import HttpRequest, Response, Route
+from pyswarm._core.docker_api.routes import Router, request_of
 from pyswarm.errors import (
     AlreadyExists,
     NotFound,

@@ -303,7 +303,7 @@ def test_objects_are_rendered_once(api: InMemoryApi) -> None:
     api.post("/services/create", body())
     service = api.desk.store.by_name("service", "web")
     live = api.live()
-    from pyswarm.docker.api.convert import show_service
+    from pyswarm._core.docker_api.convert import show_service
 
     assert live.rendered.of(service, show_service) is live.rendered.of(service, show_service)
 
@@ -315,7 +315,7 @@ def test_a_name_server_must_be_an_address(
     status, message = api.status_and_message("POST", "/services/create", request)
     assert (status, "invalid name server '10.0.0.2:53'" in message) == (400, True)
     with monkeypatch.context() as earlier_version:
-        earlier_version.setattr("pyswarm.node.services.check_name_servers", lambda *_: None)
+        earlier_version.setattr("pyswarm._core.node.services.check_name_servers", lambda *_: None)
         api.post("/services/create", request)
     [shown] = api.get("/services")
     dns = shown["Spec"]["TaskTemplate"]["ContainerSpec"]["DNSConfig"]

@@ -9,9 +9,10 @@ from typing import Any
 import pytest
 
 from engine_api_harness import talk, told
-from pyswarm.docker.api.events import encode
-from pyswarm.docker.api.host_info import HostInfo, ImageDescriptor
-from pyswarm.docker.api.host_operations import (
+from pyswarm._base.machine import Reason
+from pyswarm._core.docker_api.events import encode
+from pyswarm._core.docker_api.host_info import HostInfo, ImageDescriptor
+from pyswarm._core.docker_api.host_operations import (
     HostState,
     HostStatus,
     InitSwarm,
@@ -19,8 +20,8 @@ from pyswarm.docker.api.host_operations import (
     NoManager,
     RemoteManager,
 )
-from pyswarm.docker.api.messages import Response, Streamed
-from pyswarm.docker.api.operations import (
+from pyswarm._core.docker_api.messages import Response, Streamed
+from pyswarm._core.docker_api.operations import (
     ChangeSwarm,
     FollowCommits,
     LiveState,
@@ -28,8 +29,8 @@ from pyswarm.docker.api.operations import (
     ResolveImage,
     ShowUnlockKey,
 )
+from pyswarm._core.store import Change, Commit, Store
 from pyswarm.errors import NotFound, Unavailable
-from pyswarm.machine import Reason
 from pyswarm.model import (
     ContainerSpec,
     Network,
@@ -50,7 +51,6 @@ from pyswarm.model import (
     TaskSpec,
 )
 from pyswarm.model.resources import GenericResource
-from pyswarm.store import Change, Commit, Store
 
 GOLDEN = Path(__file__).parents[3] / "golden" / "api"
 EVENTS = GOLDEN / "events_swarm.jsonl"

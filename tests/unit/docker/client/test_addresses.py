@@ -15,8 +15,8 @@ from urllib.parse import urlsplit
 import pytest
 import trio
 
-from pyswarm.docker.client import EngineAddress, addresses, find_engine
-from pyswarm.docker.client.ssh import ssh_command
+from pyswarm._io.docker_client import EngineAddress, addresses, find_engine
+from pyswarm._io.docker_client.ssh import ssh_command
 from pyswarm.errors import InvalidArgument, Unavailable
 
 

@@ -10,8 +10,8 @@ import json
 import pytest
 import trio
 
-from pyswarm.docker.client import EngineClient, find_engine
-from pyswarm.docker.client.engine import EngineRefusal
+from pyswarm._io.docker_client import EngineClient, find_engine
+from pyswarm._io.docker_client.engine import EngineRefusal
 
 RACE = 500, {"message": "read /proc/4808/cgroup: no such process"}
 LOCKED = 500, {"message": "database is locked"}

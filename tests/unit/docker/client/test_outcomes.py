@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 import trio
 
-from pyswarm.docker.client.addresses import find_engine
-from pyswarm.docker.client.engine import EngineClient
+from pyswarm._io.docker_client.addresses import find_engine
+from pyswarm._io.docker_client.engine import EngineClient
 from pyswarm.errors import Unavailable
 
 

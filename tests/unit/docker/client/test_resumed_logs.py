@@ -1,6 +1,6 @@
 """A log stream that is opened again repeats some frames, which must not become lines again."""
 
-from pyswarm.docker.client.output import HEAD, LineAssembler
+from pyswarm._io.docker_client.output import HEAD, LineAssembler
 
 
 def frames(*lines):

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from pyswarm.docker.client.engine import fields, items
-from pyswarm.docker.registry import RegistryClient, client
-from pyswarm.docker.registry.http import RegistryResponse
-from pyswarm.docker.registry.resolver import pin
+from pyswarm._io.docker_client.engine import fields, items
+from pyswarm._io.registry import RegistryClient, client
+from pyswarm._io.registry.http import RegistryResponse
+from pyswarm._io.registry.resolver import pin
 from pyswarm.model import ContainerSpec, ServiceSpec, TaskSpec
 from pyswarm.model.images import ImageReference
 
@@ -66,7 +66,7 @@ async def test_only_a_new_manifest_counts_as_a_pull(monkeypatch: pytest.MonkeyPa
 def test_interrupted_netlink_dump_is_retried() -> None:
     """An interrupted dump may omit even entries that did not change."""
     exceptions = pytest.importorskip("pyroute2.netlink.exceptions")
-    from pyswarm.dataplane.overlay.fabric import dump_consistently
+    from pyswarm._io.dataplane.overlay.fabric import dump_consistently
 
     asked: list[int] = []
 

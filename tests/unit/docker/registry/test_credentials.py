@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from pyswarm.docker.registry import Credentials
-from pyswarm.docker.registry.dockerconfig import docker_credentials
+from pyswarm._io.registry import Credentials
+from pyswarm._io.registry.dockerconfig import docker_credentials
 from pyswarm.errors import InvalidArgument
 
 HELPER = """#!/bin/sh

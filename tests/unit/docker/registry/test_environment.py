@@ -15,10 +15,10 @@ import pytest
 import trio
 
 from pyswarm import RegistryClient
-from pyswarm.docker.client import EngineAddress
-from pyswarm.docker.registry import certificates
+from pyswarm._io.docker_client import EngineAddress
+from pyswarm._io.ioutil.proxies import proxy_for
+from pyswarm._io.registry import certificates
 from pyswarm.errors import FailedPrecondition, Unavailable
-from pyswarm.ioutil.proxies import proxy_for
 from pyswarm.model import ImageReference, Platform
 
 HOST = "registry.test"

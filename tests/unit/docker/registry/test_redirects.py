@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from pyswarm.docker.registry import http
-from pyswarm.docker.registry.client import Credentials, RegistryClient
-from pyswarm.docker.registry.http import RegistryResponse, fetch
+from pyswarm._io.registry import http
+from pyswarm._io.registry.client import Credentials, RegistryClient
+from pyswarm._io.registry.http import RegistryResponse, fetch
 from pyswarm.errors import Unauthenticated, Unavailable
 from pyswarm.model.images import ImageReference
 

@@ -9,8 +9,8 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from pyswarm.docker.registry import RegistryClient, client
-from pyswarm.docker.registry.http import RegistryResponse
+from pyswarm._io.registry import RegistryClient, client
+from pyswarm._io.registry.http import RegistryResponse
 from pyswarm.errors import Unavailable
 from pyswarm.model.images import ImageReference
 

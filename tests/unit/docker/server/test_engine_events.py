@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from pyswarm.docker.server import engine_events as module
+from pyswarm._api.docker_server import engine_events as module
 from pyswarm.errors import Unavailable
 
 

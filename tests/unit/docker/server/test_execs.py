@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 import trio
 
-from pyswarm.docker.api.errors import Refused
-from pyswarm.docker.api.operations import RunExec
-from pyswarm.docker.server.execs import EXECS_MAX, RETENTION_S, Execs
+from pyswarm._api.docker_server.execs import EXECS_MAX, RETENTION_S, Execs
+from pyswarm._core.docker_api.errors import Refused
+from pyswarm._core.docker_api.operations import RunExec
 from pyswarm.errors import ResourceExhausted, Unimplemented
 from pyswarm.executors.process.execution import CommandFailed
 from pyswarm.model.engine import Command

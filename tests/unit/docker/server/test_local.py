@@ -9,10 +9,10 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from pyswarm.agent import Exited, Operation, Started
-from pyswarm.agent.events import Perform
-from pyswarm.docker.api.container_view import container_row, status_text
-from pyswarm.docker.server.local import LocalNode
+from pyswarm._api.docker_server.local import LocalNode
+from pyswarm._core.agent import Exited, Operation, Started
+from pyswarm._core.agent.events import Perform
+from pyswarm._core.docker_api.container_view import container_row, status_text
 from pyswarm.executors.bridge import ExecutorBridge
 from pyswarm.model import ContainerSpec, NodeDescription, TaskState
 from pyswarm.model.engine import Image

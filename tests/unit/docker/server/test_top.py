@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm.docker.api.errors import Refused
-from pyswarm.docker.server.local import list_processes, select_rows
+from pyswarm._api.docker_server.local import list_processes, select_rows
+from pyswarm._core.docker_api.errors import Refused
 
 
 def test_processes_of_other_tasks_are_omitted() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm.agent import TaskContext, TaskRejected
+from pyswarm._core.agent import TaskContext, TaskRejected
 from pyswarm.executors.container.creation import create_body
 from pyswarm.executors.container.field_support import check, dropped_limits, honours
 from pyswarm.executors.container.ports import address_of_port, host_ports

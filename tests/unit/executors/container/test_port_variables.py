@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm.agent import parse_environment, task_context
+from pyswarm._core.agent import parse_environment, task_context
 from pyswarm.executors.container.creation import create_body
 from pyswarm.model import ContainerSpec, Endpoint, EndpointSpec, PortConfig, Task, TaskSpec
 from pyswarm.model.states import Protocol, PublishMode

@@ -6,10 +6,10 @@ import socket
 
 import pytest
 
+from pyswarm._io.ioutil import addresses
+from pyswarm._io.ioutil.addresses import HostPort, advertise_address, listen_address
+from pyswarm._io.ioutil.interfaces import Interface, interfaces
 from pyswarm.errors import InvalidArgument
-from pyswarm.ioutil import addresses
-from pyswarm.ioutil.addresses import HostPort, advertise_address, listen_address
-from pyswarm.ioutil.interfaces import Interface, interfaces
 
 
 @pytest.mark.parametrize(

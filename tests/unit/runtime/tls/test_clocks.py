@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 from cryptography.hazmat.primitives.serialization import Encoding
 
+from pyswarm._runtime.tls.clocks import check_clock
+from pyswarm._runtime.tls.credentials import Credentials
 from pyswarm.ca import RootCA
 from pyswarm.ca.certificate import load_bundle
 from pyswarm.errors import ClockRefused, FailedPrecondition
 from pyswarm.model import Identity, Role
-from pyswarm.runtime.tls.clocks import check_clock
-from pyswarm.runtime.tls.credentials import Credentials
 
 NOW = 1_700_000_000.0
 HOUR = 3600.0

@@ -11,16 +11,16 @@ from typing import Any
 import pytest
 import trio
 
+from pyswarm._core.node import SessionBroken
+from pyswarm._core.node.messages import RaftPacket
+from pyswarm._core.node.rights import Rights
+from pyswarm._runtime.tls import Credentials, NodeNetwork, TlsNetwork, connection, endpoint, wire
+from pyswarm._runtime.tls.endpoint import CONNECT_S, TlsEndpoint
+from pyswarm._runtime.tls.forming import ask_peer
 from pyswarm.ca import RootCA
 from pyswarm.model import Identity, Role
 from pyswarm.model.session import Heartbeat, HeartbeatAnswer, SessionRefused, StatusRecorded, Trust
-from pyswarm.node import SessionBroken
-from pyswarm.node.messages import RaftPacket
-from pyswarm.node.rights import Rights
 from pyswarm.raft import Configuration, message as raft
-from pyswarm.runtime.tls import Credentials, NodeNetwork, TlsNetwork, connection, endpoint, wire
-from pyswarm.runtime.tls.endpoint import CONNECT_S, TlsEndpoint
-from pyswarm.runtime.tls.forming import ask_peer
 from swarms import until
 
 NOW = time.time()

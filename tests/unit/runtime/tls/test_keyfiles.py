@@ -10,19 +10,10 @@ import msgpack
 import pytest
 import trio
 
-from pyswarm.ca import Identity, RootCA, create_csr, create_key
-from pyswarm.env import Rng
-from pyswarm.errors import (
-    ForeignCertificate,
-    InvalidCertificate,
-    MissingFile,
-    ReadFailed,
-    StorageLocked,
-)
-from pyswarm.model import Role
-from pyswarm.runtime.node_disk import Disk
-from pyswarm.runtime.tls.credentials import BLOB, Credentials
-from pyswarm.runtime.tls.keyfiles import (
+from pyswarm._base.env import Rng
+from pyswarm._runtime.node_disk import Disk
+from pyswarm._runtime.tls.credentials import BLOB, Credentials
+from pyswarm._runtime.tls.keyfiles import (
     AS_OF,
     CERTIFICATE,
     COMING,
@@ -32,6 +23,15 @@ from pyswarm.runtime.tls.keyfiles import (
     ROOT,
     CertificateFiles,
 )
+from pyswarm.ca import Identity, RootCA, create_csr, create_key
+from pyswarm.errors import (
+    ForeignCertificate,
+    InvalidCertificate,
+    MissingFile,
+    ReadFailed,
+    StorageLocked,
+)
+from pyswarm.model import Role
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import FileDirectory, MemoryDirectory
 from pyswarm.storage.errors import DamagedRecords

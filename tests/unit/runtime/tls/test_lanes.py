@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm.runtime.tls.frames import (
+from pyswarm._runtime.tls.frames import (
     FRAGMENT_BYTES_MAX,
     HEARTBEAT_BYTES_MAX,
     QUEUE_BYTES_MAX,
     FrameReader,
     SendQueue,
 )
-from pyswarm.runtime.tls.wire import MESSAGE_BYTES_MAX, Lane
+from pyswarm._runtime.tls.wire import MESSAGE_BYTES_MAX, Lane
 
 
 @pytest.mark.parametrize("busy", [Lane.BULK, Lane.COMMON, Lane.LOG])

@@ -8,10 +8,43 @@ import msgpack
 import pytest
 import trio
 
-import pyswarm.sdk  # noqa: F401 - registers the messages about logs
+import pyswarm._api.sdk  # noqa: F401 - registers the messages about logs
+from pyswarm._core.node.clock import ClockReading
+from pyswarm._core.node.messages import (
+    AttachmentRequest,
+    ForwardReply,
+    ForwardRequest,
+    HasLeader,
+    JoinReply,
+    JoinRequest,
+    LeaveNotice,
+    ManagerCheck,
+    ManagerReport,
+    RaftPacket,
+    StopNotice,
+)
+from pyswarm._core.node.rights import Rights
+from pyswarm._io.ioutil.channel import Channel
+from pyswarm._io.ioutil.shared_secret import unverified_context
+from pyswarm._runtime.log_broker import LogQuery, LogsCancel, LogsRequest, LogsResponse
+from pyswarm._runtime.relay import FromTask, ToTask
+from pyswarm._runtime.tls import connection, wire
+from pyswarm._runtime.tls.exchange import (
+    CertificateRequest,
+    CertificateResponse,
+    ExpiredCertificateRequest,
+    FormAnswer,
+    FormChallenge,
+    FormOpen,
+    FormQuestion,
+    Hello,
+    Ping,
+    RootRequest,
+    RootResponse,
+)
+from pyswarm._runtime.tls.renewer import refusal_logger
+from pyswarm._runtime.usage import TaskUsage, UsageRequest, UsageResponse
 from pyswarm.errors import Unavailable
-from pyswarm.ioutil.channel import Channel
-from pyswarm.ioutil.shared_secret import unverified_context
 from pyswarm.model import Identity, Node, NodeDescription, Request, Role, service_spec
 from pyswarm.model.requests import CreateService, SetAttachments
 from pyswarm.model.session import (
@@ -26,40 +59,7 @@ from pyswarm.model.session import (
     StatusRecorded,
     Trust,
 )
-from pyswarm.node.clock import ClockReading
-from pyswarm.node.messages import (
-    AttachmentRequest,
-    ForwardReply,
-    ForwardRequest,
-    HasLeader,
-    JoinReply,
-    JoinRequest,
-    LeaveNotice,
-    ManagerCheck,
-    ManagerReport,
-    RaftPacket,
-    StopNotice,
-)
-from pyswarm.node.rights import Rights
 from pyswarm.raft.message import VoteRequest
-from pyswarm.runtime.log_broker import LogQuery, LogsCancel, LogsRequest, LogsResponse
-from pyswarm.runtime.relay import FromTask, ToTask
-from pyswarm.runtime.tls import connection, wire
-from pyswarm.runtime.tls.exchange import (
-    CertificateRequest,
-    CertificateResponse,
-    ExpiredCertificateRequest,
-    FormAnswer,
-    FormChallenge,
-    FormOpen,
-    FormQuestion,
-    Hello,
-    Ping,
-    RootRequest,
-    RootResponse,
-)
-from pyswarm.runtime.tls.renewer import refusal_logger
-from pyswarm.runtime.usage import TaskUsage, UsageRequest, UsageResponse
 from swarms import until
 from unit.runtime.tls.test_endpoint import Peer, peers
 

@@ -10,14 +10,14 @@ from typing import Any
 import pytest
 import trio
 
+from pyswarm._io.ioutil.clock import SystemClock
+from pyswarm._runtime.tls.exchange import CertificateRequest, CertificateResponse
+from pyswarm._runtime.tls.keyfiles import CertificateRecord
+from pyswarm._runtime.tls.renewer import Renewer
 from pyswarm.ca import RootCA
 from pyswarm.errors import Unavailable
-from pyswarm.ioutil.clock import SystemClock
 from pyswarm.model import Identity, NodeDescription, Role
 from pyswarm.model.session import ManagerAddress, Trust
-from pyswarm.runtime.tls.exchange import CertificateRequest, CertificateResponse
-from pyswarm.runtime.tls.keyfiles import CertificateRecord
-from pyswarm.runtime.tls.renewer import Renewer
 from pyswarm.storage import MemoryDirectory
 from swarms import until
 from unit.runtime.tls.test_endpoint import NOW, ROOT, Peer, peers

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from pyswarm.docker.api.convert import (
+from pyswarm._core.docker_api.convert import (
     show_config,
     show_network,
     show_node,
@@ -21,9 +21,9 @@ from pyswarm.docker.api.convert import (
     show_service_status,
     show_service_with_defaults,
 )
-from pyswarm.docker.api.operations import LiveState
-from pyswarm.docker.api.tasks import render_task as rendered_task
-from pyswarm.store import Store
+from pyswarm._core.docker_api.operations import LiveState
+from pyswarm._core.docker_api.tasks import render_task as rendered_task
+from pyswarm._core.store import Store
 from unit.docker.api import golden_objects as made
 
 _time = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d+))?Z")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm.docker.api.convert import show_service_status
+from pyswarm._core.docker_api.convert import show_service_status
 from pyswarm.model import (
     ContainerSpec,
     Global,

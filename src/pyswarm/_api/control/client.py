@@ -1,0 +1,483 @@
+"""The client side of the control protocol: numbered calls and their answers, as plain data.
+
+A connection outlives its socket. :meth:`Connection.run_on_demand` dials again when the next call is
+made, :mod:`pyswarm._api.daemon.shared` as soon as another process has taken over the node, and
+:mod:`.failover` as soon as it has found another replica.
+"""
+
+from __future__ import annotations
+
+import os
+from collections import OrderedDict, defaultdict, deque
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from math import inf
+from typing import Any
+
+import msgpack
+import trio
+
+from pyswarm._api.control.call_limits import CallLimits, Group, group_of
+from pyswarm._api.control.codec import peer_format
+from pyswarm._api.control.frames import (
+    ANSWER_BYTES_MAX,
+    CALL_BYTES,
+    HANDSHAKE_S,
+    MAGIC,
+    RENEWAL,
+    VERSION,
+    BadFrame,
+    Frames,
+    Op,
+)
+from pyswarm._io.ioutil import fork
+from pyswarm._io.ioutil.clock import SystemClock, boot_time, loop_entropy
+from pyswarm._io.ioutil.errorgroups import run_alongside
+from pyswarm._io.ioutil.outcomes import uncertain_refusal
+from pyswarm._io.ioutil.paths import checked_path
+from pyswarm._io.ioutil.waiter import Wakeup
+from pyswarm.errors import (
+    InvalidArgument,
+    PermissionDenied,
+    SwarmError,
+    Unavailable,
+    WriteOutcome,
+    decode_error,
+    encode_error,
+)
+from pyswarm.model.formats import CALLS_FORMAT, FORMAT
+from pyswarm.model.limits import invalid_string
+from pyswarm.model.strings import trimmed
+
+SCHEME = "unix://"
+
+CLOCK_DELAY_S = 0.5  # the swarm's time may seem this far behind only because of an answer's delay
+
+STALLED_S = 30.0
+"""A queue of calls is refused once it has not moved for this long, since the calls in progress may
+never end. The timeout of a request is shorter."""
+
+CONNECTION_LOST = "the connection to the daemon was lost"
+
+
+class _PendingCall:
+    """A call that waits for its answer."""
+
+    def __init__(self, frame: list[Any], data: bytes, is_write: bool) -> None:
+        self.op: Op = frame[0]
+        self.number: int = frame[1]
+        self.data = data
+        self.group = group_of(frame, len(data)) if self.op == Op.CALL else None
+        self.is_write = is_write
+        self.is_renewal = tuple(frame[2:4]) == RENEWAL
+        self.sent_at: float | None = None  # when it was first sent, by the boot clock
+        self.formats: list[int] = []  # the format of each daemon that it was sent to
+        self.is_answered = False
+        self.changed = Wakeup()
+        self.items: list[Any] = []  # those of a stream that have come ahead of the answer
+        self.answer: list[Any] | None = None
+        self.failure: Unavailable | None = None  # why there is no answer, if that is known
+
+    def finish(self) -> None:
+        """End the caller's wait, with or without an answer."""
+        self.is_answered = True
+        self.changed.wake()
+
+
+class Connection:
+    """A logical connection to a daemon, which continues on a new socket when its socket closes.
+
+    Calls wait for the next socket while there is none, and in a queue while the daemon's limit is
+    reached. When a socket closes, open streams raise ``Unavailable``. So do the calls without an
+    answer, unless ``repeats_calls`` is set.
+    """
+
+    def __init__(self, *, repeats_calls: bool = False, lost: str = CONNECTION_LOST) -> None:
+        self._lost = lost
+        self._clock = SystemClock()  # a task of a `LocalSwarm` may run in virtual time
+        self._repeats_calls = repeats_calls
+        self._pending: dict[int, _PendingCall] = {}
+        # The streams that are open on the current daemon, or will be on the next.
+        self._streams: set[int] = set()
+        self._next_number = 0
+        self._outgoing: trio.MemorySendChannel[bytes | None] | None = None  # to the current socket
+        self._renewals: deque[bytes] = deque()  # these are sent first; None in `_outgoing` wakes
+        self._limits = CallLimits(inf, inf)
+        self._queues: dict[Group, OrderedDict[int, _PendingCall]] = defaultdict(OrderedDict)
+        self._needs_socket = trio.Event()
+        self._is_closed = False
+        self._denial: SwarmError | None = None  # set once the client's credential has ended
+        self._greeting: list[Any] = [MAGIC, VERSION, FORMAT]
+        if repeats_calls:
+            self._greeting.append(loop_entropy(16).hex())  # the daemon derives request ids from it
+        self.established: trio.Event = trio.Event()
+        self.node_info: list[Any] | None = None
+        """The node as the server last described it; None outside a swarm."""
+        self.peer_format: int = FORMAT
+        self.leaderless_pulses: int = 0
+        """How many times in a row the server has reported that it has no leader."""
+        self.managers: list[str] = []
+        """The addresses of the managers, as a server last reported them."""
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the connection has ended, so that no further call can succeed."""
+        return self._is_closed
+
+    def cluster_time(self) -> float:
+        """Return the swarm's time, continued on this host's clock since the server reported it."""
+        return self._clock.realtime() + (
+            0.0 if self.node_info is None else float(self.node_info[5])
+        )
+
+    # -- frames
+
+    def send_call(self, op: Op, *content: Any, number: int = 0, is_write: bool = False) -> int:
+        """Send a call; :meth:`answer` returns its outcome. The calls of one group arrive in order,
+        and the renewals of leases go first.
+
+        Raises ``InvalidArgument`` for a call that cannot be sent; the connection stays usable.
+        """
+        if self._denial is not None:
+            raise PermissionDenied(self._denial.message, details=self._denial.details)
+        if self._is_closed:
+            raise Unavailable(self._lost, hint="connect again")
+        if op == Op.TAKE and number not in self._streams:
+            raise Unavailable(self._lost, hint="open the stream again")
+        if not number:
+            self._next_number += 1
+            number = self._next_number
+        try:
+            data = msgpack.packb(frame := [op, number, *content])
+        except UnicodeEncodeError as error:
+            raise invalid_string(error) from None
+        except OverflowError:
+            raise InvalidArgument("a number is too large: integers must fit into 64 bits") from None
+        CALL_BYTES.check(len(data))
+        pending = self._pending[number] = _PendingCall(frame, data, is_write)
+        if op == Op.OPEN:
+            self._streams.add(number)
+        self._enqueue(pending)
+        return number
+
+    def _enqueue(self, pending: _PendingCall) -> None:
+        if self._outgoing is None:
+            self._needs_socket.set()
+            return
+        pending.answer = None  # a deferred error says nothing about this attempt
+        if pending.group is None:
+            self._send(pending)
+        else:
+            self._queues[pending.group][pending.number] = pending
+            self._send_queued()
+
+    def _send_queued(self) -> None:
+        """Send the calls that the daemon has room for."""
+        for group, queue in self._queues.items():
+            while queue:
+                pending = next(iter(queue.values()))
+                if not self._limits.admit(pending.number, group, len(pending.data)):
+                    break
+                self._send(queue.pop(pending.number))
+
+    def _send(self, pending: _PendingCall) -> None:
+        assert self._outgoing is not None
+        if pending.sent_at is None:
+            pending.sent_at = boot_time()
+        pending.formats.append(self.peer_format)
+        if pending.is_renewal:
+            self._renewals.append(pending.data)
+        self._outgoing.send_nowait(None if pending.is_renewal else pending.data)
+
+    async def _refuse_stalled_calls(self) -> None:
+        while True:
+            first = {group: next(iter(queue)) for group, queue in self._queues.items() if queue}
+            await trio.sleep(STALLED_S)
+            for group, number in first.items():
+                if number in self._queues[group]:
+                    error = self._limits.exceeded(group)
+                    for pending in self._queues.pop(group).values():
+                        is_repeated = pending.is_write and pending.sent_at is not None
+                        refusal = uncertain_refusal(error) if is_repeated else error
+                        pending.answer = [Op.FAIL, pending.number, encode_error(refusal)]
+                        pending.finish()
+
+    async def take(self, number: int) -> list[Any] | None:
+        """Return the next items of a stream, or None at its end. If the caller is cancelled, the
+        next call continues its request."""
+        if number not in self._pending:
+            self.send_call(Op.TAKE, number=number)
+        pending = self._pending[number]
+        while not pending.items and not pending.is_answered:
+            await pending.changed.wait()
+        items: list[Any] | None = pending.items
+        pending.items = []
+        if not items:
+            (items,) = await self.answer(number, cancels_call=False)
+        return items
+
+    async def answer(self, number: int, *, cancels_call: bool = True) -> list[Any]:
+        """Wait for the outcome. Cancelling the wait cancels the call, unless ``cancels_call`` is
+        false: then the caller may wait again."""
+        pending = self._pending[number]
+        try:
+            while not pending.is_answered:
+                await pending.changed.wait()
+        except trio.Cancelled:
+            if cancels_call:
+                self.send_notice(Op.CANCEL, number)
+            raise
+        self._pending.pop(number, None)
+        if pending.answer is None:
+            outcome: WriteOutcome = "not_applied" if pending.sent_at is None else "unknown"
+            if (denial := self._denial) is not None:
+                if pending.is_write and outcome == "unknown":  # it may have been applied before
+                    raise Unavailable(denial.message, outcome=outcome)
+                raise PermissionDenied(denial.message, details=denial.details)
+            if (reason := pending.failure) is not None:
+                raise Unavailable(reason.message, outcome=outcome, hint=reason.hint)
+            hint = "connect again" if self._is_closed else "retry when the node runs again"
+            raise Unavailable(self._lost, outcome=outcome, hint=hint)
+        op, _, *content = pending.answer
+        if op == Op.FAIL:
+            # An older daemon neither records a call's requests nor recognizes a repetition.
+            is_repeated = pending.is_write and len(pending.formats) > 1
+            error = decode_error(content[0])
+            is_uncertain = is_repeated and min(pending.formats) < CALLS_FORMAT
+            raise uncertain_refusal(error) if is_uncertain else error
+        return content
+
+    def send_notice(self, op: Op, number: int) -> None:
+        """Notify the daemon that a call was cancelled, or that a stream was closed."""
+        if (pending := self._pending.pop(number, None)) and pending.group is not None:
+            self._queues[pending.group].pop(number, None)
+            self._limits.release(number)
+        self._streams.discard(number)
+        if self._outgoing is not None:
+            self._outgoing.send_nowait(msgpack.packb([op, number]))
+
+    # -- the socket
+
+    @asynccontextmanager
+    async def kept_by(self, run: Callable[[], Awaitable[None]]) -> AsyncIterator[None]:
+        """Run ``run``, which connects, during this block, and close the connection at its end. The
+        block begins once the connection is established, and can clean up after a cancellation."""
+        running = trio.CancelScope(shield=True)
+
+        async def run_shielded() -> None:
+            with running:
+                await run()
+
+        async with run_alongside(run_shielded):
+            try:
+                await self.established.wait()
+                yield
+            finally:
+                self.close()  # first, so that watches do not report a lost socket
+                running.cancel()
+
+    async def run_at(self, path: str) -> None:
+        """Connect, and run until the socket closes. Raises ``Unavailable`` if nothing answers."""
+        await self.run_on(await _dial(path))
+
+    async def run_on(self, frames: Frames) -> None:
+        """Run until this socket closes. Raises ``Unavailable`` if the handshake fails."""
+        try:
+            await self._handshake(frames)
+            await self._exchange(frames)
+        finally:
+            await frames.aclose()
+
+    async def run_on_demand(self, path: str) -> None:
+        """Connect, and after each disconnection reconnect when the next call is made.
+
+        Raises ``Unavailable`` if the first connection fails. If a reconnection fails, the waiting
+        calls raise ``Unavailable`` and this method keeps running.
+        """
+        await self.run_at(path)
+        while True:
+            await self._needs_socket.wait()
+            try:
+                await self.run_at(path)
+            except Unavailable:
+                self.fail_calls()
+
+    async def wait_for_call(self) -> None:
+        """Wait until a call needs a socket."""
+        if all(pending.is_answered for pending in self._pending.values()):
+            self._needs_socket = trio.Event()
+            await self._needs_socket.wait()
+
+    async def _exchange(self, frames: Frames) -> None:
+        """Send calls and read answers until the socket closes."""
+        self._outgoing, queued = trio.open_memory_channel[bytes | None](float("inf"))
+        self._renewals.clear()
+        for pending in self._pending.values():
+            if not pending.is_answered:
+                self._enqueue(pending)
+        self.established.set()
+
+        async def send() -> None:
+            async for data in queued:
+                while self._renewals:
+                    await frames.write_packed(self._renewals.popleft())
+                if data is not None:
+                    await frames.write_packed(data)
+                # A cancellation makes room only now, or the calls that are cancelled along with
+                # it would be sent one after the other.
+                self._send_queued()
+
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(send)
+                nursery.start_soon(self._refuse_stalled_calls)
+                while (frame := await frames.read()) is not None:
+                    self._handle_frame(frame)
+                nursery.cancel_scope.cancel()
+        except* (BadFrame, trio.BrokenResourceError, trio.ClosedResourceError):
+            pass  # the waiting callers are notified below
+        finally:
+            self._disconnected()
+
+    def _disconnected(self) -> None:
+        self._outgoing = None
+        self._queues.clear()
+        if self.node_info is not None:  # the node is no longer known to be the leader
+            self.node_info = [*self.node_info[:3], False, *self.node_info[4:]]
+        self.leaderless_pulses = 0
+        self._streams.clear()
+        if not self._repeats_calls:
+            self.fail_calls()
+        for number, pending in self._pending.items():
+            if pending.op == Op.TAKE:
+                pending.finish()
+            elif pending.op == Op.OPEN and not pending.is_answered:
+                self._streams.add(number)
+
+    def fail_calls(self, reason: Unavailable | None = None) -> None:
+        """Make the calls that are waiting raise ``Unavailable``."""
+        self._needs_socket = trio.Event()
+        self._queues.clear()
+        for pending in self._pending.values():
+            pending.failure = reason
+            pending.finish()
+
+    @property
+    def has_deferred_errors(self) -> bool:
+        """Whether calls have failed because the server has no leader. Their callers keep waiting,
+        so that the calls can be repeated on the next socket."""
+        return any(pending.answer and not pending.is_answered for pending in self._pending.values())
+
+    def deliver_deferred_errors(self) -> None:
+        """Raise the deferred errors to their callers, because there is no better server."""
+        for pending in self._pending.values():
+            if pending.answer is not None:
+                pending.finish()
+
+    def close(self) -> None:
+        """End the connection permanently."""
+        self._is_closed = True
+        self.fail_calls()
+
+    @property
+    def denial(self) -> SwarmError | None:
+        """Why the client's credential has ended, once it has."""
+        return self._denial
+
+    def end(self, denial: SwarmError) -> None:
+        """End the connection permanently, because its credential has ended."""
+        self._denial = denial
+        self.close()
+
+    def _handle_frame(self, frame: list[Any]) -> None:
+        op, number, *content = frame
+        if op == Op.DONE and len(content) == 3 and content[2] is not None:
+            self.node_info = _with_clock_offset(content[2], self._clock)
+        if op == Op.PULSE:
+            self.leaderless_pulses = 0 if content[0] else self.leaderless_pulses + 1
+            if len(content) > 1:  # earlier releases do not send them
+                self.managers = content[1]
+        elif op == Op.END:
+            self.end(decode_error(content[0]))
+        elif (pending := self._pending.get(number)) is None:
+            return  # the call was cancelled
+        elif op == Op.ITEMS:
+            pending.items += content[0]
+            pending.changed.wake()
+        else:
+            self._limits.release(number)
+            self._send_queued()
+            pending.answer = frame
+            is_deferred = op == Op.FAIL and content[1:] == [True] and pending.op == Op.CALL
+            if not is_deferred:
+                pending.finish()
+
+    def _repeated_writes(self) -> list[Any]:
+        """Return the optional last field of the handshake: the call number and age of each write
+        that is sent again. The field's presence, even if empty, tells the server that the client is
+        reconnecting."""
+        if not self._repeats_calls or not self.established.is_set():
+            return []
+        now = boot_time()
+        sent = [
+            (number, pending.sent_at)
+            for number, pending in self._pending.items()
+            if pending.is_write
+        ]
+        return [[(number, now - sent_at) for number, sent_at in sent if sent_at is not None]]
+
+    async def _handshake(self, frames: Frames) -> None:
+        """Exchange versions. Raises ``Unavailable`` unless the peer is a daemon of this version."""
+        try:
+            with trio.fail_after(HANDSHAKE_S):
+                await frames.write([*self._greeting, *self._repeated_writes()])
+                handshake = await frames.read()
+        except (BadFrame, trio.BrokenResourceError, trio.TooSlowError) as problem:
+            raise Unavailable(f"no pyswarm daemon answers there: {problem}") from None
+        if handshake is None or handshake[0] != MAGIC:
+            raise Unavailable("no pyswarm daemon answers there")
+        if handshake[1] != VERSION:
+            raise Unavailable(
+                f"the daemon speaks version {handshake[1]}, this client {VERSION}",
+                hint="use the same version of pyswarm as the daemon",
+            )
+        self.node_info = _with_clock_offset(handshake[2], self._clock)
+        self.peer_format = peer_format(handshake[3:])
+        # An earlier release does not state its limits, which depend on the kind of server.
+        self._limits = CallLimits(*(handshake[4] if len(handshake) > 4 else (inf, inf)))
+
+
+def _with_clock_offset(info: list[Any] | None, clock: SystemClock) -> list[Any] | None:
+    """Replace the swarm's time in a node's description by its lead over this host's clock. Earlier
+    releases do not send it. A small difference may be just the delay of the message."""
+    if info is None:
+        return None
+    offset = info[5] - clock.realtime() if len(info) > 5 else 0.0
+    return [*info[:5], offset if not -CLOCK_DELAY_S < offset < 0 else 0.0]
+
+
+async def _dial(path: str) -> Frames:
+    try:
+        stream = await trio.open_unix_socket(path)
+    except OSError as problem:
+        raise Unavailable(
+            f"no daemon listens at {path}: {problem.strerror or problem}",
+            hint="`pyswarm daemon --state-dir DIR` listens at DIR/control.sock",
+        ) from None
+    fork.close_on_fork(stream.socket)
+    return Frames(stream, bytes_max=ANSWER_BYTES_MAX)
+
+
+def socket_path(url: str | os.PathLike[str]) -> str:
+    """Return the path of ``unix:///path`` (or of a path). Raises ``InvalidArgument``."""
+    text = os.fspath(trimmed(url))
+    if text.startswith(SCHEME):
+        text = text.removeprefix(SCHEME)
+    elif "://" in text:
+        raise InvalidArgument(
+            f"a daemon is reached at unix:///path, not at {text}",
+            hint="the control socket is local; Cluster.connect reaches the replicas of "
+            "Cluster.form at pyswarm://HOST",
+        )
+    checked_path(text, "the daemon's socket")
+    return text

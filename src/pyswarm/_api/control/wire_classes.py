@@ -1,0 +1,83 @@
+"""The allowlist of classes that may be sent over the control socket, with their wire names.
+
+Nothing else is decoded, so a client can only call constructors that check values. A name never
+changes, even if its class moves or is renamed. A new field comes last, has a default, and is
+declared with ``metadata=since(FORMAT)``, so that it is not sent to older clients.
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+from functools import cache
+from importlib import import_module
+
+import attrs
+
+from pyswarm.model import container, objects, resources, specs, states, trust, work
+
+_VALUES_BY_MODULE = {
+    "pyswarm.compose.stack": "ExportedStack External Stack",
+    "pyswarm._core.docker_api.host_operations": "HostState HostStatus RemoteManager",
+    "pyswarm._base.durations": "Histogram",
+    "pyswarm._core.invariants.state": "Violation",
+    "pyswarm._base.machine": "Caller Reason",
+    "pyswarm.model.differences": "Difference",
+    "pyswarm.model.object_filter": "ObjectFilter",
+    "pyswarm.model.requests": "Fence RequestScope",
+    "pyswarm._core.node.convergence_results": "Blocked Converged Failed Progress",
+    "pyswarm._core.node.stack_diff": "StackChange StackDiff",
+    "pyswarm._core.node.stacks": "DeployedStack",
+    "pyswarm._core.node.whatif": """
+        WhatIf AddService ChangeService Scale Remove Drain Lose Rebalance
+    """,
+    "pyswarm._runtime.backup_info": "Backup",
+    "pyswarm._runtime.task_usage": "TaskUsage",
+    "pyswarm.scheduler.explain": "Candidate Explanation Rejected",
+    "pyswarm.scheduler.rebalance": "Move",
+    "pyswarm.scheduler.shape": "GrantsNeed Level Needs PluginNeed TunnelNeed",
+    "pyswarm._api.sdk.authority": "RotationProgress",
+    "pyswarm._api.sdk.credentials": "Credential",
+    "pyswarm._api.sdk.events": "Event Position",
+    "pyswarm._api.sdk.health": "Health Problem",
+    "pyswarm._api.sdk.logs": "TaskLine",
+    "pyswarm._api.sdk.raft_status": "Follower LogStatus",
+    "pyswarm._api.sdk.rebalancing": "Rebalanced",
+    "pyswarm._api.sdk.recovery_plan": "Recovery",
+    "pyswarm._api.sdk.resolution": "Resolved",
+    "pyswarm._api.sdk.stacks": "StackOutcome",
+    "pyswarm._api.sdk.status": "ManagerState Status",
+    "pyswarm._api.sdk.update_status": "SlotStep UpdateStep",
+}
+"""Classes that are sent field by field. A client imports only the ones that it encounters."""
+
+_MODULES = {name: module for module, names in _VALUES_BY_MODULE.items() for name in names.split()}
+_RENAMED = {"Reason": "Because"}  # from the name of the class to its name on the socket
+_VALUES = {_RENAMED.get(name, name): name for name in _MODULES}
+
+MODEL: dict[str, type] = {
+    cls.__name__: cls
+    for module in (container, objects, resources, specs, states, trust, work)
+    for cls in vars(module).values()
+    if isinstance(cls, type) and (issubclass(cls, Enum) or attrs.has(cls))
+    if cls.__name__ not in _MODULES
+}
+"""Classes that are sent in the form of the Raft log."""
+
+
+@cache
+def value_class(name: str) -> type:
+    """Return the class that is sent field by field under ``name``. Raises ``KeyError``."""
+    cls: type = getattr(import_module(_MODULES[_VALUES[name]]), _VALUES[name])
+    return cls
+
+
+def value_classes() -> dict[str, type]:
+    """Return all classes that are sent field by field, by their names."""
+    return {name: value_class(name) for name in _VALUES}
+
+
+def name_of(cls: type) -> str | None:
+    """Return the name of a class on the socket, or None if it is not listed."""
+    name = _RENAMED.get(cls.__name__, cls.__name__)
+    is_listed = MODEL.get(name) is cls or (name in _VALUES and value_class(name) is cls)
+    return name if is_listed else None

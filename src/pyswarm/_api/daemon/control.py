@@ -1,0 +1,42 @@
+"""The control socket of a daemon.
+
+A user who may open the socket (mode 0660: the daemon's user and group) has a manager's rights in
+the swarm, as with Docker's socket.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import trio
+
+from pyswarm._api.control.server import ControlServer, MakeCluster
+from pyswarm._api.daemon.host import Host
+from pyswarm._api.daemon.rpc_methods import HostMethods
+from pyswarm._io.ioutil.listener import ListenAddress, accept_all, listening
+
+CONNECTIONS_MAX = 32  # further connections wait for a free slot; the clients are people and scripts
+
+
+@asynccontextmanager
+async def serving(host: Host, path: Path, make_cluster: MakeCluster) -> AsyncIterator[None]:
+    """Serve the control socket at ``path`` for the duration of the block, then remove it.
+
+    The new socket replaces a socket that a dead process has left. Raises ``AlreadyExists`` and
+    ``Unavailable``.
+    """
+    control = ControlServer(host, make_cluster, HostMethods(host))
+    limiter = trio.CapacityLimiter(CONNECTIONS_MAX)
+    async with (
+        listening([ListenAddress(path=os.fspath(path))]) as sockets,
+        trio.open_nursery() as nursery,
+    ):
+        for sock in sockets:
+            nursery.start_soon(accept_all, sock, control.serve, limiter)
+        try:
+            yield
+        finally:
+            nursery.cancel_scope.cancel()

@@ -1,0 +1,183 @@
+"""Stores the commands that clients run beside tasks of this node (``docker exec``), by id.
+
+A command is created and then started once. Its record is deleted a few minutes after the command
+ends, or after its creation if it never starts. Records are deleted sooner if there are too many.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Self
+
+import attrs
+import trio
+
+from pyswarm._base.env import Clock, Entropy
+from pyswarm._core.agent import Executor, TaskFailed
+from pyswarm._core.agent.abilities import Execution, RunsCommands
+from pyswarm._core.docker_api.errors import Refused
+from pyswarm._core.docker_api.local import Exec, ExecOutput
+from pyswarm._core.docker_api.operations import RunExec
+from pyswarm.errors import ResourceExhausted, SwarmError, Unimplemented
+from pyswarm.executors.process.execution import CANNOT_RUN
+from pyswarm.model.engine import Command
+
+ID_BYTES = 32
+# The most commands that are remembered. A running command is never forgotten, so this also limits
+# how many can run.
+EXECS_MAX = 256
+# Clients ask for the exit code at once; Docker forgets within a few minutes, too.
+RETENTION_S = 600.0
+
+
+@attrs.define(eq=False)
+class _ExecRecord:
+    id: str
+    task_id: str
+    container_id: str
+    command: Command
+    idle_since: float  # when it was created, or was seen to be over
+    has_started: bool = False
+    start_error_code: int | None = None  # the exit code of a command that could not start
+    execution: Execution | None = None
+
+    @property
+    def exit_code(self) -> int | None:
+        return self.execution.exit_code if self.execution is not None else self.start_error_code
+
+    @property
+    def is_running(self) -> bool:
+        return self.has_started and self.exit_code is None
+
+
+class Execs:
+    """All commands. ``executor`` runs them, if it can; ``entropy`` creates ids."""
+
+    def __init__(self, executor: Callable[[], Executor], clock: Clock, entropy: Entropy) -> None:
+        self._executor = executor
+        self._clock = clock
+        self._entropy = entropy
+        self._records: dict[str, _ExecRecord] = {}
+
+    def create(self, task_id: str, container_id: str, command: Command) -> str:
+        """Create a command; return its id. Raises ``Unimplemented`` if tasks are not processes."""
+        self._command_executor()
+        self._expire_records()
+        if len(self._records) >= EXECS_MAX:
+            self._make_room()
+        id = self._entropy(ID_BYTES).hex()
+        self._records[id] = _ExecRecord(id, task_id, container_id, command, self._clock.monotonic())
+        return id
+
+    def show(self, id: str) -> Exec | None:
+        """Return a command's state; None if it is unknown or forgotten."""
+        self._expire_records()
+        record = self._records.get(id)
+        if record is None:
+            return None
+        return Exec(
+            id=id,
+            task_id=record.task_id,
+            container_id=record.container_id,
+            command=record.command,
+            has_started=record.has_started,
+            exit_code=record.exit_code,
+            pid=record.execution.pid if record.execution is not None else 0,
+        )
+
+    async def start(self, id: str) -> None:
+        """Start a command without attached streams. Raises ``Refused``."""
+        record = self._records[id]
+        record.has_started = True
+        detached = attrs.evolve(record.command, tty=False, stdin=False, stdout=False, stderr=False)
+        try:
+            await self._launch(record, detached)
+        except TaskFailed as problem:
+            if not problem.exit_code:
+                raise
+            raise Refused(400, problem.message) from None
+
+    def run(self, operation: RunExec) -> ExecStreams:
+        """Start a command with attached streams, and return them."""
+        record = self._records[operation.exec_id]
+        record.has_started = True
+        size = operation.size if all(operation.size) else record.command.size
+        return ExecStreams(
+            record, lambda: self._launch(record, attrs.evolve(record.command, size=size))
+        )
+
+    def resize(self, id: str, rows: int, columns: int) -> None:
+        """Resize the terminal."""
+        execution = self._records[id].execution
+        if execution is not None:
+            execution.resize(rows, columns)
+
+    # -- helpers
+
+    def _command_executor(self) -> RunsCommands:
+        executor = self._executor()
+        if not isinstance(executor, RunsCommands):
+            raise Unimplemented("exec: tasks of this node are not processes")
+        return executor
+
+    async def _launch(self, record: _ExecRecord, command: Command) -> Execution:
+        try:
+            record.execution = await self._command_executor().execute(record.task_id, command)
+        except BaseException as problem:
+            code = problem.exit_code if isinstance(problem, TaskFailed) else 0
+            record.start_error_code = code or CANNOT_RUN
+            raise
+        return record.execution
+
+    def _expire_records(self) -> None:
+        now = self._clock.monotonic()
+        for record in list(self._records.values()):
+            if record.is_running:
+                record.idle_since = now
+            elif record.idle_since + RETENTION_S <= now:
+                del self._records[record.id]
+
+    def _make_room(self) -> None:
+        oldest = next((record for record in self._records.values() if not record.is_running), None)
+        if oldest is None:
+            raise ResourceExhausted(f"exec: {EXECS_MAX} commands are running on this node")
+        del self._records[oldest.id]
+
+
+class ExecStreams:
+    """The streams of a command: an asynchronous iterator over its output, which accepts input."""
+
+    def __init__(self, record: _ExecRecord, launch: Callable[[], Awaitable[Execution]]) -> None:
+        self._record = record
+        self._launch = launch
+        self._execution: Execution | None = None
+        self._launched = trio.Event()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> ExecOutput:
+        if not self._launched.is_set():
+            try:
+                self._execution = await self._launch()
+            except SwarmError as problem:
+                return ExecOutput("stdout", f"{problem.message}\r\n".encode())
+            finally:
+                self._launched.set()
+        output = None if self._execution is None else await self._execution.read()
+        if output is None:
+            raise StopAsyncIteration
+        return ExecOutput(*output)
+
+    async def feed(self, data: bytes) -> None:
+        """Write input as fast as the command reads it; b"" closes the input."""
+        await self._launched.wait()
+        if self._execution is not None:
+            await self._execution.feed(data)
+
+    async def aclose(self) -> None:
+        """Close the streams. The command may continue, unless it never started."""
+        if self._execution is not None:
+            self._execution.close()
+        elif self._record.start_error_code is None:
+            self._record.start_error_code = CANNOT_RUN

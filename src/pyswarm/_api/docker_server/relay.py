@@ -1,0 +1,332 @@
+"""Serves a container engine and its swarm mode on one socket.
+
+Requests about swarm mode are answered here. A few requests are about both (``info``, ``events`` and
+the routes of :mod:`.combined.routes`), and get one merged answer. All other requests are for the
+engine. For these, the client's connection is *joined* to a connection to the engine: bytes are
+copied in both directions, so every protocol between client and engine works, including future ones.
+Examples are ``build``, ``exec -it``, ``logs -f`` and ``load``.
+
+A joined connection ends with its answer, since the next request may not be for the engine.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import AsyncExitStack, aclosing
+from typing import Any
+from urllib.parse import parse_qs, unquote, urlsplit
+
+import attrs
+import h11
+import trio
+
+from pyswarm._api.docker_server import podman
+from pyswarm._api.docker_server.combined.routes import CombinedRoutes, Exchange, is_combined
+from pyswarm._api.docker_server.engine_events import engine_events
+from pyswarm._api.docker_server.translation import VersionTranslator
+from pyswarm._core.docker_api.errors import answer_to, failure
+from pyswarm._core.docker_api.messages import Response
+from pyswarm._core.docker_api.versions import MAX_VERSION, MIN_VERSION, format_version
+from pyswarm._io.docker_client.engine import EngineClient, EngineRefusal, fields, items
+from pyswarm._io.ioutil.errorgroups import run_alongside
+from pyswarm._io.ioutil.httpserver import CHUNK_BYTES, Respond, Stream, Streaming
+from pyswarm.errors import SwarmError, Unavailable
+
+logger: logging.Logger = logging.getLogger("pyswarm.api")
+
+SWARM_RESOURCES = ("swarm", "nodes", "services", "tasks", "secrets", "configs")
+MERGED_RESOURCES = ("_ping", "version", "info", "events")
+"""The first part of a path, after its version."""
+
+QUEUED_EVENTS_MAX = 1000  # events that wait for a slow client
+
+
+def subject(target: str) -> list[str]:
+    """Return the parts of a request's path, without ``/v1.41``."""
+    parts = [part for part in urlsplit(target).path.split("/") if part]
+    has_version = parts and parts[0][:1] == "v" and parts[0][1:2].isdigit()
+    return parts[1:] if has_version else parts
+
+
+class EngineRelay:
+    """Divides requests between the engine and ``respond``, which answers for the swarm."""
+
+    def __init__(
+        self,
+        client: EngineClient,
+        respond: Respond,
+        combined: CombinedRoutes,
+        refuses: Callable[[Mapping[str, str]], bool] = lambda headers: False,
+    ) -> None:
+        self._client = client
+        self._respond = respond
+        self._combined = combined
+        self._refuses = refuses
+        self.translator: VersionTranslator = VersionTranslator(client)
+
+    def is_theirs(self, target: str) -> bool:
+        """Return whether a request's connection is joined to the engine."""
+        parts = subject(target)
+        if is_combined(parts) or (self._client.is_podman and podman.needs_body(parts)):
+            return False
+        return self._is_for_engine(target)
+
+    def _is_for_engine(self, target: str) -> bool:
+        kind = (subject(target) or [""])[0]
+        # Podman cannot look up an image's digest in a registry.
+        if kind == "distribution" and self._client.is_podman:
+            return False
+        return kind not in ("", *SWARM_RESOURCES, *MERGED_RESOURCES)
+
+    # -- requests for the engine alone
+
+    async def join(self, request: h11.Request, client: h11.Connection, stream: Stream) -> None:
+        """Have the engine answer ``request``, whose body ``client`` still reads from ``stream``."""
+        headers = {name.decode().lower(): text.decode("latin-1") for name, text in request.headers}
+        if self._refuses(headers):
+            await _send_response(stream, failure(403, "this may come from a web page"))
+            return
+        async with AsyncExitStack() as starting:
+            try:
+                target = await self._adapt(request.method.decode(), request.target.decode())
+                if isinstance(target, Response):
+                    await _send_response(stream, target)
+                    return
+                target = await self.translator.target(target)
+                if name := self._started_container(request.method, target):
+                    await starting.enter_async_context(self._combined.standalone.starting(name))
+                engine = await self._client.address.dial()
+            except SwarmError as error:
+                self.translator.forget()
+                await _send_response(stream, _error_response(error))
+                return
+            request = h11.Request(method=request.method, target=target, headers=request.headers)
+            async with engine, trio.open_nursery() as nursery:
+                nursery.start_soon(
+                    _forward_request, request, client, stream, engine, nursery.cancel_scope
+                )
+                try:
+                    data = await self._receive_first_bytes(engine)
+                    await starting.aclose()  # the container has its networks before the answer
+                    while data:
+                        await stream.send_all(data)
+                        data = bytes(await engine.receive_some(CHUNK_BYTES))
+                except Unavailable as error:
+                    await _send_response(stream, answer_to(error))
+                except (trio.BrokenResourceError, trio.ClosedResourceError):
+                    pass  # the client or the engine has gone
+                nursery.cancel_scope.cancel()
+
+    async def _adapt(self, method: str, target: str, body: bytes = b"") -> Response | str:
+        """Return the target for this kind of engine, or the answer to give in its place."""
+        await self.translator.refresh()
+        if not self._client.is_podman:
+            return target
+        return await podman.adapt(self._client, method, target, subject(target), body)
+
+    def _started_container(self, method: bytes, target: str) -> str:
+        """Return the container whose networks a request needs; "" if there is none. Podman sets a
+        container up as soon as a client attaches to it."""
+        actions = ("start", "restart", "attach") if self._client.is_podman else ("start", "restart")
+        match subject(target):
+            case "containers", name, action if method == b"POST" and action in actions:
+                return unquote(name)
+        return ""
+
+    async def _receive_first_bytes(self, engine: trio.abc.ReceiveStream) -> bytes:
+        """Return the engine's first bytes, however long they take, as long as it answers other
+        requests. Raises ``Unavailable`` if it hangs."""
+        async with run_alongside(self._client.watch):
+            return bytes(await engine.receive_some(CHUNK_BYTES))
+
+    # -- requests for the swarm, or for both
+
+    async def respond(
+        self, method: str, target: str, headers: Mapping[str, str], body: bytes
+    ) -> Response | Streaming:
+        """Answer a request whose connection is not joined to the engine."""
+
+        async def swarm(method: str, target: str, body: bytes) -> Response:
+            answer = await self._respond(method, target, headers, body)
+            assert isinstance(answer, Response)
+            return answer
+
+        parts = subject(target)
+        try:
+            if is_combined(parts):
+                exchange = Exchange(method, target, parts, body, self._engine_response, swarm)
+                return await self._combined.respond(exchange)
+            if self._is_for_engine(target):
+                return await self._engine_response(method, target, body)
+            swarm_answer = await self._respond(method, target, headers, body)
+            if isinstance(swarm_answer, Streaming):
+                return swarm_answer if parts != ["events"] else self._events(swarm_answer, target)
+            if (method, parts, swarm_answer.status) == ("GET", ["info"], 200):
+                return _json(await self._info(json.loads(swarm_answer.body)))
+            if (method, parts) == ("GET", ["version"]):
+                return _json(_with_own_versions(await self._client.ask("GET", "/version")))
+            return swarm_answer
+        except SwarmError as error:
+            return _error_response(error)
+
+    async def _info(self, swarm_answer: dict[str, Any]) -> dict[str, Any]:
+        """Return the engine's answer with the swarm's part; without the engine, the node's own
+        answer."""
+        try:
+            engine_info = await self._combined.views.info(await self._client.ask("GET", "/info"))
+            return {**engine_info, "Swarm": swarm_answer["Swarm"]}
+        except Unavailable as error:
+            return {**swarm_answer, "Warnings": [f"WARNING: {error.message}"]}
+
+    async def _engine_response(self, method: str, target: str, body: bytes) -> Response:
+        """Return the engine's whole answer to a request. Raises its refusal."""
+        try:
+            adapted = await self._adapt(method, target, body)
+            if isinstance(adapted, Response):
+                return adapted
+            if self.translator.needs_body(adapted):
+                return await self.translator.respond(method, adapted, body)
+            target = await self.translator.target(adapted)
+            return Response(*await self._client.forward(method, target, body))
+        except Unavailable:
+            self.translator.forget()
+            raise
+
+    def _events(self, swarm_answer: Streaming, target: str) -> Streaming:
+        """Merge the events of the swarm and of the engine, each as soon as it is known."""
+
+        async def swarm() -> None:
+            async for item in swarm_answer.items:
+                if data := swarm_answer.head.encode(item):
+                    await merged.put(data)
+
+        async def engine() -> None:
+            # The swarm's handler has validated the first value of each parameter, so use that.
+            query = parse_qs(urlsplit(target).query, keep_blank_values=True)
+            first_values = {name: values[0] for name, values in query.items() if values[0]}
+            events = engine_events(self._client, first_values)
+            async with aclosing(events):
+                async for event in events:
+                    if (rewritten := await self._combined.views.event(event)) is not None:
+                        await merged.put(json.dumps(rewritten).encode() + b"\n")
+
+        merged = _MergedStream(swarm, engine)
+        return Streaming(attrs.evolve(swarm_answer.head, encode=bytes), merged)
+
+
+class _MergedStream:
+    """An asynchronous iterator over what several tasks put into it, until all have ended."""
+
+    def __init__(self, *sources: Callable[[], Awaitable[None]]) -> None:
+        self._sources = sources
+        self._send, self._receive = trio.open_memory_channel[bytes](QUEUED_EVENTS_MAX)
+        self._scopes: list[trio.CancelScope] = []
+        self._running_count = len(sources)
+
+    async def put(self, data: bytes) -> None:
+        await self._send.send(data)
+
+    def __aiter__(self) -> _MergedStream:
+        return self
+
+    async def __anext__(self) -> bytes:
+        if not self._scopes:
+            for source in self._sources:
+                self._scopes.append(trio.CancelScope())
+                trio.lowlevel.spawn_system_task(self._run, source, self._scopes[-1])
+        try:
+            return await self._receive.receive()
+        except trio.EndOfChannel:
+            raise StopAsyncIteration from None
+
+    async def _run(self, source: Callable[[], Awaitable[None]], scope: trio.CancelScope) -> None:
+        with scope:
+            try:
+                await source()
+            except Exception as error:
+                logger.warning("events: %s", error)
+        self._running_count -= 1
+        if not self._running_count:
+            self._send.close()
+
+    async def aclose(self) -> None:
+        for scope in self._scopes:
+            scope.cancel()
+        await trio.lowlevel.checkpoint()
+
+
+async def _send_response(stream: Stream, answer: Response) -> None:
+    head = f"HTTP/1.1 {answer.status} \r\nContent-Type: application/json\r\n"
+    size = f"Content-Length: {len(answer.body)}\r\nConnection: close\r\n\r\n"
+    await stream.send_all(head.encode() + size.encode() + answer.body)
+
+
+async def _forward_request(
+    request: h11.Request,
+    client: h11.Connection,
+    stream: Stream,
+    engine: trio.abc.HalfCloseableStream,
+    scope: trio.CancelScope,
+) -> None:
+    """Pass the client's request to the engine as it arrives; cancel ``scope`` when the client has
+    gone."""
+    engine_http = h11.Connection(h11.CLIENT)
+    upgrades = any(name == b"upgrade" for name, _ in request.headers)
+    headers = [
+        pair for pair in request.headers.raw_items() if upgrades or not _is_hop_by_hop(pair[0])
+    ]
+    if not upgrades:
+        headers.append((b"Connection", b"close"))
+    forwarded = h11.Request(method=request.method, target=request.target, headers=headers)
+    try:
+        await engine.send_all(engine_http.send(forwarded) or b"")
+        while True:
+            event = client.next_event()
+            if event is h11.NEED_DATA:
+                client.receive_data(await stream.receive_some(CHUNK_BYTES))
+                continue
+            if not isinstance(event, (h11.Data, h11.EndOfMessage)):
+                break
+            await engine.send_all(engine_http.send(event) or b"")
+            if isinstance(event, h11.EndOfMessage):
+                break
+        if upgrades and (buffered := client.trailing_data[0]):
+            await engine.send_all(buffered)
+        while data := await stream.receive_some(CHUNK_BYTES):
+            if upgrades:
+                await engine.send_all(data)
+        if upgrades:
+            await engine.send_eof()
+            return
+    except (trio.BrokenResourceError, trio.ClosedResourceError, h11.RemoteProtocolError):
+        if not stream.has_gone():
+            return  # the engine has read enough, and may still answer
+    scope.cancel()
+
+
+def _is_hop_by_hop(name: bytes) -> bool:
+    return name.lower() in (b"connection", b"keep-alive")
+
+
+def _error_response(error: SwarmError) -> Response:
+    if isinstance(error, EngineRefusal):
+        return failure(error.status, error.message)
+    return answer_to(error)
+
+
+def _json(value: Any) -> Response:
+    return Response(200, json.dumps(value).encode())
+
+
+def _with_own_versions(engine: dict[str, Any]) -> dict[str, Any]:
+    """Return the engine's answer to ``/version`` with the API versions that the daemon offers."""
+    versions = {
+        "ApiVersion": format_version(MAX_VERSION),
+        "MinAPIVersion": format_version(MIN_VERSION),
+    }
+    for component in items(engine.get("Components")):
+        if component.get("Name") == "Engine":  # the docker CLI shows these details
+            component["Details"] = {**fields(component, "Details"), **versions}
+    return {**engine, **versions}

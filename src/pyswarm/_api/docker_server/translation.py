@@ -1,0 +1,204 @@
+"""Translates relayed requests to an API version that the engine supports.
+
+The daemon offers its own range of versions, because clients choose one version for the swarm and
+for the engine alike. A request outside the engine's range is sent in the engine's nearest version.
+Most routes only gain optional fields over time. This module handles the routes whose meaning has
+changed, and refuses options that an older engine, or Podman, would silently ignore.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import re
+from collections.abc import Mapping, Sequence
+from typing import Any
+from urllib.parse import parse_qsl, quote, urlencode
+
+import trio
+
+from pyswarm._core.docker_api.errors import Refused
+from pyswarm._core.docker_api.filters import filters_of
+from pyswarm._core.docker_api.messages import ApiVersion, HttpRequest, Response
+from pyswarm._core.docker_api.rendering import json_response
+from pyswarm._core.docker_api.routes import PAGE_NOT_FOUND, request_of
+from pyswarm._core.docker_api.versions import MAX_VERSION, MIN_VERSION, format_version
+from pyswarm._core.docker_api.volumes import ANONYMOUS, PRUNE_NAMED_SINCE, prunes_named
+from pyswarm._io.docker_client.engine import EngineClient, fields
+from pyswarm.errors import SwarmError
+
+VERSIONS_CACHED_S = 60.0  # the engine may be upgraded while the daemon runs
+
+# This does not match the versions of Podman's native API, such as /v4.3.1.
+_VERSION_PREFIX = re.compile(r"/v1\.\d{1,4}/")
+
+SEVERAL_NETWORKS_SINCE: ApiVersion = (1, 44)
+
+FIELDS_SINCE: Mapping[str, ApiVersion] = {
+    "HostConfig.Annotations": (1, 43),
+    "Healthcheck.StartInterval": (1, 44),
+    "HostConfig.Mounts.BindOptions.ReadOnlyForceRecursive": (1, 44),
+    "HostConfig.Mounts.VolumeOptions.Subpath": (1, 45),
+    "HostConfig.Mounts.TmpfsOptions.Options": (1, 46),
+}
+"""Fields of a new container that older engines ignore."""
+
+PARAMETERS_SINCE: Mapping[tuple[str, str, str], ApiVersion] = {
+    ("containers", "stop", "signal"): (1, 42),
+    ("containers", "restart", "signal"): (1, 42),
+    ("images", "push", "platform"): (1, 46),
+    ("images", "get", "platform"): (1, 48),
+    ("images", "load", "platform"): (1, 48),
+    ("images", "history", "platform"): (1, 48),
+    ("images", "json", "platform"): (1, 49),
+    ("images", "", "platforms"): (1, 50),
+    ("build", "prune", "reserved-space"): (1, 48),
+    ("build", "prune", "max-used-space"): (1, 48),
+    ("build", "prune", "min-free-space"): (1, 48),
+}
+"""Query parameters that older engines ignore, by the first and last part ("": any) of the path."""
+
+PODMAN_FEATURES: ApiVersion = (1, 41)
+KNOWN_TO_PODMAN = ("HostConfig.Annotations",)
+"""Podman ignores all other options after that version, whichever version it reports."""
+
+
+class VersionTranslator:
+    """Adapts requests to the versions of one engine."""
+
+    def __init__(self, client: EngineClient) -> None:
+        self._client = client
+        self._oldest, self._newest = MIN_VERSION, MAX_VERSION
+        self._expires = -math.inf
+
+    async def refresh(self) -> None:
+        """Ask the engine for its versions, unless they are known. Raises ``Unavailable``."""
+        if trio.current_time() < self._expires:
+            return
+        self._client.forget_version()
+        answer = fields(await self._client.ask("GET", "/version"))
+        self._oldest = _parse_version(answer.get("MinAPIVersion"), MIN_VERSION)
+        self._newest = _parse_version(answer.get("ApiVersion"), MAX_VERSION)
+        self._expires = trio.current_time() + VERSIONS_CACHED_S
+
+    def forget(self) -> None:
+        """Ask for the versions again before the next request: the engine may be restarting."""
+        self._expires = -math.inf
+
+    async def target(self, target: str) -> str:
+        """Return a request's target for the engine. Raises ``Refused`` and ``Unavailable``."""
+        request = _versioned_request(target)
+        if request is None:
+            return target
+        await self.refresh()
+        self._check_parameters(request)
+        version = min(max(request.version, self._oldest), self._newest)
+        if version == request.version:
+            return target
+        path, _, query = target[target.index("/", 1) :].partition("?")
+        if request.path == "/volumes/prune":
+            query = _prune_query(request, query, version)
+        return f"/v{format_version(version)}{path}" + (f"?{query}" if query else "")
+
+    def needs_body(self, target: str) -> bool:
+        """Return whether a request's body must be rewritten, by :meth:`respond`."""
+        request = _versioned_request(target)
+        if request is None or request.path != "/containers/create":
+            return False
+        return request.version > (PODMAN_FEATURES if self._client.is_podman else self._newest)
+
+    async def respond(self, method: str, target: str, body: bytes) -> Response:
+        """Answer a request for which :meth:`needs_body` is true. Raises the engine's refusal."""
+        request = request_of(method, target, {}, body)
+        await self.refresh()
+        query = target.partition("?")[2]
+        path = request.path + (f"?{query}" if query else "")
+        if (method, request.path) != ("POST", "/containers/create"):
+            raise Refused(404, PAGE_NOT_FOUND)
+        try:
+            config = json.loads(body)
+        except (ValueError, RecursionError) as problem:
+            raise Refused(400, f"invalid JSON: {problem}") from None
+        return json_response(await self._create(path, dict(fields(config))), 201)
+
+    async def _create(self, path: str, config: dict[str, Any]) -> Any:
+        """Create a container. Older engines accept only one network at creation, so further
+        networks are connected afterwards."""
+        for name, since in FIELDS_SINCE.items():
+            if _is_set(config, name.split(".")):
+                self._check_option(name, since)
+        others = dict(fields(config, "NetworkingConfig", "EndpointsConfig"))
+        if self._newest >= SEVERAL_NETWORKS_SINCE or not others:
+            return await self._client.ask("POST", path, None, config)
+        mode = str(fields(config, "HostConfig").get("NetworkMode"))
+        first = mode if mode in others else next(iter(others))
+        endpoint = others.pop(first)
+        config["NetworkingConfig"] = {"EndpointsConfig": {first: endpoint}}
+        if address := fields(endpoint).get("MacAddress"):
+            config["MacAddress"] = address
+        created = await self._client.ask("POST", path, None, config)
+        try:
+            for name, endpoint in others.items():
+                connection = {"Container": created["Id"], "EndpointConfig": endpoint}
+                await self._client.ask("POST", f"/networks/{quote(name)}/connect", None, connection)
+        except SwarmError:
+            await self._client.ask("DELETE", f"/containers/{created['Id']}", {"v": True})
+            raise
+        return created
+
+    def _check_parameters(self, request: HttpRequest) -> None:
+        parts = request.path.strip("/").split("/")
+        for (first, last, name), since in PARAMETERS_SINCE.items():
+            is_route = parts[0] == first and last in ("", parts[-1])
+            is_given = request.param(name) not in ("", "0")
+            if is_route and is_given and since <= request.version:
+                self._check_option(name, since)
+
+    def _check_option(self, name: str, since: ApiVersion) -> None:
+        """Raise ``Refused`` if the engine would ignore an option."""
+        if self._client.is_podman and name not in KNOWN_TO_PODMAN:
+            raise Refused(400, f"{name} is not supported by Podman: omit the option")
+        if self._newest < since:
+            raise Refused(
+                400,
+                f"{name} requires API version {format_version(since)}, but the container engine's "
+                f"API version is {format_version(self._newest)}: upgrade the engine, or omit the "
+                "option",
+            )
+
+
+def _versioned_request(target: str) -> HttpRequest | None:
+    """Parse a target. Without a version that the daemon offers, the engine gets it unchanged."""
+    if not _VERSION_PREFIX.match(target):
+        return None
+    try:
+        return request_of("GET", target, {})
+    except Refused:
+        return None
+
+
+def _prune_query(request: HttpRequest, query: str, version: ApiVersion) -> str:
+    """Keep the meaning of ``volumes/prune``: older versions also remove named volumes."""
+    if (request.version < PRUNE_NAMED_SINCE) == (version < PRUNE_NAMED_SINCE):
+        return query
+    filters = dict(filters_of(request, None))
+    filters.pop("all", None)
+    if request.version < PRUNE_NAMED_SINCE:
+        filters["all"] = ("true",)
+    elif not prunes_named(request):
+        filters["label"] = (*filters.get("label", ()), ANONYMOUS)
+    flags = {name: dict.fromkeys(values, True) for name, values in filters.items()}
+    return urlencode({**dict(parse_qsl(query)), "filters": json.dumps(flags)})
+
+
+def _is_set(value: Any, path: Sequence[str]) -> bool:
+    if not path:
+        return bool(value)
+    if isinstance(value, list):
+        return any(_is_set(item, path) for item in value)
+    return _is_set(fields(value).get(path[0]), path[1:]) if isinstance(value, dict) else False
+
+
+def _parse_version(text: Any, default: ApiVersion) -> ApiVersion:
+    major, _, minor = str(text).partition(".")
+    return (int(major), int(minor)) if major.isdecimal() and minor.isdecimal() else default

@@ -1,0 +1,249 @@
+"""Internal: the public API behind :class:`pyswarm.Cluster`.
+
+Start with ``backends`` (the ways to reach a swarm), ``operations`` (how a call gets there) and
+``handles``. The other modules each implement one collection (``services``, ``tasks`` …) or one
+group of ``Cluster`` methods. The names below are those that ``Cluster`` needs. Each is imported on
+first use, so that a program loads only the parts that it uses.
+
+The main modules, by subject:
+
+- Calls and handles: ``operations``, ``handles``, ``streams``, ``sync``, ``options``.
+- Services and jobs: ``services``, ``tasks``, ``jobs``, ``convergence``, ``update_status``,
+  ``scaling``, ``logs``, ``addresses``.
+- Stacks, secrets and configs: ``stacks``, ``deployment``, ``sources``, ``payloads``, ``rotation``.
+- Objects: ``objects``, ``object_requests``, ``object_cache``, ``object_files``, ``holds``,
+  ``transactions``.
+- Work under a lease: ``locks``, ``singletons``, ``partitions``, ``controllers``, ``callbacks``,
+  ``leased_command``.
+- Nodes and the swarm: ``swarm``, ``nodes``, ``rebalancing``, ``networks``, ``authority``,
+  ``autolock``, ``credentials``, ``rescue``.
+- Observation: ``status``, ``health``, ``health_checks``, ``events``, ``dashboard``.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from pyswarm._base.exports import on_first_use
+
+if TYPE_CHECKING:
+    from pyswarm._api.sdk import (
+        authority as authority,
+        controllers as controllers,
+        events as events,
+        health_checks as health_checks,
+        holds as holds,
+        jobs as jobs,
+        locks as locks,
+        partitions as partitions,
+        resolution as resolution,
+        scaling as scaling,
+        singletons as singletons,
+        swarm as swarm,
+    )
+    from pyswarm._api.sdk.addresses import address as address
+    from pyswarm._api.sdk.autolock import (
+        rotate_unlock_key as rotate_unlock_key,
+        unlock_key as unlock_key,
+    )
+    from pyswarm._api.sdk.backends.child.supervisor import ProcessSupervisor as ProcessSupervisor
+    from pyswarm._api.sdk.backends.local import constructors as constructors
+    from pyswarm._api.sdk.backends.local.forming import ReplicaStartup as ReplicaStartup
+    from pyswarm._api.sdk.backends.local.member import Member as Member
+    from pyswarm._api.sdk.backends.local.startup import (
+        Wait as Wait,
+        at_once as at_once,
+        entered as entered,
+        running as running,
+        until_joined as until_joined,
+        until_ready as until_ready,
+    )
+    from pyswarm._api.sdk.credentials import Credentials as Credentials
+    from pyswarm._api.sdk.dashboard import Dashboard as Dashboard
+    from pyswarm._api.sdk.events import (
+        After as After,
+        Event as Event,
+        EventKind as EventKind,
+        Position as Position,
+    )
+    from pyswarm._api.sdk.health import Health as Health, Problem as Problem
+    from pyswarm._api.sdk.jobs import CompletedRun as CompletedRun, FunctionCaller as FunctionCaller
+    from pyswarm._api.sdk.locks import Lease as Lease, Locks as Locks
+    from pyswarm._api.sdk.logs import TaskLine as TaskLine
+    from pyswarm._api.sdk.networks import NetworkHandle as NetworkHandle, Networks as Networks
+    from pyswarm._api.sdk.node_options import (
+        OPTIONS as OPTIONS,
+        JoinOptions as JoinOptions,
+        NodeOptions as NodeOptions,
+    )
+    from pyswarm._api.sdk.nodes import NodeHandle as NodeHandle, Nodes as Nodes
+    from pyswarm._api.sdk.object_requests import ObjectRequests as ObjectRequests
+    from pyswarm._api.sdk.objects import ObjectHandle as ObjectHandle, Objects as Objects
+    from pyswarm._api.sdk.options import SwarmSettings as SwarmSettings
+    from pyswarm._api.sdk.partitions import Partitions as Partitions
+    from pyswarm._api.sdk.payloads import (
+        ConfigHandle as ConfigHandle,
+        Configs as Configs,
+        SecretHandle as SecretHandle,
+        Secrets as Secrets,
+    )
+    from pyswarm._api.sdk.rebalancing import Rebalanced as Rebalanced, rebalance as rebalance
+    from pyswarm._api.sdk.recovery_plan import Recovery as Recovery
+    from pyswarm._api.sdk.rescue import recover as recover
+    from pyswarm._api.sdk.services import ServiceHandle as ServiceHandle, Services as Services
+    from pyswarm._api.sdk.singletons import Singleton as Singleton
+    from pyswarm._api.sdk.stacks import Stacks as Stacks
+    from pyswarm._api.sdk.status import ManagerState as ManagerState, Status as Status
+    from pyswarm._api.sdk.streams import Stream as Stream
+    from pyswarm._api.sdk.swarm import (
+        check as check,
+        explain as explain,
+        join_token as join_token,
+        leave as leave,
+        own_node as own_node,
+        plan as plan,
+        remove_plugin as remove_plugin,
+        reschedule as reschedule,
+        rotate_join_token as rotate_join_token,
+        swarm_object as swarm_object,
+        update as update,
+        wait_ready as wait_ready,
+    )
+    from pyswarm._api.sdk.tasks import TaskHandle as TaskHandle, Tasks as Tasks
+    from pyswarm._api.sdk.transactions import (
+        ClusterTransaction as ClusterTransaction,
+        transaction as transaction,
+    )
+    from pyswarm._core.agent import Executor as Executor
+    from pyswarm._core.backups.policy import BackupPolicy as BackupPolicy
+    from pyswarm._core.invariants.state import Violation as Violation
+    from pyswarm._core.node.admission import AdmissionFunction as AdmissionFunction
+    from pyswarm._core.node.convergence_results import (
+        Blocked as Blocked,
+        Converged as Converged,
+        Failed as Failed,
+        Outcome as Outcome,
+        Progress as Progress,
+    )
+    from pyswarm._core.node.whatif import (
+        AddService as AddService,
+        ChangeService as ChangeService,
+        Drain as Drain,
+        Hypothesis as Hypothesis,
+        Lose as Lose,
+        Rebalance as Rebalance,
+        Remove as Remove,
+        Scale as Scale,
+        WhatIf as WhatIf,
+        hypotheses as hypotheses,
+    )
+    from pyswarm._core.orchestrator.autoscale import Rule as Rule
+    from pyswarm._io.ioutil.asyncio_host import run_in_asyncio as run_in_asyncio
+    from pyswarm._io.ioutil.observe import Observer as Observer
+    from pyswarm._runtime.backup_info import Backup as Backup
+    from pyswarm._runtime.bootstrap import (
+        Prepare as Prepare,
+        Settings as Settings,
+        StateDir as StateDir,
+        checked_token as checked_token,
+        init_swarm as init_swarm,
+        join as join,
+        new_swarm as new_swarm,
+        remotes as remotes,
+        reopen as reopen,
+        reopen_or_found as reopen_or_found,
+        settings as settings,
+    )
+    from pyswarm._runtime.network import Network as Network
+    from pyswarm._runtime.recovery import resuming as resuming
+    from pyswarm._runtime.tls import TlsNetwork as TlsNetwork
+    from pyswarm.ipam import IpamDriver as IpamDriver
+    from pyswarm.model import (
+        Availability as Availability,
+        Role as Role,
+        Service as Service,
+        ServiceOptions as ServiceOptions,
+        Swarm as Swarm,
+        Task as Task,
+    )
+    from pyswarm.raft import RaftConfig as RaftConfig
+    from pyswarm.scheduler import (
+        Explanation as Explanation,
+        Filter as Filter,
+        FilterFunction as FilterFunction,
+        Strategy as Strategy,
+    )
+    from pyswarm.storage import Storage as Storage
+else:
+    __getattr__ = on_first_use(
+        __name__,
+        {
+            "pyswarm._core.agent": "Executor",
+            "pyswarm._core.invariants.state": "Violation",
+            "pyswarm._io.ioutil.asyncio_host": "run_in_asyncio",
+            "pyswarm._io.ioutil.observe": "Observer",
+            "pyswarm.ipam": "IpamDriver",
+            "pyswarm.model": "Availability Role Service ServiceOptions Swarm Task",
+            "pyswarm._core.node.admission": "AdmissionFunction",
+            "pyswarm._core.node.convergence_results": "Blocked Converged Failed Outcome Progress",
+            "pyswarm._core.node.whatif": """
+                AddService ChangeService Drain Hypothesis Lose Rebalance Remove Scale WhatIf
+                hypotheses
+            """,
+            "pyswarm._core.orchestrator.autoscale": "Rule",
+            "pyswarm.raft": "RaftConfig",
+            "pyswarm._core.backups.policy": "BackupPolicy",
+            "pyswarm._runtime.backup_info": "Backup",
+            "pyswarm._runtime.bootstrap": """
+                Prepare Settings StateDir checked_token init_swarm join new_swarm remotes reopen
+                reopen_or_found settings
+            """,
+            "pyswarm._runtime.network": "Network",
+            "pyswarm._runtime.recovery": "resuming",
+            "pyswarm._runtime.tls": "TlsNetwork",
+            "pyswarm.scheduler": "Explanation Filter FilterFunction Strategy",
+            "pyswarm._api.sdk": """
+                authority controllers events health_checks holds jobs locks partitions resolution
+                scaling singletons swarm
+            """,
+            "pyswarm._api.sdk.addresses": "address",
+            "pyswarm._api.sdk.autolock": "rotate_unlock_key unlock_key",
+            "pyswarm._api.sdk.backends.child.supervisor": "ProcessSupervisor",
+            "pyswarm._api.sdk.backends.local": "constructors",
+            "pyswarm._api.sdk.backends.local.forming": "ReplicaStartup",
+            "pyswarm._api.sdk.backends.local.member": "Member",
+            "pyswarm._api.sdk.backends.local.startup": """
+                Wait at_once entered running until_joined until_ready
+            """,
+            "pyswarm._api.sdk.credentials": "Credentials",
+            "pyswarm._api.sdk.dashboard": "Dashboard",
+            "pyswarm._api.sdk.events": "After Event EventKind Position",
+            "pyswarm._api.sdk.health": "Health Problem",
+            "pyswarm._api.sdk.jobs": "CompletedRun FunctionCaller",
+            "pyswarm._api.sdk.locks": "Lease Locks",
+            "pyswarm._api.sdk.logs": "TaskLine",
+            "pyswarm._api.sdk.networks": "NetworkHandle Networks",
+            "pyswarm._api.sdk.node_options": "JoinOptions NodeOptions OPTIONS",
+            "pyswarm._api.sdk.nodes": "NodeHandle Nodes",
+            "pyswarm._api.sdk.object_requests": "ObjectRequests",
+            "pyswarm._api.sdk.objects": "ObjectHandle Objects",
+            "pyswarm._api.sdk.options": "SwarmSettings",
+            "pyswarm._api.sdk.partitions": "Partitions",
+            "pyswarm._api.sdk.payloads": "ConfigHandle Configs SecretHandle Secrets",
+            "pyswarm._api.sdk.rebalancing": "Rebalanced rebalance",
+            "pyswarm._api.sdk.recovery_plan": "Recovery",
+            "pyswarm._api.sdk.rescue": "recover",
+            "pyswarm._api.sdk.services": "ServiceHandle Services",
+            "pyswarm._api.sdk.singletons": "Singleton",
+            "pyswarm._api.sdk.stacks": "Stacks",
+            "pyswarm._api.sdk.status": "ManagerState Status",
+            "pyswarm._api.sdk.streams": "Stream",
+            "pyswarm._api.sdk.swarm": """
+                check explain join_token leave own_node plan remove_plugin reschedule
+                rotate_join_token swarm_object update wait_ready
+            """,
+            "pyswarm._api.sdk.tasks": "TaskHandle Tasks",
+            "pyswarm._api.sdk.transactions": "ClusterTransaction transaction",
+            "pyswarm.storage": "Storage",
+        },
+    )

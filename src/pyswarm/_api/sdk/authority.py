@@ -1,0 +1,271 @@
+"""Rotates the swarm's root certificate without locking out any node, alone or with all other keys.
+
+A request begins the rotation, and whichever node leads carries it out (see
+``orchestrator/certificates``). A :class:`Rotation` only observes it: the program may drop the
+object, the node may restart, or another rotation may replace this one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from typing import TYPE_CHECKING
+
+import attrs
+
+from pyswarm._api.sdk import core
+from pyswarm._api.sdk.autolock import change_swarm
+from pyswarm._api.sdk.backends.protocols import (
+    Backend,
+    NodeBackend,
+    StoreBackend,
+    require,
+    require_node,
+)
+from pyswarm._api.sdk.operations import ApiObject, reads
+from pyswarm._base.env import system_entropy
+from pyswarm._base.exports import exported_by
+from pyswarm._io.ioutil.clock import SystemClock
+from pyswarm._io.ioutil.waiter import optional_timeout
+from pyswarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument
+from pyswarm.model import NodeState, Swarm
+from pyswarm.model.requests import UpdateSwarm
+from pyswarm.model.serializable import Serializable
+
+if TYPE_CHECKING:
+    from pyswarm._core.store import Store
+
+
+Pem = bytes | str  # PEM text
+
+SEALING_KEY_BYTES = 32
+
+
+@exported_by("pyswarm")
+@attrs.frozen
+class RotationProgress(Serializable):
+    """The progress of a root rotation."""
+
+    is_done: bool
+    """Whether the swarm trusts the new root alone."""
+    cert: bytes
+    """The new root's certificate, PEM."""
+    renewed: int
+    """Nodes that have a certificate of the new root."""
+    total: int
+    """Nodes of the swarm."""
+    waiting: tuple[str, ...]
+    """The ids of the nodes that do not have the new certificate yet, and afterwards of those that
+    still trust the old root. A node that is down delays the renewals until it is back, or
+    removed."""
+
+
+@exported_by("pyswarm")
+class Rotation(ApiObject, target="rotation"):
+    """A rotation in progress: :meth:`wait` for its end, or iterate over its steps."""
+
+    def __init__(self, member: Backend, cert: bytes) -> None:
+        self.cert = cert
+        self._backend = member
+
+    @property
+    def _state(self) -> bytes:
+        return self.cert
+
+    @reads(in_any_loop=True)
+    async def progress(self) -> RotationProgress:
+        """Return the current progress. Raises ``FailedPrecondition`` if a newer rotation began."""
+        return await self._store_backend.read(self._read_progress)
+
+    @reads
+    async def wait(self, *, timeout: float | str | None = None) -> RotationProgress:
+        """Wait until every node has a certificate of the new root and trusts only that root.
+
+        Raises ``DeadlineExceeded``, which names the nodes that are missing (the rotation
+        continues), and ``FailedPrecondition`` if another rotation replaced this one.
+        """
+        timeout = optional_timeout(timeout)
+
+        def timeout_error() -> DeadlineExceeded:
+            return DeadlineExceeded(
+                f"the root's rotation did not end within {timeout:g} s",
+                hint="the rotation continues; a node that is down blocks it until it is back, or "
+                "removed",
+            )
+
+        def done(store: Store) -> RotationProgress | None:
+            progress = self._read_progress(store)
+            return progress if progress.is_done else None
+
+        await self.progress()  # a follower's store may not show the rotation yet
+        return await self._store_backend.wait_until(done, timeout=timeout, late=timeout_error)
+
+    def __aiter__(self) -> AsyncIterator[RotationProgress]:
+        return self.steps()
+
+    async def steps(self) -> AsyncIterator[RotationProgress]:
+        """Yield the progress whenever it changes, until the rotation is done."""
+        last = await self.progress()
+        yield last
+        unlimited = Rotation(self._backend.with_timeout(None), self.cert)
+        while not last.is_done:
+            last = await unlimited.progress_after(last)
+            yield last
+
+    @reads
+    async def progress_after(self, known: RotationProgress) -> RotationProgress:
+        """Wait until the progress differs from ``known``, and return it."""
+
+        def changed(store: Store) -> RotationProgress | None:
+            progress = self._read_progress(store)
+            return progress if progress != known else None
+
+        return await self._store_backend.wait_until(changed)
+
+    def _read_progress(self, store: Store) -> RotationProgress:
+        progress = progress_of(store)
+        if progress.cert != self.cert:
+            raise FailedPrecondition("another rotation has replaced this one")
+        return progress
+
+    def __repr__(self) -> str:
+        return "<Rotation>"
+
+
+def progress_of(store: Store) -> RotationProgress:
+    """Return the rotation's progress; ``is_done`` is true if no rotation is in progress."""
+    root = store.swarm.root_ca
+    if root.rotation is None:
+        count = store.count("node")
+        trusting = tuple(
+            node.id
+            for node in store.nodes()
+            if node.state in (NodeState.READY, NodeState.UNKNOWN)
+            and (tls := node.description and node.description.tls)
+            and tls.trust_root not in (b"", root.cert)
+            and root.has_signed(tls)
+        )
+        return RotationProgress(not trusting, root.cert, count, count, trusting)
+    behind = tuple(
+        node.id
+        for node in store.nodes()
+        if node.description is None
+        or (node.description.tls is not None and not root.has_signed(node.description.tls))
+    )
+    total = store.count("node")
+    return RotationProgress(False, root.rotation.cert, total - len(behind), total, behind)
+
+
+async def rotation_progress(backend: StoreBackend) -> RotationProgress:
+    """See ``cluster.ca_rotation``."""
+    require(backend, "ca_rotation")
+    return await backend.read(progress_of)
+
+
+async def rotate_ca(
+    backend: StoreBackend,
+    cert: Pem | None = None,
+    key: Pem | None = None,
+    cross_signed: Pem | None = None,
+    *,
+    all_keys: bool = False,
+) -> Rotation:
+    """See ``cluster.rotate_ca``, and with ``all_keys`` ``cluster.rotate_keys``."""
+    backend = require_node(backend, "ca_rotation")
+    backend.check_manager()
+    cert_pem, key_pem = _pem(cert, "cert"), _pem(key, "key")
+    cross_signed_pem = _pem(cross_signed, "cross_signed")
+    await check_external(backend, cert_pem, key_pem)
+
+    def make_request(swarm: Swarm) -> UpdateSwarm:
+        ca = attrs.evolve(
+            swarm.spec.ca,
+            signing_ca_cert=cert_pem,
+            signing_ca_key=key_pem,
+            force_rotate=swarm.spec.ca.force_rotate + (not cert_pem),
+        )
+        request = UpdateSwarm(swarm.version, attrs.evolve(swarm.spec, ca=ca))
+        request = with_root(backend, request, swarm, cross_signed=cross_signed_pem)
+        return _with_other_keys(request) if all_keys else request
+
+    written = await change_swarm(backend, make_request)
+    rotation = written.root_ca.rotation
+    return Rotation(backend, written.root_ca.cert if rotation is None else rotation.cert)
+
+
+def _with_other_keys(request: UpdateSwarm) -> UpdateSwarm:
+    """Return a request for a new root that also replaces all other keys. One commit then holds the
+    whole decision, so no caller or leader has to survive for it to be carried out."""
+    root = request.root_ca
+    if root is None or root.rotation is None:
+        raise InvalidArgument(
+            "cert is the swarm's current root certificate, so its key would not be replaced",
+            hint="pass a new root certificate, or none to have one generated",
+        )
+    # The tokens change again with the root, but the old ones must not admit anyone until then.
+    return attrs.evolve(
+        request,
+        rotate_worker_token=str(core.JoinToken.parse(root.worker_token).rotated()),
+        rotate_manager_token=str(core.JoinToken.parse(root.manager_token).rotated()),
+        rotate_sealing_key=system_entropy(SEALING_KEY_BYTES),
+    )
+
+
+def with_root(
+    backend: NodeBackend, request: UpdateSwarm, swarm: Swarm, *, cross_signed: bytes = b""
+) -> UpdateSwarm:
+    """Return the request with the root that its settings ask for.
+
+    Docker's API requests a rotation through the settings, either by a changed counter
+    (``force_rotate``) or by the new root itself. The root is then removed from the settings,
+    because they are shown to clients. Raises ``InvalidArgument``.
+    """
+    ca = request.spec.ca
+    forced = ca.force_rotate != swarm.spec.ca.force_rotate
+    if not (forced or ca.signing_ca_cert or ca.signing_ca_key):
+        return request
+    root = core.apply_rotation_request(
+        swarm.root_ca,
+        cert_pem=ca.signing_ca_cert,
+        key_pem=ca.signing_ca_key or None,
+        force=forced,
+        external=backend.external_ca is not None,
+        cross_signed_pem=cross_signed,
+        now=backend.now(),
+    )
+    ca = attrs.evolve(ca, signing_ca_cert=b"", signing_ca_key=b"")
+    return attrs.evolve(request, spec=attrs.evolve(request.spec, ca=ca), root_ca=root)
+
+
+def _pem(text: Pem | None, name: str) -> bytes:
+    if text is None:
+        return b""
+    if not isinstance(text, (bytes, str)) or not text:
+        raise InvalidArgument(f"{name} must be PEM text, as str or bytes, and not be empty")
+    return text.encode() if isinstance(text, str) else text
+
+
+async def check_external(backend: NodeBackend, cert: bytes, key: bytes) -> None:
+    """Check that the external CA signs for the root before the swarm depends on it."""
+    if cert and not key and backend.external_ca is not None:
+        await core.probe(backend.external_ca, cert, backend.swarm_id, backend.now())
+
+
+def parse_root(cert: Pem | None, key: Pem | None, network: core.Network) -> core.RootCA | None:
+    """Validate and return the root CA that was passed to ``Cluster.init``. Raises
+    ``InvalidArgument``."""
+    is_external = isinstance(network, core.TlsNetwork) and network.external_ca is not None
+    cert_pem, key_pem = _pem(cert, "root_cert"), _pem(key, "root_key")
+    if not cert_pem:
+        if key_pem:
+            raise InvalidArgument(
+                "if a signing CA key is provided, the signing CA cert must also be provided"
+            )
+        if is_external:
+            raise InvalidArgument("an external CA requires its root certificate: pass root_cert=…")
+        return None
+    if not key_pem and not is_external:
+        raise InvalidArgument(
+            "a root without its key needs an external CA to sign",
+            hint="root_key=…, or network=TlsNetwork(external_ca=…)",
+        )
+    return core.check_desired_root(cert_pem, key_pem or None, SystemClock().realtime())

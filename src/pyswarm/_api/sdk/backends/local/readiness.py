@@ -1,0 +1,102 @@
+"""Waits until a node that has started is ready for work."""
+
+from __future__ import annotations
+
+import trio
+
+from pyswarm._api.sdk.backends.protocols import with_timeout
+from pyswarm._runtime.node import RunningNode
+from pyswarm._runtime.self_check import own_problem
+from pyswarm.errors import DeadlineExceeded, SwarmError, Unavailable
+from pyswarm.model import NodeState, Role
+from pyswarm.model.formats import FORMAT, format_of
+
+POLL_S = 0.01  # the polling interval for changes without a commit, such as a new session or a vote
+
+UPGRADE_WAIT_S = 5.0  # a node must also start if it cannot commit, for example with a full disk
+
+
+def check_alive(node: RunningNode) -> None:
+    """Raise ``Unavailable`` if the node has stopped."""
+    if (halted := node.halted) is not None:
+        cause = f": {halted.error.message}" if halted.error is not None else ""
+        hint = halted.error.hint if halted.error is not None else ""
+        raise Unavailable(f"this node has stopped: {halted.reason}{cause}", hint=hint)
+
+
+async def wait_ready(node: RunningNode, timeout: float | None) -> None:
+    """Wait until the node has a session and, as a manager, the leader reports it as ready."""
+
+    def timeout_error() -> SwarmError:
+        reason = own_problem(node) or node.machine.agent.reason or "there is no leader"
+        return DeadlineExceeded(f"the node is not ready within {timeout:g} s: {reason}")
+
+    async def wait() -> None:
+        while not _is_ready(node):
+            check_alive(node)
+            await trio.sleep(POLL_S)
+        while node.machine.manager is not None and not await _can_reach_leader(node):
+            check_alive(node)
+            await trio.sleep(POLL_S)
+        await wait_upgraded(node)
+
+    await with_timeout(wait, timeout, timeout_error)
+
+
+async def wait_upgraded(node: RunningNode) -> None:
+    """If this node is the last manager to be upgraded, wait until the leader knows that. A call
+    that uses a new feature would be refused before."""
+    with trio.move_on_after(UPGRADE_WAIT_S):
+        while node.halted is None and _is_upgrade_unknown(node):  # noqa: ASYNC110 (it has no event)
+            await trio.sleep(POLL_S)
+
+
+def _is_upgrade_unknown(node: RunningNode) -> bool:
+    machine = node.machine
+    if machine.manager is None:
+        return False
+    if not (store := machine.store).has_swarm:  # the log has yet to be applied
+        return True
+    window = machine.manager.undo_window
+    others = (other for other in window.older.values() if other.id != machine.node_id)
+    common = min((format_of(other.description) for other in others), default=FORMAT)
+    is_unregistered = window.is_open and common == FORMAT and machine.node_id in window.older
+    return is_unregistered or store.swarm.format < min(common, FORMAT - 1)
+
+
+async def wait_joined(node: RunningNode, role: Role, timeout: float) -> None:
+    """Wait until a joined node has a session and, as a manager, a vote."""
+
+    async def wait() -> None:
+        while not (_is_ready(node) and (role is Role.WORKER or _is_voter(node))):
+            check_alive(node)
+            await trio.sleep(POLL_S)
+
+    def timeout_error() -> SwarmError:
+        suffix = f": {problem}" if (problem := own_problem(node)) else ""
+        return DeadlineExceeded(f"the node did not become a {role} within {timeout:g} s{suffix}")
+
+    await with_timeout(wait, timeout, timeout_error)
+
+
+async def _can_reach_leader(node: RunningNode) -> bool:
+    try:
+        await node.barrier()
+    except (Unavailable, DeadlineExceeded):
+        return False
+    return True
+
+
+def _is_ready(node: RunningNode) -> bool:
+    machine = node.machine
+    if not machine.agent.session_id:
+        return False
+    if machine.manager is None:
+        return True
+    stored_node = machine.store.node(machine.node_id)
+    return stored_node is not None and stored_node.state is NodeState.READY
+
+
+def _is_voter(node: RunningNode) -> bool:
+    manager = node.machine.manager
+    return manager is not None and manager.replica.id in manager.replica.configuration.voters

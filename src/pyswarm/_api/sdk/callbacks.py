@@ -1,0 +1,102 @@
+"""Runs the function of a singleton, a partition or a controller under its lease."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+import trio
+
+from pyswarm._api.sdk import core
+from pyswarm._api.sdk.sync import to_blocking
+from pyswarm._io.ioutil.calls import nothing
+from pyswarm._io.ioutil.loops import trio_loop, user_loop
+from pyswarm._io.ioutil.stop_signal import StopSignal
+from pyswarm._io.ioutil.user_calls import SupervisedCall, is_async
+from pyswarm._io.ioutil.waiter import RepeatingEvent
+from pyswarm.model.work import WHOLE
+
+if TYPE_CHECKING:
+    from pyswarm._api.sdk.locks import Lease
+
+
+def arguments_for(function: Callable[..., object], *arguments: object) -> tuple[Any, ...]:
+    """Return the arguments as ``function`` expects them: blocking code gets blocking objects."""
+    if user_loop() is None and not is_async(function):
+        return tuple(to_blocking(trio_loop(), argument) for argument in arguments)
+    return arguments
+
+
+class RunningCallbacks:
+    """The calls of one block that have not ended, including those of leases that it has lost."""
+
+    def __init__(self) -> None:
+        self.calls: dict[Callback, None] = {}
+        self.changed: RepeatingEvent = RepeatingEvent()  # set when a call ends or is overdue
+        self.on_overdue: Callable[[], object] = nothing
+
+    def overdue(self) -> tuple[int, ...]:
+        """Return the value of ``Lock.overdue``."""
+        keys = {call.key for call in self.calls if call.is_overdue}
+        partitions = {key if isinstance(key, int) else WHOLE for key in keys}
+        return tuple(sorted(partitions)[: core.FAILURES_MAX]) if partitions else ()
+
+
+class Callback(SupervisedCall):
+    """One call under ``lease``, for the partition or the object's name ``key``.
+
+    While the lease is held, the function is cancelled only once, and may finish its clean-up. A
+    thread cannot be cancelled. Instead, ``stop`` is set, and the cancellation waits up to a ``ttl``
+    for the thread, so that the lock is kept meanwhile.
+    """
+
+    waits_for_thread = True
+
+    def __init__(
+        self,
+        running: RunningCallbacks,
+        lease: Lease,
+        name: str,
+        *,
+        key: int | str = WHOLE,
+        stop: StopSignal,
+        on_late_error: Callable[[Exception], object],
+    ) -> None:
+        super().__init__(lease._backend.log_name, name, grace=lease.ttl, unprotected=lease._lost)
+        self.lease = lease
+        self.key = key
+        self.late_error: Exception | None = None
+        self._running = running
+        self._stop = stop
+        self._on_late_error = on_late_error
+
+    async def call(self, function: Callable[..., Any], *arguments: object) -> Any:
+        """Return ``function(*arguments)``."""
+        await trio.lowlevel.checkpoint_if_cancelled()
+        arguments = arguments_for(function, *arguments)
+        self._running.calls[self] = None
+        try:
+            return await self.run(function, *arguments)
+        except trio.Cancelled:
+            self._stop.set()
+            raise
+
+    async def wait_ended(self) -> None:
+        """Wait for the end of a function that has outlasted its cancellation."""
+        if self in self._running.calls:
+            await self.ended.wait()
+
+    def on_late_error(self, error: Exception) -> None:
+        self.late_error = error
+        self._on_late_error(error)
+
+    def on_cancel_thread(self) -> None:
+        self._stop.set()
+
+    def on_overdue(self) -> None:
+        self._running.changed.set()
+        self._running.on_overdue()
+
+    def on_end(self) -> None:
+        del self._running.calls[self]
+        self._running.changed.set()

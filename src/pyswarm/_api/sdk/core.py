@@ -1,0 +1,358 @@
+"""The names that the SDK uses from the node's packages, each imported on first use.
+
+The bodies of most methods run only where the store is. The SDK therefore writes
+``core.ConvergenceWatcher`` in place of importing ``ConvergenceWatcher``, and a process that only
+connects to a node loads none of its code.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from pyswarm._base.exports import on_first_use
+
+if TYPE_CHECKING:
+    from pyswarm._base.document import Place as Place
+    from pyswarm._core.agent import Executor as Executor, LogLine as LogLine
+    from pyswarm._core.agent.abilities import ReachesTasks as ReachesTasks
+    from pyswarm._core.backups.policy import BackupPolicy as BackupPolicy
+    from pyswarm._core.dispatch.network_table import service_on as service_on, task_on as task_on
+    from pyswarm._core.invariants.state import check_view as check_view
+    from pyswarm._core.network import (
+        Asker as Asker,
+        Names as Names,
+        NetworksView as NetworksView,
+        answer as answer,
+    )
+    from pyswarm._core.network.answers import TASKS as TASKS
+    from pyswarm._core.network.loopback import loopback_of as loopback_of
+    from pyswarm._core.node import stack_rules as stack_rules
+    from pyswarm._core.node.access import Access as Access, find_access as find_access
+    from pyswarm._core.node.admission import (
+        Admission as Admission,
+        AdmissionFunction as AdmissionFunction,
+    )
+    from pyswarm._core.node.convergence import (
+        ConvergenceWatcher as ConvergenceWatcher,
+        blocked_by_dependencies as blocked_by_dependencies,
+        monitor_time_left as monitor_time_left,
+        repeated_failure as repeated_failure,
+    )
+    from pyswarm._core.node.convergence_results import (
+        Blocked as Blocked,
+        Converged as Converged,
+        Failed as Failed,
+        Outcome as Outcome,
+        Progress as Progress,
+    )
+    from pyswarm._core.node.credentials import (
+        all_credentials as all_credentials,
+        check_credential_name as check_credential_name,
+        credential_of as credential_of,
+    )
+    from pyswarm._core.node.explain import (
+        explain_service as explain_service,
+        explain_task as explain_task,
+    )
+    from pyswarm._core.node.locks import (
+        ERROR_CHARACTERS_MAX as ERROR_CHARACTERS_MAX,
+        HOLD_FRACTION as HOLD_FRACTION,
+        RENEW_FRACTION as RENEW_FRACTION,
+        RENEWED as RENEWED,
+        check_lock as check_lock,
+        check_partitions as check_partitions,
+    )
+    from pyswarm._core.node.lookup import (
+        find as find,
+        list_objects as list_objects,
+        task_named as task_named,
+    )
+    from pyswarm._core.node.object_search import ObjectSearch as ObjectSearch
+    from pyswarm._core.node.object_watch import (
+        Bookmark as Bookmark,
+        ObjectCursor as ObjectCursor,
+        ObjectMirror as ObjectMirror,
+        Update as Update,
+    )
+    from pyswarm._core.node.objects import (
+        RELEASES_FORMAT as RELEASES_FORMAT,
+        RESERVED_PREFIX as RESERVED_PREFIX,
+        check_kind as check_kind,
+        controller_lock as controller_lock,
+        controller_rank as controller_rank,
+        find_object as find_object,
+        hold_queue as hold_queue,
+        object_name as object_name,
+        object_problem as object_problem,
+    )
+    from pyswarm._core.node.partitions import count_in_use as count_in_use
+    from pyswarm._core.node.plugins import without_plugin as without_plugin
+    from pyswarm._core.node.rebalancing import (
+        plan_moves as plan_moves,
+        skipped_services as skipped_services,
+    )
+    from pyswarm._core.node.rotations import (
+        ROTATIONS_FORMAT as ROTATIONS_FORMAT,
+        first_name as first_name,
+        has_replaced as has_replaced,
+        later_versions as later_versions,
+        rotated_versions as rotated_versions,
+        similarly_named as similarly_named,
+        with_current_removals as with_current_removals,
+        with_current_versions as with_current_versions,
+    )
+    from pyswarm._core.node.stack_diff import StackDiff as StackDiff, changes_of as changes_of
+    from pyswarm._core.node.stack_undo import (
+        remaining_network_removals as remaining_network_removals,
+        rollback_request as rollback_request,
+    )
+    from pyswarm._core.node.stacks import (
+        DeployedStack as DeployedStack,
+        Payload as Payload,
+        deployed_stack as deployed_stack,
+        deployed_stacks as deployed_stacks,
+        next_name as next_name,
+        stack_name as stack_name,
+        versions as versions,
+        with_autoscaled_replicas as with_autoscaled_replicas,
+        with_force_count as with_force_count,
+    )
+    from pyswarm._core.node.suspects import Suspects as Suspects
+    from pyswarm._core.node.waiting import lasting_obstacles as lasting_obstacles
+    from pyswarm._core.node.whatif import (
+        Hypothesis as Hypothesis,
+        Prediction as Prediction,
+        WhatIf as WhatIf,
+    )
+    from pyswarm._core.node.work_records import (
+        FAILURES_MAX as FAILURES_MAX,
+        RECORDED as RECORDED,
+        all_records as all_records,
+    )
+    from pyswarm._core.node.work_report import (
+        LockRow as LockRow,
+        lock_rows as lock_rows,
+        work_problems as work_problems,
+    )
+    from pyswarm._core.orchestrator.address_usage import awaits_subnets as awaits_subnets
+    from pyswarm._core.orchestrator.autoscale import (
+        Load as Load,
+        Rule as Rule,
+        ScalingLimits as ScalingLimits,
+        by_cpu as by_cpu,
+        load_of as load_of,
+    )
+    from pyswarm._core.orchestrator.budget import budget_waits as budget_waits
+    from pyswarm._core.orchestrator.depends_on import awaited_services as awaited_services
+    from pyswarm._core.orchestrator.event_messages import (
+        describe_problem as describe_problem,
+        short_task_name as short_task_name,
+    )
+    from pyswarm._core.orchestrator.moves import successors as successors
+    from pyswarm._core.orchestrator.owners import owner_exists as owner_exists
+    from pyswarm._core.orchestrator.reasons import sentence as sentence
+    from pyswarm._core.orchestrator.rollout import Rollout as Rollout
+    from pyswarm._core.orchestrator.slot import Slot as Slot
+    from pyswarm._core.orchestrator.task import (
+        has_ended as has_ended,
+        is_on_down_node as is_on_down_node,
+        is_unplaced as is_unplaced,
+        is_wanted as is_wanted,
+        may_hold_node as may_hold_node,
+        slot_key as slot_key,
+        tasks_of_slot as tasks_of_slot,
+    )
+    from pyswarm._core.orchestrator.work_queue import WorkQueue as WorkQueue
+    from pyswarm._core.store import Change as Change, Watch as Watch
+    from pyswarm._io.dataplane.mesh import Mesh as Mesh
+    from pyswarm._io.dataplane.rootless.node_networks import ROUTER_ZONE as ROUTER_ZONE
+    from pyswarm._io.ioutil.observe import Observer as Observer
+    from pyswarm._io.registry.resolver import (
+        ImageResolver as ImageResolver,
+        keep_pinned as keep_pinned,
+        pin as pin,
+    )
+    from pyswarm._runtime.backup import (
+        Image as Image,
+        backup_target as backup_target,
+        write_image as write_image,
+    )
+    from pyswarm._runtime.backup_info import Backup as Backup
+    from pyswarm._runtime.backup_transfer import (
+        decode_image as decode_image,
+        encode_image as encode_image,
+    )
+    from pyswarm._runtime.bootstrap import StateDir as StateDir
+    from pyswarm._runtime.log_broker import (
+        Lines as Lines,
+        LogQuery as LogQuery,
+        LogSource as LogSource,
+    )
+    from pyswarm._runtime.network import Network as Network, Transport as Transport
+    from pyswarm._runtime.node import REQUEST_TIMEOUT_S as REQUEST_TIMEOUT_S
+    from pyswarm._runtime.secret_drivers import (
+        DriverFunction as DriverFunction,
+        SecretDrivers as SecretDrivers,
+    )
+    from pyswarm._runtime.task_usage import TaskUsage as TaskUsage
+    from pyswarm._runtime.tls import ExternalCA as ExternalCA, TlsNetwork as TlsNetwork
+    from pyswarm._runtime.tls.external import probe as probe
+    from pyswarm._runtime.usage import UsageBroker as UsageBroker
+    from pyswarm.ca import JoinToken as JoinToken, RootCA as RootCA
+    from pyswarm.ca.authority import apply_rotation_request as apply_rotation_request
+    from pyswarm.ca.rotation import check_desired_root as check_desired_root
+    from pyswarm.compose import (
+        Dialect as Dialect,
+        ExportedStack as ExportedStack,
+        Stack as Stack,
+        normalize as normalize,
+    )
+    from pyswarm.ipam import IpamDriver as IpamDriver
+    from pyswarm.model import Availability as Availability, Node as Node
+    from pyswarm.model.formats import FORMAT as FORMAT
+    from pyswarm.model.requests import (
+        CreateNetwork as CreateNetwork,
+        CreateService as CreateService,
+        RemoveNetwork as RemoveNetwork,
+        RemoveNode as RemoveNode,
+        RemoveService as RemoveService,
+        RemoveTask as RemoveTask,
+        UpdateNode as UpdateNode,
+        UpdateService as UpdateService,
+    )
+    from pyswarm.model.strings import trimmed as trimmed
+    from pyswarm.raft import RaftConfig as RaftConfig
+    from pyswarm.runner import values as values
+    from pyswarm.scheduler import (
+        Filter as Filter,
+        FilterFunction as FilterFunction,
+        Plan as Plan,
+        Scheduler as Scheduler,
+        Strategy as Strategy,
+    )
+    from pyswarm.scheduler.explain import (
+        Explanation as Explanation,
+        Explanations as Explanations,
+        show_rejections as show_rejections,
+    )
+    from pyswarm.scheduler.policy import MakeScheduler as MakeScheduler
+    from pyswarm.scheduler.rebalance import Move as Move
+    from pyswarm.secretstore import (
+        Kind as Kind,
+        Sealer as Sealer,
+        UnlockKey as UnlockKey,
+        check_name as check_name,
+        check_payload_size as check_payload_size,
+        version_of as version_of,
+    )
+    from pyswarm.secretstore.credential_keys import new_credential_keys as new_credential_keys
+    from pyswarm.secretstore.rules import DATA_BYTES_LIMIT as DATA_BYTES_LIMIT
+    from pyswarm.storage import Storage as Storage
+    from pyswarm.templating import check_payload as check_payload
+else:
+    __getattr__ = on_first_use(
+        __name__,
+        {
+            "pyswarm._core.agent": "Executor LogLine",
+            "pyswarm._core.agent.abilities": "ReachesTasks",
+            "pyswarm.ca": "JoinToken RootCA",
+            "pyswarm.ca.authority": "apply_rotation_request",
+            "pyswarm.ca.rotation": "check_desired_root",
+            "pyswarm.compose": "Dialect ExportedStack Stack normalize",
+            "pyswarm._io.dataplane.mesh": "Mesh",
+            "pyswarm._io.dataplane.rootless.node_networks": "ROUTER_ZONE",
+            "pyswarm._core.dispatch.network_table": "service_on task_on",
+            "pyswarm._io.registry.resolver": "ImageResolver keep_pinned pin",
+            "pyswarm._base.document": "Place",
+            "pyswarm._core.invariants.state": "check_view",
+            "pyswarm._io.ioutil.observe": "Observer",
+            "pyswarm.ipam": "IpamDriver",
+            "pyswarm.model": "Availability Node",
+            "pyswarm.model.formats": "FORMAT",
+            "pyswarm.model.requests": """
+                CreateNetwork CreateService RemoveNetwork RemoveNode RemoveService RemoveTask
+                UpdateNode UpdateService
+            """,
+            "pyswarm.model.strings": "trimmed",
+            "pyswarm._core.network": "Asker Names NetworksView answer",
+            "pyswarm._core.network.answers": "TASKS",
+            "pyswarm._core.network.loopback": "loopback_of",
+            "pyswarm._core.node": "stack_rules",
+            "pyswarm._core.node.admission": "Admission AdmissionFunction",
+            "pyswarm._core.node.convergence": """
+                ConvergenceWatcher blocked_by_dependencies monitor_time_left repeated_failure
+            """,
+            "pyswarm._core.node.convergence_results": "Blocked Converged Failed Outcome Progress",
+            "pyswarm._core.node.explain": "explain_service explain_task",
+            "pyswarm._core.node.access": "Access find_access",
+            "pyswarm._core.node.credentials": "all_credentials check_credential_name credential_of",
+            "pyswarm.secretstore.credential_keys": "new_credential_keys",
+            "pyswarm._core.node.work_records": "FAILURES_MAX RECORDED all_records",
+            "pyswarm._core.node.suspects": "Suspects",
+            "pyswarm._core.node.work_report": "LockRow lock_rows work_problems",
+            "pyswarm._core.node.locks": """
+                ERROR_CHARACTERS_MAX HOLD_FRACTION RENEWED RENEW_FRACTION check_lock
+                check_partitions
+            """,
+            "pyswarm._core.node.lookup": "find list_objects task_named",
+            "pyswarm._core.node.object_search": "ObjectSearch",
+            "pyswarm._core.node.object_watch": "Bookmark ObjectCursor ObjectMirror Update",
+            "pyswarm._core.node.objects": """
+                RELEASES_FORMAT RESERVED_PREFIX check_kind controller_lock controller_rank
+                find_object hold_queue object_name object_problem
+            """,
+            "pyswarm._core.node.partitions": "count_in_use",
+            "pyswarm._core.node.plugins": "without_plugin",
+            "pyswarm._core.node.rebalancing": "plan_moves skipped_services",
+            "pyswarm._core.node.rotations": """
+                ROTATIONS_FORMAT first_name has_replaced later_versions rotated_versions
+                similarly_named with_current_removals with_current_versions
+            """,
+            "pyswarm._core.node.stack_diff": "StackDiff changes_of",
+            "pyswarm._core.node.stack_undo": "remaining_network_removals rollback_request",
+            "pyswarm._core.node.stacks": """
+                DeployedStack Payload deployed_stack deployed_stacks next_name stack_name versions
+                with_autoscaled_replicas with_force_count
+            """,
+            "pyswarm._core.node.waiting": "lasting_obstacles",
+            "pyswarm._core.orchestrator.budget": "budget_waits",
+            "pyswarm._core.node.whatif": "Hypothesis Prediction WhatIf",
+            "pyswarm._core.orchestrator.address_usage": "awaits_subnets",
+            "pyswarm._core.orchestrator.autoscale": "Load Rule ScalingLimits by_cpu load_of",
+            "pyswarm._core.orchestrator.depends_on": "awaited_services",
+            "pyswarm._core.orchestrator.event_messages": "describe_problem short_task_name",
+            "pyswarm._core.orchestrator.moves": "successors",
+            "pyswarm._core.orchestrator.owners": "owner_exists",
+            "pyswarm._core.orchestrator.reasons": "sentence",
+            "pyswarm._core.orchestrator.rollout": "Rollout",
+            "pyswarm._core.orchestrator.slot": "Slot",
+            "pyswarm._core.orchestrator.task": """
+                has_ended is_on_down_node is_unplaced is_wanted may_hold_node slot_key tasks_of_slot
+            """,
+            "pyswarm._core.orchestrator.work_queue": "WorkQueue",
+            "pyswarm.raft": "RaftConfig",
+            "pyswarm.runner": "values",
+            "pyswarm._core.backups.policy": "BackupPolicy",
+            "pyswarm._runtime.backup": "Image backup_target write_image",
+            "pyswarm._runtime.backup_info": "Backup",
+            "pyswarm._runtime.backup_transfer": "decode_image encode_image",
+            "pyswarm._runtime.bootstrap": "StateDir",
+            "pyswarm._runtime.log_broker": "Lines LogQuery LogSource",
+            "pyswarm._runtime.network": "Network Transport",
+            "pyswarm._runtime.node": "REQUEST_TIMEOUT_S",
+            "pyswarm._runtime.secret_drivers": "DriverFunction SecretDrivers",
+            "pyswarm._runtime.task_usage": "TaskUsage",
+            "pyswarm._runtime.tls": "ExternalCA TlsNetwork",
+            "pyswarm._runtime.tls.external": "probe",
+            "pyswarm._runtime.usage": "UsageBroker",
+            "pyswarm.scheduler": "Filter FilterFunction Plan Scheduler Strategy",
+            "pyswarm.scheduler.explain": "Explanation Explanations show_rejections",
+            "pyswarm.scheduler.policy": "MakeScheduler",
+            "pyswarm.scheduler.rebalance": "Move",
+            "pyswarm.secretstore": "Kind Sealer UnlockKey check_name check_payload_size version_of",
+            "pyswarm.secretstore.rules": "DATA_BYTES_LIMIT",
+            "pyswarm.storage": "Storage",
+            "pyswarm._core.store": "Change Watch",
+            "pyswarm.templating": "check_payload",
+        },
+    )

@@ -1,0 +1,191 @@
+"""Handles: a snapshot of an object, with methods that change and refresh it.
+
+``handle.value`` is the immutable object of :mod:`pyswarm.model`; its attributes are available on
+the handle (``service.spec``, ``node.state``). A method sends one request, waits until it is
+committed, and stores the new object in ``value``. Two handles of one object are independent.
+"""
+
+from __future__ import annotations
+
+import builtins
+import inspect
+from collections.abc import Awaitable, Callable, Mapping
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, Unpack, overload
+
+from pyswarm._api.sdk import core
+from pyswarm._api.sdk.backends.protocols import Backend, with_timeout
+from pyswarm._api.sdk.operations import REQUIRED, ApiObject, reads, takes_default
+from pyswarm._api.sdk.options import ListFilters
+from pyswarm._base.exports import exported_by
+from pyswarm._base.notebook import table
+from pyswarm.errors import OutOfSequence, SwarmError
+from pyswarm.model import StoreObject
+from pyswarm.model.serializable import Json
+
+T = TypeVar("T", bound="StoreObject | core.DeployedStack")
+V = TypeVar("V")
+D = TypeVar("D")
+
+CHANGE_ATTEMPTS = 10
+"""The number of attempts for a read-modify-write change, such as adding a label. An attempt fails
+only because a concurrent change of the same object succeeded."""
+
+
+async def retry_on_conflict(
+    attempt: Callable[[], Awaitable[V]],
+    errors: tuple[type[SwarmError], ...] = (OutOfSequence,),
+    tries: int = CHANGE_ATTEMPTS,
+) -> V:
+    """Return ``await attempt()``. Retry while it raises one of ``errors``, which indicate a
+    concurrent change."""
+    for _ in range(tries - 1):
+        try:
+            return await attempt()
+        except errors as error:
+            if "other_kind" in error.details:  # two kinds that differ only in case stay in conflict
+                raise
+    return await attempt()
+
+
+@exported_by("pyswarm")
+class Handle(ApiObject, Generic[T]):
+    """One object of the swarm. ``value`` is the object as this handle last read it."""
+
+    kind: ClassVar[str]
+
+    def __init__(self, member: Backend, value: T) -> None:
+        self._backend = member
+        self.value: T = value
+
+    @property
+    def _state(self) -> T:
+        return self.value
+
+    @property
+    def id(self) -> str:
+        """The object's id."""
+        return self.value.id
+
+    @property
+    def name(self) -> str:
+        """The object's name."""
+        value: Any = self.value
+        return str(value.spec.name)
+
+    def to_dict(self) -> dict[str, Json]:
+        """Return the object as plain JSON data, with its ``name``. It never contains a secret."""
+        return {"id": self.id, "name": self.name, **self.value.to_dict()}
+
+    if not TYPE_CHECKING:  # type checkers read the annotations of each subclass instead
+
+        def __getattr__(self, name: str) -> object:
+            if not name.startswith("_") and name != "value" and hasattr(self.value, name):
+                return getattr(self.value, name)
+            return object.__getattribute__(self, name)  # raises the usual error
+
+        def __dir__(self) -> list[str]:
+            forwarded = (name for name in dir(self.value) if not name.startswith("_"))
+            return sorted({*super().__dir__(), *forwarded})
+
+    @reads(in_any_loop=True)
+    async def refresh(self, *, stale: bool = False) -> T:
+        """Read the object again. Raises ``NotFound`` if it was removed."""
+        self.value = await self._store_backend.read(self._current, stale=stale)
+        return self.value
+
+    async def _refresh_first(self, timeout: float | None) -> T:
+        """Read the object again, at the beginning of a wait."""
+        self.value = await with_timeout(
+            lambda: self._store_backend.read_first(self._current), timeout
+        )
+        return self.value
+
+    def _current(self, store: Any) -> T:
+        obj: T = store.need(self.kind, self.id)
+        return obj
+
+    async def _send_request(self, body: Any) -> None:
+        """Send one request that writes this object."""
+        self.value = await self._store_backend.request(body)
+
+    async def _change(self, make: Callable[[T], Any]) -> None:
+        """Send the request that ``make``, which may be async, builds from the current object. Retry
+        if another request changed the object meanwhile."""
+
+        async def attempt() -> None:
+            body = make(await self.refresh())
+            await self._send_request(await body if inspect.isawaitable(body) else body)
+
+        await retry_on_conflict(attempt)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Handle) and self.kind == other.kind and self.id == other.id
+
+    def __hash__(self) -> int:
+        return hash((self.kind, self.id))
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.name} {self.id}>"
+
+    def _repr_html_(self) -> str:
+        return Handles([self])._repr_html_()
+
+    def _cells(self) -> dict[str, object]:
+        """Return what a notebook shows of this object, by column."""
+        return {"name": self.name, "id": self.id}
+
+
+H = TypeVar("H", bound="Handle[Any]")
+
+
+class Handles(list[H]):
+    """A list of handles, which a notebook shows as a table."""
+
+    def _repr_html_(self) -> str:
+        rows = [handle._cells() for handle in self]
+        return table(tuple(rows[0]) if rows else (), [tuple(row.values()) for row in rows])
+
+
+@exported_by("pyswarm")
+class Collection(ApiObject, Generic[H]):
+    """All objects of one kind. Reads are linearizable, unless ``stale`` is set."""
+
+    handle: ClassVar[type[Handle[Any]]]
+
+    def __init__(self, member: Backend) -> None:
+        self._backend = member
+
+    def _wrap(self, value: Any) -> H:
+        return self.handle(self._backend, value)  # type: ignore[return-value]
+
+    @overload
+    async def get(self, reference: str, *, stale: bool = False) -> H: ...
+    @overload
+    async def get(self, reference: str, *, stale: bool = False, default: D) -> H | D: ...
+    @takes_default
+    @reads(in_any_loop=True)
+    async def get(
+        self, reference: str, *, stale: bool = False, default: object = REQUIRED
+    ) -> object:
+        """Return the object with this id, name or unique prefix of an id. A prefix must have at
+        least six characters, so that a mistyped name does not match an id by accident.
+
+        If there is none, it returns ``default``, or raises ``NotFound`` without one. Raises
+        ``InvalidArgument`` if a prefix fits several objects.
+        """
+        return self._wrap(await self._store_backend.find(self.handle.kind, reference, stale=stale))
+
+    async def _list(self, filters: Mapping[str, object], stale: bool) -> builtins.list[H]:
+        objects = await self._store_backend.list(self.handle.kind, dict(filters), stale=stale)
+        return Handles(self._wrap(value) for value in objects)
+
+    @reads(in_any_loop=True)
+    async def list(
+        self, *, stale: bool = False, **filters: Unpack[ListFilters]
+    ) -> builtins.list[H]:
+        """Return the objects that match every filter. A filter with several values matches any of
+        them."""
+        return await self._list(filters, stale)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__}>"

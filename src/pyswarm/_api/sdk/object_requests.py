@@ -1,0 +1,458 @@
+"""The operations on an application's objects that run in the node's process, on plain data.
+
+The application's classes exist only in its own process. :mod:`pyswarm._api.sdk.objects` converts
+them there, and calls the methods here with plain data.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import trio
+
+from pyswarm._api.sdk import core
+from pyswarm._api.sdk.backends.protocols import Backend, StoreBackend, forwards, supports
+from pyswarm._api.sdk.operations import ApiObject, reads, streams, writes
+from pyswarm._api.sdk.streams import Stream
+from pyswarm._base.backoff import backoffs
+from pyswarm._io.ioutil.observe import log_event
+from pyswarm.errors import (
+    Cancelled,
+    DeadlineExceeded,
+    FailedPrecondition,
+    InvalidArgument,
+    LeaseLost,
+    Locked,
+    PermissionDenied,
+    SwarmError,
+    Unavailable,
+    shown,
+)
+from pyswarm.model import Resource
+from pyswarm.model.formats import needs_newer_release
+from pyswarm.model.object_filter import EVERYTHING, FILTERS_FORMAT, ObjectFilter
+from pyswarm.model.requests import (
+    CreateObject,
+    RecordOutcomes,
+    RemoveObject,
+    SetFinalizer,
+    UpdateObject,
+)
+
+if TYPE_CHECKING:
+    from pyswarm._core.store import Store
+
+T = TypeVar("T")
+
+REOPEN_FIRST_S, REOPEN_MAX_S = 0.05, 2.0  # the pauses before a watch that failed is opened again
+
+
+APPLICATIONS_FORMAT = 6  # the format that introduced partitions, stale caches and waits for objects
+
+EXPIRY_FORMAT = 7  # the format that introduced the ttl of objects, and conditions on their version
+
+
+def require_current_daemon(backend: Backend, feature: str) -> None:
+    """Raise ``FailedPrecondition`` if the process that runs the methods predates ``feature``."""
+    if backend.peer_format < APPLICATIONS_FORMAT:
+        raise needs_newer_release(feature, APPLICATIONS_FORMAT, "server")
+
+
+def check_not_worker(member: StoreBackend, feature: str) -> None:
+    """Raise ``FailedPrecondition`` on a worker. An application may run the same code on every node,
+    so its author may not know that some of them are workers."""
+    if not member.is_manager:
+        raise FailedPrecondition(
+            f"{feature} need a manager, but this node is a worker",
+            hint="promote this node, or use them only where cluster.is_manager is true",
+        )
+
+
+def has_format(member: StoreBackend, format: int) -> bool:
+    """Return whether all managers know the fields of ``format``, as far as this node knows."""
+    if not supports(member, "own_store") or not member.is_manager:
+        return False
+    return member.store.has_swarm and member.store.swarm.format >= format
+
+
+def has_own_copy(node_id: str, store: Store) -> bool:
+    """Return whether a node's store has caught up at least to the moment at which that node joined.
+    Before that, it is empty or holds the swarm's distant past."""
+    return store.has_swarm and store.node(node_id) is not None
+
+
+def filter_option(backend: Backend, where: ObjectFilter) -> dict[str, Any]:
+    """Return the keyword that passes a filter to the current server, if that can apply it."""
+    return {"where": where} if backend.peer_format >= FILTERS_FORMAT and where != EVERYTHING else {}
+
+
+class ObjectRequests(ApiObject, target="objects"):
+    """Reads and writes objects as resources."""
+
+    def __init__(self, member: Backend) -> None:
+        self._backend = member
+
+    def _access(self) -> core.Access | None:
+        """Return the rights of a limited caller, so that no time is spent on what it may not read.
+        The control server enforces them in any case."""
+        credential = self._backend.scope and self._backend.scope.credential
+        return core.find_access(self._store_backend.store, credential) if credential else None
+
+    @reads(in_any_loop=True)
+    async def _find(self, kind: str, name: str, stale: bool = False) -> Resource | None:
+        check_not_worker(self._store_backend, "objects")
+        return await self._store_backend.read(
+            lambda store: core.find_object(store, kind, name), stale=stale
+        )
+
+    async def _find_to_write(self, kind: str, name: str) -> Resource | None:
+        """Like ``_find``, but return None for an object that the caller may not read. Its write is
+        then refused with an error that names the grant which it needs."""
+        with suppress(PermissionDenied):
+            return await self._find(kind, name)
+        return None
+
+    async def _filtered(
+        self, method: Callable[..., Awaitable[T]], *args: Any, where: ObjectFilter
+    ) -> T:
+        """Call a method with a filter, or without it if the server is of an earlier release."""
+        if options := filter_option(self._backend, where):
+            try:
+                return await method(*args, **options)
+            except FailedPrecondition:
+                if filter_option(self._backend, where):  # otherwise the call has failed over
+                    raise
+        return await method(*args)
+
+    @reads(in_any_loop=True)
+    async def _list(
+        self, kind: str, labels: Sequence[str], stale: bool, where: ObjectFilter = EVERYTHING
+    ) -> list[Resource]:
+        """Return the objects that ``where`` selects. Older clients pass only ``labels``."""
+        member = self._store_backend
+        check_not_worker(member, "objects")
+        where = ObjectFilter.of(labels) if labels and where == EVERYTHING else where
+        search = core.ObjectSearch(kind, where, self._access())
+
+        def read(store: Store) -> list[Resource] | None:
+            return search.run(store) if search.prepare(store) else None
+
+        while (found := await member.read(read, stale=stale)) is None:
+            await member.loop.run(trio.lowlevel.checkpoint)
+        return found
+
+    @reads(in_any_loop=True)
+    async def _list_all(self, stale: bool = False) -> list[Resource]:
+        """Return the objects of every kind, except the kinds that pyswarm itself stores."""
+        if (access := self._access()) is not None:
+            searches = [core.ObjectSearch(kind, access=access) for kind in access.readable_kinds]
+            return await self._store_backend.read(
+                lambda store: [found for one in searches for found in one.run(store)], stale=stale
+            )
+        objects = await self._store_backend.read(
+            lambda store: list(store.all("resource")), stale=stale
+        )
+        return [
+            resource
+            for resource in objects
+            if not resource.spec.kind.startswith(core.RESERVED_PREFIX)
+        ]
+
+    @writes(in_any_loop=True)
+    async def _create(
+        self,
+        kind: str,
+        name: str,
+        payload: bytes,
+        labels: Mapping[str, str],
+        version: int = 0,
+        ttl: float = 0.0,
+    ) -> Resource:
+        return await self._write(CreateObject(kind, name, payload, labels, version, ttl))
+
+    @writes(in_any_loop=True)
+    async def _update(
+        self,
+        id: str,
+        generation: int,
+        payload: bytes,
+        labels: Mapping[str, str],
+        version: int = 0,
+        ttl: float = 0.0,
+        if_version: int = 0,
+    ) -> Resource:
+        known = self._version_condition(if_version)
+        body = UpdateObject(id, generation, payload, labels, version, ttl, if_version=known)
+        return await self._write(body)
+
+    def _version_condition(self, version: int) -> int:
+        """Return 0 in place of ``version`` while some managers can check only a generation."""
+        return version if version and has_format(self._store_backend, EXPIRY_FORMAT) else 0
+
+    async def _write(self, body: CreateObject | UpdateObject) -> Resource:
+        check_not_worker(self._store_backend, "objects")
+        written: Resource | None = await self._store_backend.request(body)
+        if written is None:  # an older leader answers a retry with the current object
+            raise Unavailable(
+                "the object was written, but another writer has removed it since", outcome="unknown"
+            )
+        return written
+
+    @writes(in_any_loop=True)
+    async def _remove(self, id: str, force: bool, generation: int = 0, if_version: int = 0) -> None:
+        body = RemoveObject(id, generation, force, self._version_condition(if_version))
+        await self._store_backend.request(body)
+
+    @reads
+    async def _wait_changed(self, id: str, version: int) -> Resource | None:
+        """Wait until an object has another version, and return it; None once it is removed."""
+        member = self._store_backend
+        check_not_worker(member, "objects")
+        await member.barrier()
+
+        def read(store: Store) -> tuple[Resource | None] | None:
+            member.check_manager()
+            resource: Resource | None = store.get("resource", id)
+            return (resource,) if resource is None or resource.version != version else None
+
+        return (await member.wait_until(read, topic=("id", id)))[0]
+
+    @writes(in_any_loop=True)
+    async def _set_finalizer(self, kind: str, enabled: bool, version: int = 1) -> None:
+        version = version if has_format(self._store_backend, core.RELEASES_FORMAT) else 1
+        await self._store_backend.request(SetFinalizer(kind, enabled, version))
+
+    @reads
+    async def _finalizer_version(self, kind: str) -> int:
+        """Return the version of the class whose controller has registered a finalizer, or 0."""
+        check_not_worker(self._store_backend, "objects")
+        extension = await self._store_backend.read(lambda store: store.by_name("extension", kind))
+        return extension.finalizer_version if extension and extension.has_finalizer else 0
+
+    @reads
+    async def _is_permanent(self, id: str) -> bool:
+        """Return whether an object exists, and is neither held nor about to be removed."""
+
+        def read(store: Store) -> bool:
+            resource: Resource | None = store.get("resource", id)
+            if resource is None or resource.pending_delete:
+                return False
+            return not resource.owner or store.get("resource", resource.owner) is not None
+
+        return await self._store_backend.read(read)
+
+    @reads
+    async def _problems(self, stale: bool = False) -> list[str]:
+        member = self._store_backend
+        return await member.read(
+            lambda store: stuck_objects(store.all("resource"), member.cluster_time()), stale=stale
+        )
+
+    @writes
+    async def _record(self, outcomes: Sequence[tuple[str, int, bytes, str]]) -> None:
+        await self._store_backend.request(RecordOutcomes(tuple(outcomes)))
+
+    @writes
+    async def _record_running(self, calls: Sequence[tuple[str, float]]) -> None:
+        await self._store_backend.request(RecordOutcomes(running=tuple(calls)))
+
+    @reads
+    async def _last_change(
+        self, kind: str, after: core.Bookmark, where: ObjectFilter = EVERYTHING
+    ) -> core.Bookmark:
+        check_not_worker(self._store_backend, "objects")
+        store = await self._store_backend.barrier()
+        cursor = core.ObjectCursor(kind, after=after, where=where, access=self._access())
+        return cursor.last_change(store, self._store_backend.epoch)
+
+    @streams
+    def _updates(
+        self,
+        kind: str,
+        owned: bool,
+        after: core.Bookmark | None = None,
+        stale: bool = False,
+        where: ObjectFilter = EVERYTHING,
+    ) -> Stream[Any]:
+        access = self._access()
+        cursor = core.ObjectCursor(kind, owned=owned, after=after, where=where, access=access)
+        # A stream that continues must not go back to the older copy of another manager.
+        source = _StoreUpdates(self._store_backend, cursor, stale=stale and after is None)
+        return Stream(self._store_backend.loop, source)
+
+    @streams
+    def _builtin_updates(self, kind: str, after: core.Bookmark | None = None) -> Stream[Any]:
+        if kind not in ("node", "service"):
+            raise InvalidArgument(f"only nodes and services can be watched, not {shown(kind)}")
+        cursor = core.ObjectCursor(kind, after=after, is_builtin=True)
+        return Stream(self._store_backend.loop, _StoreUpdates(self._store_backend, cursor))
+
+
+def stuck_objects(resources: Iterable[Resource], now: float) -> list[str]:
+    """Describe the objects that make the swarm unhealthy."""
+    return [problem for resource in resources if (problem := core.object_problem(resource, now))]
+
+
+async def object_problems(backend: Backend, *, stale: bool = False) -> list[str]:
+    """Ask a manager for :func:`stuck_objects`."""
+    if not supports(backend, "objects") or backend.peer_format < core.RELEASES_FORMAT:
+        return []
+    return await ObjectRequests(backend)._problems(stale)
+
+
+async def register_finalizers(backend: Backend) -> None:
+    """Register the finalizers of controllers that started here while there was no leader.
+
+    Call this before a removal, which would otherwise skip them. It covers every kind, because a
+    removal cascades to owned objects.
+    """
+    for kind in sorted(backend.unregistered_finalizers):
+        await ObjectRequests(backend)._set_finalizer(kind, True)
+
+
+class _StoreUpdates:
+    """The updates of one kind in this node's store."""
+
+    def __init__(
+        self, member: StoreBackend, cursor: core.ObjectCursor, *, stale: bool = False
+    ) -> None:
+        self._accepts_stale = stale
+        self._store_backend = member
+        self._cursor = cursor
+        self._origin: object = None
+
+    async def open(self) -> None:
+        check_not_worker(self._store_backend, "objects")
+        member = self._store_backend
+        is_usable = partial(has_own_copy, member.node_id)
+        if not (self._accepts_stale and await member.read(is_usable, stale=True)):
+            await member.barrier()
+        self._origin, self._accepts_stale = self._current_origin(), False
+
+    def _current_origin(self) -> object:
+        """Return a value that changes when the replica joins again or the swarm is recovered. The
+        new store may then lack changes that the cursor has reported, and reuse their versions."""
+        return self._store_backend.replaced, self._store_backend.epoch
+
+    async def take(self) -> Sequence[core.Update] | None:
+        member = self._store_backend
+        while not member.has_stopped:
+            member.check_manager()
+            if self._origin != self._current_origin():
+                try:
+                    await self.open()
+                except (Unavailable, DeadlineExceeded):
+                    await trio.sleep(REOPEN_FIRST_S)
+                    continue
+                self._cursor.forget()
+            store, cursor = member.store, self._cursor
+            if not cursor.search.prepare(store):
+                await trio.lowlevel.checkpoint()
+            elif updates := cursor.take(store, member.epoch):
+                return updates
+            elif interest := cursor.interest(store):
+                cursor.skip_to(await member.wait_changed(interest) - 1)
+            else:
+                await member.wait_changed()
+        return None
+
+    def close(self) -> None:
+        self._cursor.close()
+
+
+class ObjectUpdates:
+    """The updates of one kind, from a stream that is opened again whenever it fails.
+
+    Updates are passed on only together with the bookmark that follows them, so a stream that breaks
+    in the middle of a batch repeats nothing. The reader must apply ``where`` too, since an older
+    server does not.
+    """
+
+    def __init__(
+        self,
+        backend: Backend,
+        kind: str,
+        *,
+        owned: bool = False,
+        is_builtin: bool = False,
+        stale: bool = False,
+        where: ObjectFilter = EVERYTHING,
+    ) -> None:
+        self._backend = backend
+        self._kind = kind
+        self._where = where
+        self._is_filtered = False  # whether the current stream was opened with the filter
+        requests = ObjectRequests(backend)
+        options: dict[str, Any] = {"stale": True} if stale else {}  # older daemons lack it
+        self._open = (
+            partial(requests._builtin_updates, kind)
+            if is_builtin
+            else partial(requests._updates, kind, owned, **options)
+        )
+        self._stream: Stream[core.Update] | None = None
+        self._bookmark: core.Bookmark | None = None
+        self._batch: list[core.Update] = []
+
+    async def take(self) -> list[core.Update] | None:
+        """Return the next updates, or None once this process's node has stopped.
+
+        Raises ``Unavailable`` once the connection to a daemon was closed.
+        """
+        backend, pauses, reason = self._backend, backoffs(REOPEN_FIRST_S, REOPEN_MAX_S), ""
+        while True:
+            try:
+                if (batch := await self._take_batch()) is not None:
+                    return batch
+            except SwarmError as error:
+                if backend.has_stopped or not self._is_transient(error):
+                    raise
+                if error.message != reason:
+                    reason = error.message
+                    fields = {"kind": self._kind, "reason": reason}
+                    log_event(backend.log_name, "watch.waiting", "warning", fields)
+            self.close()
+            if backend.ends_streams and backend.has_stopped:
+                return None
+            await trio.sleep(next(pauses))
+
+    async def _take_batch(self) -> list[core.Update] | None:
+        if (stream := self._stream) is None:
+            options = filter_option(self._backend, self._where)
+            self._is_filtered = bool(options)
+            self._stream = stream = self._open(self._bookmark, **options)
+        while (updates := await stream.take(1000)) is not None:
+            self._batch += updates
+            if updates[-1][0] == "at":
+                self._check_same_swarm(updates[-1][1])
+                batch, self._batch, self._bookmark = self._batch, [], updates[-1][1]
+                return batch
+        return None
+
+    def _check_same_swarm(self, bookmark: core.Bookmark) -> None:
+        """Keep a lock's holder, such as a controller, from acting on the objects of another swarm,
+        to which its replica has yielded."""
+        scope, before = self._backend.scope, self._bookmark
+        if scope is None or not scope.fences or before is None:
+            return
+        if before[0].partition("/")[0] != bookmark[0].partition("/")[0]:
+            raise LeaseLost(f"lock {scope.fences[-1].name} was lost: its swarm was replaced")
+
+    def _is_transient(self, error: SwarmError) -> bool:
+        """Return whether ``error`` may be temporary, so that the watch should retry. A restarting
+        daemon is locked, or not a manager, for a while. On the first attempt, the error is reported
+        to the caller instead."""
+        if self._is_filtered and self._backend.peer_format < FILTERS_FORMAT:
+            return True  # the request has failed over to a server that does not know filters
+        if isinstance(error, FailedPrecondition | Locked):
+            return forwards(self._backend) and self._bookmark is not None
+        return isinstance(error, Unavailable | DeadlineExceeded | Cancelled)
+
+    def close(self) -> None:
+        """Close the current stream."""
+        self._batch = []
+        if self._stream is not None:
+            self._stream.close()
+            self._stream = None

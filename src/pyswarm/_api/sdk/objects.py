@@ -1,0 +1,741 @@
+"""Typed collections and handles for objects of an application's own kinds.
+
+Their methods run in the application's process, which has the classes, and pass JSON to
+:mod:`pyswarm._api.sdk.object_requests`. A spec is decoded when it is first read, so an object that
+does not fit the class never breaks a list or a watch.
+"""
+
+from __future__ import annotations
+
+import builtins
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import asynccontextmanager, suppress
+from typing import Any, Generic, Literal, TypeVar, overload
+
+import attrs
+import trio
+
+from pyswarm._api.sdk import core
+from pyswarm._api.sdk.backends.protocols import Backend, with_timeout
+from pyswarm._api.sdk.callbacks import arguments_for
+from pyswarm._api.sdk.deadlines import limited_block
+from pyswarm._api.sdk.handles import retry_on_conflict
+from pyswarm._api.sdk.holds import Claim, Holds
+from pyswarm._api.sdk.locks import RETRY_S
+from pyswarm._api.sdk.object_cache import ObjectCache
+from pyswarm._api.sdk.object_requests import (
+    EXPIRY_FORMAT,
+    ObjectRequests,
+    ObjectUpdates,
+    register_finalizers,
+    require_current_daemon,
+)
+from pyswarm._api.sdk.operations import (
+    REQUIRED,
+    ApiObject,
+    in_caller,
+    local,
+    local_stream,
+    takes_default,
+)
+from pyswarm._api.sdk.streams import Stream
+from pyswarm._base.exports import exported_by
+from pyswarm._base.machine import Caller
+from pyswarm._io.ioutil.observe import log_event
+from pyswarm._io.ioutil.startable import Startable
+from pyswarm._io.ioutil.stop_signal import StopSignal
+from pyswarm._io.ioutil.user_calls import call_user
+from pyswarm._io.ioutil.waiter import optional_timeout
+from pyswarm.errors import (
+    AlreadyExists,
+    DeadlineExceeded,
+    InvalidArgument,
+    LeaseLost,
+    NotFound,
+    OutOfSequence,
+    Unavailable,
+    UndecodableObject,
+    shown,
+)
+from pyswarm.model import Resource
+from pyswarm.model.formats import needs_newer_release
+from pyswarm.model.labels import LabelFilter
+from pyswarm.model.limits import check_ttl
+from pyswarm.model.object_codec import ObjectCodec, StoredForm, decode_status, plain_json
+from pyswarm.model.object_filter import ObjectFilter
+from pyswarm.model.parse import parse_duration
+from pyswarm.model.requests import PERMANENT
+from pyswarm.model.serializable import Json
+from pyswarm.model.strings import trimmed
+
+S = TypeVar("S")
+D = TypeVar("D")
+
+KEEP: Any = ...
+"""The ``ttl`` of a write that names none. It differs from None, which makes an object permanent."""
+
+
+@exported_by("pyswarm")
+class ObjectHandle(ApiObject, Generic[S]):
+    """One object of an application's own kind, as this handle last read it."""
+
+    # The stop signal of the controller call that received this handle.
+    _stop: StopSignal | None = None
+    # The form that this handle last encoded. The codec can replace it without reading it.
+    _encoded: StoredForm | None = None
+
+    def __init__(self, member: Backend, codec: ObjectCodec[S], resource: Resource) -> None:
+        self._backend = member
+        self._codec = codec
+        self._resource = resource
+
+    @property
+    def id(self) -> str:
+        """The object's id. An object that is created again under the same name gets a new id."""
+        return self._resource.id
+
+    @property
+    def kind(self) -> str:
+        """The name of the object's kind."""
+        return self._resource.spec.kind
+
+    @property
+    def name(self) -> str:
+        """The object's name, which is unique within its kind."""
+        return core.object_name(self._resource)
+
+    @property
+    def spec(self) -> S:
+        """A new instance of the object's class. Raises ``UndecodableObject`` if the stored data
+        does not fit the class, or has a later version."""
+        return self._codec.decode(self._resource.spec.payload, self.name, self.class_version)
+
+    @property
+    def class_version(self) -> int:
+        """The version of the class in whose form the spec is stored; see :func:`kind`."""
+        return self._resource.spec.class_version
+
+    @property
+    def labels(self) -> Mapping[str, str]:
+        """The object's labels."""
+        return self._resource.spec.labels
+
+    @property
+    def status(self) -> dict[str, Json]:
+        """What the kind's controller last returned; empty until then."""
+        status: dict[str, Json] = decode_status(self._resource.status)
+        return status
+
+    @property
+    def error(self) -> str:
+        """The exception of the controller's last call; empty if that call succeeded."""
+        return self._resource.error
+
+    @property
+    def running_since(self) -> float | None:
+        """When the controller's current call began, if it has been running for 30 seconds or more;
+        otherwise None."""
+        return self._resource.running_since or None
+
+    @property
+    def created_at(self) -> float:
+        """When the object was created, in seconds since the Unix epoch. Its age is
+        ``cluster.now() - created_at``."""
+        return self._resource.created_at
+
+    @property
+    def updated_at(self) -> float:
+        """When the spec or labels were last written, in seconds since the epoch. If an earlier
+        release updated them, this is the time of the last change of any kind."""
+        resource = self._resource
+        if resource.edited_at:
+            return resource.edited_at
+        return resource.updated_at if resource.generation > 1 else resource.created_at
+
+    @property
+    def updated_by(self) -> Caller | None:
+        """Who last wrote the spec or labels; None if an earlier release stored that write."""
+        return self._resource.edited_by
+
+    @property
+    def version(self) -> int:
+        """The log index of the object's last change, including changes of its status. A write that
+        only renews the object does not count."""
+        return self._resource.changed_version
+
+    @property
+    def expires_at(self) -> float | None:
+        """The earliest time at which the swarm removes the object unless it is written again, or
+        None if it has no ``ttl``. Compare it with ``cluster.now()``. Watches do not report
+        renewals, so call :meth:`refresh` for the current value."""
+        return self._resource.expires_at or None
+
+    @property
+    def generation(self) -> int:
+        """Starts at 1, and grows when the spec or the labels change or a removal begins."""
+        return self._resource.generation
+
+    @property
+    def observed_generation(self) -> int:
+        """The generation that ``status`` describes; 0 until a controller has succeeded."""
+        return self._resource.observed_generation
+
+    @property
+    def pending_delete(self) -> bool:
+        """Whether the object was removed, and waits for its controller's ``finalize``."""
+        return self._resource.pending_delete
+
+    @property
+    def owner(self) -> str:
+        """The id of the object whose controller created this one, or an empty string. Once that
+        object has been removed, it is its ``Kind/name``."""
+        return self._resource.owner
+
+    @property
+    def is_cancelled(self) -> bool:
+        """Whether the controller's call that was given this handle has to stop. Blocking code
+        cannot be cancelled, so it checks this between steps. It is false for any other handle."""
+        return self._stop is not None and self._stop.is_set
+
+    @in_caller
+    async def wait_cancelled(self, timeout: float | str | None = None) -> bool:
+        """Wait until :attr:`is_cancelled` becomes true, for at most ``timeout`` seconds, and return
+        whether it has. A blocking ``reconcile`` uses this in place of ``time.sleep``."""
+        await (self._stop or StopSignal(self._backend.loop)).wait(timeout)
+        return self.is_cancelled
+
+    def _blocking_wait_cancelled(self, timeout: float | str | None = None) -> bool:
+        (self._stop or StopSignal(self._backend.loop)).wait_blocking(timeout)
+        return self.is_cancelled
+
+    def to_dict(self) -> dict[str, Json]:
+        """Return the object as plain JSON data, with the spec as it is stored."""
+        return {
+            "id": self.id,
+            "kind": self.kind,
+            "name": self.name,
+            "spec": plain_json(self._resource.spec.payload),
+            "class_version": self.class_version,
+            "labels": dict(self.labels),
+            "status": plain_json(self._resource.status),
+            "error": self.error,
+            "running_since": self.running_since,
+            "created_at": self.created_at,
+            "updated_at": self.updated_at,
+            "updated_by": None if self.updated_by is None else _caller_json(self.updated_by),
+            "version": self.version,
+            "generation": self.generation,
+            "observed_generation": self.observed_generation,
+            "pending_delete": self.pending_delete,
+            "owner": self.owner,
+            "ttl": self._resource.ttl or None,
+            "expires_at": self.expires_at,
+        }
+
+    @local(in_any_loop=True)
+    async def refresh(self, *, stale: bool = False) -> None:
+        """Read the object again. Raises ``NotFound`` if it was removed."""
+        resource = await ObjectRequests(self._backend)._find(self.kind, self.name, stale)
+        if resource is None or resource.id != self.id:
+            raise NotFound(f"{self.kind} {self.name} not found", hint="it was removed")
+        self._resource = resource
+
+    @local(in_any_loop=True, may_write=True)
+    async def update(
+        self,
+        spec: S | None = None,
+        *,
+        labels: Mapping[str, str] | None = None,
+        ttl: float | str | None = KEEP,
+    ) -> None:
+        """Replace the spec, the labels or both. Stored fields that the class lacks are kept.
+
+        An object that has a ``ttl`` is renewed, also by a call without arguments. ``ttl`` sets a
+        new one, and None makes the object permanent.
+
+        Raises ``OutOfSequence`` if another writer has changed either since this handle read the
+        object. A new status is no conflict. Raises ``FailedPrecondition`` if the object has a later
+        version than the class, or if it is not clear which list item keeps such a field.
+        """
+        change = self._change(spec, labels, requested_ttl(ttl))
+        self._resource = await ObjectRequests(self._backend)._update(*change)
+
+    def _change(
+        self, spec: S | None, labels: Mapping[str, str] | None, ttl: float = 0.0
+    ) -> tuple[Any, ...]:
+        """Return the arguments of the request for an update."""
+        stored = form = StoredForm(self._resource.spec.payload, self.class_version)
+        if self._encoded is not None and self._encoded == stored:
+            stored = self._encoded
+        if spec is not None:
+            form = self._encoded = self._codec.write(spec, stored, self.name)
+        elif labels is not None and stored.version < self._codec.written_version:
+            with suppress(UndecodableObject, InvalidArgument):  # the labels can still be changed
+                form = self._codec.write(self.spec, stored, self.name)
+        labels = self.labels if labels is None else labels
+        optional = optional_arguments(self._backend, form.version, stored.version, ttl)
+        return self.id, self.generation, form.payload, labels, *optional
+
+    def _check_version(self, expected: int) -> None:
+        """Raise ``OutOfSequence`` unless this handle has read the ``expected`` version."""
+        if self.version != expected:
+            raise OutOfSequence(
+                f"{self.kind} {self.name} has version {self.version}, not {expected}",
+                hint="another writer has changed it; read the object again",
+                details={"version": self.version},
+            )
+
+    @local(in_any_loop=True, may_write=True)
+    async def remove(self, *, force: bool = False, if_unchanged: bool = False) -> None:
+        """Remove the object and everything that it owns.
+
+        If its controller has a ``finalize`` function, the object stays, with ``pending_delete``,
+        until that has succeeded. ``force`` removes it without waiting for that. With
+        ``if_unchanged``, it raises ``OutOfSequence`` in the same cases as :meth:`update`.
+        """
+        if if_unchanged:
+            require_current_daemon(self._backend, "if_unchanged")
+        await register_finalizers(self._backend)
+        condition = (self.generation,) if if_unchanged else ()
+        await ObjectRequests(self._backend)._remove(self.id, force, *condition)
+
+    @local
+    async def wait_for(
+        self, condition: Callable[[ObjectHandle[S]], object], *, timeout: float | str | None = None
+    ) -> ObjectHandle[S]:
+        """Wait until ``condition(current)`` is true, and return this handle, refreshed to that
+        state: ``await db.wait_for(lambda current: "url" in current.status, timeout="30s")``.
+
+        The condition is checked at once and after changes, so it may miss a brief state. The wait
+        outlasts elections. Raises ``NotFound`` if the object is removed, and ``DeadlineExceeded``.
+        With ``timeout=0``, it reads the object and checks the condition once.
+        """
+        backend, seconds = self._backend, optional_timeout(timeout)
+        require_current_daemon(backend, "wait_for")
+        if not callable(condition):
+            raise InvalidArgument(f"the condition must be a function, not {shown(condition)}")
+        latest = self._resource
+
+        async def wait() -> None:
+            nonlocal latest
+            version = 0
+            while True:
+                try:
+                    resource = await ObjectRequests(backend)._wait_changed(self.id, version)
+                except (Unavailable, DeadlineExceeded):
+                    if backend.has_stopped or seconds == 0:
+                        raise
+                    await trio.sleep(RETRY_S)
+                    continue
+                if resource is None:
+                    raise NotFound(f"{self.kind} {self.name} not found", hint="it was removed")
+                latest, version = resource, resource.version
+                current = ObjectHandle(backend, self._codec, resource)
+                if await call_user(condition, *arguments_for(condition, current)):
+                    return
+                if seconds == 0:
+                    raise timeout_error()
+
+        def timeout_error() -> DeadlineExceeded:
+            return DeadlineExceeded(
+                f"{self.kind} {self.name} did not meet the condition within {seconds:g} s",
+                hint=latest.error and f"its controller has failed: {latest.error}",
+            )
+
+        await with_timeout(wait, seconds or None, timeout_error)
+        self._resource = latest
+        return self
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, ObjectHandle) and self.id == other.id
+
+    def __hash__(self) -> int:
+        return hash(self.id)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.kind} {self.name} {self.id}>"
+
+
+@exported_by("pyswarm")
+class ObjectChange(ObjectHandle[S]):
+    """An object as it was after a change, or just before its removal."""
+
+    action: Literal["create", "update", "remove"]
+    """What happened to the object."""
+    after_gap: bool = False
+    """Whether earlier changes may be missing, because the swarm no longer had them. The watch has
+    then resynchronized: it reports the net change of each object that differed, with this flag.
+    If none differed, the next change has the flag."""
+
+
+@exported_by("pyswarm")
+class HeldObject(ObjectHandle[S]):
+    """An object that exists for as long as the block of :meth:`Objects.hold`."""
+
+    _claim: Claim
+
+    @property
+    def is_held(self) -> bool:
+        """Whether this block still holds the object. Once false, it stays false."""
+        return self._claim.is_held
+
+    @in_caller
+    async def wait_lost(self, timeout: float | str | None = None) -> bool:
+        """Wait until :attr:`is_held` becomes false, for at most ``timeout`` seconds, and return
+        whether it has."""
+        await self._claim.ended.wait(timeout)
+        return not self.is_held
+
+    def _blocking_wait_lost(self, timeout: float | str | None = None) -> bool:
+        self._claim.ended.wait_blocking(timeout)
+        return not self.is_held
+
+    def _lost_error(self) -> LeaseLost:
+        return self._claim.lost_error()
+
+
+@exported_by("pyswarm")
+class Objects(ApiObject, Generic[S]):
+    """``cluster.objects(cls)``: all objects of one kind. Reads are linearizable, unless ``stale``
+    is set. Names ignore case."""
+
+    _holds: Holds  # set by `Cluster.objects`
+
+    def __init__(self, member: Backend, cls: type[S], kind: str | None = None) -> None:
+        self._backend = member
+        self._codec = ObjectCodec(cls)
+        self._requests = ObjectRequests(member)
+        self.kind: str = self._codec.kind.name if kind is None else kind
+        core.check_kind(self.kind)
+
+    def _wrap(self, resource: Resource) -> ObjectHandle[S]:
+        return ObjectHandle(self._backend, self._codec, resource)
+
+    @local(in_any_loop=True, may_write=True)
+    async def create(
+        self,
+        name: str,
+        spec: S,
+        *,
+        labels: Mapping[str, str] | None = None,
+        ttl: float | str | None = None,
+    ) -> ObjectHandle[S]:
+        """Create an object. Raises ``AlreadyExists`` and ``InvalidArgument``.
+
+        With ``ttl``, in seconds or such as ``"30s"``, the swarm removes the object once it has not
+        been written for that long.
+        """
+        return self._wrap(await self._requests._create(*self._creation(name, spec, labels, ttl)))
+
+    def _creation(
+        self, name: str, spec: S, labels: Mapping[str, str] | None, ttl: float | str | None = None
+    ) -> tuple[Any, ...]:
+        """Return the arguments of the request that creates an object."""
+        name, payload = checked_name(name), self._codec.encode(spec)
+        seconds = 0.0 if ttl is None else requested_ttl(ttl)
+        optional = optional_arguments(self._backend, self._codec.written_version, ttl=seconds)
+        return self.kind, name, payload, dict(labels or {}), *optional
+
+    def hold(
+        self,
+        name: str,
+        spec: S,
+        *,
+        labels: Mapping[str, str] | None = None,
+        ttl: float | str = 10.0,
+        timeout: float | str | None = None,
+    ) -> Startable[HeldObject[S]]:
+        """Create an object that exists only during the block, for presence and service discovery.
+
+        If this process dies, the swarm removes the object after ``ttl`` seconds, with everything
+        that it owns. If its lease cannot be renewed or someone removes the object, the block is
+        cancelled and raises ``LeaseLost``. Blocking code cannot be cancelled, and polls
+        ``is_held``.
+
+        While another block holds the name, callers wait in order of arrival. Entering raises
+        ``DeadlineExceeded`` after ``timeout`` seconds, and with 0 at once. It raises
+        ``AlreadyExists`` if the name belongs to an object that is not held.
+        """
+        timeout = optional_timeout(timeout)
+        if self._backend.peer_format < core.RELEASES_FORMAT:
+            raise needs_newer_release("hold()", core.RELEASES_FORMAT, "server")
+        seconds = parse_duration(ttl)
+        core.check_lock(self.kind, seconds)
+        block = self._hold(self._creation(name, spec, labels), seconds, timeout)
+        failure, error = f"{self.kind} {name} could not be held", HeldObject._lost_error
+        return limited_block(self._backend, "HeldObject", block, timeout, failure, if_closed=error)
+
+    @asynccontextmanager
+    async def _hold(
+        self, creation: tuple[Any, ...], ttl: float, timeout: float | None
+    ) -> AsyncIterator[HeldObject[S]]:
+        async with self._holds.hold(creation, ttl, timeout) as claim:
+            handle = HeldObject(claim.backend, self._codec, claim.resource)
+            handle._claim = claim
+            yield handle
+
+    @local(in_any_loop=True, may_write=True)
+    async def apply(
+        self,
+        name: str,
+        spec: S,
+        *,
+        labels: Mapping[str, str] | None = None,
+        ttl: float | str | None = KEEP,
+        if_version: int | None = None,
+    ) -> ObjectHandle[S]:
+        """Create the object, or update the one of that name whatever its generation.
+
+        An existing object keeps its ``labels`` and its ``ttl`` unless they are given, and
+        ``ttl=None`` makes it permanent. A write with an equal spec and labels only renews the
+        object: it keeps its version, and watches and controllers do not see the write.
+
+        With ``if_version``, the object must exist and have that ``version``. Otherwise this raises
+        ``NotFound`` or ``OutOfSequence``.
+        """
+        name, seconds = checked_name(name), requested_ttl(ttl)
+        condition = self._version_option(if_version)
+
+        async def update(handle: ObjectHandle[S]) -> ObjectHandle[S]:
+            resource = handle._resource
+            change = handle._change(spec, labels, seconds)
+            is_equal = change == handle._change(None, None, seconds)
+            is_permanent = not resource.ttl and seconds in (0.0, PERMANENT)
+            if not (is_equal and is_permanent) or resource.pending_delete:
+                handle = self._wrap(await self._requests._update(*change, **condition))
+            warn_about_spelling(self._backend, resource, name)
+            return handle
+
+        async def attempt() -> ObjectHandle[S]:
+            if (resource := await self._requests._find_to_write(self.kind, name)) is not None:
+                with suppress(NotFound):
+                    return await update(self._wrap(resource))
+            # NotFound from ``create`` is not caught: it means that the owner is gone.
+            return await self.create(name, spec, labels=labels, ttl=None if ttl is KEEP else ttl)
+
+        if if_version is not None:
+            return await update(await self._get_at_version(name, if_version))
+        return await retry_on_conflict(attempt, (AlreadyExists, OutOfSequence), APPLY_ATTEMPTS)
+
+    @local(in_any_loop=True, may_write=True)
+    async def remove(self, name: str, *, if_version: int | None = None) -> None:
+        """Remove the object of that name, as :meth:`ObjectHandle.remove` does. Raises ``NotFound``,
+        and ``OutOfSequence`` if ``if_version`` is given and is not the object's ``version``."""
+        if if_version is None:
+            await (await self.get(name)).remove()
+            return
+        require_current_daemon(self._backend, "if_version")
+        handle = await self._get_at_version(name, if_version)
+        await register_finalizers(self._backend)
+        condition = self._version_option(if_version)
+        await self._requests._remove(handle.id, False, handle.generation, **condition)
+
+    def _version_option(self, version: int | None) -> dict[str, Any]:
+        """Return the keyword with which the leader checks a version, if the server knows it."""
+        is_known = self._backend.peer_format >= EXPIRY_FORMAT
+        return {"if_version": version} if version and is_known else {}
+
+    async def _get_at_version(self, name: str, version: int) -> ObjectHandle[S]:
+        """Return a handle for a conditional write. The leader checks the version again. Earlier
+        releases check only the generation, so there a controller's status can come between."""
+        if type(version) is not int or version < 1:
+            raise InvalidArgument(
+                f"if_version must be the version of an object, not {shown(version)}",
+                hint="use create() to write an object only if it does not exist",
+            )
+        handle = await self.get(name)
+        handle._check_version(version)
+        return handle
+
+    @overload
+    async def get(self, name: str, *, stale: bool = False) -> ObjectHandle[S]: ...
+    @overload
+    async def get(self, name: str, *, stale: bool = False, default: D) -> ObjectHandle[S] | D: ...
+    @takes_default
+    @local(in_any_loop=True)
+    async def get(self, name: str, *, stale: bool = False, default: object = REQUIRED) -> object:
+        """Return the object of that name, or ``default``. Without one, raises ``NotFound``."""
+        resource = await self._requests._find(self.kind, checked_name(name), stale)
+        if resource is None:
+            raise NotFound(f"{self.kind} {name} not found")
+        return self._wrap(resource)
+
+    @local(in_any_loop=True)
+    async def list(
+        self,
+        *,
+        prefix: str = "",
+        label: LabelFilter = (),
+        limit: int | None = None,
+        after: str | None = None,
+        stale: bool = False,
+    ) -> builtins.list[ObjectHandle[S]]:
+        """Return the objects whose names begin with ``prefix``, in order of creation. ``label`` is
+        ``key`` or ``key=value``, a list of such alternatives, or a mapping of labels that must all
+        be present.
+
+        With ``limit`` or ``after``, the result is a page in order of names: at most ``limit``
+        objects that follow the name ``after``, which need not exist. Only the last page is shorter.
+        Each page is a separate read, so use :meth:`cache` for a consistent view.
+        """
+        where = ObjectFilter.of(label, prefix=prefix, limit=limit, after=after)
+        requests, arguments = self._requests, (self.kind, where.coarse_labels, stale)
+        objects = await requests._filtered(requests._list, *arguments, where=where)
+        return [self._wrap(resource) for resource in where.select(objects)]
+
+    @local_stream
+    def watch(
+        self, *, name: str | None = None, prefix: str = "", label: LabelFilter = ()
+    ) -> Stream[ObjectChange[S]]:
+        """Return a stream with a ``create`` for each existing object, followed by every change.
+
+        The objects are listed at the start of an ``async with`` block, or else at the first read.
+        The stream continues across elections, log compaction and restarts of a daemon, and never
+        repeats a change. If changes are no longer available, it resynchronizes and sets
+        ``after_gap``.
+
+        ``name``, ``prefix`` and ``label`` (as in :meth:`list`) limit it to the matching objects. An
+        object that begins to match is reported as a ``create``, and an object that no longer
+        matches as a ``remove``.
+        """
+        name = None if name is None else checked_name(name)
+        changes = _ChangeSource(self, ObjectFilter.of(label, name=name, prefix=prefix))
+        return Stream(self._backend.loop, changes, opens_on_entry=True)
+
+    def cache(
+        self,
+        *,
+        prefix: str = "",
+        label: LabelFilter = (),
+        timeout: float | str | None = None,
+        stale: bool = False,
+    ) -> Startable[ObjectCache[S]]:
+        """Keep the specs in this process during the block, as a mapping that a watch keeps current.
+
+        Reading it needs no ``await`` and no quorum. ``prefix`` and ``label`` (as in :meth:`list`)
+        limit it to the matching objects. Entering waits for a leader and fills the cache, or raises
+        ``DeadlineExceeded`` after ``timeout``, in seconds or such as ``"5s"``.
+
+        With ``stale``, entering waits at most a second for a leader. It then begins with the node's
+        own copy, sets ``stale_since``, and catches up by itself. A node that has no copy yet still
+        waits.
+        """
+        if stale:
+            require_current_daemon(self._backend, "a stale cache")
+        if self._backend.peer_format < core.RELEASES_FORMAT:
+            raise needs_newer_release("cache()", core.RELEASES_FORMAT, "server")
+        block = self._cache(ObjectFilter.of(label, prefix=prefix), timeout, stale)
+        return limited_block(self._backend, "Cache", block)
+
+    @asynccontextmanager
+    async def _cache(
+        self, where: ObjectFilter, timeout: float | str | None, stale: bool
+    ) -> AsyncIterator[ObjectCache[S]]:
+        cache = ObjectCache(self._backend, self.kind, self._codec, where)
+        async with cache._running(timeout, stale):
+            yield cache
+
+    def __repr__(self) -> str:
+        return f"<Objects {self.kind}>"
+
+
+APPLY_ATTEMPTS = 1000
+"""The limit is high because many writers may apply the same object at once, and only one of them
+succeeds in each round."""
+
+
+def _caller_json(caller: Caller) -> dict[str, Json]:
+    return {**attrs.asdict(caller), "organizations": [*caller.organizations]}
+
+
+def requested_ttl(ttl: float | str | None) -> float:
+    """Convert a caller's ``ttl`` to that of ``UpdateObject``. Raises ``InvalidArgument``."""
+    if ttl is KEEP or ttl is None:
+        return PERMANENT if ttl is None else 0.0
+    try:
+        seconds = parse_duration(ttl)
+    except InvalidArgument as error:
+        raise InvalidArgument(f"the ttl {shown(ttl)} is not a duration", hint=error.hint) from None
+    check_ttl(seconds)
+    return seconds
+
+
+def optional_arguments(
+    backend: Backend, version: int, stored_version: int = 1, ttl: float = 0.0
+) -> tuple[float, ...]:
+    """Return the last arguments of a write: the version of the class and the ``ttl``. They are left
+    out if they have the values that earlier releases of pyswarm assume."""
+    if ttl:
+        if backend.peer_format < EXPIRY_FORMAT:
+            raise needs_newer_release("an object's ttl", EXPIRY_FORMAT, "server")
+        return version, ttl
+    if version == stored_version == 1:
+        return ()
+    if backend.peer_format < core.RELEASES_FORMAT:
+        raise needs_newer_release(f"version {version} of a class", core.RELEASES_FORMAT, "server")
+    return (version,)
+
+
+def warn_about_spelling(backend: Backend, stored: Resource, name: str) -> None:
+    """Log a write that found its object under another spelling of the name. Its caller may have
+    meant two objects."""
+    if name != (stored_name := core.object_name(stored)):
+        fields = {"kind": stored.spec.kind, "object": stored_name, "given": name}
+        log_event(backend.log_name, "object.other-spelling", "warning", fields)
+
+
+def checked_name(name: str) -> str:
+    """Return the name of an object without surrounding white space."""
+    if not isinstance(name, str):
+        raise InvalidArgument(
+            f"the name of an object must be a string, not a {type(name).__name__}",
+            hint="pass the name first, then the spec",
+        )
+    return trimmed(name)
+
+
+class _ChangeSource(Generic[S]):
+    """The source of :meth:`Objects.watch`."""
+
+    def __init__(self, objects: Objects[S], where: ObjectFilter) -> None:
+        self._objects = objects
+        self._where = where
+        self._updates = ObjectUpdates(objects._backend, objects.kind, where=where)
+        self._mirror = core.ObjectMirror()
+        self._changes: list[ObjectChange[S]] = []
+        self._has_listed = self._is_resyncing = self._has_unreported_gap = False
+
+    async def open(self) -> None:
+        """List the existing objects."""
+        await self._receive()
+
+    async def take(self) -> list[ObjectChange[S]] | None:
+        while not self._changes:
+            if not await self._receive():
+                return None
+        changes, self._changes = self._changes, []
+        return changes
+
+    async def _receive(self) -> bool:
+        """Turn the next updates into changes; return False at the end."""
+        updates = await self._updates.take()
+        backend, kind = self._objects._backend, self._objects.kind
+        for update in updates or ():
+            if update[0] == "at":
+                self._has_listed, self._is_resyncing = True, False
+            elif update[0] == "list" and self._has_listed:
+                self._is_resyncing = self._has_unreported_gap = True
+                log_event(backend.log_name, "watch.resynchronized", "warning", {"kind": kind})
+            is_excluded = update[0] == "put" and not self._where.matches(update[1])
+            for action, resource in self._mirror.apply(
+                ("remove", update[1]) if is_excluded else update
+            ):
+                change = ObjectChange(backend, self._objects._codec, resource)
+                change.action = action
+                change.after_gap = self._is_resyncing or self._has_unreported_gap
+                self._has_unreported_gap = False
+                self._changes.append(change)
+        return updates is not None
+
+    def close(self) -> None:
+        self._updates.close()

@@ -1,0 +1,271 @@
+"""Rotates a secret or config: replaces it by a new version without a gap.
+
+This automates the manual steps of Docker's guide. A payload never changes, so a new version is a
+new object with its own name: ``key``, then ``key_v2``, ``key_v3`` … Each service that uses the old
+version gets the new one under the *same target* in one rolling update; each task keeps the old file
+until it is replaced. The old version is removed once no service uses it.
+
+A rotation that fails after it has updated a service leaves the new version in place, and the
+updates of some services may stay paused. The next rotation therefore updates the services that use
+the old version or any later version.
+
+:mod:`pyswarm._core.node.rotations` keeps later deployments from undoing a rotation.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import attrs
+import trio
+
+from pyswarm._api.sdk import core
+from pyswarm._api.sdk.backends.protocols import StoreBackend, supports, with_timeout
+from pyswarm._api.sdk.handles import retry_on_conflict
+from pyswarm._api.sdk.object_requests import has_format
+from pyswarm._io.ioutil.errorgroups import first_error
+from pyswarm.errors import (
+    DeadlineExceeded,
+    FailedPrecondition,
+    InvalidArgument,
+    NotFound,
+    SwarmError,
+)
+from pyswarm.model import (
+    FailureAction,
+    Sealed,
+    Secret,
+    Service,
+    ServiceSpec,
+    Task,
+    TaskSpec,
+    UpdateState,
+)
+from pyswarm.model.references import (
+    Reference,
+    names_in,
+    reference_parts,
+    with_id_and_name,
+    with_references,
+)
+from pyswarm.model.requests import (
+    CreateConfig,
+    CreateSecret,
+    RemoveConfig,
+    RemoveSecret,
+    UpdateService,
+)
+
+if TYPE_CHECKING:
+    from pyswarm._core.store import Reader
+
+
+def find_versions(view: Reader, kind: core.Kind, name: str) -> tuple[list[core.Payload], str]:
+    """Return the versions to replace (the version called ``name``, followed by any later versions)
+    and the name of their successor. Raises ``NotFound``.
+    """
+    rotated = core.rotated_versions(view, kind, name)
+    old = (
+        view.by_name(kind, name)
+        or next((one for one in rotated[::-1] if _is_in_use(view, kind, one)), None)
+        or next(iter(rotated), None)
+        or _unnamed_successor(view, kind, name)
+    )
+    later = core.later_versions(view, kind, old)
+    return [old, *later[::-1]], core.next_name(view, kind, old.spec.name, ())
+
+
+def _is_in_use(view: Reader, kind: core.Kind, version: core.Payload) -> bool:
+    """Return whether a service has this version, or had it before an update that is paused."""
+    return bool(view.services_using(kind, version.id)) or any(
+        _refers_to(service.previous_spec.task, version)
+        for service in view.services()
+        if service.previous_spec and service.update_status
+        if service.update_status.state is UpdateState.PAUSED
+    )
+
+
+def _unnamed_successor(view: Reader, kind: core.Kind, name: str) -> core.Payload:
+    """Return the latest version of a ``name`` that no longer exists, if a stack has replaced it, or
+    a rotation that left no complete record. Raises ``NotFound``."""
+    name_and_base, hint = {name.lower(), core.version_of(name)[0].lower()}, ""
+    for payload in core.similarly_named(view, kind, name):
+        if payload.version_of and core.first_name(payload) == name.lower():
+            return payload
+        if not payload.has_recorded_origin:
+            prefix = f"{core.stack_name(payload)}_".lower()  # a stack omits it from file names
+            names = name_and_base | {one.removeprefix(prefix) for one in name_and_base}
+            if core.has_replaced(view, kind, payload, names):
+                return payload
+            hint = hint or f"if {payload.spec.name} is a version of it, rotate that name instead"
+    raise NotFound(f"{kind} {name} not found", hint=hint)
+
+
+def with_new_version(spec: ServiceSpec, old: Collection[str], new: core.Payload) -> ServiceSpec:
+    """Return ``spec`` with the new version in place of the old ids, under the same targets."""
+
+    def change(reference: Reference) -> Any:
+        is_old = reference_parts(reference)[:2] in [(kind_of(new), id) for id in old]
+        return with_id_and_name(reference, new.id, new.spec.name) if is_old else reference
+
+    return attrs.evolve(spec, task=with_references(spec.task, change))
+
+
+def kind_of(obj: core.Payload) -> core.Kind:
+    return "secret" if isinstance(obj, Secret) else "config"
+
+
+async def rotate(
+    backend: StoreBackend,
+    kind: core.Kind,
+    name: str,
+    sealed: Sealed,
+    *,
+    timeout: float | None = None,
+    remove_old: bool = True,
+) -> core.Payload:
+    """See ``cluster.secrets.rotate``."""
+
+    def timeout_error() -> DeadlineExceeded:
+        return DeadlineExceeded(
+            f"the rotation of {kind} {name} did not end within {timeout:g} s",
+            hint="the running updates continue, and the old version still exists",
+        )
+
+    run = partial(_run_rotation, backend, kind, name, sealed, remove_old)
+    return await with_timeout(run, timeout, timeout_error)
+
+
+async def _run_rotation(
+    backend: StoreBackend, kind: core.Kind, name: str, sealed: Sealed, remove_old: bool
+) -> core.Payload:
+    versions, next_name = await backend.read(lambda view: find_versions(view, kind, name))
+    old, ids = versions[0], tuple(version.id for version in versions)
+    core.check_name(next_name)
+    if old.spec.driver is not None:
+        raise InvalidArgument(
+            f"{kind} {old.spec.name} is supplied by a driver: rotate it in the driver's backend"
+        )
+    spec = attrs.evolve(old.spec, name=next_name)
+    create: Any = CreateSecret if kind == "secret" else CreateConfig
+    can_record = not supports(backend, "own_store") or has_format(backend, core.ROTATIONS_FORMAT)
+    replaces = ids if can_record else ()
+    new: core.Payload = await backend.request(create(spec, sealed, replaces=replaces))
+    users = await backend.read(lambda view: _services_using(view, kind, ids))
+    # An unused later version may have been created by hand for future use, so it is kept.
+    to_remove = [
+        version
+        for version in versions
+        if version is old or any(_refers_to(user.spec.task, version) for user in users)
+    ]
+    failures: dict[str, str] = {}
+    refusals: dict[str, SwarmError] = {}
+    with first_error():
+        async with trio.open_nursery() as nursery:
+            for service in users:
+                nursery.start_soon(
+                    _migrate_service, backend, service.id, ids, new, failures, refusals
+                )
+    if users and len(refusals) == len(users):
+        with suppress(SwarmError):  # no service uses it, so the rotation leaves nothing behind
+            await backend.request((RemoveSecret if kind == "secret" else RemoveConfig)(new.id))
+        raise refusals[users[0].id]
+    for refusal in refusals.values():
+        if not isinstance(refusal, FailedPrecondition | InvalidArgument):
+            refusal.add_note(f"other services were moved to {kind} {next_name}")
+            raise refusal
+    failed = [failures[service.id] for service in users if failures.get(service.id)]
+    if failed:
+        raise FailedPrecondition(
+            f"{kind} {next_name} was not rolled out to every service: {'; '.join(failed)}",
+            hint=f"{kind} {old.spec.name} was kept: fix the services, then rotate again",
+            details={"new": new.id},
+        )
+    if remove_old:
+        for version in to_remove:
+            await _remove(backend, kind, version)
+    return new
+
+
+def _services_using(view: Reader, kind: core.Kind, ids: Iterable[str]) -> list[Service]:
+    """Return the services that use one of these versions, each once."""
+    services = {service.id: service for id in ids for service in view.services_using(kind, id)}
+    return list(services.values())
+
+
+async def _migrate_service(
+    backend: StoreBackend,
+    service_id: str,
+    old: Collection[str],
+    new: core.Payload,
+    failures: dict[str, str],
+    refusals: dict[str, SwarmError],
+) -> None:
+    """Update one service and wait for the outcome. A failure is added to ``failures``, and to
+    ``refusals`` too if the update was refused."""
+    try:
+        service = await _update(backend, service_id, old, new)
+    except SwarmError as error:
+        if error.details.get("outcome") == "unknown":
+            raise
+        failures[service_id], refusals[service_id] = str(error), error
+        return
+    if service is None:
+        return
+    update = service.spec.update
+    # The default monitor period is long, so a rotation waits for it only if a rollback may follow.
+    is_monitored = update is not None and (
+        update.failure_action is FailureAction.ROLLBACK
+        or (update.failure_action is FailureAction.PAUSE and bool(update.monitor))
+    )
+    watcher = backend.convergence_watcher(service, monitored=is_monitored)
+    try:
+        # A read barrier, so that this member's store contains the update.
+        await backend.read(lambda view: None)
+        outcome: Any = await backend.wait_until(watcher.check)
+    except NotFound:
+        return  # the service was removed meanwhile, so it no longer uses the old version
+    if not isinstance(outcome, core.Converged):
+        failures[service_id] = f"{service.spec.name}: {outcome.reason}"
+
+
+async def _update(
+    backend: StoreBackend, service_id: str, old: Collection[str], new: core.Payload
+) -> Service | None:
+    async def attempt() -> Any:
+        current = await backend.read(lambda view: view.service(service_id))
+        spec = with_new_version(current.spec, old, new) if current is not None else None
+        if current is None or spec is None or spec == current.spec:
+            return None
+        return await backend.request(UpdateService(current.id, current.version, spec))
+
+    with suppress(NotFound):
+        written: Service | None = await retry_on_conflict(attempt)
+        return written
+    return None
+
+
+async def _remove(backend: StoreBackend, kind: core.Kind, old: core.Payload) -> None:
+    """Remove the old version once no task needs it. It stays if a service uses it again."""
+
+    def is_free(view: Reader) -> bool | None:
+        if view.services_using(kind, old.id):
+            return False
+        return None if any(_task_needs(task, old) for task in view.tasks()) else True
+
+    if await backend.wait_until(is_free):
+        try:
+            await backend.request((RemoveSecret if kind == "secret" else RemoveConfig)(old.id))
+        except (InvalidArgument, NotFound):
+            return  # it is in use again, or was removed concurrently
+
+
+def _task_needs(task: Task, old: core.Payload) -> bool:
+    return core.is_wanted(task) and _refers_to(task.spec, old)
+
+
+def _refers_to(spec: TaskSpec, old: core.Payload) -> bool:
+    return (kind_of(old), old.id) in names_in(spec)

@@ -1,0 +1,60 @@
+"""The TLS certificate of a dashboard that other hosts can reach."""
+
+from __future__ import annotations
+
+import ssl
+from datetime import UTC, datetime, timedelta
+from ipaddress import ip_address
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import NameOID
+
+from pyswarm._io.ioutil.clock import wall_time
+from pyswarm._io.ioutil.paths import as_private_file
+from pyswarm._io.ioutil.tls_server import certificate_context
+
+LIFETIME = timedelta(days=90)
+"""The lifetime of a self-signed certificate. A restart makes a new one."""
+
+
+def server_context(files: tuple[str, str] | None, host: str) -> ssl.SSLContext:
+    """Return the context for a dashboard at ``host``. Raises ``InvalidArgument`` for unusable
+    files.
+
+    Without ``files`` the certificate is self-signed: browsers warn of it, and scrapes need
+    ``insecure_skip_verify``.
+    """
+    if files is not None:
+        return certificate_context(*files)
+    with as_private_file(self_signed(host, datetime.fromtimestamp(wall_time(), UTC))) as path:
+        return certificate_context(path, path)
+
+
+def self_signed(host: str, now: datetime) -> bytes:
+    """Create a key and a certificate for ``host``, as PEM."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "pyswarm")])
+    certificate = (
+        x509.CertificateBuilder()
+        .subject_name(name)
+        .issuer_name(name)
+        .public_key(key.public_key())
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(now - timedelta(hours=1))
+        .not_valid_after(now + LIFETIME)
+        .add_extension(x509.SubjectAlternativeName([_name_of(host)]), critical=False)
+        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+        .sign(key, hashes.SHA256())
+    )
+    return certificate.public_bytes(serialization.Encoding.PEM) + key.private_bytes(
+        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    )
+
+
+def _name_of(host: str) -> x509.GeneralName:
+    try:
+        return x509.IPAddress(ip_address(host))
+    except ValueError:
+        return x509.DNSName(host)

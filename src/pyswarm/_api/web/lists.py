@@ -1,0 +1,157 @@
+"""The dashboard's tables of networks, secrets, configs, custom objects, locks and credentials.
+
+A browser asks for a table while it shows it. The tables never contain the payload of a secret or
+config, the spec of a custom object, or the keys of a credential.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+from typing import Any
+
+from pyswarm._api.sdk.backends.protocols import supports
+from pyswarm._api.sdk.object_requests import ObjectRequests
+from pyswarm._api.web.feed import DashboardSource
+from pyswarm._core.node.objects import object_name
+from pyswarm._core.node.work_report import LockRow
+from pyswarm.errors import NotFound, PermissionDenied
+from pyswarm.model import Resource, TaskSpec
+from pyswarm.model.references import reference_parts, references
+
+ROWS_MAX = 500  # more rows would slow the browser down; a search finds the rest
+USERS_MAX = 10  # the most services that a row lists as users of its object
+
+Row = list[str | float]
+"""The cells of a row. A number is a time, in seconds since the epoch."""
+
+
+async def table(cluster: DashboardSource, kind: str, search: str, *, stale: bool) -> dict[str, Any]:
+    """Return the rows of a table that contain every word of ``search``. With ``stale``, the swarm
+    has no leader, so the rows may be outdated. Raises ``NotFound``."""
+    if kind not in TABLES:
+        raise NotFound(f"there is no list of {kind!r}", hint=f"expected {', '.join(TABLES)}")
+    columns, read = TABLES[kind]
+    words = search.lower().split()
+
+    def matches(row: Row) -> bool:
+        text = " ".join(cell for cell in row if isinstance(cell, str)).lower()
+        return all(word in text for word in words)
+
+    rows = sorted(filter(matches, await read(cluster, stale)), key=lambda row: row[:2])
+    return {"columns": columns, "rows": rows[:ROWS_MAX], "total": len(rows)}
+
+
+async def _list(cluster: DashboardSource, collection: Any) -> Any:
+    """List from the manager's own copy of the state, so that a request never waits for a leader.
+    The mirror of a Docker swarm is refreshed only by reads that are not stale."""
+    return await collection.list(stale=supports(cluster._backend, "own_store"))
+
+
+async def _networks(cluster: DashboardSource, stale: bool) -> list[Row]:
+    users = await _users(cluster, lambda spec: (network.target for network in spec.networks))
+    rows: list[Row] = []
+    for handle in await _list(cluster, cluster.networks):
+        network, spec = handle.value, handle.spec
+        flags = {
+            "ingress": spec.ingress,
+            "internal": spec.internal,
+            "attachable": spec.attachable,
+            "encrypted": network.is_encrypted,
+        }
+        driver = ", ".join([spec.driver, *(name for name, is_set in flags.items() if is_set)])
+        subnets = ", ".join(handle.subnets) or network.ipam_error
+        rows.append([spec.name, driver, subnets, users.get(network.id, "")])
+    return rows
+
+
+async def _secrets(cluster: DashboardSource, stale: bool) -> list[Row]:
+    return await _payload_rows(cluster, await _list(cluster, cluster.secrets))
+
+
+async def _configs(cluster: DashboardSource, stale: bool) -> list[Row]:
+    return await _payload_rows(cluster, await _list(cluster, cluster.configs))
+
+
+async def _payload_rows(cluster: DashboardSource, handles: Iterable[Any]) -> list[Row]:
+    users = await _users(
+        cluster, lambda spec: (reference_parts(reference).id for reference in references(spec))
+    )
+    return [[handle.name, users.get(handle.id, ""), handle.created_at] for handle in handles]
+
+
+async def _users(
+    cluster: DashboardSource, uses: Callable[[TaskSpec], Iterable[str]]
+) -> dict[str, str]:
+    """Return the names of the services that use each object, by the object's id."""
+    users: dict[str, list[str]] = {}
+    for service in await _list(cluster, cluster.services):
+        for id in dict.fromkeys(uses(service.spec.task)):
+            users.setdefault(id, []).append(service.name)
+    return {
+        id: ", ".join(sorted(names)[:USERS_MAX])
+        + (f" and {len(names) - USERS_MAX} more" if len(names) > USERS_MAX else "")
+        for id, names in users.items()
+    }
+
+
+async def _objects(cluster: DashboardSource, stale: bool) -> list[Row]:
+    return [
+        [
+            object_name(resource) or resource.spec.name,
+            resource.spec.kind,
+            _object_state(resource),
+            ", ".join(f"{key}={value}" for key, value in resource.spec.labels.items()),
+            resource.updated_at,
+        ]
+        for resource in await ObjectRequests(cluster._backend)._list_all(stale=True)
+    ]
+
+
+def _object_state(resource: Resource) -> str:
+    if resource.error:
+        return f"its controller failed: {resource.error}"
+    if resource.pending_delete:
+        return "being removed"
+    states = [f"expires {resource.ttl:,.10g} s after its last write"] if resource.ttl else []
+    if resource.observed_generation:  # otherwise it may have no controller
+        is_current = resource.observed_generation == resource.generation
+        states.insert(0, "reconciled" if is_current else "being reconciled")
+    return ", ".join(states)
+
+
+async def _locks(cluster: DashboardSource, stale: bool) -> list[Row]:
+    rows: list[LockRow] = await cluster.locks._rows(None, stale=True)
+    hostnames = {}
+    with suppress(PermissionDenied):  # a credential may be granted locks, but not monitoring
+        hostnames = {node.id: node.hostname for node in await _list(cluster, cluster.nodes)}
+    return [_lock_row(row, hostnames.get(row.lock.node_id), stale) for row in rows]
+
+
+def _lock_row(row: LockRow, hostname: str | None, stale: bool) -> Row:
+    lock, node = row.lock, hostname or row.lock.node_id
+    state = f"was {row.state}" if stale and row.state != "failed" else row.state
+    if lock.is_held and not row.partitions:  # each partition has a token of its own
+        state += f", token {lock.token}"
+    # A row without an id stands for no process.
+    process, lease = (f"{lock.pid} on {node}", f"{lock.ttl:g} s") if lock.id else (node, "")
+    return [lock.name, state, row.partitions, process, lease, lock.created_at, row.problem]
+
+
+async def _credentials(cluster: DashboardSource, stale: bool) -> list[Row]:
+    return [
+        [credential.name, str(credential.grants) or "none", credential.created_at]
+        for credential in await _list(cluster, cluster.credentials)
+    ]
+
+
+TABLES: dict[
+    str, tuple[tuple[str, ...], Callable[[DashboardSource, bool], Awaitable[list[Row]]]]
+] = {
+    "networks": (("Name", "Driver", "Subnets", "Used by"), _networks),
+    "secrets": (("Name", "Used by", "Created"), _secrets),
+    "configs": (("Name", "Used by", "Created"), _configs),
+    "objects": (("Name", "Kind", "State", "Labels", "Changed"), _objects),
+    "locks": (("Name", "State", "Partitions", "Process", "Lease", "Since", "Problem"), _locks),
+    "credentials": (("Name", "Grants", "Created"), _credentials),
+}

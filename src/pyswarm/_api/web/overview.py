@@ -1,0 +1,264 @@
+"""The dashboard's view of a swarm as plain rows, and their changes.
+
+The rows hold names, states and reasons, and nothing secret. An :class:`Overview` is built from a
+list of the objects and follows their events. A browser gets all rows once, and then only the rows
+that changed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from typing import Any, Final
+
+from pyswarm._core.node.explain import service_note
+from pyswarm._core.orchestrator.budget import budget_waits, service_budget
+from pyswarm._core.orchestrator.diagnosis import ServiceSummary, service_state, summarize
+from pyswarm._core.orchestrator.event_messages import describe_error, describe_problem
+from pyswarm._core.orchestrator.task import is_job, may_hold_node
+from pyswarm.model import Node, NodeState, Resources, Service, Task, TaskState, UpdateState
+from pyswarm.model.budgets import MAX_UNAVAILABLE
+from pyswarm.model.draining import is_draining
+from pyswarm.model.labels import NAMESPACE
+from pyswarm.model.resources import UNIT
+from pyswarm.model.specs import MODE_WORDS
+
+Row = dict[str, Any]
+
+KINDS: Final = ("node", "service", "task")
+UPDATING: Final = (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
+
+
+class Overview:
+    """The rows of the nodes, services and current tasks of one swarm.
+
+    The rows of nodes and tasks follow :meth:`put` and :meth:`remove`. A service's row depends on
+    all its tasks, so it is only rebuilt by :meth:`summarize`, once for many changes.
+    """
+
+    def __init__(self, objects: Iterable[Node | Service | Task] = (), now: float = 0.0) -> None:
+        self._versions: dict[str, int] = {}
+        self._rows: dict[str, dict[str, Row]] = {kind: {} for kind in KINDS}
+        self._changed: dict[str, dict[str, Row | None]] = {kind: {} for kind in KINDS}
+        self._services: dict[str, Service] = {}
+        self._tasks: dict[str, dict[str, Task]] = {}  # by service
+        self._nodes: dict[str, Node] = {}
+        self._outdated: dict[str, None] = {}  # services whose rows must be rebuilt
+        self._summaries: dict[str, ServiceSummary] = {}
+        self._reasons: dict[str, str] = {}  # by service: why its pending task has no node
+        for obj in objects:
+            self.put(obj)
+        self.summarize(now)
+        self.take()
+
+    def put(self, obj: Node | Service | Task) -> None:
+        """Record the current version of an object. A version that is not newer than the recorded
+        version is ignored."""
+        if obj.version <= self._versions.get(obj.id, -1):
+            return
+        if isinstance(obj, Task) and obj.spec.attachment is not None:
+            return  # it belongs to no service
+        self._versions[obj.id] = obj.version
+        if isinstance(obj, Task):
+            self._tasks.setdefault(obj.service_id, {})[obj.id] = obj
+            self._outdated[obj.service_id] = None
+            self._set("task", obj.id, task_row(obj) if is_current(obj) else None)
+        elif isinstance(obj, Service):
+            self._services[obj.id] = obj
+            self._outdated[obj.id] = None
+        else:
+            self._on_node_change(self._nodes.get(obj.id), obj)
+            self._nodes[obj.id] = obj
+            self._set("node", obj.id, node_row(obj))
+
+    def remove(self, obj: Node | Service | Task) -> None:
+        """Remove an object that no longer exists."""
+        self._versions.pop(obj.id, None)
+        if isinstance(obj, Task):
+            tasks = self._tasks.get(obj.service_id, {})
+            if tasks.pop(obj.id, None) is not None and not tasks:
+                del self._tasks[obj.service_id]
+            self._outdated[obj.service_id] = None
+            self._set("task", obj.id, None)
+        elif isinstance(obj, Service):
+            for table in (self._services, self._summaries, self._reasons):
+                table.pop(obj.id, None)
+            self._set("service", obj.id, None)
+        else:
+            self._on_node_change(self._nodes.pop(obj.id, None), None)
+            self._set("node", obj.id, None)
+
+    def _on_node_change(self, old: Node | None, new: Node | None) -> None:
+        """Mark the services whose summary depends on this change of a node."""
+        was_absent, is_absent = (
+            node is not None and node.state is not NodeState.READY for node in (old, new)
+        )
+        is_drain = any(map(is_draining, (old, new))) and (old and old.spec) != (new and new.spec)
+        if was_absent != is_absent or is_drain:
+            self._outdated = dict.fromkeys(self._services)
+        else:  # a global service without tasks has a summary that says why no node fits
+            self._outdated |= {
+                id: None for id, summary in self._summaries.items() if not summary.wanted
+            }
+
+    def summarize(self, now: float) -> None:
+        """Rebuild the rows of the services that changed, or whose summary has expired."""
+        expired = [id for id, summary in self._summaries.items() if 0.0 < summary.until <= now]
+        for id in (*self._outdated, *expired):
+            if (service := self._services.get(id)) is None:
+                continue
+            tasks = self._tasks.get(id, {}).values()
+            summary = self._summaries[id] = summarize(service, tasks, now, self._nodes)
+            if not summary.pending_task:
+                self._reasons.pop(id, None)
+            row = service_row(service, tasks, summary, self._reasons.get(id))
+            if waits := budget_waits(service, tasks, self._nodes.get):
+                row["note"] = row["note"] or next(iter(waits.values()))
+            if MAX_UNAVAILABLE in service.spec.labels:
+                row["budget"] = str(service_budget(service, tasks, self._nodes.get) or "")
+            self._set("service", id, row)
+        self._outdated.clear()
+
+    def pending_tasks(self) -> dict[str, str]:
+        """Return the id of one task without a node for each service that has this problem."""
+        return {
+            id: summary.pending_task
+            for id, summary in self._summaries.items()
+            if summary.pending_task
+        }
+
+    def set_reason(self, service_id: str, reason: str) -> None:
+        """Record why a service's task has no node. This reason replaces Docker's message in the
+        row."""
+        if service_id in self._services and self._reasons.get(service_id) != reason:
+            self._reasons[service_id] = reason
+            self._outdated[service_id] = None
+
+    def full(self) -> dict[str, list[Row]]:
+        """Return all rows."""
+        return {kind: list(rows.values()) for kind, rows in self._rows.items()}
+
+    def take(self) -> dict[str, Any]:
+        """Return the rows that changed since the last call, and the ids of removed rows."""
+        changes: dict[str, Any] = {}
+        for kind, changed in self._changed.items():
+            if rows := [row for row in changed.values() if row is not None]:
+                changes[kind] = rows
+            if gone := [id for id, row in changed.items() if row is None]:
+                changes.setdefault("gone", {})[kind] = gone
+            changed.clear()
+        return changes
+
+    def _set(self, kind: str, id: str, row: Row | None) -> None:
+        rows = self._rows[kind]
+        if row is None:
+            if rows.pop(id, None) is None:
+                return
+        elif rows.get(id) == row:
+            return
+        else:
+            rows[id] = row
+        self._changed[kind][id] = row
+
+
+def node_row(node: Node) -> Row:
+    """Return what the dashboard shows of a node."""
+    description = node.description
+    engine_labels: Mapping[str, str] = description.engine_labels if description is not None else {}
+    platform = (description.platform.os, description.platform.architecture) if description else ()
+    return {
+        "id": node.id,
+        "name": node.hostname or node.id,
+        "role": str(node.role),
+        "state": str(node.state),
+        "availability": str(node.spec.availability),
+        "message": node.message,
+        "address": (node.manager.addr if node.manager is not None else "") or node.addr,
+        "platform": "/".join(filter(None, platform)),
+        "labels": {**engine_labels, **node.spec.labels},
+        "offers": amounts(description.resources) if description is not None else [],
+    }
+
+
+def amounts(resources: Resources) -> list[tuple[str, float]]:
+    """Return the resources that are not zero: nano-CPUs, bytes, and units of generic resources."""
+    pairs: list[tuple[str, float]] = [
+        ("cpu", resources.nano_cpus),
+        ("memory", resources.memory_bytes),
+    ]
+    pairs += [
+        (f"generic:{resource.kind}", resource.thousandths / UNIT or resource.amount // UNIT)
+        for resource in resources.generic
+    ]
+    return [(kind, amount) for kind, amount in pairs if amount]
+
+
+def service_row(
+    service: Service, tasks: Collection[Task], summary: ServiceSummary, reason: str | None
+) -> Row:
+    """Return what the dashboard's list shows of a service."""
+    spec, update = service.spec, service.update_status
+    container = spec.task.container
+    updated = None
+    if update is not None and update.state in UPDATING:
+        current = (task for task in tasks if task.spec_version == service.spec_version)
+        updated = sum(task.takes_traffic for task in current)
+    return {
+        "id": service.id,
+        "name": spec.name,
+        "stack": spec.labels.get(NAMESPACE, ""),
+        "mode": MODE_WORDS[type(spec.mode)],
+        "image": container.image.partition("@")[0] if container is not None else "",
+        "spec": service.spec_version,
+        "state": _state(service, summary),
+        "running": summary.running,
+        "wanted": summary.wanted,
+        "completed": summary.completed,
+        "updated": updated,
+        "problem": reason or summary.problem,
+        "error": summary.error,
+        "note": describe_error(service_note(service)),
+    }
+
+
+def _state(service: Service, summary: ServiceSummary) -> str:
+    """Return the one word that the list shows for a service."""
+    update = service.update_status
+    if summary.problem:
+        return "pending" if summary.pending_task else "failing"
+    if summary.is_completed:
+        return "completed"
+    if summary.is_scheduled:
+        return "scheduled"
+    if service_state(service, summary) == "incomplete":
+        return "starting"
+    if update is not None and update.state.is_paused:
+        return "paused"
+    if update is not None and update.state in UPDATING:
+        return "updating"
+    if summary.running > summary.wanted:
+        return "stopping"
+    if not summary.wanted:
+        return "idle"
+    return "starting" if is_job(service) and not summary.running else "running"
+
+
+def is_current(task: Task) -> bool:
+    """Whether a task should run or may still be running, and so is shown on its node."""
+    return task.desired_state <= TaskState.RUNNING or task.state <= TaskState.RUNNING
+
+
+def task_row(task: Task) -> Row:
+    """Return what the dashboard shows of a task."""
+    return {
+        "id": task.id,
+        "service": task.service_id,
+        "name": task.service_name,
+        "slot": task.slot,
+        "node": task.node_id,
+        "state": str(task.state),
+        "wanted": str(task.desired_state),
+        "retries": task.failed_before > 0 and task.desired_state is TaskState.READY,
+        "spec": task.spec_version,
+        "error": describe_problem(task) or ("" if task.node_id else task.message),
+        "reserves": amounts(task.spec.resources.reservations) if may_hold_node(task) else [],
+    }

@@ -1,0 +1,296 @@
+"""Serves the dashboard, its feed and the metrics over HTTP, read-only.
+
+On a loopback address, all programs of this host can read the dashboard. On other addresses, it is
+served only over TLS and below a secret path: the token is a part of the address, so that links,
+events and scrapes work without cookies and headers. Pages of other sites in the same browser cannot
+read it. The ``Host`` header must be an IP address or the dashboard's own host name, which prevents
+DNS rebinding, and responses have no CORS headers.
+"""
+
+from __future__ import annotations
+
+import ssl
+from base64 import urlsafe_b64encode
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager
+from functools import cache, partial
+from hmac import compare_digest
+from importlib.resources import files
+from ipaddress import ip_address
+from os.path import splitext
+from socket import gethostname
+from typing import Any
+from urllib.parse import parse_qs, unquote, urlsplit
+
+import attrs
+import trio
+
+from pyswarm._api.sdk.dashboard import Dashboard as Dashboard
+from pyswarm._api.sdk.logs import TaskLine
+from pyswarm._api.web.certificate import server_context
+from pyswarm._api.web.details import service_details, task_details, what_if
+from pyswarm._api.web.feed import Feed, FindCluster, message
+from pyswarm._api.web.lists import table
+from pyswarm._base.env import system_entropy
+from pyswarm._core.docker_api.errors import answer_to, failure
+from pyswarm._core.docker_api.messages import Response, Streamed
+from pyswarm._core.docker_api.rendering import document
+from pyswarm._io.ioutil.addresses import HostPort, advertise_address, split
+from pyswarm._io.ioutil.clock import SystemClock
+from pyswarm._io.ioutil.httpserver import HttpServer, Streaming
+from pyswarm._io.ioutil.listener import ListenAddress, SocketStream, accept_all, listening
+from pyswarm._io.ioutil.paths import absolute_path
+from pyswarm._io.ioutil.tls_server import TlsAcceptor
+from pyswarm.errors import InvalidArgument, SwarmError, Unimplemented
+
+DEFAULT_PORT = 8090
+CONNECTIONS_MAX = 256
+QUERIES_MAX = 2  # the most explanations and plans that are computed at once
+LOG_LINES = 200  # lines of a log that are shown at first
+LOG_LINES_MIN = 10  # the fewest lines of each task in a service's combined log
+TOKEN_BYTES = 24
+
+CONTENT_SECURITY_POLICY = (
+    "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self'; "
+    "base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
+)
+HEADERS = (
+    ("Content-Security-Policy", CONTENT_SECURITY_POLICY),
+    ("X-Content-Type-Options", "nosniff"),
+    ("Referrer-Policy", "no-referrer"),
+    ("Cross-Origin-Resource-Policy", "same-origin"),
+    ("Cross-Origin-Opener-Policy", "same-origin"),
+    ("Cache-Control", "no-store"),
+)
+CONTENT_TYPES = {
+    ".html": "text/html",
+    ".css": "text/css",
+    ".js": "text/javascript",
+    ".svg": "image/svg+xml",
+}
+
+
+class WebServer:
+    """Answers the HTTP requests of one dashboard."""
+
+    def __init__(self, find: FindCluster, token: str = "", host: str = "") -> None:
+        self._find_cluster = find
+        self._token = token
+        self._host = host
+        self._query_limiter = trio.CapacityLimiter(QUERIES_MAX)
+        self.feed: Feed = Feed(find)
+
+    async def respond(
+        self, method: str, target: str, headers: Mapping[str, str], body: bytes
+    ) -> Response | Streaming:
+        """Return the answer to one request."""
+        if method not in ("GET", "HEAD"):
+            return failure(405, "the dashboard is read-only")
+        if not self._is_own_name(headers.get("host", "")):
+            return failure(403, f"the dashboard is not served as {headers.get('host', '')!r}")
+        url = urlsplit(target)
+        path = self._strip_token(url.path)
+        if path is None:
+            return failure(404, "not found: the dashboard's address contains a token")
+        try:
+            return await self._route(path, parse_qs(url.query))
+        except SwarmError as error:
+            return answer_to(error)
+
+    def _strip_token(self, path: str) -> str | None:
+        if not self._token:
+            return path[1:]
+        token, slash, rest = path[1:].partition("/")
+        if not slash or not compare_digest(token.encode(), self._token.encode()):
+            return None
+        return rest
+
+    def _is_own_name(self, host: str) -> bool:
+        """Whether a ``Host`` header names this server. A foreign name that resolves to its address
+        (DNS rebinding) would let another site read the dashboard."""
+        try:
+            name = urlsplit(f"//{host}").hostname or ""
+        except ValueError:
+            return False
+        try:
+            ip_address(name)
+        except ValueError:
+            return name in ("localhost", self._host)
+        return True
+
+    async def _route(self, path: str, query: Mapping[str, Sequence[str]]) -> Response | Streaming:
+        head, _, id = path.partition("/")
+        match head:
+            case "feed":
+                return _event_stream(self.feed.watch())
+            case "metrics":
+                return await self._metrics()
+            case "log" | "service-log":
+                return _event_stream(self._log(unquote(id), of_service=head != "log"))
+            case "task" | "service" | "list" | "whatif":
+                async with self._query_limiter:
+                    return await self._answer_query(head, unquote(id), query)
+        if (file := _static_files().get(path or "index.html")) is None:
+            return failure(404, f"there is no page {path!r}")
+        return file
+
+    async def _answer_query(
+        self, query_kind: str, id: str, query: Mapping[str, Sequence[str]]
+    ) -> Response:
+        cluster, stale = self._find_cluster(), self.feed.is_stale
+        if query_kind == "task":
+            result = await task_details(cluster, id, self.feed.history, stale=stale)
+        elif query_kind == "service":
+            result = await service_details(cluster, id, self.feed.history, stale=stale)
+        elif query_kind == "list":
+            result = await table(cluster, id, " ".join(query.get("search", ())), stale=stale)
+        else:
+            result = await what_if(cluster, query)
+        return Response(200, document(result))
+
+    async def _metrics(self) -> Response:
+        try:
+            from pyswarm._api.web.metrics import CONTENT_TYPE, exposition, fetch_contents
+        except ModuleNotFoundError:
+            text = "metrics need another package: pip install prometheus-client"
+            raise Unimplemented(text) from None
+        cluster = self._find_cluster()
+        status = await cluster.status()
+        contents = await fetch_contents(cluster, status)
+        return Response(200, exposition(status, contents, cluster._controllers), CONTENT_TYPE)
+
+    async def _log(self, id: str, *, of_service: bool) -> AsyncIterator[bytes]:
+        """Yield the log of a task or service as server-sent events. The last event gives the reason
+        if lines are missing."""
+        try:
+            cluster, tail = self._find_cluster(), LOG_LINES
+            handle = await (cluster.services if of_service else cluster.tasks).get(id)
+            if of_service:
+                tail = max(LOG_LINES // (len(await handle.tasks()) or 1), LOG_LINES_MIN)
+            async with handle.logs(follow=True, tail=tail) as lines:
+                while (batch := await lines.take(LOG_LINES)) is not None:
+                    yield message("lines", [_log_row(line) for line in batch])
+        except SwarmError as error:
+            yield message("end", {"reason": str(error)})
+        else:
+            yield message("end", {"reason": ""})
+
+
+def _log_row(line: TaskLine) -> dict[str, Any]:
+    slot = line.task_name.rpartition(".")[0].rpartition(".")[2]  # a node id in a global service
+    return {"at": line.time, "slot": slot, "from": line.stream, "text": line.text}
+
+
+def _event_stream(items: AsyncIterator[bytes]) -> Streaming:
+    head = Streamed(None, encode=lambda data: data, content_type="text/event-stream")
+    return Streaming(head, items)
+
+
+@cache
+def _static_files() -> dict[str, Response]:
+    """Return the static files of the dashboard by name. All of them are in one directory."""
+    return {
+        file.name: Response(200, file.read_bytes(), f"{content_type}; charset=utf-8")
+        for file in (files("pyswarm._api.web") / "page").iterdir()
+        if (content_type := CONTENT_TYPES.get(splitext(file.name)[1]))
+    }
+
+
+# -- serving
+
+
+@attrs.frozen(kw_only=True)
+class WebOptions:
+    """The address and certificate of a dashboard."""
+
+    address: HostPort
+    token: str = attrs.field(default="", repr=False)
+    certificate: tuple[str, str] | None = None
+    """The paths of the PEM files with the certificate chain and its key. If None, a self-signed
+    certificate is used."""
+
+    @property
+    def is_local(self) -> bool:
+        """Whether only this host can reach the dashboard."""
+        return ip_address(self.address.host).is_loopback
+
+
+def options(
+    address: str, *, token: str | None = None, certificate: tuple[Any, Any] | None = None
+) -> WebOptions:
+    """Return checked options. Raises ``InvalidArgument``.
+
+    ``address`` is ``host:port``; port 0 is any free one. For an address other than loopback, a
+    random token is created unless one is given.
+    """
+    try:
+        host_port = split(address, DEFAULT_PORT)
+        host_port = attrs.evolve(
+            host_port, host="127.0.0.1" if host_port.host == "localhost" else host_port.host
+        )
+        is_local = ip_address(host_port.host).is_loopback
+    except (InvalidArgument, ValueError):
+        raise InvalidArgument(
+            f"cannot serve the dashboard at {address!r}",
+            hint="expected an IP address and a port, such as 127.0.0.1:8090",
+        ) from None
+    if token is None:
+        token = "" if is_local else urlsafe_b64encode(system_entropy(TOKEN_BYTES)).decode()
+    if not is_local and len(token) < TOKEN_BYTES:
+        raise InvalidArgument(
+            f"a token of {len(token)} characters can be guessed", hint=f"{TOKEN_BYTES} or more"
+        )
+    files = None
+    if certificate is not None:
+        cert, key = (
+            absolute_path(certificate[0], "the certificate"),
+            absolute_path(certificate[1], "the key"),
+        )
+        files = str(cert), str(key)
+    return WebOptions(address=host_port, token=token, certificate=files)
+
+
+@asynccontextmanager
+async def served(find: FindCluster, where: WebOptions) -> AsyncIterator[Dashboard]:
+    """Serve the dashboard for the duration of the block.
+
+    Raises ``AlreadyExists`` if the address is taken, ``Unavailable`` if it cannot be used, and
+    ``InvalidArgument`` for an unusable certificate.
+    """
+    host_port = where.address
+    name = _public_host(host_port)
+    context = None
+    if not where.is_local or where.certificate is not None:
+        context = server_context(where.certificate, name)
+    web = WebServer(find, where.token, name)
+    server = HttpServer(web.respond, HEADERS, clock=SystemClock().realtime)
+    async with (
+        listening([ListenAddress(host=host_port.host, port=host_port.port)]) as (sock,),
+        trio.open_nursery() as nursery,
+    ):
+        nursery.start_soon(web.feed.run)
+        limit = trio.CapacityLimiter(CONNECTIONS_MAX)
+        nursery.start_soon(accept_all, sock, _connection_handler(server, context), limit)
+        port = sock.getsockname()[1]
+        scheme = "http" if context is None else "https"
+        prefix = f"{where.token}/" if where.token else ""
+        yield Dashboard(f"{scheme}://{HostPort(name, port)}/{prefix}")
+        nursery.cancel_scope.cancel()
+
+
+def _public_host(host_port: HostPort) -> str:
+    """Return the address or name by which browsers reach a dashboard that is served at
+    ``host_port``."""
+    try:
+        return advertise_address(None, host_port).host
+    except InvalidArgument:
+        return gethostname()  # the host has several addresses, or none
+
+
+def _connection_handler(
+    server: HttpServer, context: ssl.SSLContext | None
+) -> Callable[[SocketStream], Any]:
+    """Return the function that serves a connection, over TLS if there is a ``context``."""
+    if context is None:
+        return server.serve
+    return partial(TlsAcceptor(context, CONNECTIONS_MAX).serve, server.serve)

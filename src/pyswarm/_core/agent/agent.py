@@ -1,0 +1,249 @@
+"""The agent as a machine: it connects the session, the tasks and the status reports.
+
+``step`` takes one input from the leader, the executor, the node or time, and returns messages,
+operations and writes. ``wake_at`` is due at once after a restart, because saved tasks continue
+before there is a session. Without a session, tasks keep running; only managers decide to restart
+one.
+
+A status carries no time (``at`` is 0): the leader stamps it with cluster time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from pyswarm._base.env import Rng
+from pyswarm._base.machine import Effect
+from pyswarm._core.agent.events import (
+    AgentInput,
+    AgentStopped,
+    DescriptionChanged,
+    FromManager,
+    ManagersKnown,
+    NetworksChanged,
+    OperationDone,
+    SavedTask,
+    SessionLost,
+    SessionMissing,
+    Stop,
+    TaskListens,
+    TaskProgress,
+    TaskUnhealthy,
+    ToManager,
+    TrafficChanged,
+)
+from pyswarm._core.agent.reporter import Reporter
+from pyswarm._core.agent.session import AgentSession
+from pyswarm._core.agent.worker import Worker
+from pyswarm.model.objects import Network, Node, NodeDescription, Task, TaskStatus
+from pyswarm.model.session import (
+    Assignments,
+    HeartbeatAnswer,
+    ManagerAddress,
+    SessionChanged,
+    SessionOpened,
+    SessionRefused,
+    StatusRecorded,
+    Trust,
+)
+from pyswarm.model.states import TaskState
+
+
+class Agent:
+    """One node's agent: a :class:`pyswarm._base.machine.Machine` over :data:`AgentInput`."""
+
+    def __init__(
+        self,
+        node_id: str,
+        description: NodeDescription,
+        rng: Rng,
+        saved: Mapping[str, SavedTask] | None = None,
+    ) -> None:
+        self.node_id = node_id
+        self._reporter = Reporter()
+        self._session = AgentSession(description, rng.child("session"))
+        self._worker = Worker(description, saved or {}, self._reporter.add)
+        self._stopping = False
+        self._stopped = False
+
+    # -- state for others to read
+
+    @property
+    def session_id(self) -> str:
+        """The id of the open session; "" without one."""
+        return self._session.id if self._session.is_open else ""
+
+    @property
+    def manager(self) -> ManagerAddress | None:
+        """The manager of the session, or the one that was asked to open one."""
+        return self._session.manager
+
+    @property
+    def managers(self) -> tuple[ManagerAddress, ...]:
+        """The managers that this agent knows."""
+        return tuple(self._session.remotes)
+
+    @property
+    def node(self) -> Node | None:
+        """This node, as the leader last sent it."""
+        return self._session.node
+
+    @property
+    def trust(self) -> Trust:
+        """The root certificates to trust, as the leader last sent them; empty at first."""
+        return self._session.trust
+
+    @property
+    def networks(self) -> tuple[Network, ...]:
+        """The networks of this node, as the leader last sent them."""
+        return self._session.networks
+
+    @property
+    def description(self) -> NodeDescription:
+        return self._worker.description
+
+    @property
+    def reason(self) -> str:
+        """Why there is no session, or why the last one ended."""
+        return self._session.reason
+
+    @property
+    def missing(self) -> SessionMissing | None:
+        """The last warning about a long time without a session; None during a session."""
+        return self._session.outage.warning
+
+    def tasks(self) -> list[tuple[str, TaskStatus]]:
+        """Return the tasks assigned to this node, as (id, local status)."""
+        return self._worker.statuses()
+
+    def unfinished_tasks(self) -> tuple[str, ...]:
+        """Return the ids of the tasks that a stopping agent has yet to end."""
+        return self._worker.unfinished_tasks()
+
+    def states_of(self, service_id: str) -> Iterator[TaskState]:
+        """Yield the local states of a service's tasks on this node."""
+        return self._worker.states_of(service_id)
+
+    def payloads(self) -> tuple[tuple[str, str], ...]:
+        """Return the secrets and configs that this node has now, as (kind, id)."""
+        return self._worker.dependencies.keys()
+
+    def task(self, task_id: str) -> Task | None:
+        return self._worker.task(task_id)
+
+    def status(self, task_id: str) -> TaskStatus | None:
+        return self._worker.status(task_id)
+
+    # -- the machine
+
+    def wake_at(self) -> float | None:
+        """Return when the next :class:`Tick` is due (monotonic seconds), None without one."""
+        if self._stopping:
+            return None
+        earliest, report_at = self._session.wake_at(), self._reporter.due_at
+        if (at := self._worker.wake_at()) is not None and (earliest is None or at < earliest):
+            earliest = at
+        is_report_next = report_at is not None and (earliest is None or report_at < earliest)
+        if is_report_next and self._session.is_open:
+            earliest = report_at
+        return earliest
+
+    def step(self, now: float, input: AgentInput) -> list[Effect]:
+        """Process one input; return what to send, run and save."""
+        if self._stopping:
+            return self._step_stopping(now, input)
+        out: list[Effect] = []
+        match input:
+            case FromManager():
+                if self._session.is_with(input.manager):
+                    out += self._on_message(now, input.message, input.manager)
+            case OperationDone():
+                out += self._worker.on_operation_done(now, input)
+            case TaskUnhealthy(task_id):
+                out += self._worker.on_unhealthy(task_id)
+            case TaskListens(task_id, ports):
+                out += self._worker.on_listening(task_id, ports)
+            case TaskProgress(task_id, message):
+                self._worker.progress(task_id, message)
+            case ManagersKnown():
+                out += self._session.on_managers_known(now, input)
+            case SessionLost():
+                out += self._session.on_connection_lost(now, input)
+            case DescriptionChanged(description):
+                out += self._describe(now, description)
+            case Stop(keep_tasks):
+                return self._stop(now, keep_tasks)
+            case _:
+                pass
+        out += self._worker.on_tick(now)
+        out += self._session.on_tick(now)
+        if (missing := self._session.outage.warning_due(now)) is not None:
+            out.append(missing)
+        return out + self._report(now)
+
+    # -- internals
+
+    def _on_message(self, now: float, message: object, manager: ManagerAddress) -> list[Effect]:
+        session = self._session
+        match message:
+            case Assignments():
+                return self._assign(now, message)
+            case StatusRecorded(session_id, sequence):
+                if session_id == self.session_id:
+                    self._reporter.on_recorded(sequence)
+            case HeartbeatAnswer():
+                return session.on_heartbeat_answer(now, message)
+            case SessionOpened():
+                out = session.on_opened(now, message, manager)
+                if out:
+                    self._reporter.restart(self._worker.statuses())
+                return out
+            case SessionChanged():
+                session.changed(message)
+            case SessionRefused():
+                return session.on_refused(now, message, manager)
+        return []
+
+    def _assign(self, now: float, part: Assignments) -> list[Effect]:
+        if self._session.has_gap_before(part):
+            return self._session.reopen(now, "assignments are missing")
+        if not self._session.accepts(part):
+            return []
+        message = self._session.on_assignments(part)
+        if message is None:
+            return self._session.send_heartbeat(now)
+        effects: list[Effect] = [] if message.traffic is None else [TrafficChanged(message.traffic)]
+        if message.networks or message.full:
+            leader_sends_networks = message.traffic is not None
+            effects.append(NetworksChanged(message.networks, message.full, leader_sends_networks))
+        return effects + self._worker.assign(now, message)
+
+    def _describe(self, now: float, description: NodeDescription) -> list[Effect]:
+        if description == self._session.description:
+            return []
+        self._worker.description = description
+        return self._session.describe(now, description)
+
+    def _report(self, now: float) -> list[Effect]:
+        session = self._session
+        if not session.is_open or session.manager is None:
+            return []
+        report = self._reporter.next_report(now, session.id)
+        return [] if report is None else [ToManager(session.manager, report)]
+
+    def _stop(self, now: float, keep_tasks: bool) -> list[Effect]:
+        self._stopping = True
+        self._session.close()
+        return self._worker.stop(now, keep_tasks=keep_tasks) + self._finish()
+
+    def _step_stopping(self, now: float, input: AgentInput) -> list[Effect]:
+        out: list[Effect] = []
+        if isinstance(input, OperationDone):
+            out += self._worker.on_operation_done(now, input)
+        return out + self._finish()
+
+    def _finish(self) -> list[Effect]:
+        if self._stopped or not self._worker.is_stopped:
+            return []
+        self._stopped = True
+        return [AgentStopped()]

@@ -1,0 +1,84 @@
+"""The secrets and configs of this node's tasks, and the files in which tasks get them.
+
+Payloads are kept in memory only, never in the task database. A task sees only what it refers to. A
+relative target lies under ``/run/secrets`` for a secret and under ``/`` for a config. An absolute
+one is used as it is, and ``..`` cannot leave the root.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from pyswarm._core.agent.events import FileSource
+from pyswarm.errors import TaskRejected
+from pyswarm.model.objects import Task
+from pyswarm.model.references import (
+    CONFIGS_ROOT,
+    SECRETS_ROOT,
+    Reference,
+    reference_parts,
+    references,
+    target_path,
+)
+from pyswarm.model.session import Assignments, Dependency
+
+
+class Dependencies:
+    """The secrets and configs that this node has now, by kind and id."""
+
+    __slots__ = ("_by_key",)
+
+    def __init__(self) -> None:
+        self._by_key: dict[tuple[str, str], Dependency] = {}
+
+    def update(self, message: Assignments) -> None:
+        """Apply a full set of assignments, or a difference."""
+        if message.full:
+            self._by_key.clear()
+        for key in message.removed_dependencies:
+            self._by_key.pop((key[0], key[1]), None)
+        for dependency in message.dependencies:
+            self._by_key[dependency.kind, dependency.id] = dependency
+
+    def find(self, kind: str, id: str, task_id: str) -> Dependency:
+        """Return the secret or config for a task. A secret driver may provide a separate one for
+        each task."""
+        dependency = self._by_key.get((kind, f"{id}.{task_id}")) or self._by_key.get((kind, id))
+        if dependency is None:
+            raise TaskRejected(f"{kind} {id} not found")
+        if dependency.error:
+            raise TaskRejected(dependency.error)
+        return dependency
+
+    def keys(self) -> tuple[tuple[str, str], ...]:
+        return tuple(self._by_key)
+
+    def clear(self) -> None:
+        self._by_key.clear()
+
+    def __len__(self) -> int:
+        return len(self._by_key)
+
+    def files_of(self, task: Task) -> tuple[FileSource, ...]:
+        """Return the files that ``task`` needs. Raises :class:`TaskRejected` if one is missing."""
+        files = [
+            self._file(reference, task.id)
+            for reference in references(task.spec)
+            if reference_parts(reference).file
+        ]
+        return (*files, *self._credentials(task.id))
+
+    def _credentials(self, task_id: str) -> Iterable[FileSource]:
+        """Yield the registry credentials, which are sent like a file but not written as one."""
+        dependency = self._by_key.get(("registry", task_id))
+        if dependency is not None:
+            yield FileSource("registry", task_id, "", "", dependency.payload)
+
+    def _file(self, ref: Reference, task_id: str) -> FileSource:
+        kind, id, name, file = reference_parts(ref)
+        dependency = self.find(kind, id, task_id)
+        path = target_path(SECRETS_ROOT if kind == "secret" else CONFIGS_ROOT, file)
+        if path == "/":
+            raise TaskRejected(f"{kind} {name}: invalid target file name provided")
+        settings = (ref.uid, ref.gid, ref.mode, dependency.templating, dependency.first_name)
+        return FileSource(kind, id, name, path, dependency.payload, *settings)

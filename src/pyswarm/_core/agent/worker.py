@@ -1,0 +1,466 @@
+"""The tasks of this node and their progress.
+
+Assignments add, change and remove tasks; the executor's results advance them. For a task that the
+node already knows, the local status takes precedence over the leader's, and the desired state never
+moves backwards. A task that is no longer assigned is removed with everything it left behind,
+running or not.
+
+After a restart of the node, saved tasks continue where they were. A running task is waited for; if
+the executor no longer has it, it is FAILED with "node restarted". A task that was prepared but not
+started is prepared again. A task that the node itself stopped when it shut down has not completed,
+whatever its exit code, so it is FAILED with "node restarted" too.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterator, Mapping
+from typing import Protocol
+
+import attrs
+
+from pyswarm._base.machine import Effect
+from pyswarm._core.agent.events import (
+    FileSource,
+    Operation,
+    OperationDone,
+    Perform,
+    SavedTask,
+    SaveTask,
+)
+from pyswarm._core.agent.executor import Exited
+from pyswarm._core.agent.files import Dependencies
+from pyswarm._core.agent.progress import (
+    STEPS,
+    after_failure,
+    after_interruption,
+    after_operation,
+    after_step,
+    after_stop,
+    format_error,
+    is_interrupted,
+    mark_interrupted,
+    mark_unhealthy,
+    next_step,
+    with_progress,
+    with_temporary_error,
+)
+from pyswarm.errors import SwarmError, TaskFailed, TaskGone, TaskRejected, TemporaryFailure
+from pyswarm.model.backoff import NODE_RESTARTED
+from pyswarm.model.limits import KEEP_OUTPUT
+from pyswarm.model.objects import NodeDescription, Task, TaskStatus
+from pyswarm.model.session import Assignments
+from pyswarm.model.specs import PortConfig
+from pyswarm.model.states import TaskState
+
+RETRY_SECONDS = 1.0  # delay after a temporary failure of the executor, as in Swarm
+
+FILES_TIMEOUT_SECONDS = 20.0
+"""How long a resumed task waits for a session to send its secrets again."""
+
+LONG_OPERATIONS = (Operation.PREPARE, Operation.START)
+"""Operations that can take long, and so report their progress."""
+
+
+class Report(Protocol):
+    """Called with a task's new status, or with None when the task is no longer reported."""
+
+    def __call__(self, task_id: str, status: TaskStatus | None, is_brief: bool = False) -> None: ...
+
+
+@attrs.define(eq=False)
+class LocalTask:
+    """The local state of one task. ``operation`` is the operation in flight, and ``retry_at`` is
+    the time at which the next one is due.
+
+    - ``prepared``: the executor has prepared the task since the node started.
+    - ``stop_failed``: a request to stop has failed, so the task is ended by force.
+    - ``successor``: a task with the same id that was assigned again while this one was being
+      removed.
+    - ``unprepared``: the node restarted before it had started the task, so the task must be
+      prepared again.
+    """
+
+    task: Task
+    status: TaskStatus
+    resumed: bool = False
+    prepared: bool = False
+    operation: Operation | None = None
+    retry_at: float | None = None
+    stop_failed: bool = False
+    removing: bool = False
+    unprepared: bool = False
+    successor: Task | None = None
+
+
+class Worker:
+    """All tasks of this node. ``report`` is called with each status that the leader should get."""
+
+    def __init__(
+        self, description: NodeDescription, saved: Mapping[str, SavedTask], report: Report
+    ) -> None:
+        self.description = description
+        self.dependencies: Dependencies = Dependencies()
+        self._report = report
+        self._tasks = {
+            id: LocalTask(kept.task, kept.status, resumed=True) for id, kept in saved.items()
+        }
+        self._retries: list[tuple[float, str]] = [(0.0, id) for id in self._tasks]
+        self._by_service: dict[str, dict[str, LocalTask]] = {}
+        for id, local in self._tasks.items():
+            self._by_service.setdefault(local.task.service_id, {})[id] = local
+            local.retry_at = 0.0
+            report(id, local.status)
+        self._stopping = False
+        self._unfinished = 0  # the operations that must end before a stop is complete
+        self._sessions = 0  # the number of full assignments received; each session sends one
+
+    # -- state for others to read
+
+    def statuses(self) -> list[tuple[str, TaskStatus]]:
+        """Return the assigned tasks, as (id, status)."""
+        return [(id, local.status) for id, local in self._tasks.items() if not local.removing]
+
+    def states_of(self, service_id: str) -> Iterator[TaskState]:
+        """Yield the states of a service's assigned tasks, newest first."""
+        tasks = self._by_service.get(service_id, {})
+        return (local.status.state for local in reversed(tasks.values()) if not local.removing)
+
+    def task(self, task_id: str) -> Task | None:
+        local = self._tasks.get(task_id)
+        return None if local is None or local.removing else local.task
+
+    def status(self, task_id: str) -> TaskStatus | None:
+        local = self._tasks.get(task_id)
+        return None if local is None or local.removing else local.status
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether everything has ended after :meth:`stop`."""
+        return self._stopping and not self._unfinished
+
+    def unfinished_tasks(self) -> tuple[str, ...]:
+        """Return the ids of the tasks that have yet to end after :meth:`stop`."""
+        return tuple([id for id, local in self._tasks.items() if local.operation is not None])
+
+    def wake_at(self) -> float | None:
+        while self._retries:
+            due, id = self._retries[0]
+            local = self._tasks.get(id)
+            if local is not None and local.retry_at == due:
+                return due
+            heapq.heappop(self._retries)
+        return None
+
+    # -- events
+
+    def assign(self, now: float, message: Assignments) -> list[Effect]:
+        """Apply a full set of assignments, or a difference: dependencies first, then tasks."""
+        out: list[Effect] = []
+        self._sessions += message.full
+        self.dependencies.update(message)
+        gone = list(message.removed_tasks)
+        if message.full:
+            assigned = {task.id: task for task in message.tasks}
+            gone = [id for id in self._tasks if id not in assigned]
+        for id in gone:
+            self._remove(id, out)
+        for task in message.tasks:
+            self._assign_task(now, task, out)
+        if message.full:
+            self._resume_with_files(now, out)
+        return out
+
+    def on_tick(self, now: float) -> list[Effect]:
+        """Continue the tasks whose delay has passed."""
+        out: list[Effect] = []
+        while (at := self.wake_at()) is not None and at <= now:
+            local = self._tasks[heapq.heappop(self._retries)[1]]
+            local.retry_at = None
+            if local.removing:
+                self._perform(local, Operation.REMOVE, out)
+            else:
+                self._proceed(now, local, out)
+        return out
+
+    def on_operation_done(self, now: float, answer: OperationDone) -> list[Effect]:
+        """Handle an executor's result. The result of a superseded operation contributes only its
+        exit code."""
+        out: list[Effect] = []
+        local = self._tasks.get(answer.task_id)
+        if local is None:
+            return out
+        if local.operation is not answer.operation:
+            self._note_exit(local, answer, out)
+            return out
+        local.operation = None
+        if self._stopping:
+            self._unfinished -= 1
+        elif local.removing:
+            self._on_removed(now, local, answer, out)
+        elif answer.error is None:
+            self._advance(now, local, answer, out)
+        else:
+            self._on_failed(now, local, answer.operation, answer.error, out)
+        return out
+
+    def on_unhealthy(self, task_id: str) -> list[Effect]:
+        """Report that a running task failed its health check, before it has ended."""
+        out: list[Effect] = []
+        local = self._tasks.get(task_id)
+        if local is not None and not local.removing and local.status.state is TaskState.RUNNING:
+            before, local.status = local.status, mark_unhealthy(local.status)
+            self._save_and_report(local, before, out)
+        return out
+
+    def progress(self, task_id: str, message: str) -> None:
+        """Report the progress of a task's preparation or start. It is not saved: it would soon be
+        wrong."""
+        local = self._tasks.get(task_id)
+        if local is not None and not local.removing and local.operation in LONG_OPERATIONS:
+            local.status = with_progress(local.status, message)
+            self._report(task_id, local.status)
+
+    def on_listening(self, task_id: str, ports: tuple[PortConfig, ...]) -> list[Effect]:
+        """Report the ports at which a running task listens, in addition to those that it
+        publishes."""
+        out: list[Effect] = []
+        local = self._tasks.get(task_id)
+        if local is not None and not local.removing and local.status.state is TaskState.RUNNING:
+            before = local.status
+            published = [port for port in before.ports if port.published_port]
+            local.status = attrs.evolve(before, ports=(*published, *ports))
+            self._save_and_report(local, before, out)
+        return out
+
+    def stop(self, now: float, *, keep_tasks: bool = False) -> list[Effect]:
+        """Stop every task that runs or is about to, and save that it was interrupted. With
+        ``keep_tasks``, only wait for the tasks that are stopping already."""
+        out: list[Effect] = []
+        if self._stopping:
+            return out
+        self._stopping = True
+        for local in self._tasks.values():
+            local.retry_at = None
+            is_live = local.status.state in (TaskState.STARTING, TaskState.RUNNING)
+            is_stopping = local.operation in (
+                Operation.SHUTDOWN,
+                Operation.TERMINATE,
+                Operation.REMOVE,
+            )
+            if not is_stopping and keep_tasks:
+                local.operation = None  # the node's next run repeats the operation
+            elif not is_stopping and (is_live or local.operation is not None):
+                if is_live and local.task.spec.attachment is None:
+                    local.status = mark_interrupted(local.status)
+                    out.append(SaveTask(local.task.id, local.task, local.status))
+                self._perform(local, Operation.SHUTDOWN, out)
+            self._unfinished += local.operation is not None
+        return out
+
+    # -- one task
+
+    def _assign_task(self, now: float, task: Task, out: list[Effect]) -> None:
+        local = self._tasks.get(task.id)
+        if local is None:
+            # `at` was the time of the assignment; the leader stamps what this node reports.
+            status = attrs.evolve(task.status, at=0.0)
+            local = LocalTask(task, status, resumed=task.state > TaskState.ASSIGNED)
+            self._tasks[task.id] = local
+            self._by_service.setdefault(task.service_id, {})[task.id] = local
+        elif local.removing:
+            local.successor = task
+            return
+        elif task.desired_state <= local.task.desired_state:
+            return
+        else:
+            local.task = task
+        before = local.status
+        self._proceed(now, local, out)
+        if local.status is before:
+            out.append(SaveTask(task.id, task, before))
+
+    def _proceed(self, now: float, local: LocalTask, out: list[Effect]) -> None:
+        """Take all steps that need no executor, then request the next operation."""
+        if self._stopping or local.removing:
+            return
+        before, task = local.status, local.task
+        # The node may have been killed before an interrupted task had ended, so stop it again.
+        desired = TaskState.SHUTDOWN if is_interrupted(before) else task.desired_state
+        while (step := next_step(local.status.state, desired)) is not None:
+            if step.operation is None:
+                if self._must_prepare_again(local):
+                    self._request(now, local, Operation.PREPARE, out)
+                    break
+                local.status = after_step(local.status, step)
+            elif step.operation is Operation.SHUTDOWN and not self._known_to_executor(local):
+                local.status = after_step(local.status, step)
+            else:
+                operation = step.operation
+                if operation is Operation.START and local.unprepared and not local.prepared:
+                    operation = Operation.PREPARE
+                self._request(now, local, operation, out)
+                break
+        self._save_and_report(local, before, out)
+
+    def _must_prepare_again(self, local: LocalTask) -> bool:
+        return local.resumed and not local.prepared and local.status.state is TaskState.READY
+
+    @staticmethod
+    def _known_to_executor(local: LocalTask) -> bool:
+        """Return whether the executor may have begun work on this task, and so must stop it."""
+        return local.operation is not None or local.status.state >= TaskState.PREPARING
+
+    def _request(
+        self, now: float, local: LocalTask, operation: Operation, out: list[Effect]
+    ) -> None:
+        """Request ``operation``, unless it or a more forceful one is in progress or scheduled."""
+        if operation is Operation.SHUTDOWN:
+            if local.operation in (Operation.SHUTDOWN, Operation.TERMINATE):
+                return
+            if local.stop_failed:
+                operation = Operation.TERMINATE
+        elif local.operation is not None:
+            return
+        if local.retry_at is not None and operation is not Operation.SHUTDOWN:
+            return
+        local.retry_at = None
+        files: tuple[FileSource, ...] = ()
+        if operation is Operation.PREPARE:
+            try:
+                files = self.dependencies.files_of(local.task)
+            except TaskRejected as error:
+                if local.resumed and not self._sessions:
+                    self._retry_after(now, local, FILES_TIMEOUT_SECONDS)
+                else:
+                    self._set_failed(local, error)
+                return
+        self._perform(local, operation, out, files)
+
+    def _perform(
+        self,
+        local: LocalTask,
+        operation: Operation,
+        out: list[Effect],
+        files: tuple[FileSource, ...] = (),
+    ) -> None:
+        local.operation = operation
+        out.append(Perform(local.task, operation, self.description, files))
+
+    def _advance(
+        self, now: float, local: LocalTask, answer: OperationDone, out: list[Effect]
+    ) -> None:
+        before = local.status
+        step = STEPS.get(before.state)
+        if answer.operation is Operation.PREPARE:
+            local.prepared = True
+        if answer.operation in (Operation.SHUTDOWN, Operation.TERMINATE):
+            local.stop_failed = False
+            if is_interrupted(before) and local.task.desired_state < TaskState.SHUTDOWN:
+                local.status = after_interruption(before)
+            elif (step := next_step(before.state, TaskState.SHUTDOWN)) is not None:
+                local.status = after_stop(before, step, answer.result)
+        elif step is not None and step.operation is answer.operation:
+            local.status = after_operation(before, step, answer.result)
+        self._save_and_report(local, before, out)
+        self._proceed(now, local, out)
+
+    def _on_failed(
+        self,
+        now: float,
+        local: LocalTask,
+        operation: Operation,
+        error: SwarmError,
+        out: list[Effect],
+    ) -> None:
+        before = local.status
+        if operation in (Operation.SHUTDOWN, Operation.TERMINATE):
+            if isinstance(error, TaskGone):
+                self._advance(now, local, OperationDone(local.task.id, operation), out)
+            else:
+                # The task may still run, so it must not be reported as stopped: end it by force,
+                # and repeat that until it works.
+                local.stop_failed = True
+                self._retry_after(now, local, RETRY_SECONDS)
+            return
+        if isinstance(error, TemporaryFailure):
+            self._retry_after(now, local, RETRY_SECONDS)
+            if operation is not Operation.WAIT:  # a task that runs has no error
+                local.status = with_temporary_error(before, error)
+                self._report(local.task.id, local.status)
+            return
+        never_ran = isinstance(error, TaskGone) and error.details.get("started") is False
+        if never_ran and operation is Operation.START and local.resumed and not local.prepared:
+            local.unprepared = True
+            self._proceed(now, local, out)
+            return
+        self._set_failed(local, error)
+        self._save_and_report(local, before, out)
+
+    def _note_exit(self, local: LocalTask, answer: OperationDone, out: list[Effect]) -> None:
+        """Add the exit code to the status of a task that was asked to stop and has ended."""
+        is_reported = local.status.state in (TaskState.RUNNING, TaskState.SHUTDOWN)
+        if isinstance(answer.result, Exited) and is_reported and not local.removing:
+            before = local.status
+            local.status = attrs.evolve(before, exit_code=answer.result.code)
+            if before.state is TaskState.SHUTDOWN and local.status != before:
+                self._save_and_report(local, before, out)
+
+    def _set_failed(self, local: LocalTask, error: SwarmError) -> None:
+        gone = local.resumed and isinstance(error, TaskGone)
+        code, note = (error.exit_code, error.note) if isinstance(error, TaskFailed) else (0, "")
+        local.status = after_failure(
+            local.status, NODE_RESTARTED if gone else format_error(error), code, note
+        )
+
+    def _retry_after(self, now: float, local: LocalTask, seconds: float) -> None:
+        local.retry_at = now + seconds
+        heapq.heappush(self._retries, (local.retry_at, local.task.id))
+
+    def _resume_with_files(self, now: float, out: list[Effect]) -> None:
+        """Continue resumed tasks whose secrets a session has sent again."""
+        for local in self._tasks.values():
+            waits = local.retry_at is not None and local.operation is None and local.resumed
+            is_early = local.status.state in (TaskState.PREPARING, TaskState.READY)
+            if waits and (is_early or local.unprepared):
+                local.retry_at = None
+                self._proceed(now, local, out)
+
+    def _save_and_report(self, local: LocalTask, before: TaskStatus, out: list[Effect]) -> None:
+        if local.status is not before:
+            assert local.status.state >= before.state
+            out.append(SaveTask(local.task.id, local.task, local.status))
+            is_running = local.status.state is TaskState.RUNNING
+            is_brief = is_running and KEEP_OUTPUT in local.task.service_labels
+            self._report(local.task.id, local.status, is_brief)
+
+    # -- removal
+
+    def _remove(self, task_id: str, out: list[Effect]) -> None:
+        local = self._tasks.get(task_id)
+        if local is None or local.removing:
+            if local is not None:
+                local.successor = None
+            return
+        local.removing = True
+        local.retry_at = None
+        self._report(task_id, None)
+        # The task stays saved until its removal is done: a node that stops meanwhile removes it
+        # after its restart.
+        local.task = attrs.evolve(local.task, desired_state=TaskState.REMOVE)
+        out.append(SaveTask(task_id, local.task, local.status))
+        self._perform(local, Operation.REMOVE, out)
+
+    def _on_removed(
+        self, now: float, local: LocalTask, answer: OperationDone, out: list[Effect]
+    ) -> None:
+        if isinstance(answer.error, TemporaryFailure):
+            self._retry_after(now, local, RETRY_SECONDS)
+            return
+        service_id = local.task.service_id
+        del self._tasks[local.task.id], self._by_service[service_id][local.task.id]
+        if not self._by_service[service_id]:
+            del self._by_service[service_id]
+        out.append(SaveTask(local.task.id, None, None))
+        if local.successor is not None:
+            self._assign_task(now, local.successor, out)

@@ -1,0 +1,58 @@
+"""Finds and deletes the objects that no state within ``keep`` needs."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from pyswarm._core.backups import layout
+from pyswarm._core.backups.layout import Record
+from pyswarm._core.backups.reader import Reader, numbered
+from pyswarm._core.backups.requests import Procedure, delete
+
+
+def first_kept(reader: Reader, head: Record, cutoff: float) -> Procedure[Record | None]:
+    """Return the record that was the head at the age ``cutoff``, or a later one if that has expired
+    already. Return None if nothing has ever expired."""
+    if cutoff <= 0 and head.oldest == 1:
+        return None
+    earliest = yield from reader.earliest(head)
+    return (
+        yield from reader.last_where(
+            head, lambda record: record.age <= cutoff or record.sequence <= earliest
+        )
+    )
+
+
+def delete_below(reader: Reader, floor: int, temporary: Sequence[str]) -> Procedure[list[str]]:
+    """Delete the records and snapshots before sequence number ``floor``, in the order that
+    :meth:`.Reader.earliest` relies on.
+
+    Return the temporary files that were seen. Those that are still there at the next call, which is
+    given them as ``temporary``, were left by a killed process and are deleted too.
+    """
+    seen: list[str] = []
+    for folder, after in (layout.LOG, layout.record_name(floor)), (layout.SNAPSHOTS, ""):
+        names = yield from reader.names(folder, after)
+        own = yield from numbered(names)
+        seen += (
+            name for name in names if name not in own and layout.TEMPORARY_NAME.fullmatch(name)
+        )
+        expired = sorted((sequence, name) for name, sequence in own.items() if sequence < floor)
+        yield from delete([name for _, name in expired])
+    yield from delete([name for name in seen if name in temporary])
+    return seen
+
+
+def delete_unfinished(reader: Reader, head: Record, own: str) -> Procedure[None]:
+    """Delete the parts of the snapshots that were begun after that of ``head``, except for the one
+    named ``own``. No record up to ``head`` refers to them, and the caller must know that no later
+    one will."""
+    last = head.snapshot.sequence if head.snapshot is not None else 0
+    names = yield from reader.names(layout.SNAPSHOTS, head.snapshot.name if head.snapshot else "")
+    yield from delete(
+        [
+            name
+            for name in names
+            if (layout.sequence_of(name) or 0) > last and name.rpartition("-")[0] != own
+        ]
+    )

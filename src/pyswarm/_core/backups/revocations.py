@@ -1,0 +1,64 @@
+"""Finds the revocations that a restore of an earlier state undoes."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import attrs
+
+from pyswarm._core.node.credentials import all_credentials, credential_of
+from pyswarm._core.store import Store
+
+_ADVICE = "if access was revoked after that time, revoke it again before you rely on this swarm"
+
+
+@attrs.frozen
+class Access:
+    """What gives access to the swarm of one state."""
+
+    valid: Mapping[tuple[str, object], None] = attrs.field(repr=False)
+    """The description and the value of each key, token and credential."""
+    revoked: Mapping[tuple[str, float], str]
+    """Each revocation of a node's rights, by the node's id and the end of what it covers."""
+    names: Mapping[str, str]
+    """The names of the nodes, by their ids."""
+
+    @classmethod
+    def of(cls, store: Store) -> Access:
+        swarm, root = store.swarm, store.swarm.root_ca
+        valid: list[tuple[str, object]] = [
+            *(
+                (f"the credential {credential_of(one).name}", one.id)
+                for one in all_credentials(store)
+            ),
+            ("the former manager join token", root.manager_token),
+            ("the former worker join token", root.worker_token),
+            ("the certificates of the former root CA", root.cert),
+            ("the former sealing and network keys", swarm.keys_version),
+            *([("the former unlock key", swarm.unlock_key)] if swarm.unlock_key else []),
+        ]
+        revoked = {(one.node_id, 0.0): "the removed node" for one in swarm.revoked} | {
+            (one.node_id, one.covers_until): "the demoted manager"
+            for one in swarm.demoted
+            if not one.is_lifted
+        }
+        names = {node.id: node.hostname or node.id for node in store.nodes()}
+        return cls(dict.fromkeys(valid), revoked, names)
+
+    def revival(self, latest: Access | None) -> str:
+        """Return a warning that names what is valid here but not in the ``latest`` state, or "".
+        None stands for a state that cannot be read."""
+        if latest is None:
+            return (
+                "the latest state is damaged or locked, so it is unknown which credentials and "
+                f"tokens this restore makes valid again; {_ADVICE}"
+            )
+        revived = [name for name, value in self.valid if (name, value) not in latest.valid]
+        revived += (
+            f"{what} {self.names[id]}"
+            for (id, until), what in latest.revoked.items()
+            if (id, until) not in self.revoked and id in self.names
+        )
+        if not revived:
+            return ""
+        return f"this restore makes these valid again: {', '.join(revived)}; {_ADVICE}"

@@ -1,0 +1,483 @@
+"""The dispatcher: all sessions of the leader, with their heartbeats, reports and assignments.
+
+Times are monotonic seconds. Nothing here needs to survive the leader: the store has the states of
+nodes and tasks, and agents report again whatever was not recorded. The next leader opens new
+sessions.
+
+**Heartbeats.** An agent sends a heartbeat in each ``period`` (5 s, ± 10 %). After three periods
+without one, its node is down. A new leader first waits twice as long for every node. Only time in
+which the leader could receive messages counts. If its process was busy or suspended, messages may
+still be unread when a deadline passes (and the agents on the same machine were paused too), so
+deadlines are extended by the time lost.
+
+**Registration** is rate-limited, so that a broken agent cannot fill the log. A node may open four
+sessions at once, and then three in eight seconds, evenly spaced (a leaky bucket). The count starts
+over when a node restarts after a session that worked. It also does when the swarm's roots change,
+because every node must then register again to report its new certificate or root.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterable, Iterator
+from itertools import count, islice
+from math import inf
+
+import attrs
+
+from pyswarm._base.env import Rng
+from pyswarm._base.ids import new_id
+from pyswarm._base.machine import frozen
+from pyswarm._core.dispatch.network_table import NetworkTable
+from pyswarm._core.dispatch.session import Session
+from pyswarm._core.dispatch.traffic import TRAFFIC_FORMAT, TrafficTable
+from pyswarm._core.store import Change, Reader
+from pyswarm.model import Network, Node, NodeState, Task, TaskState, TaskStatus
+from pyswarm.model.assignment_parts import PORT_BYTES
+from pyswarm.model.formats import FORMAT, format_of, within
+from pyswarm.model.limits import storable
+from pyswarm.model.session import (
+    HeartbeatAnswer,
+    ManagerAddress,
+    SessionChanged,
+    SessionOpened,
+    SessionRefused,
+    StatusRecorded,
+    ToAgent,
+    Trust,
+)
+from pyswarm.model.stopping import STOPPED, grace_period_of, is_ending_tasks
+
+Statuses = tuple[tuple[str, TaskStatus], ...]  # reported states, as (task id, status)
+
+GRACE_PERIODS = 3  # missed periods after which a node is down
+# Missed periods allowed after an election, since agents must first find the new leader.
+TAKEOVER_PERIODS = 6
+LATE_TICK_S = 0.1
+"""If the leader notices a deadline later than this, it was stalled when the deadline passed. An
+event loop that gets enough CPU time is late by only a few milliseconds."""
+PERIOD_JITTER = 0.1
+"""Each answer varies the period by up to this fraction, so that agents do not synchronise (Swarm: 5
+s ± 0.5 s)."""
+GROUPED_FROM_SESSIONS = 200
+GROUPS_PER_PERIOD = 25
+"""With many sessions, the periods are chosen so that heartbeats arrive in groups. Waking up for a
+single heartbeat costs the leader more than answering it."""
+RATE_WINDOW_S = 8.0
+RATE_COUNT = 3
+"""After the first registration, a node may register this many times more in each window."""
+
+
+@frozen
+class ToNode:
+    """A message to the agent of one node."""
+
+    node_id: str
+    addr: str
+    message: ToAgent
+
+
+@attrs.define
+class _Attempts:
+    counted_at: float
+    count: float = 0.0  # the admitted registrations; it falls by RATE_COUNT in each window
+    has_worked: bool = False  # whether a session got as far as a heartbeat
+
+
+@attrs.define
+class _Report:
+    """The latest reported status of each task of a node, until a turn records them."""
+
+    statuses: dict[str, TaskStatus]
+    sequence: int
+
+
+class Dispatcher:
+    """The leader's sessions. The node machine calls the methods; :meth:`take` returns messages."""
+
+    def __init__(self, view: Reader, now: float, rng: Rng, *, period: float) -> None:
+        self._rng = rng
+        self._period = period
+        self._sessions: dict[str, Session] = {}
+        self._attempts: dict[str, _Attempts] = {}
+        self._reports: dict[str, _Report] = {}
+        self.out: list[ToNode] = []  # the messages that ``take`` will return
+        self._overslept_s = 0.0
+        self._deadline_of: dict[str, tuple[float, float]] = {}
+        """Node id → its deadline, and the value of ``_overslept_s`` when it was set."""
+        self._deadlines: list[tuple[float, int, str]] = []
+        self._tie_breaker = count()
+        self._trust = trust_of(view)
+        self._traffic = TrafficTable(view)
+        self._networks = NetworkTable(view)
+        self._local_networks = _node_local(view)
+        for node in view.nodes():
+            if node.state is not NodeState.DOWN:
+                self._set_deadline(node.id, now + TAKEOVER_PERIODS * period)
+                self._wait_for_ending_tasks(node, view, now)
+
+    # -- messages from agents -------------------------------------------------------------
+
+    def admits(
+        self, node: Node | None, node_id: str, addr: str, now: float, *, is_first: bool = False
+    ) -> bool:
+        """Return whether this node may open a session now. If not, send a refusal. ``is_first``
+        means that the agent has had no session since it started."""
+        if node is None:
+            self._refuse(node_id, addr, "not_found", "node not found")
+            return False
+        attempts = self._attempts.get(node_id)
+        has_restarted = is_first and attempts is not None and attempts.has_worked
+        if attempts is None or has_restarted:
+            self._attempts[node_id] = attempts = _Attempts(now)
+        expired = (now - attempts.counted_at) * RATE_COUNT / RATE_WINDOW_S
+        attempts.counted_at, attempts.count = now, max(attempts.count - expired, 0.0)
+        if attempts.count > RATE_COUNT:
+            message = f"node {node_id} exceeded rate limit count of registrations"
+            self._refuse(node_id, addr, "unavailable", message)
+            return False
+        attempts.count += 1
+        # Otherwise the old deadline could pass before the registration is committed, and the node
+        # would be down with an open session.
+        self._set_deadline(node_id, now + GRACE_PERIODS * self._period)
+        return True
+
+    def opened(
+        self, node: Node, addr: str, view: Reader, managers: Iterable[ManagerAddress], now: float
+    ) -> None:
+        """Begin the session of a registered node and send it all its assignments."""
+        old = self._sessions.get(node.id)
+        period = self._next_period(now)
+        session = Session(
+            new_id(self._rng),
+            node.id,
+            addr,
+            period=period,
+            deadline=now + GRACE_PERIODS * period,
+            format=format_of(node.description),
+        )
+        if old is not None:
+            self._reports.pop(node.id, None)
+        self._sessions[node.id] = session
+        self._set_deadline(node.id, session.deadline)
+        known_managers, networks = tuple(managers), self._networks_of(view, node)
+        trust = self._current_trust(view)
+        opened = SessionOpened(session.id, period, node, known_managers, trust, networks, FORMAT)
+        self._send(session, opened)
+        network_state = (
+            (self._traffic.full(), self._networks.full(node, view))
+            if session.format >= TRAFFIC_FORMAT
+            else (None, ())
+        )
+        session.queue(session.full(view.tasks_of_node(node.id), view, *network_state))
+        self._send_assignments(session)
+
+    def heartbeat(
+        self, node_id: str, addr: str, session_id: str, now: float, *, received: int = 0
+    ) -> None:
+        """Extend the node's deadline and answer with the next period. If the agent has ``received``
+        a part of its assignments, send the next one."""
+        session = self._session_for(node_id, addr, session_id)
+        if session is None:
+            return
+        if (attempts := self._attempts.get(node_id)) is not None:
+            attempts.has_worked = True
+        session.period = self._next_period(now)
+        session.deadline = now + GRACE_PERIODS * session.period
+        self._set_deadline(node_id, session.deadline)
+        answer = HeartbeatAnswer(session.id, session.period, session.sent, session.changes)
+        self._send(session, answer)
+        session.confirm(received)
+        self._send_assignments(session)
+
+    def reported(
+        self,
+        node_id: str,
+        addr: str,
+        session_id: str,
+        sequence: int,
+        statuses: Iterable[tuple[str, TaskStatus]],
+    ) -> None:
+        """Keep reported statuses for the next turn; the latest of each task counts."""
+        session = self._session_for(node_id, addr, session_id)
+        if session is None:
+            return
+        report = self._reports.setdefault(node_id, _Report({}, sequence))
+        report.sequence = max(report.sequence, sequence)
+        for task_id, status in statuses:
+            known = report.statuses.get(task_id)
+            if known is None or known.state <= status.state:
+                report.statuses[task_id] = storable(status)
+
+    # -- the leader's turns -----------------------------------------------------------------
+
+    @property
+    def has_reports(self) -> bool:
+        return bool(self._reports)
+
+    def take_reports(
+        self, most: int, *, bytes_max: float = inf
+    ) -> Iterator[tuple[str, int, Statuses]]:
+        """Take reports with about ``most`` statuses, as (node id, sequence, statuses).
+
+        A report is split where the statuses reach ``bytes_max``. Its first part has the sequence
+        number 0, which confirms nothing; the rest stays for the next call.
+        """
+        taken = size = 0
+        while self._reports and taken < most and size < bytes_max:
+            node_id, report = next(iter(self._reports.items()))
+            statuses = []
+            for task_id, status in report.statuses.items():
+                statuses.append((task_id, status))
+                size += len(status.err) + len(status.message) + PORT_BYTES * len(status.ports)
+                if size >= bytes_max:
+                    break
+            taken += len(statuses)
+            is_whole = len(statuses) == len(report.statuses)
+            if is_whole:
+                del self._reports[node_id]
+            else:
+                report.statuses = dict(islice(report.statuses.items(), len(statuses), None))
+            yield node_id, report.sequence if is_whole else 0, tuple(statuses)
+
+    def recorded(self, node_id: str, sequence: int) -> None:
+        """Tell the agent that its report is in the store."""
+        if (session := self._sessions.get(node_id)) is not None:
+            self._send(session, StatusRecorded(session.id, sequence))
+
+    def committed(
+        self,
+        changes: Iterable[Change],
+        view: Reader,
+        managers: Iterable[ManagerAddress],
+        now: float,
+    ) -> None:
+        """Send changes to the nodes that they concern; published ports concern all nodes."""
+        touched: dict[str, Session] = {}
+        known_managers = tuple(managers)
+        for change in changes:
+            if change.kind == "request":
+                continue  # most commits have one, and it concerns no node
+            if change.kind == "swarm" and (trust := trust_of(view)) != self._trust:
+                if (trust.root, trust.coming) != (self._trust.root, self._trust.coming):
+                    self._attempts.clear()
+                self._trust = trust
+                self.managers_changed(view, known_managers)
+            elif change.kind == "task":
+                self._task_changed(change, touched)
+            elif change.kind == "node":
+                self._node_changed(change, view, known_managers, now)
+            elif change.kind == "network" and (change.new or change.old).is_node_local:
+                self._local_networks = _node_local(view)
+                self.managers_changed(view, known_managers)
+            self._traffic.note(change, view)
+            self._networks.note(change, view)
+        networks = self._networks.take_updates(view)
+        for id in networks:
+            if id in self._sessions:
+                touched[id] = self._sessions[id]
+        traffic = self._traffic.difference()
+        if traffic is not None:
+            touched = self._sessions
+        for session in touched.values():
+            gets_traffic = session.format >= TRAFFIC_FORMAT
+            difference = session.difference(
+                view,
+                traffic if gets_traffic else None,
+                networks.get(session.node_id, ()) if gets_traffic else (),
+            )
+            if difference is not None:
+                session.queue(difference)
+                self._send_assignments(session)
+
+    def managers_changed(self, view: Reader, managers: Iterable[ManagerAddress]) -> None:
+        """Send all agents the managers, the roots that they may trust, and their networks."""
+        known_managers = tuple(managers)
+        for session in self._sessions.values():
+            node = view.node(session.node_id)
+            if node is not None:
+                self._notify(session, node, view, known_managers)
+
+    def set_period(self, period: float) -> None:
+        """Change the heartbeat period; agents learn it with their next answer."""
+        self._period = period
+
+    def slept(self, seconds: float) -> None:
+        """Extend all deadlines by the time for which the leader's process was stalled."""
+        if seconds > LATE_TICK_S:
+            self._overslept_s += seconds
+
+    def expired(self, view: Reader, now: float) -> tuple[tuple[str, NodeState, str], ...]:
+        """Return nodes whose deadline passed, as (id, new state, message), for the next turn."""
+        silent: list[tuple[str, NodeState, str]] = []
+        while self._deadlines and self._deadlines[0][0] <= now:
+            at, _, node_id = heapq.heappop(self._deadlines)
+            expected, slept = self._deadline_of.get(node_id, (None, 0.0))
+            if expected != at:
+                continue
+            late = now - at
+            lost = max(self._overslept_s - slept, late if late > LATE_TICK_S else 0.0)
+            if lost > 0.0:
+                self._set_deadline(node_id, now + min(lost, GRACE_PERIODS * self._period))
+                continue
+            del self._deadline_of[node_id]
+            self._sessions.pop(node_id, None)
+            self._reports.pop(node_id, None)
+            node = view.node(node_id)
+            if node is not None and node.state is not NodeState.DOWN:
+                silent.append((node_id, NodeState.DOWN, _down_message(node)))
+        return tuple(silent)
+
+    def wake_at(self) -> float | None:
+        """Return the next deadline of a node."""
+        while self._deadlines:
+            at, _, node_id = self._deadlines[0]
+            if self._deadline_of.get(node_id, (None, 0.0))[0] == at:
+                return at
+            heapq.heappop(self._deadlines)
+        return None
+
+    def take(self) -> list[ToNode]:
+        """Return the messages since the last call."""
+        out, self.out = self.out, []
+        return out
+
+    def session_ids(self) -> dict[str, str]:
+        return {node_id: session.id for node_id, session in self._sessions.items()}
+
+    # -- internals --------------------------------------------------------------------------
+
+    def _task_changed(self, change: Change, touched: dict[str, Session]) -> None:
+        old: Task | None = change.old
+        new: Task | None = change.new
+        if old is not None and (new is None or new.node_id != old.node_id):
+            session = self._sessions.get(old.node_id)
+            if session is not None:
+                session.removed(old.id)
+                touched[session.node_id] = session
+        if new is not None and new.state >= TaskState.ASSIGNED:
+            session = self._sessions.get(new.node_id)
+            if session is not None:
+                session.changed(old, new)
+                touched[session.node_id] = session
+
+    def _node_changed(
+        self, change: Change, view: Reader, managers: tuple[ManagerAddress, ...], now: float
+    ) -> None:
+        node: Node | None = change.new
+        session = self._sessions.get(change.id)
+        if node is None:
+            self._deadline_of.pop(change.id, None)
+            self._attempts.pop(change.id, None)
+            if session is not None:
+                del self._sessions[change.id]
+                self._refuse(change.id, session.addr, "not_found", "node not found", session.id)
+            return
+        if change.old is None and node.id not in self._deadline_of:
+            self._set_deadline(node.id, now + TAKEOVER_PERIODS * self._period)
+        if change.old is None or not is_ending_tasks(change.old):
+            self._wait_for_ending_tasks(node, view, now)
+        elif node.message == STOPPED and (known := self._deadline_of.get(node.id)):
+            self._set_deadline(node.id, min(known[0], now + GRACE_PERIODS * self._period))
+        if session is not None and node.state is NodeState.DISCONNECTED:
+            # The stop announcement may be a late one from the node's previous run. Ending the
+            # session makes a running agent register again, which corrects the state.
+            del self._sessions[node.id]
+            self._refuse(node.id, session.addr, "unavailable", "the node has stopped", session.id)
+        elif session is not None and _concerns_agent(change.old, node):
+            self._notify(session, node, view, managers)
+
+    def _wait_for_ending_tasks(self, node: Node, view: Reader, now: float) -> None:
+        """Do not declare a stopping node down while its tasks may be using their grace periods, or
+        their successors would start beside them."""
+        if is_ending_tasks(node) and (known := self._deadline_of.get(node.id)):
+            tasks = (t for t in view.tasks_of_node(node.id) if t.state <= TaskState.RUNNING)
+            grace = max(map(grace_period_of, tasks), default=0.0)
+            self._set_deadline(node.id, max(known[0], now + grace + self._period))
+
+    def _notify(
+        self, session: Session, node: Node, view: Reader, managers: tuple[ManagerAddress, ...]
+    ) -> None:
+        session.changes += 1
+        networks = self._networks_of(view, node)
+        update = SessionChanged(
+            session.id, node, managers, session.changes, self._current_trust(view), networks
+        )
+        self._send(session, update)
+
+    def _networks_of(self, view: Reader, node: Node) -> tuple[Network, ...]:
+        """Return the networks of a node: those of its tasks, ingress, and the node-local ones."""
+        networks = [view.network(attachment.network_id) for attachment in node.attachments]
+        return (*[network for network in networks if network is not None], *self._local_networks)
+
+    def _current_trust(self, view: Reader) -> Trust:
+        return attrs.evolve(self._trust, as_of=view.as_of)
+
+    def _session_for(self, node_id: str, addr: str, session_id: str) -> Session | None:
+        session = self._sessions.get(node_id)
+        if session is not None and session.id == session_id:
+            return session
+        self._refuse(node_id, addr, "invalid_argument", "session invalid", session_id)
+        return None
+
+    def _refuse(
+        self, node_id: str, addr: str, code: str, message: str, session_id: str = ""
+    ) -> None:
+        self.out.append(ToNode(node_id, addr, SessionRefused(session_id, code, message)))
+
+    def _send_assignments(self, session: Session) -> None:
+        for message in session.take_sendable():
+            self._send(session, message)
+
+    def _send(self, session: Session, message: ToAgent) -> None:
+        downgraded = within(message, session.format)
+        self.out.append(ToNode(session.node_id, session.addr, downgraded))
+
+    def _next_period(self, now: float) -> float:
+        jitter = self._period * PERIOD_JITTER
+        shortest = self._period - jitter
+        period = self._rng.uniform(shortest, self._period + jitter)
+        if len(self._sessions) < GROUPED_FROM_SESSIONS:
+            return period
+        step = self._period / GROUPS_PER_PERIOD
+        period -= (now + period) % step
+        return period if period >= shortest else period + step
+
+    def _set_deadline(self, node_id: str, deadline: float) -> None:
+        self._deadline_of[node_id] = deadline, self._overslept_s
+        heapq.heappush(self._deadlines, (deadline, next(self._tie_breaker), node_id))
+
+
+def trust_of(view: Reader) -> Trust:
+    """Return the root certificates by which nodes recognise their peers, and the deny lists."""
+    if not view.has_swarm:
+        return Trust()
+    swarm = view.swarm
+    removed = tuple([revoked.node_id for revoked in swarm.revoked])
+    demoted = [(one.node_id, one.covers_until) for one in swarm.demoted if not one.is_lifted]
+    trust = Trust(*swarm.root_ca.trusted, removed, demoted=tuple(demoted), format=swarm.format)
+    return within(trust, swarm.format)
+
+
+def _node_local(view: Reader) -> tuple[Network, ...]:
+    """Return the networks that each node provides itself, such as ``host`` and bridges."""
+    return tuple([network for network in view.networks() if network.is_node_local])
+
+
+def _down_message(node: Node) -> str:
+    if node.state is NodeState.UNKNOWN:
+        return 'heartbeat failure for node in "unknown" state'
+    return "heartbeat failure"
+
+
+def _concerns_agent(old: Node | None, new: Node) -> bool:
+    """Return whether to notify an agent of a change to its node. Changes that the agent reported
+    itself do not count."""
+    return (
+        old is None
+        or old.spec != new.spec
+        or old.role is not new.role
+        or old.manager != new.manager
+        or old.certificate != new.certificate
+        or old.attachments != new.attachments
+    )

@@ -1,0 +1,382 @@
+"""Converts requests to calls of the Engine API.
+
+A call names the version that was read, so the engine refuses it if the object has changed since. A
+service's new spec is merged into the engine's own description of it (:mod:`.patch`).
+"""
+
+from __future__ import annotations
+
+import base64
+import re
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import attrs
+
+from pyswarm._core.docker_api.client.mirror import (
+    AUTOSCALED_LABEL,
+    HIDDEN_LABELS,
+    ORIGIN_LABEL,
+    VERSION_LABEL,
+    Mirror,
+)
+from pyswarm._core.docker_api.client.patch import merge_change
+from pyswarm._core.docker_api.client.secret_digests import DIGEST_LABEL, secret_digest
+from pyswarm._core.docker_api.convert import show_config, show_secret, show_service_spec
+from pyswarm._core.docker_api.convert.networks import show_network_request
+from pyswarm._core.docker_api.convert.nodes import show_node_spec
+from pyswarm._core.docker_api.convert.objects import Json
+from pyswarm._core.docker_api.convert.payloads import payload_of
+from pyswarm._core.docker_api.swarm_spec import spec_json
+from pyswarm.errors import (
+    FailedPrecondition,
+    InvalidArgument,
+    NotFound,
+    OutOfSequence,
+    Unimplemented,
+)
+from pyswarm.model import Config, ReplicatedJob, Secret, Service, ServiceSpec, requests
+from pyswarm.model.auth import sealed_auth
+from pyswarm.model.draining import DRAIN_ORDER, DRAIN_PACE, FORCED, MAINTENANCE, with_labels
+from pyswarm.model.env_secrets import env_secrets_of
+from pyswarm.model.grants import GRANTS_LABEL
+from pyswarm.model.label_settings import PROXY_LABEL, check_settings, own_settings
+from pyswarm.model.labels import NAMESPACE, Labels, no_labels
+from pyswarm.model.limits import recorded_names
+from pyswarm.model.policies import TAINT_PREFIX
+from pyswarm.model.probes import has_probe
+from pyswarm.model.shares import SHARE_PREFIX, shares_as_labels
+
+AUTH_HEADER = "X-Registry-Auth"
+
+
+@attrs.frozen
+class Call:
+    """One call of the Engine API. ``kind`` and ``id`` identify the object that it writes. For a
+    creation, ``id`` is empty and the response has it."""
+
+    method: str
+    path: str
+    kind: str
+    id: str = ""
+    query: Mapping[str, Any] = attrs.field(factory=dict)
+    body: Json | None = attrs.field(default=None, repr=False)
+    headers: Mapping[str, str] = attrs.field(factory=dict, repr=False)
+
+    @property
+    def is_repeatable(self) -> bool:
+        """Whether the call can be repeated safely if its outcome is unknown: a change names the
+        version it replaces, and a second removal has no effect."""
+        return bool(self.id)
+
+
+def call_for(request: Any, mirror: Mirror) -> Call:
+    """Return the call for a request. Raises ``Unimplemented`` for what a Docker swarm cannot do,
+    and ``OutOfSequence`` if the object is known to have changed."""
+    make = _CALLS.get(type(request))
+    if make is None:
+        action, hint = _UNSUPPORTED.get(type(request), (f"take {type(request).__name__}", ""))
+        raise Unimplemented(f"a Docker swarm cannot {action}", hint=hint)
+    return make(request, mirror)
+
+
+# -- services
+
+
+def _create_service(request: requests.CreateService, mirror: Mirror) -> Call:
+    if request.after:
+        raise Unimplemented("Docker services do not wait for others to start first")
+    _check_settings(request.spec)
+    body = show_service_spec(request.spec)
+    return Call(
+        "POST", "/services/create", "service", body=body, headers=_auth_header(request.spec)
+    )
+
+
+def _update_service(request: requests.UpdateService, mirror: Mirror) -> Call:
+    document = _current_json(mirror, "service", request.service_id, request.version)
+    path = f"/services/{request.service_id}/update"
+    query: dict[str, Any] = {"version": request.version}
+    if request.resume:
+        raise Unimplemented(
+            "a Docker swarm does not resume a paused update",
+            hint="update the service with force=True, or roll it back",
+        )
+    if request.remove:
+        raise Unimplemented(
+            "a Docker swarm cannot be told which replicas to remove",
+            hint="scale without remove, or run a service for each replica",
+        )
+    if request.rollback:
+        return Call(
+            *("POST", path, "service", request.service_id),
+            query={**query, "rollback": "previous"},
+            body=document["Spec"],
+        )
+    service = mirror.store.service(request.service_id)
+    assert service is not None and request.spec is not None
+    update = service.update_status
+    if request.reason and update is not None and not update.state.has_ended:
+        raise FailedPrecondition(
+            f"the update of {service.spec.name} is {update.state}, and scaling would begin another"
+        )
+    _check_settings(request.spec, shares_as_labels(service.spec).labels)
+    old, new = show_service_spec(service.spec), show_service_spec(request.spec)
+    if request.reason:  # a request of its own would replace the spec that a rollback restores
+        new["Labels"] = {**new["Labels"], AUTOSCALED_LABEL: "true"}
+    return Call(
+        *("POST", path, "service", request.service_id),
+        query=query,
+        body=merge_change(document["Spec"], old, new),
+        headers=_auth_header(request.spec),
+    )
+
+
+def _check_settings(spec: ServiceSpec, current_labels: Labels = no_labels) -> None:
+    """Refuse pyswarm's own settings, which Docker would treat as labels without effect."""
+    if spec.task.grants is not None or GRANTS_LABEL in spec.labels:
+        raise Unimplemented(
+            "a Docker swarm cannot give grants to its tasks", hint="leave the grants out"
+        )
+    if env_secrets_of(spec.task.container):
+        raise Unimplemented(
+            "a Docker swarm cannot give secrets to its tasks as variables",
+            hint="use secrets in place of env_secrets, and read the files in /run/secrets",
+        )
+    if has_probe(spec):
+        raise Unimplemented(
+            "a Docker swarm has no TCP or HTTP probes", hint="use a health check command"
+        )
+    labels = _changed_labels(shares_as_labels(spec).labels, current_labels)
+    for name in labels:
+        if name.startswith(SHARE_PREFIX):
+            raise Unimplemented(
+                "a Docker swarm cannot reserve a share of a generic resource",
+                hint="reserve whole units",
+            )
+        if name == PROXY_LABEL or name in own_settings(labels):
+            raise Unimplemented(f"a Docker swarm does not have the setting {name}")
+    check_settings(attrs.evolve(spec, labels=labels))  # only misspelt settings are left
+
+
+def _changed_labels(labels: Labels, current: Labels) -> dict[str, str]:
+    """Return the labels that a request sets. Those that another client has set are left alone."""
+    return {name: value for name, value in labels.items() if current.get(name) != value}
+
+
+def is_same_service(wanted: ServiceSpec, current: ServiceSpec) -> bool:
+    """Return whether an update would change nothing. The engine's JSON fills in defaults, and its
+    managers drop a mount's consistency. They never return credentials, so those always count."""
+    documents = show_service_spec(wanted), show_service_spec(current)
+    for document in documents:
+        for mount in document["TaskTemplate"].get("ContainerSpec", {}).get("Mounts", ()):
+            mount.pop("Consistency", None)
+    return documents[0] == documents[1] and not _auth_header(wanted)
+
+
+def job_stopping_call(job: Service, mirror: Mirror) -> Call:
+    """Return a call that stops the tasks of a job, by starting a run that has none. Docker's
+    managers leave them running if the job is only removed."""
+    spec = _current_json(mirror, "service", job.id, job.version)["Spec"]
+    if isinstance(job.spec.mode, ReplicatedJob):
+        spec = {**spec, "Mode": {"ReplicatedJob": {"MaxConcurrent": 0, "TotalCompletions": 0}}}
+    else:
+        nowhere = {"Constraints": ["node.id==none"]}
+        spec = {**spec, "TaskTemplate": {**spec["TaskTemplate"], "Placement": nowhere}}
+    path = f"/services/{job.id}/update"
+    return Call("POST", path, "service", job.id, {"version": job.version}, spec)
+
+
+def _auth_header(spec: ServiceSpec) -> dict[str, str]:
+    """Return the header with the registry's credentials, which are not sent in the spec."""
+    container = spec.task.container
+    sealed = sealed_auth(container.registry_auth) if container is not None else None
+    return {} if sealed is None else {AUTH_HEADER: payload_of(sealed).decode("utf-8", "replace")}
+
+
+# -- networks, secrets, configs
+
+
+def _create_network(request: requests.CreateNetwork, mirror: Mirror) -> Call:
+    if any(config.reserved for config in request.spec.ipam.configs):
+        raise Unimplemented(
+            "a Docker swarm does not reserve single addresses of a network",
+            hint="give the network an ip_range that excludes them",
+        )
+    return Call("POST", "/networks/create", "network", body=show_network_request(request.spec))
+
+
+def _create_payload(request: requests.CreateSecret | requests.CreateConfig, mirror: Mirror) -> Call:
+    if request.payload is None and request.spec.driver is None:
+        raise FailedPrecondition(
+            f"the previous content of {request.spec.name} cannot be read: "
+            "Docker never returns secret data",
+            hint="deploy the files that contain it",
+        )
+    data = b"" if request.payload is None else payload_of(request.payload)
+    if isinstance(request, requests.CreateSecret):
+        spec = show_secret(Secret("", _with_origin(request, "secret", mirror)))["Spec"]
+        if request.payload is not None:
+            spec["Data"] = base64.b64encode(data).decode()
+            spec["Labels"] = _labels_with_digest(mirror, spec["Name"], spec["Labels"], data)
+        return Call("POST", "/secrets/create", "secret", body=spec)
+    if request.spec.driver is not None:
+        raise Unimplemented("Docker has no drivers for configs")
+    spec = show_config(Config("", _with_origin(request, "config", mirror)), data)["Spec"]
+    return Call("POST", "/configs/create", "config", body=spec)
+
+
+def _with_origin(
+    request: requests.CreateSecret | requests.CreateConfig, kind: str, mirror: Mirror
+) -> Any:
+    """Return the spec of a new secret or config, with the labels that name its earlier versions."""
+    spec, labels = request.spec, {**request.spec.labels}
+    if replaced := [old for id in request.replaces if (old := mirror.store.get(kind, id))]:
+        oldest = replaced[0]
+        earlier = oldest.predecessors.names if oldest.predecessors else ()
+        first_name = earlier[0] if earlier else oldest.version_of or oldest.spec.name
+        names = recorded_names([first_name, *earlier, *(old.spec.name for old in replaced)])
+        labels[ORIGIN_LABEL] = ",".join(names)
+        if oldest.has_recorded_origin:
+            labels[VERSION_LABEL] = first_name
+    elif re.search(r"_v\d+$", spec.name, re.IGNORECASE):
+        labels[VERSION_LABEL] = request.version_of or spec.name
+    return attrs.evolve(spec, labels=labels)
+
+
+def _labels_with_digest(mirror: Mirror, name: str, labels: Json, payload: bytes) -> Json:
+    """Return a secret's labels, with its digest (:mod:`.secret_digests`) if it belongs to a stack.
+    Only the secrets of stacks are ever compared."""
+    token = mirror.store.swarm.root_ca.manager_token
+    if not token or NAMESPACE not in labels:
+        return labels
+    return {**labels, DIGEST_LABEL: secret_digest(token, name, payload)}
+
+
+def comparison_call(secret: Secret, payload: bytes, mirror: Mirror) -> Call:
+    """Return a call that adds the digest label to a secret. The engine refuses it with
+    ``InvalidArgument`` if the secret has another payload."""
+    document = _current_json(mirror, "secret", secret.id, secret.version)["Spec"]
+    labels = _labels_with_digest(mirror, secret.spec.name, document.get("Labels") or {}, payload)
+    return Call(
+        *("POST", f"/secrets/{secret.id}/update", "secret", secret.id),
+        query={"version": secret.version},
+        body={**document, "Labels": labels, "Data": base64.b64encode(payload).decode()},
+    )
+
+
+def _update_labels(request: requests.UpdateSecret | requests.UpdateConfig_, mirror: Mirror) -> Call:
+    kind = "secret" if isinstance(request, requests.UpdateSecret) else "config"
+    document = _current_json(mirror, kind, request.id, request.version)
+    current_labels = document["Spec"].get("Labels") or {}
+    hidden = {name: value for name, value in current_labels.items() if name in HIDDEN_LABELS}
+    return Call(
+        *("POST", f"/{kind}s/{request.id}/update", kind, request.id),
+        query={"version": request.version},
+        body={**document["Spec"], "Labels": {**request.labels, **hidden}},
+    )
+
+
+# -- nodes and the swarm
+
+
+def _update_node(request: requests.UpdateNode, mirror: Mirror) -> Call:
+    document = _current_json(mirror, "node", request.node_id, request.version)
+    node = mirror.store.node(request.node_id)
+    assert node is not None
+    if request.spec.membership is not node.spec.membership:
+        raise InvalidArgument("the membership of a node cannot be changed")
+    # Every drain of Docker is a forced one, and nothing there would remove that label afterwards.
+    spec = request.spec
+    if spec.labels.get(DRAIN_PACE) == FORCED:
+        spec = with_labels(spec, {DRAIN_PACE: None})
+    for name in _changed_labels(spec.labels, node.spec.labels):
+        if name.startswith(TAINT_PREFIX):
+            raise Unimplemented(
+                "a Docker swarm has no taints",
+                hint="label the node, and keep other services off it with a constraint",
+            )
+        if name.startswith((DRAIN_ORDER, DRAIN_PACE, MAINTENANCE)):
+            raise Unimplemented(f"a Docker swarm does not have the setting {name}")
+    return Call(
+        *("POST", f"/nodes/{request.node_id}/update", "node", request.node_id),
+        query={"version": request.version},
+        body=merge_change(document["Spec"], show_node_spec(node.spec), show_node_spec(spec)),
+    )
+
+
+def _remove_node(request: requests.RemoveNode, mirror: Mirror) -> Call:
+    query = {"force": True} if request.force else {}
+    return Call("DELETE", f"/nodes/{request.node_id}", "node", request.node_id, query)
+
+
+def _update_swarm(request: requests.UpdateSwarm, mirror: Mirror) -> Call:
+    if request.root_ca is not None:
+        raise Unimplemented(
+            "rotating the root CA is not supported on a Docker swarm",
+            hint="docker swarm ca --rotate",
+        )
+    swarm = mirror.store.swarm
+    document = _current_json(mirror, "swarm", swarm.id, request.version)
+    query: dict[str, Any] = {
+        "version": request.version,
+        "rotateWorkerToken": bool(request.rotate_worker_token),
+        "rotateManagerToken": bool(request.rotate_manager_token),
+        # When autolock is switched on, Docker creates a key itself.
+        "rotateManagerUnlockKey": request.rotate_unlock_key is not None and swarm.spec.autolock,
+    }
+    return Call(
+        *("POST", "/swarm/update", "swarm", swarm.id),
+        query=query,
+        body=merge_change(document["Spec"], spec_json(swarm.spec), spec_json(request.spec)),
+    )
+
+
+def _current_json(mirror: Mirror, kind: str, id: str, version: int) -> Json:
+    """Return the engine's description of the object at the version that a change replaces."""
+    document, stored = mirror.said(kind, id), mirror.store.get(kind, id)
+    if document is None or stored is None:
+        raise NotFound(f"{kind} {id} not found")
+    if stored.version != version:
+        raise OutOfSequence("update out of sequence")
+    return document
+
+
+def _removal_factory(kind: str, field: str) -> Callable[[Any, Mirror], Call]:
+    def make(request: Any, mirror: Mirror) -> Call:
+        id = getattr(request, field)
+        return Call("DELETE", f"/{kind}s/{id}", kind, id)
+
+    return make
+
+
+def _remove_task(request: requests.RemoveTask, mirror: Mirror) -> Call:
+    raise Unimplemented(
+        "a Docker swarm removes tasks itself",
+        hint="scale the service, or update it with force=True for new tasks",
+    )
+
+
+_UNSUPPORTED = {
+    requests.MoveTasks: (
+        "move single tasks",
+        "`docker service update --force` reschedules all tasks of a service",
+    )
+}
+_CALLS: dict[type, Callable[[Any, Mirror], Call]] = {
+    requests.CreateService: _create_service,
+    requests.UpdateService: _update_service,
+    requests.RemoveService: _removal_factory("service", "service_id"),
+    requests.CreateNetwork: _create_network,
+    requests.RemoveNetwork: _removal_factory("network", "id"),
+    requests.CreateSecret: _create_payload,
+    requests.CreateConfig: _create_payload,
+    requests.UpdateSecret: _update_labels,
+    requests.UpdateConfig_: _update_labels,
+    requests.RemoveSecret: _removal_factory("secret", "id"),
+    requests.RemoveConfig: _removal_factory("config", "id"),
+    requests.UpdateNode: _update_node,
+    requests.RemoveNode: _remove_node,
+    requests.UpdateSwarm: _update_swarm,
+    requests.RemoveTask: _remove_task,
+}

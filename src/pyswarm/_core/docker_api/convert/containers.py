@@ -1,0 +1,255 @@
+"""Conversion of ``ContainerSpec``, the program that a task runs.
+
+It raises the errors of Docker's conversion, with its messages (moby
+``daemon/cluster/convert/container.go``), and corrects the same things silently: a mount without a
+type is a bind mount, empty bind options are dropped, and an unknown isolation is the default.
+"""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Collection
+from typing import Any, NoReturn
+
+from pyswarm._core.docker_api.convert.mounts import mount_of, show_mount
+from pyswarm._core.docker_api.convert.parts import (
+    GoStruct,
+    StructMapping,
+    duration_or_none,
+    nonnull,
+    omitempty,
+    seconds_or_none,
+)
+from pyswarm._core.docker_api.errors import Refused
+from pyswarm.errors import InvalidArgument
+from pyswarm.model import (
+    ConfigReference,
+    ContainerSpec,
+    CredentialSpec,
+    DNSConfig,
+    Healthcheck,
+    Privileges,
+    SecretReference,
+    SELinuxContext,
+    Ulimit,
+)
+
+ISOLATIONS = ("process", "hyperv")  # any other word means Docker's `default`
+
+
+PLAIN_FIELDS = {
+    "Image": "image",
+    "Command": "command",
+    "Args": "args",
+    "Env": "env",
+    "Dir": "dir",
+    "User": "user",
+    "Groups": "groups",
+    "Hostname": "hostname",
+    "Labels": "labels",
+    "StopSignal": "stop_signal",
+    "TTY": "tty",
+    "OpenStdin": "open_stdin",
+    "ReadOnly": "read_only",
+    "Init": "init",
+    "Hosts": "hosts",
+    "Sysctls": "sysctls",
+    "CapabilityAdd": "capability_add",
+    "CapabilityDrop": "capability_drop",
+    "OomScoreAdj": "oom_score_adj",
+}
+"""Fields that need no conversion."""
+
+HEALTH = StructMapping(
+    Healthcheck,
+    durations=("interval", "timeout", "start_period", "start_interval"),
+    Test="test",
+    Interval="interval",
+    Timeout="timeout",
+    StartPeriod="start_period",
+    StartInterval="start_interval",
+    Retries="retries",
+)
+DNS = StructMapping(DNSConfig, Nameservers="nameservers", Search="search", Options="options")
+SELINUX = StructMapping(
+    SELinuxContext, Disable="disable", User="user", Role="role", Type="type", Level="level"
+)
+ULIMIT = StructMapping(Ulimit, Name="name", Hard="hard", Soft="soft")
+
+
+def container_of(data: GoStruct, pids: int) -> ContainerSpec:
+    """Convert a decoded body to a container spec; ``pids`` comes from the resource limits."""
+    isolation = data.text("Isolation").lower()
+    return ContainerSpec(
+        **{"image": "", **data.plain(PLAIN_FIELDS)},
+        privileges=_privileges_of(data.pointer("Privileges")),  # first, to report its errors first
+        configs=data.converted("Configs", _config_of),
+        mounts=data.converted("Mounts", mount_of),
+        secrets=data.converted("Secrets", _secret_of),
+        stop_grace_period=seconds_or_none(data.given("StopGracePeriod")),
+        healthcheck=HEALTH.from_pointer(data.pointer("Healthcheck")),
+        dns=DNS.from_pointer(data.pointer("DNSConfig")),
+        isolation=isolation if isolation in ISOLATIONS else "",
+        pids_limit=pids,
+        ulimits=data.converted("Ulimits", ULIMIT.from_struct),
+    )
+
+
+def show_container(spec: ContainerSpec, empty_parts: Collection[str] = ()) -> dict[str, Any]:
+    """Convert a container spec to JSON, without registry credentials. ``empty_parts`` names parts
+    that the request had without content."""
+    return {
+        **omitempty(
+            Image=spec.image,
+            Labels=dict(spec.labels),
+            Command=spec.command,
+            Args=spec.args,
+            Hostname=spec.hostname,
+            Env=spec.env,
+            Dir=spec.dir,
+            User=spec.user,
+            Groups=spec.groups,
+        ),
+        **nonnull(Privileges=_show_privileges(spec.privileges), Init=spec.init),
+        **omitempty(
+            StopSignal=spec.stop_signal,
+            TTY=spec.tty,
+            OpenStdin=spec.open_stdin,
+            ReadOnly=spec.read_only,
+            Mounts=[show_mount(mount, empty_parts) for mount in spec.mounts],
+        ),
+        **nonnull(
+            StopGracePeriod=duration_or_none(spec.stop_grace_period),
+            Healthcheck=HEALTH.show(spec.healthcheck),
+        ),
+        **omitempty(Hosts=spec.hosts),
+        **nonnull(DNSConfig=DNS.show(spec.dns)),
+        **omitempty(
+            Secrets=[_show_secret(ref) for ref in spec.secrets],
+            Configs=[_show_config(ref) for ref in spec.configs],
+            Isolation=spec.isolation or "default",
+            Sysctls=dict(spec.sysctls),
+            CapabilityAdd=spec.capability_add,
+            CapabilityDrop=spec.capability_drop,
+            Ulimits=[ULIMIT.show_all_fields(ulimit) for ulimit in spec.ulimits],
+            OomScoreAdj=spec.oom_score_adj,
+        ),
+    }
+
+
+# -- references to secrets and configs
+
+
+def _secret_of(data: GoStruct) -> SecretReference:
+    id, name = data.text("SecretID"), data.text("SecretName")
+    return SecretReference(id, name, **_file_of("secret", data.pointer("File"), id and name))
+
+
+def _config_of(data: GoStruct) -> ConfigReference:
+    id, name, file = data.text("ConfigID"), data.text("ConfigName"), data.pointer("File")
+    if data.pointer("Runtime") is not None:
+        if file is not None:
+            raise InvalidArgument("invalid Config: cannot specify both File and Runtime")
+        return ConfigReference(id, name, runtime=True)
+    if file is None:
+        raise InvalidArgument("invalid Config: either File or Runtime should be set")
+    return ConfigReference(id, name, **_file_of("config", file, id and name))
+
+
+def _file_of(kind: str, file: GoStruct | None, id_and_name: str) -> dict[str, Any]:
+    """Convert a reference's file. The managers refuse a reference without id or name."""
+    if file is None:
+        if id_and_name:
+            _refuse_reference(f"malformed {kind} reference, no target provided")
+        return {}
+    if id_and_name and not file.text("Name"):
+        _refuse_reference(f"malformed file {kind} reference, invalid target file name provided")
+    return {
+        "target": file.text("Name"),
+        "uid": file.text("UID"),
+        "gid": file.text("GID"),
+        "mode": file.number("Mode"),
+    }
+
+
+def _refuse_reference(text: str) -> NoReturn:
+    """Refuse a reference without a target file, as Docker's managers do. The check is made here
+    because pyswarm's managers would use the reference's name as the target."""
+    raise Refused(400, f"rpc error: code = InvalidArgument desc = {text}")
+
+
+def _show_secret(ref: SecretReference) -> dict[str, Any]:
+    return {
+        "File": _show_file(ref, ref.target or ref.secret_name),
+        "SecretID": ref.secret_id,
+        "SecretName": ref.secret_name,
+    }
+
+
+def _show_config(ref: ConfigReference) -> dict[str, Any]:
+    if ref.runtime:
+        target: dict[str, Any] = {"Runtime": {}}
+    else:
+        target = {"File": _show_file(ref, ref.target or ref.config_name)}
+    return {**target, "ConfigID": ref.config_id, "ConfigName": ref.config_name}
+
+
+def _show_file(ref: SecretReference | ConfigReference, name: str) -> dict[str, Any]:
+    return {"Name": name, "UID": ref.uid, "GID": ref.gid, "Mode": ref.mode}
+
+
+# -- health, DNS, privileges
+
+
+def _privileges_of(data: GoStruct | None) -> Privileges | None:
+    if data is None:
+        return None
+    seccomp, apparmor = data.pointer("Seccomp"), data.pointer("AppArmor")
+    return Privileges(
+        credential_spec=_credentials_of(data.pointer("CredentialSpec")),
+        selinux_context=SELINUX.from_pointer(data.pointer("SELinuxContext")),
+        seccomp_mode=seccomp.text("Mode") if seccomp is not None else "",
+        seccomp_profile=seccomp.data("Profile") if seccomp is not None else b"",
+        apparmor_mode=apparmor.text("Mode") if apparmor is not None else "",
+        no_new_privileges=data.flag("NoNewPrivileges"),
+    )
+
+
+def _credentials_of(data: GoStruct | None) -> CredentialSpec | None:
+    if data is None:
+        return None
+    present = [f'"{key.lower()}"' for key in ("Config", "File", "Registry") if data.text(key)]
+    refusal = ""
+    if not present:
+        refusal = 'must either provide "file", "registry", or "config" for credential spec'
+    elif len(present) == 2:
+        refusal = f"cannot specify both {present[0]} and {present[1]} credential specs"
+    elif len(present) == 3:
+        refusal = 'cannot specify both "config", "file", and "registry" credential specs'
+    if refusal:
+        raise InvalidArgument(f"invalid CredentialSpec: {refusal}")
+    return CredentialSpec(data.text("File"), data.text("Registry"), data.text("Config"))
+
+
+def _show_privileges(privileges: Privileges | None) -> dict[str, Any] | None:
+    if privileges is None:
+        return None
+    credentials, selinux = privileges.credential_spec, privileges.selinux_context
+    seccomp = omitempty(
+        Mode=privileges.seccomp_mode, Profile=base64.b64encode(privileges.seccomp_profile).decode()
+    )
+    return {
+        "CredentialSpec": None
+        if credentials is None
+        else {
+            "Config": credentials.config,
+            "File": credentials.file,
+            "Registry": credentials.registry,
+        },
+        "SELinuxContext": None if selinux is None else SELINUX.show_all_fields(selinux),
+        **omitempty(
+            Seccomp=seccomp,
+            AppArmor=omitempty(Mode=privileges.apparmor_mode),
+            NoNewPrivileges=privileges.no_new_privileges,
+        ),
+    }

@@ -1,0 +1,153 @@
+"""Conversion of a container's mounts."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection
+from typing import Any
+
+import attrs
+
+from pyswarm._core.docker_api.convert.parts import (
+    GoStruct,
+    StructMapping,
+    driver,
+    go_quote,
+    nonnull,
+    omitempty,
+)
+from pyswarm.errors import InvalidArgument
+from pyswarm.model import BindOptions, Mount, MountType, TmpfsOptions, VolumeOptions
+from pyswarm.model.parse import tmpfs_options
+from pyswarm.model.specs import EMPTY_DRIVER, PROPAGATIONS
+
+BIND = StructMapping(
+    BindOptions,
+    Propagation="propagation",
+    NonRecursive="non_recursive",
+    CreateMountpoint="create_mountpoint",
+    ReadOnlyNonRecursive="read_only_non_recursive",
+    ReadOnlyForceRecursive="read_only_force_recursive",
+)
+
+
+def mount_of(data: GoStruct) -> Mount:
+    """Convert a decoded body to a mount; as in Docker, the default type is a bind mount.
+
+    Options that a service's mount cannot have (of an image or a cluster volume) are refused.
+    """
+    kind = _type_of(data.text("Type"))
+    for field, allowed_type in (("ImageOptions", None), ("ClusterOptions", MountType.CLUSTER)):
+        if data.pointer(field) is not None and kind is not allowed_type:
+            raise InvalidArgument(
+                f'invalid mount config for type "{kind}": field {field} must not be specified'
+            )
+    return Mount(
+        target=data.text("Target"),
+        source=data.text("Source"),
+        type=kind,
+        read_only=data.flag("ReadOnly"),
+        consistency=data.text("Consistency"),
+        bind=_bind_of(data.pointer("BindOptions")),
+        volume=_volume_of(data.pointer("VolumeOptions")),
+        tmpfs=_tmpfs_of(data.pointer("TmpfsOptions")),
+    )
+
+
+def empty_driver(data: GoStruct) -> str:
+    """Return the entry in ``TaskSpec.given`` for a mount whose volume has an empty driver, as the
+    CLI sends it; "" for any other mount."""
+    options = data.pointer("VolumeOptions")
+    config = None if options is None else options.pointer("DriverConfig")
+    if config is None or config.text("Name") or config.map("Options"):
+        return ""
+    return f"{EMPTY_DRIVER} {data.text('Target')}"
+
+
+def show_mount(mount: Mount, empty_parts: Collection[str] = ()) -> dict[str, Any]:
+    """Convert a mount to JSON; ``empty_parts`` is the field ``given`` of its task's spec."""
+    return {
+        **omitempty(
+            Type=str(mount.type),
+            Source=mount.source,
+            Target=mount.target,
+            ReadOnly=mount.read_only,
+            Consistency=mount.consistency,
+        ),
+        **nonnull(
+            BindOptions=_show_bind(mount.bind),
+            VolumeOptions=_show_volume(
+                mount.volume, f"{EMPTY_DRIVER} {mount.target}" in empty_parts
+            ),
+            TmpfsOptions=_show_tmpfs(mount.tmpfs),
+        ),
+    }
+
+
+def _type_of(word: str) -> MountType:
+    """Convert a mount's type. As in Docker, only containers can mount images, not services."""
+    if not word:
+        return MountType.BIND
+    for kind in MountType:
+        if str(kind) == word.lower() and kind is not MountType.IMAGE:
+            return kind
+    raise InvalidArgument(f"invalid MountType: {go_quote(word)}")
+
+
+def _bind_of(data: GoStruct | None) -> BindOptions | None:
+    options = BIND.from_pointer(data)
+    if options is None:
+        return None
+    propagation = options.propagation.lower()
+    if propagation and propagation not in PROPAGATIONS:
+        raise InvalidArgument(f"invalid MountPropagation: {go_quote(options.propagation)}")
+    options = attrs.evolve(options, propagation=propagation)
+    return None if options == BindOptions() else options
+
+
+def _show_bind(options: BindOptions | None) -> dict[str, Any] | None:
+    if options is None:
+        return None
+    return BIND.show(attrs.evolve(options, propagation=options.propagation or PROPAGATIONS[0]))
+
+
+def _volume_of(data: GoStruct | None) -> VolumeOptions | None:
+    if data is None:
+        return None
+    config = data.pointer("DriverConfig")
+    return VolumeOptions(
+        no_copy=data.flag("NoCopy"),
+        labels=data.map("Labels"),
+        driver=config.text("Name") if config is not None else "",
+        driver_options=config.map("Options") if config is not None else {},
+        subpath=data.text("Subpath"),
+    )
+
+
+def _show_volume(options: VolumeOptions | None, has_driver: bool) -> dict[str, Any] | None:
+    if options is None:
+        return None
+    config = driver(options.driver, options.driver_options)
+    return {
+        **omitempty(NoCopy=options.no_copy, Labels=dict(options.labels), Subpath=options.subpath),
+        **nonnull(DriverConfig=config if config or has_driver else None),
+    }
+
+
+def _tmpfs_of(data: GoStruct | None) -> TmpfsOptions | None:
+    if data is None:
+        return None
+    options = [list(option) for option in data.given("Options") or ()]
+    return TmpfsOptions(
+        size_bytes=data.number("SizeBytes"),
+        mode=data.number("Mode"),
+        options=json.dumps(options, separators=(",", ":")) if options else "",
+    )
+
+
+def _show_tmpfs(options: TmpfsOptions | None) -> dict[str, Any] | None:
+    if options is None:
+        return None
+    return omitempty(
+        SizeBytes=options.size_bytes, Mode=options.mode, Options=tmpfs_options(options.options)
+    )

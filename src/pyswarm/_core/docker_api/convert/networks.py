@@ -1,0 +1,175 @@
+"""Conversion of networks: create requests, lists and inspection, and the attachments of tasks."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from pyswarm._core.docker_api.convert.parts import (
+    GoStruct,
+    StructMapping,
+    common_fields,
+    driver,
+    name_and_labels,
+    omitempty,
+    sorted_map,
+)
+from pyswarm._core.docker_api.messages import ApiVersion
+from pyswarm._core.docker_api.rendering import format_time
+from pyswarm.model import IPAMConfig, IPAMOptions, Network, NetworkSpec
+from pyswarm.model.objects import PREDEFINED_LABEL as PREDEFINED_LABEL
+
+SCOPE = "swarm"
+IPAM_DRIVER = "default"
+DEFAULT_INGRESS = NetworkSpec(name="ingress", ingress=True)
+"""The network that every new swarm creates itself, without a request that describes it."""
+
+WITH_IPV4: ApiVersion = (1, 48)  # the first version that shows whether a network has IPv4
+
+
+RANGE = StructMapping(
+    IPAMConfig, Subnet="subnet", IPRange="range", Gateway="gateway", AuxiliaryAddresses="reserved"
+)
+ATTACHMENT_RANGE = StructMapping(IPAMConfig, Subnet="subnet", Range="range", Gateway="gateway")
+"""The same range in a task's attachment."""
+
+
+def network_spec_of(data: GoStruct) -> NetworkSpec:
+    """Convert a decoded create request to a network spec."""
+    source = data.pointer("ConfigFrom")
+    return NetworkSpec(
+        name=data.text("Name"),
+        labels=data.map("Labels"),
+        driver=data.text("Driver"),
+        driver_options=data.map("Options"),
+        ipv6=data.flag("EnableIPv6"),
+        internal=data.flag("Internal"),
+        attachable=data.flag("Attachable"),
+        ingress=data.flag("Ingress"),
+        ipam=_ipam_of(data.pointer("IPAM")),
+        config_from="" if source is None else source.text("Network"),
+    )
+
+
+def _ipam_of(data: GoStruct | None) -> IPAMOptions:
+    if data is None:
+        return IPAMOptions()
+    configs = tuple(RANGE.from_struct(config) for config in data.each("Config"))
+    return IPAMOptions(data.text("Driver") or IPAM_DRIVER, configs, data.map("Options"))
+
+
+def show_network_request(spec: NetworkSpec) -> dict[str, Any]:
+    """Convert a network spec to the request that creates it."""
+    return {
+        "Name": spec.name,
+        "Driver": spec.driver,
+        "EnableIPv6": spec.ipv6,
+        "Internal": spec.internal,
+        "Attachable": spec.attachable,
+        "IPAM": {
+            "Driver": spec.ipam.driver,
+            "Config": [RANGE.show_all_fields(config) for config in spec.ipam.configs],
+            "Options": dict(spec.ipam.options),
+        },
+        "Options": dict(spec.driver_options),
+        "Labels": dict(spec.labels),
+        **omitempty(Ingress=spec.ingress, ConfigFrom=omitempty(Network=spec.config_from)),
+    }
+
+
+def show_network(network: Network, version: ApiVersion) -> dict[str, Any]:
+    """Convert a network to JSON for a list, without what runs on this node."""
+    spec = network.spec
+    is_allocated = bool(network.ipam)
+    return network_resource(
+        version,
+        Name=spec.name,
+        Id=network.id,
+        Created=format_time(network.created_at),
+        Scope=SCOPE,
+        Driver=spec.driver,
+        EnableIPv6=spec.ipv6,
+        IPAM={
+            "Driver": (spec.ipam.driver or IPAM_DRIVER) if is_allocated else "",
+            "Options": (dict(spec.ipam.options) or None) if is_allocated else None,
+            "Config": [RANGE.show(config) for config in network.ipam],
+        },
+        Internal=spec.internal,
+        Attachable=spec.attachable,
+        Ingress=spec.ingress,
+        ConfigFrom={"Network": spec.config_from},
+        Options=_options(network) or None,
+        Labels=dict(spec.labels) or None,
+    )
+
+
+def network_resource(version: ApiVersion, **raw: Any) -> dict[str, Any]:
+    """Return all fields of a network, in Docker's order; missing ones have Go's zero values."""
+    ipv4 = {"EnableIPv4": True} if version >= WITH_IPV4 else {}
+    return {
+        "Name": raw["Name"],
+        "Id": raw["Id"],
+        "Created": raw["Created"],
+        "Scope": raw["Scope"],
+        "Driver": raw["Driver"],
+        **ipv4,
+        "EnableIPv6": raw.get("EnableIPv6", False),
+        "IPAM": raw["IPAM"],
+        "Internal": raw.get("Internal", False),
+        "Attachable": raw.get("Attachable", False),
+        "Ingress": raw.get("Ingress", False),
+        "ConfigFrom": raw.get("ConfigFrom", {"Network": ""}),
+        "ConfigOnly": False,
+        "Containers": raw.get("Containers"),
+        "Options": raw["Options"],
+        "Labels": raw["Labels"],
+    }
+
+
+def _options(network: Network) -> dict[str, str]:
+    """Return the requested driver options, and the options that the driver chose (VXLAN ids)."""
+    return sorted_map({**network.spec.driver_options, **network.driver_state})
+
+
+# -- in a task
+
+
+def show_attached_network(network: Network) -> dict[str, Any]:
+    """Convert a network to JSON as part of a task's attachment."""
+    spec = network.spec
+    document = {
+        **common_fields(network),
+        "Spec": {
+            **name_and_labels(spec.name, spec.labels),
+            "DriverConfiguration": {}
+            if spec == DEFAULT_INGRESS
+            else driver(spec.driver, spec.driver_options),
+            **omitempty(
+                IPv6Enabled=spec.ipv6,
+                Internal=spec.internal,
+                Attachable=spec.attachable,
+                Ingress=spec.ingress,
+                IPAMOptions=_show_requested_ipam(spec),
+                ConfigFrom=omitempty(Network=spec.config_from),
+            ),
+            "Scope": SCOPE,
+        },
+        "DriverState": driver(spec.driver, _options(network)) if network.driver_state else {},
+    }
+    if network.ipam:
+        document["IPAMOptions"] = {
+            "Driver": driver(spec.ipam.driver or IPAM_DRIVER, spec.ipam.options),
+            "Configs": [ATTACHMENT_RANGE.show(config) for config in network.ipam],
+        }
+    return document
+
+
+def _show_requested_ipam(spec: NetworkSpec) -> dict[str, Any]:
+    """Return the IPAM options that were requested; empty for the swarm's own network."""
+    if spec == DEFAULT_INGRESS:
+        return {"Driver": {}}
+    if not spec.ipam.driver and not spec.ipam.configs:
+        return {}
+    return {
+        "Driver": driver(spec.ipam.driver, spec.ipam.options),
+        **omitempty(Configs=[ATTACHMENT_RANGE.show(config) for config in spec.ipam.configs]),
+    }

@@ -1,0 +1,335 @@
+"""Conversion of services: their spec, their endpoint, and the state of their update."""
+
+from __future__ import annotations
+
+from collections.abc import Container, Sequence
+from typing import Any
+
+import attrs
+
+from pyswarm._core.docker_api.convert.parts import (
+    GoStruct,
+    common_fields,
+    duration,
+    enum_member,
+    go_quote,
+    json_number,
+    name_and_labels,
+    nonnull,
+    omitempty,
+    seconds,
+    version,
+)
+from pyswarm._core.docker_api.convert.tasks import (
+    PLUGIN,
+    show_port,
+    show_task_spec,
+    task_spec_of,
+    without_invalid_name_servers,
+)
+from pyswarm._core.docker_api.rendering import format_time
+from pyswarm.errors import InvalidArgument
+from pyswarm.model import (
+    DNSConfig,
+    EndpointMode,
+    EndpointSpec,
+    FailureAction,
+    Global,
+    GlobalJob,
+    JobStatus,
+    PortConfig,
+    Protocol,
+    PublishMode,
+    Replicated,
+    ReplicatedJob,
+    RestartPolicy,
+    Service,
+    ServiceMode,
+    ServiceSpec,
+    Task,
+    TaskSpec,
+    TaskState,
+    UpdateConfig,
+    UpdateOrder,
+    UpdateStatus,
+)
+from pyswarm.model.defaults import RESTART, ROLLBACK, STOP_GRACE_PERIOD, UPDATE
+from pyswarm.model.label_settings import fields_as_labels, fields_from_labels
+from pyswarm.model.specs import PLACEMENT, RESOURCES
+
+
+def service_spec_of(data: GoStruct) -> ServiceSpec:
+    """Convert a decoded body (:data:`.shapes.SERVICE_SPEC`) to a service spec.
+
+    Raises ``InvalidArgument`` where Docker's conversion fails, in the same order.
+    """
+    template = data.struct("TaskTemplate")
+    is_plugin = template.text("Runtime") == PLUGIN and template.pointer("PluginSpec") is not None
+    if is_plugin and data.struct("Mode").pointer("Replicated") is not None:
+        raise InvalidArgument("plugins must not use replicated mode")
+    spec = ServiceSpec(
+        name=data.text("Name"),
+        task=task_spec_of(template, data.each("Networks")),
+        update=_update_of(data.pointer("UpdateConfig")),
+        rollback=_update_of(data.pointer("RollbackConfig")),
+        endpoint=endpoint_spec_of(data.pointer("EndpointSpec")),
+        mode=Global() if is_plugin else _mode_of(data.struct("Mode")),
+        labels=data.map("Labels"),
+    )
+    return fields_from_labels(spec)
+
+
+def show_service_spec(spec: ServiceSpec) -> dict[str, Any]:
+    spec = fields_as_labels(spec)
+    return {
+        **name_and_labels(spec.name, spec.labels),
+        "TaskTemplate": show_task_spec(spec.task),
+        "Mode": _show_mode(spec.mode),
+        **nonnull(
+            UpdateConfig=_show_update(spec.update),
+            RollbackConfig=_show_update(spec.rollback),
+            EndpointSpec=None if spec.endpoint is None else _show_endpoint_spec(spec.endpoint),
+        ),
+    }
+
+
+def show_service(service: Service) -> dict[str, Any]:
+    """Convert a service to JSON, without the number of its tasks."""
+    previous = service.previous_spec
+    return {
+        **common_fields(service),
+        "Spec": _show_stored_spec(service.spec),
+        **nonnull(PreviousSpec=None if previous is None else _show_stored_spec(previous)),
+        "Endpoint": _show_endpoint(service),
+        **nonnull(
+            UpdateStatus=_show_update_status(service.update_status),
+            JobStatus=_show_job_status(service.job_status),
+        ),
+    }
+
+
+def _show_stored_spec(spec: ServiceSpec) -> dict[str, Any]:
+    task = without_invalid_name_servers(spec.task)
+    return show_service_spec(spec if task is spec.task else attrs.evolve(spec, task=task))
+
+
+def show_service_with_defaults(service: Service) -> dict[str, Any]:
+    """Convert a service to JSON, with defaults for missing settings (``insertDefaults``)."""
+    return show_service(attrs.evolve(service, spec=_with_defaults(service.spec)))
+
+
+def show_service_status(
+    service: Service, tasks: Sequence[Task], *, down: Container[str] = ()
+) -> dict[str, Any]:
+    """Return the number of running, desired and completed tasks (``status=true``).
+
+    ``down`` has the ids of the nodes that are down. Their tasks keep the state that was last
+    reported, and do not count as running, as in the docker CLI's own count for older engines.
+    """
+    iteration = service.job_status.iteration if service.job_status is not None else None
+    counted = [task for task in tasks if iteration is None or task.job_iteration == iteration]
+    running = sum(task.state is TaskState.RUNNING and task.node_id not in down for task in counted)
+    completed = sum(task.state is TaskState.COMPLETE for task in counted)
+    wanted = sum(task.desired_state is TaskState.RUNNING for task in counted)
+    match service.spec.mode:
+        case Replicated(replicas=replicas):
+            desired, completed = replicas, 0
+        case ReplicatedJob(max_concurrent=at_once):
+            desired = at_once  # as in Docker, even when all are complete
+        case GlobalJob():
+            desired = sum(
+                task.desired_state is TaskState.COMPLETE and task.state is not TaskState.COMPLETE
+                for task in counted
+            )
+        case _:
+            desired, completed = wanted, 0
+    return {"RunningTasks": running, "DesiredTasks": desired, "CompletedTasks": completed}
+
+
+def total_completions(job: ReplicatedJob) -> int:
+    """Return the number of completions that a job needs."""
+    return job.max_concurrent if job.total_completions is None else job.total_completions
+
+
+# -- modes
+
+
+def _mode_of(data: GoStruct) -> ServiceMode:
+    modes = data.present(_MODES)
+    if len(modes) > 1:
+        raise InvalidArgument("must specify only one service mode")
+    raw = data.struct(modes[0]) if modes else GoStruct({})
+    match modes[0] if modes else "Replicated":
+        case "Global":
+            return Global()
+        case "GlobalJob":
+            return GlobalJob()
+        case "ReplicatedJob":
+            concurrent = raw.given("MaxConcurrent")
+            concurrent = 1 if concurrent is None else concurrent
+            total = raw.given("TotalCompletions")
+            return ReplicatedJob(concurrent, concurrent if total is None else total)
+    replicas = raw.given("Replicas")
+    return Replicated(1 if replicas is None else replicas)
+
+
+_MODES = ("Replicated", "Global", "ReplicatedJob", "GlobalJob")
+
+
+def _show_mode(mode: ServiceMode) -> dict[str, Any]:
+    match mode:
+        case Replicated(replicas=replicas):
+            return {"Replicated": {"Replicas": replicas}}
+        case ReplicatedJob() as job:
+            total = total_completions(job)
+            return {
+                "ReplicatedJob": {"MaxConcurrent": job.max_concurrent, "TotalCompletions": total}
+            }
+    return {type(mode).__name__: {}}
+
+
+# -- updates
+
+
+def _update_of(data: GoStruct | None) -> UpdateConfig | None:
+    if data is None:
+        return None
+    action, order = data.text("FailureAction"), data.text("Order")
+    if action and action not in map(str, FailureAction):
+        raise InvalidArgument(f"unrecognized update failure action {action}")
+    if order and order not in map(str, UpdateOrder):
+        raise InvalidArgument(f"unrecognized update order {order}")
+    monitor = data.number("Monitor")
+    return UpdateConfig(
+        parallelism=data.number("Parallelism"),
+        delay=seconds(data.number("Delay")),
+        failure_action=enum_member(FailureAction, action, FailureAction.PAUSE),
+        monitor=seconds(monitor) if monitor else None,
+        max_failure_ratio=float(data.number("MaxFailureRatio")),
+        order=enum_member(UpdateOrder, order, UpdateOrder.STOP_FIRST),
+    )
+
+
+def _show_update(config: UpdateConfig | None) -> dict[str, Any] | None:
+    if config is None:
+        return None
+    return {
+        "Parallelism": config.parallelism,
+        **omitempty(
+            Delay=duration(config.delay),
+            FailureAction=str(config.failure_action),
+            Monitor=duration(config.monitor or 0.0),
+        ),
+        "MaxFailureRatio": json_number(config.max_failure_ratio),
+        "Order": str(config.order),
+    }
+
+
+def _show_update_status(status: UpdateStatus | None) -> dict[str, Any] | None:
+    if status is None:
+        return None
+    ended = status.completed_at and status.state.has_ended
+    return {
+        "State": str(status.state),
+        **omitempty(
+            StartedAt=format_time(status.started_at) if status.started_at else "",
+            CompletedAt=format_time(status.completed_at) if ended else "",
+            Message=status.message,
+        ),
+    }
+
+
+def _show_job_status(status: JobStatus | None) -> dict[str, Any] | None:
+    if status is None:
+        return None
+    return {
+        "JobIteration": version(status.iteration),
+        "LastExecution": format_time(status.last_execution),
+    }
+
+
+# -- endpoints
+
+
+def endpoint_spec_of(data: GoStruct | None) -> EndpointSpec | None:
+    """Convert a service's requested or allocated endpoint spec."""
+    if data is None:
+        return None
+    mode = data.text("Mode")
+    if mode not in ("", "vip", "dnsrr"):
+        raise InvalidArgument(f"invalid resolution mode: {go_quote(mode)}")
+    return EndpointSpec(
+        enum_member(EndpointMode, mode, EndpointMode.VIP),
+        tuple(port_of(port) for port in data.each("Ports")),
+    )
+
+
+def port_of(data: GoStruct) -> PortConfig:
+    """Convert a port. As in Docker, an unknown protocol means tcp, and an unknown mode ingress."""
+    return PortConfig(
+        target_port=data.number("TargetPort"),
+        published_port=data.number("PublishedPort"),
+        protocol=enum_member(Protocol, data.text("Protocol"), Protocol.TCP),
+        publish_mode=enum_member(PublishMode, data.text("PublishMode"), PublishMode.INGRESS),
+        name=data.text("Name"),
+    )
+
+
+def _show_endpoint_spec(spec: EndpointSpec) -> dict[str, Any]:
+    return {"Mode": str(spec.mode), **omitempty(Ports=[show_port(port) for port in spec.ports])}
+
+
+def _show_endpoint(service: Service) -> dict[str, Any]:
+    """Convert the allocated endpoint. Without any allocation it is an empty spec."""
+    endpoint = service.endpoint
+    if endpoint is None:
+        return {"Spec": {}}
+    has_endpoint = service.spec.endpoint is not None
+    return {
+        "Spec": _show_endpoint_spec(endpoint.spec) if has_endpoint else {},
+        **omitempty(
+            Ports=[show_port(port) for port in endpoint.ports],
+            VirtualIPs=[
+                omitempty(NetworkID=vip.network_id, Addr=vip.address)
+                for vip in endpoint.virtual_ips
+            ],
+        ),
+    }
+
+
+# -- defaults
+
+
+def _with_defaults(spec: ServiceSpec) -> ServiceSpec:
+    return attrs.evolve(
+        spec,
+        task=_task_with_defaults(spec.task),
+        update=_update_with_defaults(spec.update, UPDATE),
+        rollback=_update_with_defaults(spec.rollback, ROLLBACK),
+    )
+
+
+def _task_with_defaults(task: TaskSpec) -> TaskSpec:
+    container = task.container
+    if container is not None:
+        grace = container.stop_grace_period
+        container = attrs.evolve(
+            container,
+            stop_grace_period=STOP_GRACE_PERIOD if grace is None else grace,
+            dns=container.dns or DNSConfig(),
+        )
+    restart: RestartPolicy = task.restart or RESTART
+    if restart.delay is None:
+        restart = attrs.evolve(restart, delay=RESTART.delay)
+    return attrs.evolve(
+        task,
+        container=container,
+        restart=restart,
+        given=tuple(dict.fromkeys((*task.given, RESOURCES, PLACEMENT))),
+    )
+
+
+def _update_with_defaults(config: UpdateConfig | None, default: UpdateConfig) -> UpdateConfig:
+    if config is None:
+        return default
+    return config if config.monitor else attrs.evolve(config, monitor=default.monitor)

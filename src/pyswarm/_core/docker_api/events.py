@@ -1,0 +1,152 @@
+"""``/events``: the changes of the swarm as Docker's events.
+
+Every write of a node, service, network, secret or config is an event with the scope ``swarm``. An
+update has the old and new values of the attributes that clients watch. Tasks and the swarm object
+have no events. Leadership and reachability are not in the store, so node updates do not include
+them.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from functools import partial
+from typing import Any, TypeAlias
+
+from pyswarm._core.docker_api.errors import Refused
+from pyswarm._core.docker_api.filters import Filters, filters_of, has_labels
+from pyswarm._core.docker_api.messages import Conversation, HttpRequest, Streamed
+from pyswarm._core.docker_api.operations import FollowCommits
+from pyswarm._core.docker_api.rendering import document, nanoseconds
+from pyswarm._core.docker_api.versions import is_legacy_version
+from pyswarm._core.store import Change, Commit
+from pyswarm.model import Node, Service
+
+KINDS = ("node", "service", "network", "secret", "config")
+AttributeChange: TypeAlias = Iterator[tuple[str, str, str]]
+"""Attribute, old value and new value ("" for none)."""
+
+NAME_FILTERS = (*KINDS, "container", "image", "plugin", "volume", "daemon")
+"""Filters by the name or id of the object that an event is about."""
+
+
+def events(request: HttpRequest) -> Conversation:
+    """Stream the events from ``since`` until ``until``."""
+    since, until = _time_of(request, "since"), _time_of(request, "until")
+    if since is not None and until is not None and since > until:
+        raise Refused(
+            400,
+            f"`since` time ({request.param('since')}) cannot be after `until` time "
+            f"({request.param('until')})",
+        )
+    if since is None and until is not None:
+        since = 0.0
+    wanted = filters_of(request, None)
+    yield from ()
+    return Streamed(FollowCommits(KINDS, since, until), partial(encode, wanted))
+
+
+_TIME = re.compile(r"(\d{1,15})(?:\.(\d{1,9}))?")
+
+
+def _time_of(request: HttpRequest, name: str) -> float | None:
+    """Parse a Unix time, ``seconds`` or ``seconds.nanoseconds``; None if it is missing."""
+    text = request.param(name)
+    if not text:
+        return None
+    match = _TIME.fullmatch(text)
+    if match is None:
+        status = 500 if is_legacy_version(request.version) else 400
+        raise Refused(status, f'strconv.ParseInt: parsing "{text}": invalid syntax')
+    return float(text)
+
+
+def encode(wanted: Filters, commit: Commit) -> bytes:
+    """Encode the events of one commit that match the filters, one per line."""
+    all_events = (event_of(commit, change) for change in commit.changes)
+    return b"".join(document(event) for event in all_events if matches(event, wanted))
+
+
+def event_of(commit: Commit, change: Change) -> dict[str, Any]:
+    action = "create" if change.old is None else "remove" if change.new is None else "update"
+    obj = change.old if change.new is None else change.new
+    attributes = {"name": _name(obj)}
+    if action == "update" and (differ := _DIFF_FUNCTIONS.get(change.kind)) is not None:
+        for name, old, new in differ(change.old, change.new):
+            if old:
+                attributes[f"{name}.old"] = old
+            attributes[f"{name}.new"] = new
+    nanos = nanoseconds(commit.stamp)
+    return {
+        "Type": change.kind,
+        "Action": action,
+        "Actor": {"ID": change.id, "Attributes": dict(sorted(attributes.items()))},
+        "scope": "swarm",
+        "time": nanos // 10**9,
+        "timeNano": nanos,
+    }
+
+
+def _name(obj: Any) -> str:
+    if isinstance(obj, Node):
+        return obj.spec.name or (obj.description.hostname if obj.description else "")
+    return str(obj.spec.name)
+
+
+def _service_changes(old: Service, new: Service) -> AttributeChange:
+    if (before := _image(old)) != (after := _image(new)):
+        yield "image", before, after
+    if (old_count := _replicas(old)) != (new_count := _replicas(new)) and old_count and new_count:
+        yield "replicas", old_count, new_count
+    old_state, new_state = _update_state(old), _update_state(new)
+    if old_state != new_state and new_state:
+        yield "updatestate", old_state, new_state
+
+
+def _image(service: Service) -> str:
+    container = service.spec.task.container
+    return container.image if container is not None else ""
+
+
+def _replicas(service: Service) -> str:
+    replicas = getattr(service.spec.mode, "replicas", None)
+    return "" if replicas is None else str(replicas)
+
+
+def _update_state(service: Service) -> str:
+    status = service.update_status
+    return "" if status is None else str(status.state)
+
+
+def _node_changes(old: Node, new: Node) -> AttributeChange:
+    if old.spec.availability is not new.spec.availability:
+        yield "availability", str(old.spec.availability), str(new.spec.availability)
+    if old.role is not new.role:
+        yield "role", str(old.role), str(new.role)
+    if old.state is not new.state:
+        yield "state", str(old.state), str(new.state)
+
+
+_DIFF_FUNCTIONS: Mapping[str, Any] = {"service": _service_changes, "node": _node_changes}
+
+
+def matches(event: Mapping[str, Any], wanted: Filters) -> bool:
+    """Whether an event meets every filter: names and ids by prefix, the rest exactly."""
+    actor = event["Actor"]
+    for name, values in wanted.items():
+        if name == "type" and event["Type"] not in values:
+            return False
+        if name == "event" and event["Action"] not in values:
+            return False
+        if name == "scope" and event["scope"] not in values:
+            return False
+        if name == "label" and not has_labels(actor["Attributes"], values):
+            return False
+        if name in NAME_FILTERS and not _matches_actor(actor, values):
+            return False
+    return True
+
+
+def _matches_actor(actor: Mapping[str, Any], values: tuple[str, ...]) -> bool:
+    names = (actor["ID"], actor["Attributes"].get("name", ""))
+    return any(name.startswith(value) for name in names for value in values)

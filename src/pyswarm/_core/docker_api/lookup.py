@@ -1,0 +1,91 @@
+"""Finds objects by id or name, and implements the filters that all lists share.
+
+A reference is an exact id, else an exact name, else a unique prefix of an id. The engine resolves
+it before it calls the managers, so these errors lack the prefix ``rpc error: …``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any
+
+from pyswarm._core.docker_api.errors import Refused
+from pyswarm._core.docker_api.filters import Filters, strict_bool
+from pyswarm._core.docker_api.messages import HttpRequest
+from pyswarm._core.docker_api.operations import LiveState
+from pyswarm._core.store import Reader
+
+CASE_INSENSITIVE_KINDS = ("secret", "config")
+"""Kinds whose names ignore case, as in Docker; other names must match exactly."""
+
+
+def find(reader: Reader, live: LiveState, kind: str, reference: str) -> Any:
+    """Find the object. Raises ``Refused``: 404 if there is none, 400 if the prefix is ambiguous."""
+    obj = reader.get(kind, reference)
+    matches = [obj] if obj is not None else _by_name(reader, kind, reference)
+    if not matches:
+        ids = reader.ids_with_prefix(kind, reference)
+        matches = [reader.get(kind, id) for id in ids]
+    matches = [match for match in matches if not getattr(match, "internal", False)]
+    if not matches:
+        raise Refused(404, f"{kind} {reference} not found")
+    if len(matches) > 1:
+        raise Refused(400, f"{kind} {reference} is ambiguous ({len(matches)} matches found)")
+    return matches[0]
+
+
+def _by_name(reader: Reader, kind: str, name: str) -> list[Any]:
+    if kind == "node":
+        return [node for node in reader.nodes_by_hostname(name) if node.hostname == name]
+    if kind == "task":
+        task = reader.task(name.rpartition(".")[2])
+        return [task] if task is not None and task.name == name else []
+    obj = reader.by_name(kind, name)
+    if obj is None or (obj.spec.name != name and kind not in CASE_INSENSITIVE_KINDS):
+        return []
+    return [obj]
+
+
+def lookup_query(kind: str, reference: str) -> Callable[[Reader, LiveState], Any]:
+    """Create the query for one stored object."""
+    return lambda reader, live: find(reader, live, kind, reference)
+
+
+def sorted_by_id(objects: Iterable[Any]) -> list[Any]:
+    """Sort objects by id, as Docker does."""
+    return sorted(objects, key=lambda obj: obj.id)
+
+
+def matches_prefix(values: Sequence[str], text: str) -> bool:
+    """Whether ``text`` begins with one of the filter's values, or the filter has none."""
+    return not values or any(text.startswith(value) for value in values)
+
+
+def labels_match(values: Sequence[str], labels: Mapping[str, str]) -> bool:
+    """Whether the labels match every filter: ``key``, ``key=`` (any value) or ``key=value``."""
+    for label in values:
+        key, _, value = label.partition("=")
+        if key not in labels or (value and labels[key] != value):
+            return False
+    return True
+
+
+def matches_common_filters(filters: Filters, id: str, name: str, labels: Mapping[str, str]) -> bool:
+    """Apply the filters ``id`` and ``name`` (by prefix) and ``label``."""
+    return (
+        matches_prefix(filters.get("id", ()), id)
+        and matches_prefix(filters.get("name", ()), name)
+        and labels_match(filters.get("label", ()), labels)
+    )
+
+
+def parse_flag(request: HttpRequest, name: str) -> bool:
+    """Parse a boolean parameter like Go; False if it is missing. Raises ``Refused``."""
+    text = request.param(name)
+    if not text:
+        return False
+    value = strict_bool(text)
+    if value is None:
+        reason = f'strconv.ParseBool: parsing "{text}": invalid syntax'
+        raise Refused(400, f"invalid value for {name}: {text}: {reason}")
+    return value

@@ -1,0 +1,482 @@
+"""``/networks``: list, inspect, create, remove, prune, connect and disconnect.
+
+The swarm's networks are in the store. A worker, or a manager without a leader, shows only the
+networks that it is attached to. The list also has the node-local networks of every engine, because
+clients expect them; here they are only names, as this node runs no containers of its own. List and
+inspection work in every state of the node.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Generator
+from contextlib import suppress
+from datetime import UTC, datetime
+from ipaddress import ip_network
+from math import inf
+from typing import Any
+
+import attrs
+
+from pyswarm._core.docker_api.bodies import decode
+from pyswarm._core.docker_api.convert import GoStruct, network_spec_of, show_network
+from pyswarm._core.docker_api.convert.networks import PREDEFINED_LABEL, SCOPE, network_resource
+from pyswarm._core.docker_api.convert.shapes import NETWORK_CONNECT, NETWORK_CREATE
+from pyswarm._core.docker_api.errors import Refused
+from pyswarm._core.docker_api.filters import Filters, filters_of, strict_bool
+from pyswarm._core.docker_api.host_info import HostInfo
+from pyswarm._core.docker_api.host_operations import NEVER_JOINED, HostState, HostStatus
+from pyswarm._core.docker_api.local import AttachedNetworks, Containers
+from pyswarm._core.docker_api.lookup import labels_match, parse_flag, sorted_by_id
+from pyswarm._core.docker_api.messages import (
+    NO_CONTENT,
+    ApiVersion,
+    Conversation,
+    HttpRequest,
+    Response,
+    Route,
+)
+from pyswarm._core.docker_api.network_view import (
+    is_attached,
+    show_attached_network_row,
+    show_network_on_manager,
+    show_network_on_worker,
+)
+from pyswarm._core.docker_api.operations import (
+    HostOperation,
+    LiveState,
+    LocalOperation,
+    Query,
+    Read,
+    Submit,
+)
+from pyswarm._core.docker_api.rendering import ZERO_TIME, array, fragment, json_response
+from pyswarm._core.docker_api.versions import is_legacy_version
+from pyswarm._core.store import Reader
+from pyswarm.errors import FailedPrecondition, HostRefusal, InvalidArgument, SwarmError, Unavailable
+from pyswarm.model import Network, NetworkSpec
+from pyswarm.model.parse import parse_duration
+from pyswarm.model.requests import CreateNetwork, RemoveNetwork
+
+FILTERS = ("dangling", "driver", "id", "label", "name", "scope", "type")
+PRUNE_FILTERS = ("label", "label!", "until")
+LOCAL: tuple[tuple[str, str], ...] = (
+    ("bridge", "bridge"),
+    ("docker_gwbridge", "bridge"),
+    ("host", "host"),
+    ("none", "null"),
+)
+"""The name and driver of the node-local networks of every engine."""
+
+LOCAL_ONLY = ("docker_gwbridge",)  # the node-local networks that services cannot use
+PREDEFINED = ("bridge", "host", "none")
+LOCAL_DRIVERS = ("bridge", "host", "null", "macvlan", "ipvlan")
+SWARM_DRIVERS = ("overlay",)
+IPAM_DRIVERS = ("", "default", "null")
+BAD_DANGLING = 'invalid value for filter \'dangling\', must be "true" (or "1"), or "false" (or "0")'
+
+
+@attrs.frozen
+class ListedNetwork:
+    """A network in an answer: its properties for filters, and its JSON."""
+
+    id: str
+    name: str
+    driver: str
+    scope: str
+    labels: tuple[tuple[str, str], ...]
+    is_used: bool
+    json: bytes = attrs.field(repr=False)
+
+
+# -- list and inspect
+
+
+def list_networks(request: HttpRequest) -> Conversation:
+    filters = filters_of(request, FILTERS)
+    _check_filters(filters, is_legacy_version(request.version))
+    networks = yield from _all_networks(request.version)
+    return Response(
+        200, array(network.json for network in networks if _matches_filters(network, filters))
+    )
+
+
+def inspect(request: HttpRequest, reference: str) -> Conversation:
+    """Describe one network; with ``verbose`` also its services. ``scope`` resolves ambiguities."""
+    verbose = parse_flag(request, "verbose")
+    scope = request.param("scope")
+    networks = yield from _all_networks(request.version, predefined=scope == SCOPE)
+    chosen = _find_unique(
+        [network for network in networks if scope in ("", network.scope)], reference
+    )
+    if chosen.scope != SCOPE:
+        return Response(200, chosen.json + b"\n")
+
+    def query(reader: Reader, live: LiveState) -> bytes:
+        network = reader.network(chosen.id)
+        if network is None:
+            raise Refused(404, f"network {reference} not found")
+        return fragment(show_network_on_manager(network, reader, live, request.version, verbose))
+
+    try:
+        document: bytes = yield Read(query)
+    except Unavailable:
+        document = yield Read(query, stale=True)
+    except HostRefusal:
+        document = yield from _inspect_on_worker(chosen.id, request.version)
+    return Response(200, document + b"\n")
+
+
+def _inspect_on_worker(network_id: str, version: ApiVersion) -> Generator[Any, Any, bytes]:
+    attached: AttachedNetworks = yield LocalOperation("networks")
+    containers: Containers = yield LocalOperation("containers")
+    tasks = [*(container.task for container in containers.all), *attached.attachments]
+    for network in attached.networks:
+        if network.id == network_id and attached.node is not None:
+            return fragment(show_network_on_worker(network, attached.node, tasks, version))
+    raise Refused(404, f"network {network_id} not found")
+
+
+def _all_networks(
+    version: ApiVersion, *, predefined: bool = False
+) -> Generator[Any, Any, list[ListedNetwork]]:
+    """Return the swarm's networks, as far as they are available, and the node-local ones.
+
+    ``predefined`` adds the swarm-scoped placeholders through which a service requests a node-local
+    network (``--network host``).
+    """
+    try:
+        swarm_networks: list[ListedNetwork] = yield Read(_swarm_networks(version, predefined))
+    except Unavailable:  # there is no leader
+        swarm_networks = yield Read(_swarm_networks(version, False, only_attached=True), stale=True)
+    except SwarmError:  # this node is not a manager
+        attached: AttachedNetworks = yield LocalOperation("networks")
+        swarm_networks = [
+            _listed_swarm_network(
+                network, is_used=True, json=fragment(show_attached_network_row(network, version))
+            )
+            for network in attached.networks
+        ]
+    status: HostStatus = yield HostOperation("status")
+    return [*swarm_networks, *_local_networks(status, version)]
+
+
+def _swarm_networks(version: ApiVersion, predefined: bool, *, only_attached: bool = False) -> Query:
+    """Return all networks of the swarm, or only those that this node is attached to."""
+    show = show_attached_network_row if only_attached else show_network
+
+    def query(reader: Reader, live: LiveState) -> list[ListedNetwork]:
+        node = reader.node(live.node_id)
+        return [
+            _listed_swarm_network(
+                network,
+                is_used=bool(reader.tasks_using_network(network.id)),
+                json=live.rendered.of(network, show, version),
+            )
+            for network in sorted_by_id(reader.networks())
+            if (predefined or PREDEFINED_LABEL not in network.spec.labels)
+            and (not only_attached or is_attached(network, node))
+        ]
+
+    return query
+
+
+def _listed_swarm_network(network: Network, *, is_used: bool, json: bytes) -> ListedNetwork:
+    spec = network.spec
+    labels = tuple(spec.labels.items())
+    return ListedNetwork(network.id, spec.name, spec.driver, SCOPE, labels, is_used, json)
+
+
+def _local_networks(status: HostStatus, version: ApiVersion) -> list[ListedNetwork]:
+    is_node = status.state is HostState.ACTIVE
+    return [
+        _listed_local_network(name, driver, status.node_id, version)
+        for name, driver in LOCAL
+        if is_node or name != "docker_gwbridge"
+    ]
+
+
+def _listed_local_network(
+    name: str, driver: str, node_id: str, version: ApiVersion
+) -> ListedNetwork:
+    id = hashlib.sha256(f"{node_id} {name}".encode()).hexdigest()
+    document = network_resource(
+        version,
+        Name=name,
+        Id=id,
+        Created=ZERO_TIME,
+        Scope="local",
+        Driver=driver,
+        IPAM={"Driver": "default", "Options": None, "Config": []},
+        Containers={},
+        Options={},
+        Labels={},
+    )
+    return ListedNetwork(id, name, driver, "local", (), True, fragment(document))
+
+
+def _check_filters(filters: Filters, is_legacy: bool) -> None:
+    for word in filters.get("type", ()):
+        if word not in ("custom", "builtin"):
+            raise (
+                Refused(500, f"invalid filter: 'type'='{word}'")
+                if is_legacy
+                else Refused(400, f"invalid filter 'type=[{word}]'")
+            )
+    words = filters.get("dangling", ())
+    if is_legacy and len(words) > 1:
+        raise Refused(400, 'got more than one value for filter key "dangling"')
+    for word in words:
+        if strict_bool(word) is None:
+            raise Refused(400, BAD_DANGLING if is_legacy else f"invalid filter 'dangling=[{word}]'")
+
+
+def _matches_filters(network: ListedNetwork, filters: Filters) -> bool:
+    dangling = [strict_bool(word) for word in filters.get("dangling", ())]
+    kind = "builtin" if network.name in PREDEFINED else "custom"
+    return (
+        _matches(filters, "driver", network.driver)
+        and _matches(filters, "scope", network.scope)
+        and _matches(filters, "type", kind)
+        and _matches_substring(filters, "id", network.id)
+        and _matches_substring(filters, "name", network.name)
+        and labels_match(filters.get("label", ()), dict(network.labels))
+        and (not dangling or any(is_dangling != network.is_used for is_dangling in dangling))
+    )
+
+
+def _matches(filters: Filters, name: str, text: str) -> bool:
+    words = filters.get(name, ())
+    return not words or text in words
+
+
+def _matches_substring(filters: Filters, name: str, text: str) -> bool:
+    """Whether a filter matches part of the text; ``^`` and ``$`` anchor it."""
+    values = filters.get(name, ())
+    return not values or any(_matches_anchored(value, text) for value in values)
+
+
+def _matches_anchored(value: str, text: str) -> bool:
+    wanted = value.removeprefix("^").removesuffix("$")
+    at_start, at_end = value.startswith("^"), value.endswith("$")
+    if at_start and at_end:
+        return text == wanted
+    if at_start:
+        return text.startswith(wanted)
+    return text.endswith(wanted) if at_end else wanted in text
+
+
+def _find_unique(networks: list[ListedNetwork], reference: str) -> ListedNetwork:
+    """Find one network by id, name or id prefix."""
+    by_id = [network for network in networks if network.id == reference]
+    by_name = [network for network in networks if network.name == reference]
+    by_prefix = [network for network in networks if reference and network.id.startswith(reference)]
+    matches = by_id or by_name or by_prefix
+    if not matches:
+        raise Refused(404, f"network {reference} not found")
+    if len(matches) > 1:
+        matched_by = "name" if by_name else "ID prefix"
+        where = f"({len(matches)} matches found based on {matched_by})"
+        raise Refused(400, f"network {reference} is ambiguous {where}")
+    return matches[0]
+
+
+# -- create and remove
+
+
+def create(request: HttpRequest) -> Conversation:
+    body = GoStruct(decode(request, NETWORK_CREATE))
+    spec = network_spec_of(body)
+    _check_create(request, body, spec)
+    try:
+        if spec.ipam.driver not in IPAM_DRIVERS:
+            yield Read(lambda reader, _: _check_custom_ipam(reader, spec.ipam.driver))
+        yield Read(lambda reader, _: _check_name_unused(reader, spec.name))
+        network: Network = yield Submit(CreateNetwork(spec))
+    except HostRefusal:
+        status: HostStatus = yield HostOperation("status")
+        raise _refuse_on_non_manager(request, status) from None
+    return json_response({"Id": network.id, "Warning": ""}, 201)
+
+
+def _check_create(request: HttpRequest, body: GoStruct, spec: NetworkSpec) -> None:
+    is_legacy = is_legacy_version(request.version)
+    if not spec.name:
+        raise (
+            Refused(500, "invalid name: ")
+            if is_legacy
+            else Refused(400, "invalid name: name is empty")
+        )
+    if spec.name in ("none", "default"):
+        raise Refused(403, f"operation is not permitted on predefined {spec.name} network ")
+    if body.flag("ConfigOnly"):
+        raise Refused(501, "config-only networks: this node has no networks of its own")
+    scope, driver = body.text("Scope"), spec.driver or "bridge"
+    if driver in SWARM_DRIVERS and scope == "local":
+        raise Refused(403, "cannot downgrade network scope for overlay networks")
+    if driver in LOCAL_DRIVERS and scope != SCOPE:
+        raise Refused(
+            501,
+            f"local networks ({driver}): this node has no networks of its own, only the swarm's",
+        )
+    if driver not in (*SWARM_DRIVERS, *LOCAL_DRIVERS):
+        raise Refused(404, f'plugin "{driver}" not found')
+    problem = _driver_error(spec)
+    if problem:
+        raise Refused(400, f"rpc error: code = InvalidArgument desc = {problem}")
+    _check_subnets(request, spec, is_legacy)
+
+
+def _driver_error(spec: NetworkSpec) -> str:
+    """Return the managers' error for the drivers of a network; "" if there is none."""
+    if not spec.driver:
+        return "driver name: if driver is specified name is required"
+    if spec.driver == "null":
+        return "error during lookup of plugin null"
+    return ""
+
+
+def _check_custom_ipam(reader: Reader, driver: str) -> None:
+    if f"ipam:{driver}" not in reader.swarm.plugins:
+        problem = f"error during lookup of plugin {driver}"
+        raise Refused(400, f"rpc error: code = InvalidArgument desc = {problem}")
+
+
+def _check_subnets(request: HttpRequest, spec: NetworkSpec, is_legacy: bool) -> None:
+    """Refuse malformed subnets, as the engine does; the managers check the rest."""
+    for config in spec.ipam.configs:
+        if is_legacy and not _is_cidr(config.subnet):
+            text = f"invalid CIDR address: {config.subnet}"
+            raise Refused(500, f"Invalid subnet {config.subnet} : {text}")
+        if config.subnet and "/" not in config.subnet:
+            raise Refused(400, f"invalid JSON: netip.ParsePrefix(\"{config.subnet}\"): no '/'")
+
+
+def _is_cidr(text: str) -> bool:
+    with suppress(ValueError):
+        ip_network(text, strict=False)
+        return text.partition("/")[2].isdigit()
+    return False
+
+
+def _check_name_unused(reader: Reader, name: str) -> None:
+    existing = reader.by_name("network", name)
+    if existing is not None:
+        raise Refused(409, f"network with name {name} already exists")
+
+
+def _refuse_on_non_manager(request: HttpRequest, status: HostStatus) -> Refused:
+    """Refuse an overlay network on a node that is not a manager."""
+    if not is_legacy_version(request.version):
+        return Refused(403, NEVER_JOINED)
+    if status.state is HostState.ACTIVE:
+        return Refused(
+            403,
+            "Cannot create a multi-host network from a worker node. "
+            "Please create the network from a manager node.",
+        )
+    return Refused(500, NEVER_JOINED)
+
+
+def remove(request: HttpRequest, reference: str) -> Conversation:
+    """Remove an unused network of the swarm."""
+    chosen = _find_unique((yield from _all_networks(request.version)), reference)
+    if chosen.scope != SCOPE:
+        raise Refused(403, f"{chosen.name} is a pre-defined network and cannot be removed")
+    yield Submit(RemoveNetwork(chosen.id))
+    return NO_CONTENT
+
+
+def prune(request: HttpRequest) -> Conversation:
+    """Remove all unused networks of the swarm except ``ingress``."""
+    filters = filters_of(request, PRUNE_FILTERS)
+    host_info: HostInfo = yield HostOperation("facts")
+    is_legacy = is_legacy_version(request.version)
+    cutoffs = (_parse_until(word, host_info.now, is_legacy) for word in filters.get("until", ()))
+    until = min(cutoffs, default=inf)
+    try:
+        networks: list[Network] = yield Read(lambda reader, _: sorted_by_id(reader.networks()))
+    except HostRefusal:
+        networks = []  # a worker has no networks of its own
+    removed = []
+    for network in networks:
+        if not _is_prunable(network, filters) or network.created_at > until:
+            continue
+        try:
+            yield Submit(RemoveNetwork(network.id))
+        except FailedPrecondition:
+            continue  # in use
+        removed.append(network.spec.name)
+    return json_response({"NetworksDeleted": removed or None})
+
+
+def _parse_until(text: str, now: float, is_legacy: bool) -> float:
+    """Parse a time: seconds since the epoch, a date, or a duration before now."""
+    try:
+        if text.replace(".", "", 1).isdigit():
+            return float(text)
+        if "T" in text:
+            at = datetime.fromisoformat(text)
+            return (at if at.tzinfo is not None else at.replace(tzinfo=UTC)).timestamp()
+        return now - parse_duration(text)
+    except (ValueError, InvalidArgument):
+        raise (
+            Refused(500, f'failed to parse value as time or duration: "{text}"')
+            if is_legacy
+            else Refused(400, f"invalid filter 'until=[{text}]'")
+        ) from None
+
+
+def _is_prunable(network: Network, filters: Filters) -> bool:
+    labels = network.spec.labels
+    if network.spec.ingress or PREDEFINED_LABEL in labels:
+        return False
+    if any(labels_match((label,), labels) for label in filters.get("label!", ())):
+        return False
+    return labels_match(filters.get("label", ()), labels)
+
+
+# -- containers
+
+
+def connect(request: HttpRequest, reference: str) -> Conversation:
+    """Refuse: this node's containers are tasks, whose networks are set in their service."""
+    return (yield from _refuse_container(request, reference, 501, NO_CONNECT))
+
+
+def disconnect(request: HttpRequest, reference: str) -> Conversation:
+    """Refuse, for the same reason as :func:`connect`."""
+    return (yield from _refuse_container(request, reference, 403, NO_DISCONNECT))
+
+
+NO_CONNECT = "this node's containers are tasks: their networks are set in their service"
+NO_DISCONNECT = "operation is not permitted on swarm scoped networks"
+
+
+def _refuse_container(request: HttpRequest, reference: str, status: int, text: str) -> Conversation:
+    container_reference = GoStruct(decode(request, NETWORK_CONNECT)).text("Container")
+    if not container_reference and is_legacy_version(request.version):
+        raise Refused(400, 'invalid name or ID supplied: ""')
+    _find_unique((yield from _all_networks(request.version)), reference)
+    containers: Containers = yield LocalOperation("containers")
+    is_task = any(
+        container_reference and container_reference in (container.id, container.task.name)
+        for container in containers.all
+    )
+    raise (
+        Refused(status, text)
+        if is_task
+        else Refused(404, f"No such container: {container_reference}")
+    )
+
+
+ROUTES: tuple[Route, ...] = (
+    Route("GET", "/networks", list_networks),
+    Route("GET", "/networks/", list_networks),
+    Route("POST", "/networks/create", create),
+    Route("POST", "/networks/prune", prune),
+    Route("GET", "/networks/{id}", inspect),
+    Route("DELETE", "/networks/{id}", remove),
+    Route("POST", "/networks/{id}/connect", connect),
+    Route("POST", "/networks/{id}/disconnect", disconnect),
+)

@@ -1,0 +1,260 @@
+"""``/swarm``: create, join, leave, unlock, update and inspect the swarm."""
+
+from __future__ import annotations
+
+from base64 import b64encode
+from typing import Any
+
+from pyswarm._core.docker_api.bodies import BOOL, STRING, UINT32, List, Struct, decode
+from pyswarm._core.docker_api.errors import Refused
+from pyswarm._core.docker_api.filters import is_true, strict_bool, version_of
+from pyswarm._core.docker_api.host_operations import (
+    HostState,
+    HostStatus,
+    InitSwarm,
+    JoinSwarm,
+    LeaveSwarm,
+    UnlockSwarm,
+)
+from pyswarm._core.docker_api.messages import EMPTY_OK, Conversation, HttpRequest, Response, Route
+from pyswarm._core.docker_api.operations import (
+    ChangeSwarm,
+    HostOperation,
+    LiveState,
+    Read,
+    ShowUnlockKey,
+)
+from pyswarm._core.docker_api.rendering import format_time, json_response
+from pyswarm._core.docker_api.swarm_spec import SPEC, given_settings, spec_from, spec_json
+from pyswarm._core.store import Reader
+from pyswarm.errors import AlreadyInSwarm, InvalidArgument
+from pyswarm.model import Swarm, SwarmSpec, TLSInfo
+from pyswarm.model.validate import validate_swarm_spec
+
+DEFAULT_POOLS = ("10.0.0.0/8",)
+SUBNET_SIZE = 24
+ALL_INTERFACES = "0.0.0.0"
+AVAILABILITIES = ("", "active", "pause", "drain")
+
+NO_ROOT_AT_INIT = (
+    "a custom root CA cannot be given to a new swarm: set it afterwards, with docker swarm "
+    "ca --rotate --ca-cert"
+)
+
+INIT = Struct(
+    "swarm.InitRequest",
+    ListenAddr=STRING,
+    AdvertiseAddr=STRING,
+    DataPathAddr=STRING,
+    DataPathPort=UINT32,
+    ForceNewCluster=BOOL,
+    Spec=SPEC,
+    AutoLockManagers=BOOL,
+    Availability=STRING,
+    DefaultAddrPool=List(STRING),
+    SubnetSize=UINT32,
+)
+JOIN = Struct(
+    "swarm.JoinRequest",
+    ListenAddr=STRING,
+    AdvertiseAddr=STRING,
+    DataPathAddr=STRING,
+    RemoteAddrs=List(STRING),
+    JoinToken=STRING,
+    Availability=STRING,
+)
+UNLOCK = Struct("swarm.UnlockRequest", UnlockKey=STRING)
+
+
+# -- membership
+
+
+def init(request: HttpRequest) -> Conversation:
+    """Create a swarm; returns this node's id."""
+    body = decode(request, INIT)
+    if not body.get("ForceNewCluster"):
+        yield from _check_not_in_swarm()
+    listen = _listen_addr(body)
+    pools = tuple(body.get("DefaultAddrPool", ()))
+    size = body.get("SubnetSize", 0) or SUBNET_SIZE
+    spec = body.get("Spec", {})
+    if body.get("AutoLockManagers"):
+        encryption = {**spec.get("EncryptionConfig", {}), "AutoLockManagers": True}
+        spec = {**spec, "EncryptionConfig": encryption}
+    if spec.get("CAConfig", {}).get("SigningCACert"):
+        raise Refused(400, NO_ROOT_AT_INIT)
+    settings = spec_from(spec)
+    availability = _availability(body)
+    _check_settings(settings)
+    node_id = yield HostOperation(
+        "init",
+        InitSwarm(
+            listen_addr=listen,
+            advertise_addr=body.get("AdvertiseAddr", ""),
+            data_path_addr=body.get("DataPathAddr", ""),
+            data_path_port=body.get("DataPathPort", 0),
+            default_addr_pools=pools or DEFAULT_POOLS,
+            subnet_size=size,
+            force_new_cluster=body.get("ForceNewCluster", False),
+            availability=availability,
+            spec=settings,
+            given=given_settings(spec),
+        ),
+    )
+    return json_response(node_id)
+
+
+def _check_settings(spec: SwarmSpec) -> None:
+    """Refuse invalid settings, with Docker's message; Docker creates the swarm before it checks."""
+    try:
+        validate_swarm_spec(spec)
+    except InvalidArgument as error:
+        text = f"rpc error: code = InvalidArgument desc = {error.message}"
+        raise Refused(500, f"error updating cluster settings: {text}") from None
+
+
+def _check_not_in_swarm() -> Any:
+    """Raise ``AlreadyInSwarm`` if this host is in a swarm. Docker checks this first."""
+    status: HostStatus = yield HostOperation("status")
+    if status.state is not HostState.INACTIVE:
+        raise AlreadyInSwarm()
+
+
+def _listen_addr(body: dict[str, Any]) -> str:
+    """Parse the address to listen at; ``:2377`` means all addresses."""
+    text: str = body.get("ListenAddr", "")
+    if not text:
+        raise Refused(400, 'invalid ListenAddr "": invalid empty address')
+    return f"{ALL_INTERFACES}{text}" if text.startswith(":") else text
+
+
+def _availability(body: dict[str, Any]) -> str:
+    text: str = body.get("Availability", "")
+    if text not in AVAILABILITIES:
+        raise Refused(500, f'invalid Availability: "{text}"')
+    return text or "active"
+
+
+def join(request: HttpRequest) -> Conversation:
+    """Join a swarm; the token decides the role."""
+    body = decode(request, JOIN)
+    yield from _check_not_in_swarm()
+    listen = _listen_addr(body)
+    remotes = tuple(address or "" for address in body.get("RemoteAddrs", ()))
+    if not remotes:
+        raise Refused(400, "at least 1 RemoteAddr is required to join")
+    if "" in remotes:
+        raise Refused(400, 'invalid remoteAddr "": invalid empty address')
+    yield HostOperation(
+        "join",
+        JoinSwarm(
+            listen_addr=listen,
+            remote_addrs=remotes,
+            token=body.get("JoinToken", ""),
+            advertise_addr=body.get("AdvertiseAddr", ""),
+            data_path_addr=body.get("DataPathAddr", ""),
+            availability=_availability(body),
+        ),
+    )
+    return EMPTY_OK
+
+
+def leave(request: HttpRequest) -> Conversation:
+    """Leave the swarm; a manager needs ``force``."""
+    yield HostOperation("leave", LeaveSwarm(is_true(request.param("force"))))
+    return EMPTY_OK
+
+
+def unlock(request: HttpRequest) -> Conversation:
+    body = decode(request, UNLOCK)
+    yield HostOperation("unlock", UnlockSwarm(body.get("UnlockKey", "")))
+    return EMPTY_OK
+
+
+# -- inspection
+
+
+def inspect(request: HttpRequest) -> Conversation:
+    """Describe the swarm, with its join tokens."""
+    body = yield Read(_render_swarm)
+    return Response(200, body)
+
+
+def _render_swarm(store: Reader, live: LiveState) -> bytes:
+    return live.rendered.of(store.swarm, _with_tokens) + b"\n"
+
+
+def _with_tokens(swarm: Swarm) -> dict[str, Any]:
+    root = swarm.root_ca
+    tokens = {"Worker": root.worker_token, "Manager": root.manager_token}
+    return {**swarm_json(swarm), "JoinTokens": tokens}
+
+
+def swarm_json(swarm: Swarm) -> dict[str, Any]:
+    """Return the swarm as ``info`` shows it, without tokens."""
+    return {
+        "ID": swarm.id,
+        "Version": {"Index": swarm.version},
+        "CreatedAt": format_time(swarm.created_at),
+        "UpdatedAt": format_time(swarm.updated_at),
+        "Spec": spec_json(swarm.spec),
+        "TLSInfo": tls_info_json(swarm.root_ca.tls),
+        "RootRotationInProgress": swarm.root_ca.rotation is not None,
+        "DefaultAddrPool": list(swarm.default_addr_pools),
+        "SubnetSize": swarm.subnet_size,
+        "DataPathPort": swarm.data_path_port,
+    }
+
+
+def tls_info_json(info: TLSInfo) -> dict[str, Any]:
+    """Return the trusted root certificate, and the issuer of node certificates."""
+    return {
+        "TrustRoot": info.trust_root.decode("ascii", "replace"),
+        "CertIssuerSubject": b64encode(info.issuer_subject).decode(),
+        "CertIssuerPublicKey": b64encode(info.issuer_public_key).decode(),
+    }
+
+
+# -- changes
+
+
+ROTATIONS = ("rotateWorkerToken", "rotateManagerToken", "rotateManagerUnlockKey")
+
+
+def update(request: HttpRequest) -> Conversation:
+    """Replace the settings, and rotate the tokens and keys that the query names."""
+    body = decode(request, SPEC)
+    version = version_of(request, "swarm")
+    worker, manager, key = (_rotation(request, name) for name in ROTATIONS)
+    try:
+        spec = spec_from(body)
+    except Refused:
+        yield Read(lambda *_: None)  # raises first if this node cannot manage the swarm
+        raise
+    yield ChangeSwarm(version, spec, worker, manager, key)
+    return EMPTY_OK
+
+
+def _rotation(request: HttpRequest, name: str) -> bool:
+    text = request.param(name)
+    value = strict_bool(text) if text else False
+    if value is None:
+        raise Refused(400, f"invalid value for {name}: {text}")
+    return value
+
+
+def unlock_key(request: HttpRequest) -> Conversation:
+    """Return the unlock key; "" without autolock."""
+    key = yield ShowUnlockKey()
+    return json_response({"UnlockKey": key})
+
+
+ROUTES: tuple[Route, ...] = (
+    Route("GET", "/swarm", inspect),
+    Route("POST", "/swarm/init", init),
+    Route("POST", "/swarm/join", join),
+    Route("POST", "/swarm/leave", leave),
+    Route("POST", "/swarm/update", update),
+    Route("GET", "/swarm/unlockkey", unlock_key),
+    Route("POST", "/swarm/unlock", unlock),
+)

@@ -1,0 +1,185 @@
+"""Conversion of the swarm's settings from and to the API's JSON.
+
+As in Docker, an update replaces the whole spec: a missing or zero value becomes the default.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from pyswarm._core.docker_api.bodies import (
+    BOOL,
+    DURATION,
+    INT,
+    INT64,
+    STRING,
+    UINT64,
+    List,
+    Map,
+    Struct,
+)
+from pyswarm._core.docker_api.convert.parts import omitempty
+from pyswarm._core.docker_api.errors import Refused
+from pyswarm._core.docker_api.rendering import nanoseconds
+from pyswarm.model import CAConfig, ExternalCA, LogDriver, RaftSettings, SwarmSpec
+
+PROTOCOLS = ("cfssl",)
+
+SPEC = Struct(
+    "swarm.Spec",
+    Name=STRING,
+    Labels=Map(STRING),
+    Orchestration=Struct("swarm.OrchestrationConfig", TaskHistoryRetentionLimit=INT64),
+    Raft=Struct(
+        "swarm.RaftConfig",
+        SnapshotInterval=UINT64,
+        KeepOldSnapshots=UINT64,
+        LogEntriesForSlowFollowers=UINT64,
+        ElectionTick=INT,
+        HeartbeatTick=INT,
+    ),
+    Dispatcher=Struct("swarm.DispatcherConfig", HeartbeatPeriod=DURATION),
+    CAConfig=Struct(
+        "swarm.CAConfig",
+        NodeCertExpiry=DURATION,
+        ExternalCAs=List(
+            Struct(
+                "swarm.ExternalCA", Protocol=STRING, URL=STRING, Options=Map(STRING), CACert=STRING
+            )
+        ),
+        SigningCACert=STRING,
+        SigningCAKey=STRING,
+        ForceRotate=UINT64,
+    ),
+    TaskDefaults=Struct(
+        "swarm.TaskDefaults", LogDriver=Struct("swarm.Driver", Name=STRING, Options=Map(STRING))
+    ),
+    EncryptionConfig=Struct("swarm.EncryptionConfig", AutoLockManagers=BOOL),
+)
+
+_DEFAULT_SPEC = SwarmSpec()
+
+
+def spec_from(body: dict[str, Any]) -> SwarmSpec:
+    """Convert a decoded body to settings. Raises ``Refused`` if they are invalid."""
+    limit = body.get("Orchestration", {}).get("TaskHistoryRetentionLimit")
+    period = body.get("Dispatcher", {}).get("HeartbeatPeriod", 0)
+    driver = body.get("TaskDefaults", {}).get("LogDriver")
+    log = LogDriver(driver.get("Name", ""), driver.get("Options", {})) if driver else None
+    if body.get("Name") not in (None, "", _DEFAULT_SPEC.name):
+        raise Refused(400, f'swarm spec must be named "{_DEFAULT_SPEC.name}"')
+    return SwarmSpec(
+        name=_DEFAULT_SPEC.name,
+        labels=body.get("Labels", {}),
+        task_history_retention_limit=(
+            _DEFAULT_SPEC.task_history_retention_limit if limit is None else limit
+        ),
+        raft=_raft(body.get("Raft", {})),
+        heartbeat_period=period / 1e9 if period else _DEFAULT_SPEC.heartbeat_period,
+        ca=_ca(body.get("CAConfig", {})),
+        autolock=body.get("EncryptionConfig", {}).get("AutoLockManagers", False),
+        default_log_driver=log,
+    )
+
+
+_NUMERIC_SETTINGS = {
+    "task_history_retention_limit": ("Orchestration", "TaskHistoryRetentionLimit"),
+    "heartbeat_period": ("Dispatcher", "HeartbeatPeriod"),
+    "ca.node_cert_expiry": ("CAConfig", "NodeCertExpiry"),
+    "raft.snapshot_interval": ("Raft", "SnapshotInterval"),
+    "raft.keep_old_snapshots": ("Raft", "KeepOldSnapshots"),
+    "raft.log_entries_for_slow_followers": ("Raft", "LogEntriesForSlowFollowers"),
+    "raft.heartbeat_tick": ("Raft", "HeartbeatTick"),
+    "raft.election_tick": ("Raft", "ElectionTick"),
+}
+_POINTERS = ("TaskHistoryRetentionLimit", "KeepOldSnapshots")  # for all others, zero means unset
+
+
+def given_settings(body: dict[str, Any]) -> tuple[str, ...]:
+    """Return the names of the numeric settings that a decoded body sets."""
+    return tuple(
+        name
+        for name, (part, key) in _NUMERIC_SETTINGS.items()
+        if (value := body.get(part, {}).get(key)) or (value == 0 and key in _POINTERS)
+    )
+
+
+def _raft(body: dict[str, Any]) -> RaftSettings:
+    default = _DEFAULT_SPEC.raft
+    return RaftSettings(
+        snapshot_interval=body.get("SnapshotInterval") or default.snapshot_interval,
+        keep_old_snapshots=body.get("KeepOldSnapshots", default.keep_old_snapshots),
+        log_entries_for_slow_followers=(
+            body.get("LogEntriesForSlowFollowers") or default.log_entries_for_slow_followers
+        ),
+        heartbeat_tick=body.get("HeartbeatTick") or default.heartbeat_tick,
+        election_tick=body.get("ElectionTick") or default.election_tick,
+    )
+
+
+def _ca(body: dict[str, Any]) -> CAConfig:
+    expiry = body.get("NodeCertExpiry", 0)
+    return CAConfig(
+        node_cert_expiry=expiry / 1e9 if expiry else _DEFAULT_SPEC.ca.node_cert_expiry,
+        external_cas=tuple(_external(external or {}) for external in body.get("ExternalCAs", ())),
+        signing_ca_cert=body.get("SigningCACert", "").encode(),
+        signing_ca_key=body.get("SigningCAKey", "").encode(),
+        force_rotate=body.get("ForceRotate", 0),
+    )
+
+
+def _external(body: dict[str, Any]) -> ExternalCA:
+    protocol = body.get("Protocol", "")
+    if protocol.lower() not in PROTOCOLS:
+        raise Refused(400, f'invalid protocol: "{protocol}"')
+    return ExternalCA(
+        url=body.get("URL", ""),
+        protocol=protocol.lower(),
+        options=body.get("Options", {}),
+        ca_cert=body.get("CACert", "").encode(),
+    )
+
+
+def spec_json(spec: SwarmSpec) -> dict[str, Any]:
+    """Convert settings to JSON, without a root certificate that an operator provided."""
+    raft = spec.raft
+    return {
+        "Name": spec.name,
+        "Labels": dict(spec.labels),
+        "Orchestration": {"TaskHistoryRetentionLimit": spec.task_history_retention_limit},
+        "Raft": {
+            "SnapshotInterval": raft.snapshot_interval,
+            "KeepOldSnapshots": raft.keep_old_snapshots,
+            "LogEntriesForSlowFollowers": raft.log_entries_for_slow_followers,
+            "ElectionTick": raft.election_tick,
+            "HeartbeatTick": raft.heartbeat_tick,
+        },
+        "Dispatcher": {"HeartbeatPeriod": nanoseconds(spec.heartbeat_period)},
+        "CAConfig": _ca_json(spec.ca),
+        "TaskDefaults": _defaults_json(spec.default_log_driver),
+        "EncryptionConfig": {"AutoLockManagers": spec.autolock},
+    }
+
+
+def _ca_json(ca: CAConfig) -> dict[str, Any]:
+    document: dict[str, Any] = {"NodeCertExpiry": nanoseconds(ca.node_cert_expiry)}
+    if ca.external_cas:
+        document["ExternalCAs"] = [
+            {
+                "Protocol": external.protocol,
+                "URL": external.url,
+                **omitempty(Options=dict(external.options)),
+                "CACert": external.ca_cert.decode("ascii", "replace"),
+            }
+            for external in ca.external_cas
+        ]
+    if ca.force_rotate:
+        document["ForceRotate"] = ca.force_rotate
+    return document
+
+
+def _defaults_json(driver: LogDriver | None) -> dict[str, Any]:
+    if driver is None:
+        return {}
+    options = {"Options": dict(driver.options)} if driver.options else {}
+    return {"LogDriver": {"Name": driver.name, **options}}

@@ -1,0 +1,134 @@
+"""``/tasks``: list and inspect."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from pyswarm._core.docker_api.convert import show_attached_network, show_task, show_task_end
+from pyswarm._core.docker_api.errors import Refused
+from pyswarm._core.docker_api.filters import Filters, filters_of
+from pyswarm._core.docker_api.lookup import find, labels_match, matches_prefix, sorted_by_id
+from pyswarm._core.docker_api.messages import Conversation, HttpRequest, Response, Route
+from pyswarm._core.docker_api.operations import LiveState, Read
+from pyswarm._core.docker_api.rendering import array, fragment
+from pyswarm._core.store import Reader
+from pyswarm.model import Task, TaskSpec, TaskState
+
+FILTERS = (
+    *("id", "label", "name", "node", "service", "desired-state", "runtime"),
+    "_up-to-date",  # the CLI uses it to watch updates
+)
+RUNTIMES = ("container", "plugin")
+"""The runtimes that are listed by default: all but network attachments."""
+
+
+def render_task(task: Task, reader: Reader, live: LiveState) -> bytes:
+    """Return a task's JSON, with the current state of its networks."""
+    start, end = live.rendered.of(task, show_task), live.rendered.of(task, show_task_end)
+    attachments = []
+    for attachment in task.networks:
+        network = reader.network(attachment.network_id)
+        if network is not None:
+            document = live.rendered.of(network, show_attached_network)
+            addresses = fragment(attachment.addresses)
+            tail = b',"Addresses":' + addresses if attachment.addresses else b""
+            attachments.append(b'{"Network":' + document + tail + b"}")
+    parts = [start[1:-1]]
+    if attachments:
+        parts.append(b'"NetworksAttachments":[' + b",".join(attachments) + b"]")
+    if end != b"{}":
+        parts.append(end[1:-1])
+    return b"{" + b",".join(parts) + b"}"
+
+
+def list_tasks(request: HttpRequest) -> Conversation:
+    """List the tasks, ended ones included."""
+    filters = filters_of(request, FILTERS)
+
+    def query(reader: Reader, live: LiveState) -> bytes:
+        _check_states(filters)
+        services = _resolve_ids(reader, live, filters, "service")
+        nodes = _resolve_ids(reader, live, filters, "node")
+        is_current = _up_to_date_check(reader, live)
+        chosen = [
+            task
+            for task in sorted_by_id(_candidates(reader, services, nodes))
+            if _matches_filters(task, filters)
+            and (not services or task.service_id in services)
+            and (not nodes or task.node_id in nodes)
+            and ("_up-to-date" not in filters or is_current(task))
+        ]
+        return array(render_task(task, reader, live) for task in chosen)
+
+    return Response(200, (yield Read(query)))
+
+
+def _check_states(filters: Filters) -> None:
+    for word in filters.get("desired-state", ()):
+        if word and word.upper() not in TaskState.__members__:
+            raise Refused(500, f"Invalid desired-state filter: '{word}'")
+
+
+def _resolve_ids(reader: Reader, live: LiveState, filters: Filters, kind: str) -> list[str]:
+    """Resolve the ids or names of services or nodes in a filter."""
+    return [find(reader, live, kind, reference).id for reference in filters.get(kind, ())]
+
+
+def _candidates(reader: Reader, services: list[str], nodes: list[str]) -> Iterable[Task]:
+    """Return the tasks to filter, as few as the indexes allow."""
+    tasks_of: Callable[[str], list[Task]] = reader.tasks_of_service
+    ids = services
+    if nodes and not services:
+        tasks_of, ids = reader.tasks_of_node, nodes
+    if not ids:
+        return reader.tasks()
+    return [task for id in dict.fromkeys(ids) for task in tasks_of(id)]
+
+
+def _matches_filters(task: Task, filters: Filters) -> bool:
+    states = [word.upper() for word in filters.get("desired-state", ()) if word]
+    return (
+        matches_prefix(filters.get("id", ()), task.id)
+        and matches_prefix(filters.get("name", ()), task.name)
+        and labels_match(filters.get("label", ()), task.service_labels)
+        and (not states or task.desired_state.name in states)
+        and runtime_of(task.spec) in (filters.get("runtime") or RUNTIMES)
+    )
+
+
+def runtime_of(spec: TaskSpec) -> str:
+    """Return the runtime of a task: ``container``, ``attachment`` or the name of a custom one."""
+    if spec.generic is not None:
+        return spec.generic.kind
+    return "attachment" if spec.attachment is not None else "container"
+
+
+def _up_to_date_check(reader: Reader, live: LiveState) -> Callable[[Task], bool]:
+    """Return a function that tells whether a task is up to date with its service."""
+    outdated: dict[str, Callable[[Task, Reader], bool]] = {}
+
+    def is_current(task: Task) -> bool:
+        service = reader.service(task.service_id)
+        if service is None:
+            return False
+        if service.job_status is not None:
+            return task.job_iteration == service.job_status.iteration
+        if service.id not in outdated:
+            outdated[service.id] = live.outdated(service)
+        return not outdated[service.id](task, reader)
+
+    return is_current
+
+
+def inspect(request: HttpRequest, reference: str) -> Conversation:
+
+    def query(reader: Reader, live: LiveState) -> bytes:
+        return render_task(find(reader, live, "task", reference), reader, live)
+
+    return Response(200, (yield Read(query)) + b"\n")
+
+
+ROUTES: tuple[Route, ...] = (
+    Route("GET", "/tasks", list_tasks),
+    Route("GET", "/tasks/{id}", inspect),
+)

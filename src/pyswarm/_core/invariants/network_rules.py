@@ -1,0 +1,120 @@
+"""Checks the forwarding rules that nodes derive from the updates about published ports and
+networks."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any
+
+import attrs
+
+from pyswarm._core.agent import NetworksChanged, TrafficChanged
+from pyswarm._core.dispatch.network_table import NetworkTable, without_prefix
+from pyswarm._core.invariants.state import Violation
+from pyswarm._core.network import NetworksView, TrafficView, data_plane, overlay_rules
+from pyswarm._core.network.overlay import LoadBalancingRule, Rule
+from pyswarm._core.network.topology import Subject
+from pyswarm._core.store import Store
+from pyswarm.model import Node, PublishMode
+
+
+@attrs.define(eq=False)
+class _NodeView:
+    """A node's view of ports and networks since its last start, and the rules that it has
+    applied."""
+
+    life: int  # identifies the node's current run, and changes when it restarts
+    traffic: TrafficView = attrs.field(factory=TrafficView)
+    networks: NetworksView = attrs.field(factory=NetworksView)
+    rules: dict[Subject, tuple[Rule, ...]] = attrs.field(factory=dict)
+
+
+class ForwardingRuleChecker:
+    """Follows every node, and compares its rules with the store once everything has converged."""
+
+    def __init__(self) -> None:
+        self._views: dict[str, _NodeView] = {}
+
+    def learn(self, host: Any, effect: TrafficChanged | NetworksChanged) -> None:
+        """Apply a change that a node received."""
+        received = self._view_of(host)
+        if isinstance(effect, TrafficChanged):
+            received.traffic.learn(effect.news)
+        else:
+            touched = received.networks.learn(effect.news, full=effect.full)
+            received.rules.update(overlay_rules(received.networks, host.node_id, touched))
+
+    def _view_of(self, host: Any) -> _NodeView:
+        received = self._views.get(host.name)
+        if received is None or received.life != host.life:
+            received = self._views[host.name] = _NodeView(host.life)
+        return received
+
+    def differences(self, store: Store, hosts: Iterable[Any]) -> Iterator[Violation]:
+        """Yield each difference between a node's rules and the rules that follow from the store."""
+        ports, table = _published(store), NetworkTable(store)
+        for host in hosts:
+            node = store.node(host.node_id)
+            if node is None:
+                continue
+            received = self._view_of(host)
+            forwards = {
+                (str(port.protocol), port.number): sorted(
+                    [target.task_id for target in forward.targets]
+                )
+                for port, forward in data_plane(received.traffic).items()
+            }
+            if difference := _difference(forwards, ports):
+                yield Violation("published ports", f"{host.name} has {difference}")
+            yield from _network_differences(received, table, node, store)
+
+
+def _difference(actual: Mapping[Any, Any], wanted: Mapping[Any, Any]) -> str:
+    """Return the first difference; "" if there is none."""
+    for key in (*wanted, *actual):
+        if actual.get(key) != wanted.get(key):
+            return f"{actual.get(key)} for {key}, not {wanted.get(key)}"
+    return ""
+
+
+def _published(store: Store) -> dict[tuple[str, int], list[str]]:
+    """Return each published port with the ids of the tasks that it forwards to."""
+    return {
+        (str(port.protocol), port.published_port): sorted(
+            [task.id for task in store.tasks_of_service(service.id) if task.takes_traffic]
+        )
+        for service in store.services()
+        for port in (service.endpoint.ports if service.endpoint is not None else ())
+        if port.publish_mode is PublishMode.INGRESS
+    }
+
+
+def _network_differences(
+    received: _NodeView, table: NetworkTable, node: Node, store: Store
+) -> Iterator[Violation]:
+    fresh_view = NetworksView()
+    fresh_view.learn(table.full(node, store), full=True)
+    wanted = overlay_rules(fresh_view, node.id)
+    rules = {
+        subject: subject_rules for subject, subject_rules in received.rules.items() if subject_rules
+    }
+    if difference := _difference(
+        rules, {rule: subject_rules for rule, subject_rules in wanted.items() if subject_rules}
+    ):
+        yield Violation("networks", f"{node.hostname} has {difference}")
+    for (network_id, kind, id), subject_rules in rules.items():
+        balances = [rule for rule in subject_rules if isinstance(rule, LoadBalancingRule)]
+        tasks = store.tasks_of_service(id) if kind == "service" else ()
+        serving = sorted(
+            [
+                without_prefix(address)
+                for task in tasks
+                for attachment in task.networks
+                if task.takes_traffic and attachment.network_id == network_id
+                for address in attachment.addresses
+            ]
+        )
+        if balances and sorted(balances[0].targets) != serving:
+            yield Violation(
+                "virtual addresses", f"{balances[0]} does not have the tasks at {serving}"
+            )

@@ -1,0 +1,110 @@
+"""The invariants of the scheduling policies, which hold after every commit."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from pyswarm._core.invariants.state import Violation
+from pyswarm._core.store import Change, Commit, Reader
+from pyswarm.model import Availability, Node, NodeState, Service, Task, TaskState
+from pyswarm.model.policies import policy_of, untolerated
+from pyswarm.scheduler.constraint import Constraint
+
+
+def check_policies(view: Reader, commit: Commit) -> Iterator[Violation]:
+    """Check the tasks that ``commit`` placed or preempted. ``view`` is the store after it.
+
+    Nodes and services that the commit changed are skipped, since the change may have come after the
+    decision.
+    """
+    changed = {change.id for change in commit.changes if change.kind in ("node", "service")}
+    for change in commit.changes:
+        task = change.new if change.kind == "task" else None
+        service = view.service(task.service_id) if task is not None else None
+        if task is None or service is None or task.node_id in changed:
+            continue
+        if _is_placement(change):
+            yield from _check_sticky(view, commit, service, task)
+            if service.id not in changed:
+                yield from _check_placement(view, service, task)
+        elif change.because.code == "evicted" and service.id not in changed:
+            yield from _check_preemption(view, service, task, changed)
+
+
+def _is_placement(change: Change) -> bool:
+    if change.kind != "task" or change.new is None or not _is_active(change.new):
+        return False
+    was_waiting = change.old is None or change.old.state < TaskState.ASSIGNED
+    return was_waiting and change.new.state is TaskState.ASSIGNED
+
+
+def _is_active(task: Task) -> bool:
+    return task.desired_state <= TaskState.COMPLETE
+
+
+def _check_placement(view: Reader, service: Service, task: Task) -> Iterator[Violation]:
+    policy, node = policy_of(service.spec), view.node(task.node_id)
+    if node is None:
+        return
+    if taints := untolerated(node.spec.labels, policy.tolerations):
+        yield Violation("taints", f"{task.name} was placed on a node tainted {taints[0]}")
+    siblings = [
+        other for other in view.tasks_of_service(service.id) if _is_active(other) and other.node_id
+    ]
+    if len(siblings) < policy.gang_size:
+        yield Violation(
+            "gangs", f"{service.spec.name} got only {len(siblings)} of its tasks placed"
+        )
+
+
+def _check_sticky(
+    view: Reader, commit: Commit, service: Service, task: Task
+) -> Iterator[Violation]:
+    before = next((change.old for change in commit.changes if change.id == service.id), service)
+    slot_nodes = before.slot_nodes if before is not None and before.spec is service.spec else ()
+    slot_node = slot_nodes[task.slot - 1] if 0 < task.slot <= len(slot_nodes) else ""
+    if slot_node and slot_node != task.node_id and view.node(slot_node) is not None:
+        yield Violation("sticky slots", f"{task.name} did not return to its node")
+
+
+def _check_preemption(
+    view: Reader, service: Service, task: Task, changed: set[str]
+) -> Iterator[Violation]:
+    winner = view.by_name("service", task.err.removeprefix("preempted by "))
+    if winner is None or winner.id in changed:
+        return
+    if policy_of(winner.spec).priority <= policy_of(service.spec).priority:
+        yield Violation("priorities", f"{task.name} was {task.err}, which does not outrank it")
+
+
+def check_affinities(view: Reader, commit: Commit) -> Iterator[Violation]:
+    """Check that a task without resource needs goes to a node with the highest affinity."""
+    if any(map(_may_change_affinities, commit.changes)):
+        return
+    for change in commit.changes:
+        task = change.new if _is_placement(change) else None
+        service = view.service(task.service_id) if task is not None else None
+        if task is None or service is None:
+            continue
+        policy, spec = policy_of(service.spec), task.spec
+        has_needs = spec.resources.reservations.nano_cpus or spec.placement.max_replicas
+        if not policy.affinities or policy.is_sticky or has_needs:
+            continue
+        weights = {
+            node.id: sum(w for text, w in policy.affinities if Constraint.parse(text).matches(node))
+            for node in view.nodes()
+            if node.id == task.node_id or _takes_tasks(node, policy.tolerations)
+        }
+        if weights.get(task.node_id, 0) < max(weights.values(), default=0):
+            yield Violation("affinities", f"{task.name} passed over a node that it prefers")
+
+
+def _may_change_affinities(change: Change) -> bool:
+    if change.kind != "service" or change.old is None or change.new is None:
+        return change.kind == "node"
+    return bool(change.old.spec.labels != change.new.spec.labels)
+
+
+def _takes_tasks(node: Node, tolerations: tuple[str, ...]) -> bool:
+    is_active = node.state is NodeState.READY and node.spec.availability is Availability.ACTIVE
+    return is_active and not untolerated(node.spec.labels, tolerations)

@@ -1,0 +1,259 @@
+"""Checks the life cycle of tasks: what an update may stop, which nodes see a secret, and which
+tasks are kept.
+
+As in :mod:`.state`, the checkers watch a history, and the functions look at one store. None of them
+calls the code under test, so the rules are implemented a second time here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+from pyswarm._base.machine import Effect
+from pyswarm._core.agent import Operation, Perform
+from pyswarm._core.invariants.state import Violation, waits_for_room
+from pyswarm._core.invariants.waits import is_paused
+from pyswarm._core.node import Published, SendTo
+from pyswarm._core.store import Change, Commit, Reader
+from pyswarm.model import (
+    GlobalJob,
+    ReplicatedJob,
+    Service,
+    Task,
+    TaskOrigin,
+    TaskState,
+    UpdateConfig,
+    UpdateOrder,
+    UpdateState,
+)
+from pyswarm.model.assignment_parts import join_parts
+from pyswarm.model.budgets import rollback_config
+from pyswarm.model.session import Assignments
+
+Key = tuple[str, str]
+Slot = tuple[str, int, str]
+
+_PAUSED_STATES = (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED)
+_UNDER_WAY = (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
+
+
+class UpdatesRespectSettings:
+    """No update replaces more slots at once than its parallelism, and a start-first update stops no
+    task before its successor runs.
+
+    So all other slots keep their running tasks, apart from failures.
+    """
+
+    def __init__(self) -> None:
+        self._version = 0
+        self._services: dict[str, Service] = {}
+        self._slots: dict[Slot, dict[str, Task]] = {}
+        self._of_service: dict[str, dict[Slot, None]] = {}
+        # By service, the tasks created since its update began. The times of remembered tasks cannot
+        # tell, because a step of the clock moves the stored times without a change of the tasks.
+        self._created: dict[str, dict[str, None]] = {}
+
+    def observe(self, now: float, host: Any, effect: Effect) -> Iterator[Violation]:
+        if not isinstance(effect, Published) or effect.commit is None:
+            return
+        commit: Commit = effect.commit
+        if commit.version <= self._version:
+            return
+        self._version = commit.version
+        for change in sorted(commit.changes, key=lambda change: change.kind != "service"):
+            self._apply(change)
+        touched = dict.fromkeys(
+            (change.new or change.old).service_id
+            for change in commit.changes
+            if change.kind == "task"
+        )
+        for change in commit.changes:
+            yield from self._check_start_first(change)
+        for service_id in touched:
+            yield from self._check_parallelism(service_id)
+
+    def _apply(self, change: Change) -> None:
+        if change.kind == "service":
+            if _update_start(change.old) != _update_start(change.new):
+                self._created.pop(change.id, None)
+            if change.new is None:
+                self._services.pop(change.id, None)
+            else:
+                self._services[change.id] = change.new
+        elif change.kind == "task":
+            old, new = change.old, change.new
+            if old is not None:
+                self._slots.get(_slot(old), {}).pop(old.id, None)
+            else:
+                self._created.setdefault(new.service_id, {})[new.id] = None
+            if new is not None:
+                slot = _slot(new)
+                self._slots.setdefault(slot, {})[new.id] = new
+                self._of_service.setdefault(new.service_id, {})[slot] = None
+
+    def _check_parallelism(self, service_id: str) -> Iterator[Violation]:
+        service = self._services.get(service_id)
+        config = _update_settings(service)
+        if service is None or config is None or not config.parallelism:
+            return
+        created = self._created.get(service_id, {})
+        busy = [
+            slot
+            for slot in self._of_service.get(service_id, {})
+            if any(
+                t.id in created and _is_coming_up(t, service) for t in self._slots[slot].values()
+            )
+        ]
+        if len(busy) > config.parallelism:
+            yield Violation(
+                "update parallelism",
+                f"{service.spec.name}: {len(busy)} slots at once of {config.parallelism}",
+            )
+
+    def _check_start_first(self, change: Change) -> Iterator[Violation]:
+        old, new = change.old, change.new
+        if change.kind != "task" or old is None or new is None:
+            return
+        service = self._services.get(new.service_id)
+        config = _update_settings(service)
+        if config is None or config.order is not UpdateOrder.START_FIRST:
+            return
+        is_stopped = old.desired_state <= TaskState.RUNNING < new.desired_state
+        was_running = old.state is TaskState.RUNNING and new.state is TaskState.RUNNING
+        if not (is_stopped and was_running and change.because.code == "update-old-task"):
+            return
+        others = self._slots[_slot(new)].values()
+        if not any(t.id != new.id and t.state is TaskState.RUNNING for t in others):
+            yield Violation("start first", f"task {new.name} was stopped with nothing beside it")
+
+
+def _slot(task: Task) -> Slot:
+    return task.service_id, task.slot, "" if task.slot else task.node_id
+
+
+def _update_settings(service: Service | None) -> UpdateConfig | None:
+    """Return the settings of the update in progress."""
+    if service is None or service.update_status is None:
+        return None
+    state = service.update_status.state
+    if state not in _UNDER_WAY:
+        return None
+    rolls_back = state is UpdateState.ROLLBACK_STARTED
+    return (rollback_config(service.spec) if rolls_back else service.spec.update) or UpdateConfig()
+
+
+def _update_start(service: Service | None) -> float | None:
+    return service.update_status.started_at if service and service.update_status else None
+
+
+def _is_coming_up(task: Task, service: Service) -> bool:
+    """Return whether a task brings its slot to the service's spec, and has not run yet."""
+    return (
+        task.origin is TaskOrigin.UPDATED
+        and task.spec_version == service.spec_version
+        and task.desired_state <= TaskState.RUNNING
+        and task.state < TaskState.RUNNING
+        and not task.running_at
+    )
+
+
+class TasksStartOnce:
+    """A node starts no task that runs there already."""
+
+    def observe(self, now: float, host: Any, effect: Effect) -> Iterator[Violation]:
+        if isinstance(effect, Perform) and effect.operation is Operation.START:
+            task = effect.task
+            if host.executor is not None and task.id in host.executor.running:
+                yield Violation("tasks start once", f"{task.name} is started again on {host.name}")
+
+
+class SecretsReachOnlyTheirNodes:
+    """The contents of secrets and configs (payloads) are sent only to nodes with a task that may
+    see them."""
+
+    def __init__(self) -> None:
+        self._parts: dict[str, list[Assignments]] = {}  # by session
+
+    def observe(self, now: float, host: Any, effect: Effect) -> Iterable[Violation]:
+        if isinstance(effect, SendTo) and isinstance(message := effect.message, Assignments):
+            self._parts.setdefault(message.session_id, []).append(message)
+            if not message.more:
+                return self._check(effect.addr, join_parts(self._parts.pop(message.session_id)))
+        return ()
+
+    def _check(self, addr: str, message: Assignments) -> Iterator[Violation]:
+        visible = {key for task in message.tasks for key in visible_payloads(task)}
+        for dependency in message.dependencies:
+            if (dependency.kind, dependency.id) not in visible:
+                yield Violation("secrets", f"{dependency.kind} {dependency.name} went to {addr}")
+
+
+def visible_payloads(task: Task) -> Iterator[Key]:
+    """Yield the secrets and configs that a task may see until it has ended."""
+    container = task.spec.container
+    if container is None or task.state > TaskState.RUNNING:
+        return
+    for secret in container.secrets:
+        yield "secret", secret.secret_id
+    for config in container.configs:
+        yield "config", config.config_id
+
+
+def check_lifecycles(view: Reader, held: Iterable[tuple[str, Iterable[Key]]]) -> list[Violation]:
+    """Check a store that has converged. ``held`` pairs node ids with the secrets and configs that
+    each node has."""
+    return [*_check_payloads_deleted(view, held), *_check_history_limit(view), *_check_specs(view)]
+
+
+def _check_payloads_deleted(
+    view: Reader, held: Iterable[tuple[str, Iterable[Key]]]
+) -> Iterator[Violation]:
+    """Check that nodes have deleted the payloads that none of their tasks may see."""
+    for node_id, keys in held:
+        visible = {key for task in view.tasks_of_node(node_id) for key in visible_payloads(task)}
+        for kind, id in keys:
+            if (kind, id) not in visible:
+                yield Violation("secrets", f"node {node_id} still has {kind} {id}")
+
+
+def _check_history_limit(view: Reader) -> Iterator[Violation]:
+    """Check that no slot keeps more tasks, including the running task, than the history limit. A
+    predecessor of a task that has not run yet does not count."""
+    limit = view.swarm.spec.task_history_retention_limit
+    for service in view.services():
+        if isinstance(service.spec.mode, (ReplicatedJob, GlobalJob)) or limit < 0:
+            continue
+        policy = service.spec.task.restart
+        maximum = policy.max_attempts + 1 if policy is not None and policy.max_attempts else limit
+        slots: dict[Slot, int] = {}
+        tasks = list(view.tasks_of_service(service.id))
+        waiting = (t for t in tasks if t.desired_state <= TaskState.RUNNING and not t.running_at)
+        being_replaced = [id for task in waiting for id in (task.replaces, task.incumbent)]
+        for task in tasks:
+            if task.id not in being_replaced:
+                slots[_slot(task)] = slots.get(_slot(task), 0) + 1
+        for slot, count in slots.items():
+            if count > max(maximum, 1):
+                yield Violation(
+                    "history", f"{service.spec.name}: slot {slot[1] or slot[2]} keeps {count} tasks"
+                )
+
+
+def _check_specs(view: Reader) -> Iterator[Violation]:
+    """Check that every running task has its service's spec, apart from the placement."""
+    for service in view.services():
+        status = service.update_status
+        if status is not None and status.state in _PAUSED_STATES:
+            continue
+        if waits_for_room(view, service):
+            continue
+        wanted = service.spec.task
+        for task in view.tasks_of_service(service.id):
+            if task.desired_state > TaskState.RUNNING or task.state is not TaskState.RUNNING:
+                continue
+            if not task.slot and is_paused(view, task.node_id):
+                continue  # A paused node keeps a global service's task through an update.
+            actual = (task.spec.container, task.spec.force_update, task.spec.networks)
+            if actual != (wanted.container, wanted.force_update, wanted.networks):
+                yield Violation("specs", f"task {task.name} is not of the service's spec")

@@ -1,0 +1,48 @@
+"""Checks that nodes of the previous version can read what they receive."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from pyswarm._base.machine import Effect
+from pyswarm._core.invariants.state import Violation
+from pyswarm._core.node import Published, SendTo
+from pyswarm._core.node.messages import RaftPacket
+from pyswarm.errors import FailedPrecondition
+from pyswarm.model.formats import FORMAT, check_within
+from pyswarm.raft.message import LeaderSynced
+
+LEADER_SYNCED_FORMAT = 6  # not the sender's constant, so that a mistake in that one is found
+
+
+class OldVersionsCanRead:
+    """No node of an older version receives a field that it does not know, in a commit or a message:
+    it would reject the whole commit or message."""
+
+    def __init__(self, host_at: Callable[[str], Any]) -> None:
+        self._host_at = host_at
+
+    def observe(self, now: float, host: Any, effect: Effect) -> Iterator[Violation]:
+        """Check a message or commit that a node of an older version receives."""
+        if isinstance(effect, SendTo):
+            reader = self._host_at(effect.addr)
+            values: tuple[Any, ...] = (effect.message,)
+        elif isinstance(effect, Published) and effect.commit is not None:
+            reader = host
+            values = tuple(
+                [change.new for change in effect.commit.changes if change.new is not None]
+            )
+        else:
+            return
+        if reader is None or reader.format >= FORMAT:
+            return
+        for value in values:
+            is_synced = isinstance(value, RaftPacket) and isinstance(value.message, LeaderSynced)
+            if is_synced and reader.format < LEADER_SYNCED_FORMAT:
+                yield Violation("old versions", f"{reader.name} cannot read a LeaderSynced")
+            try:
+                check_within(value, reader.format)
+            except FailedPrecondition as error:
+                name = type(value).__name__
+                yield Violation("old versions", f"{reader.name} cannot read a {name}: {error}")

@@ -1,0 +1,72 @@
+"""Checks services that are waiting for resources.
+
+Each such service must report why it waits, and its update must not stall while it could continue.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from pyswarm._core.invariants.state import Violation, is_unplaceable, wanted_tasks
+from pyswarm._core.node.convergence import ConvergenceWatcher
+from pyswarm._core.store import Reader
+from pyswarm.model import (
+    Availability,
+    Service,
+    TaskOrigin,
+    TaskState,
+    UpdateConfig,
+    UpdateOrder,
+    UpdateState,
+)
+from pyswarm.model.budgets import max_unavailable, rollback_config
+
+
+def check_waits(view: Reader) -> Iterator[Violation]:
+    """Check a store in which nothing changes any more.
+
+    A client that waits for a service to converge must get a result or an error, and an update may
+    only stall on slots in which it has stopped a task.
+    """
+    for service in view.services():
+        if service.job_status is not None:
+            continue  # a schedule may have started another run
+        watcher = ConvergenceWatcher(service)
+        if watcher.check(view) is None:
+            yield Violation("silent wait", f"{service.spec.name} is at {watcher.progress}")
+        if _is_stalled(view, service):
+            yield Violation("stuck update", f"{service.spec.name} waits for an empty slot")
+
+
+def _is_stalled(view: Reader, service: Service) -> bool:
+    """Return whether a stop-first update leaves old tasks running although it could stop
+    another."""
+    status = service.update_status
+    if status is None or not status.state.is_under_way:
+        return False
+    is_rollback = status.state is UpdateState.ROLLBACK_STARTED
+    config = (
+        rollback_config(service.spec) if is_rollback else service.spec.update
+    ) or UpdateConfig()
+    live = wanted_tasks(view, service)
+    old = [
+        task
+        for task in live
+        if task.state is TaskState.RUNNING
+        and task.spec.container != service.spec.task.container
+        and (task.slot or not is_paused(view, task.node_id))
+    ]
+    limit = max_unavailable(service.spec, len(live))
+    if limit is not None and sum(map(is_unplaceable, live)) >= limit:
+        return False
+    waiting = [task for task in live if task.origin is TaskOrigin.UPDATED and is_unplaceable(task)]
+    replaced = [task.replaces for task in waiting if task.replaces]
+    has_more = any(task.id not in replaced for task in old)  # a gang's members wait for room
+    is_stop_first = config.order is UpdateOrder.STOP_FIRST
+    return is_stop_first and has_more and len(replaced) < max(config.parallelism, 1)
+
+
+def is_paused(view: Reader, node_id: str) -> bool:
+    """Return whether a node keeps its tasks and takes no new tasks."""
+    node = view.node(node_id)
+    return node is not None and node.spec.availability is Availability.PAUSE

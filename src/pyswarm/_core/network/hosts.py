@@ -1,0 +1,104 @@
+"""The names on a set of networks in the format of ``/etc/hosts``, updated incrementally.
+
+A change re-renders only the names that it affects, so one more replica costs about the same on a
+large network as on a small network.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from pyswarm._core.network.answers import TASKS, Asker
+from pyswarm._core.network.loopback import loopback_of
+from pyswarm._core.network.names import REVERSE, NameOwner, Names
+from pyswarm._core.network.topology import NetworkView, Subject
+from pyswarm.model.session import NetworkMember
+
+LINES_MAX = 5000
+"""The most lines in a hosts file, since the C library scans the whole file for each lookup. The DNS
+server knows the remaining names."""
+
+
+class HostsTable:
+    """The IPv4 addresses that :func:`~pyswarm._core.network.answer` gives to ``asker``.
+
+    Call :meth:`invalidate` for every change on the asker's networks.
+    """
+
+    def __init__(self, names: Names, asker: Asker) -> None:
+        self._names = names
+        self._asker = asker
+        self._stale = dict.fromkeys(names.all_of(asker.networks))
+        self._text = ""
+        self._virtual_ips: dict[str, str] = {}
+        self._service_lines: dict[str, str] = {}
+        self._task_lines: dict[str, str] = {}
+        self._addresses: dict[str, dict[str, list[str]]] = {id: {} for id in asker.networks}
+        """A cache of the tasks' addresses as the asker sees them, by network and task."""
+
+    def invalidate(self, subject: Subject, names: Iterable[str]) -> None:
+        """Record that ``subject`` has changed. ``names`` are its old and new names."""
+        network_id, _, id = subject
+        self._addresses[network_id].pop(id, None)
+        self._stale.update({name: None for name in names if not name.endswith(REVERSE)})
+
+    def text(self) -> str:
+        """Return the lines. Services come first, so that the line limit drops them last."""
+        self._refresh()
+        return self._text
+
+    def virtual_ips(self) -> dict[str, str]:
+        """Return the virtual IP of each service that has one, by name and by alias."""
+        self._refresh()
+        return self._virtual_ips
+
+    def _refresh(self) -> None:
+        if not self._stale:
+            return
+        for name in self._stale:
+            self._render(name)
+        self._stale = {}
+        text = "".join([*self._service_lines.values(), *self._task_lines.values()])
+        if text.count("\n") > LINES_MAX:
+            text = text[: -len(text.split("\n", LINES_MAX)[-1])]
+        self._text = text
+
+    def _render(self, name: str) -> None:
+        for table in (self._virtual_ips, self._service_lines, self._task_lines):
+            table.pop(name, None)
+        if not self._names.has(self._asker.networks, name):
+            return
+        owners = self._names.find(self._asker.networks, name)
+        task_addresses = [address for owner in owners for address in self._of_tasks(owner)]
+        if not any(owner.is_service for owner in owners):
+            self._task_lines[name] = _lines(task_addresses, name)
+            return
+        service_addresses = [address for owner in owners for address in self._of_service(owner)]
+        if service_addresses and any(owner.has_virtual_ip for owner in owners):
+            self._virtual_ips[name] = service_addresses[0]
+        self._service_lines[name] = _lines(service_addresses, name)
+        self._task_lines[name] = _lines(task_addresses, TASKS + name)
+
+    def _of_service(self, owner: NameOwner) -> list[str]:
+        if owner.has_virtual_ip:
+            return self._visible(owner.network, owner.addresses)
+        return self._of_tasks(owner)
+
+    def _of_tasks(self, owner: NameOwner) -> list[str]:
+        cache = self._addresses[owner.network.network.id]
+
+        def look_up(task: NetworkMember) -> list[str]:
+            return cache.setdefault(task.id, self._visible(owner.network, task.addresses))
+
+        return [address for task in owner.tasks for address in cache.get(task.id) or look_up(task)]
+
+    def _visible(self, network: NetworkView, addresses: Iterable[str]) -> list[str]:
+        ipv4 = [address for address in addresses if ":" not in address]
+        if self._asker.on_loopback:
+            return [loopback_of(network.network, address) for address in ipv4]
+        return ipv4
+
+
+def _lines(addresses: list[str], name: str) -> str:
+    end = f"\t{name}\n"
+    return end.join(addresses) + end if addresses else ""

@@ -1,0 +1,110 @@
+"""Rules for the loopback addresses at which a node listens in place of overlay addresses.
+
+Tasks that share their host's network connect to loopback addresses
+(:mod:`pyswarm._core.network.loopback`). The node listens at the loopback address of each service's
+virtual IP, on every port that a task of the service uses. It also listens at the loopback address
+of each task on another node. A task of this node listens at its loopback address itself.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+
+import attrs
+
+from pyswarm._core.network.forwarding import Forward, Port, Target
+from pyswarm._core.network.loopback import loopback_of
+from pyswarm._core.network.topology import NetworksView, NetworkView, Subject
+from pyswarm.model.session import NetworkMember
+from pyswarm.model.specs import PortConfig
+from pyswarm.model.states import PublishMode
+
+
+@attrs.frozen
+class LoopbackListener:
+    """An address and port of this host at which the node listens for tasks."""
+
+    address: str
+    port: Port
+
+
+def listener_rules(
+    view: NetworksView, node_id: str, subjects: Iterable[Subject] | None = None, zone: str = ""
+) -> dict[Subject, dict[LoopbackListener, Forward]]:
+    """Return the rules for all subjects in ``view``, or only for ``subjects``; a subject without
+    rules has an empty dict.
+
+    A ``zone`` means that the node's tasks have network namespaces. Those tasks use listeners at the
+    overlay addresses themselves, with ``zone`` appended. Other programs of the host reach the tasks
+    through listeners at loopback addresses.
+    """
+    wanted = view.subjects() if subjects is None else subjects
+    return {
+        subject: _listeners(view.networks.get(subject[0]), node_id, subject, zone)
+        for subject in wanted
+    }
+
+
+def _listeners(
+    view: NetworkView | None, node_id: str, subject: Subject, zone: str
+) -> dict[LoopbackListener, Forward]:
+    _, kind, id = subject
+    if view is None:
+        return {}
+    if kind == "service" and (service := view.services.get(id)) is not None and service.address:
+        listeners = _rules(view, service.address, service.name, view.tasks_of(id))
+        return listeners | _namespace_listeners(listeners, service.address, zone)
+    if kind == "member" and (member := view.members.get(id)) is not None and member.addresses:
+        is_here = member.node_id == node_id
+        listens_itself = is_here and not zone  # the task listens there itself
+        listeners = _rules(
+            view, member.addresses[0], member.name, [member], forwarded_only=listens_itself
+        )
+        return (
+            listeners
+            if is_here
+            else listeners | _namespace_listeners(listeners, member.addresses[0], zone)
+        )
+    return {}
+
+
+def _namespace_listeners(
+    listeners: Mapping[LoopbackListener, Forward], address: str, zone: str
+) -> dict[LoopbackListener, Forward]:
+    """Return the same listeners for tasks with network namespaces."""
+    return {
+        LoopbackListener(address + zone, listener.port): rule
+        for listener, rule in listeners.items()
+        if zone
+    }
+
+
+def _rules(
+    view: NetworkView,
+    address: str,
+    name: str,
+    tasks: Sequence[NetworkMember],
+    *,
+    forwarded_only: bool = False,
+) -> dict[LoopbackListener, Forward]:
+    targets_by_port: dict[Port, list[Target]] = {}
+    for task in tasks:
+        for port_config in task.ports if task.takes_traffic else ():
+            if not forwarded_only or is_forwarded(port_config):
+                port = Port(str(port_config.protocol), port_config.target_port)
+                target = Target(task.id, task.node_id, task.addr, port_config.target_port)
+                targets_by_port.setdefault(port, []).append(target)
+    local = loopback_of(view.network, address)
+    return {
+        LoopbackListener(local, port): Forward(
+            tasks[0].service_id, name, port.number, tuple(targets)
+        )
+        for port, targets in targets_by_port.items()
+        if local
+    }
+
+
+def is_forwarded(port: PortConfig) -> bool:
+    """Return whether the task listens at a free port that the node assigned, instead of its target
+    port."""
+    return port.publish_mode is PublishMode.INGRESS

@@ -1,0 +1,118 @@
+"""Explains, from the committed store, why a task was placed on its node or could not be placed.
+
+Each query gets a new scheduler, built from the store alone. So any manager can answer, and all
+managers with the same strategy and filters give the same answer at the same version.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import attrs
+
+from pyswarm._core.orchestrator.allocate import Allocator
+from pyswarm._core.orchestrator.budget import budget_waits
+from pyswarm._core.orchestrator.conditions import service_note as service_note
+from pyswarm._core.orchestrator.diagnosis import FAILED, failed_before, last_failures, slot_identity
+from pyswarm._core.orchestrator.event_messages import describe_problem
+from pyswarm._core.orchestrator.place import Placer
+from pyswarm._core.orchestrator.task import is_wanted, may_hold_node
+from pyswarm._core.store import Reader
+from pyswarm.model import Network, Service, Task, TaskState
+from pyswarm.model.backoff import retry_note
+from pyswarm.model.session import NO_OVERLAY_LABEL
+from pyswarm.scheduler import Scheduler
+from pyswarm.scheduler.explain import Explainer, Explanation, Explanations
+from pyswarm.scheduler.policy import MakeScheduler
+
+EXPLAINED_MAX = 100  # the maximum number of tasks that are explained for one service
+
+
+def explain_task(
+    view: Reader, task: Task, make_scheduler: MakeScheduler = Scheduler, now: float = 0.0
+) -> Explanation:
+    """Explain one task. For a pending task, the result has Swarm's message and what each node
+    lacks. For an assigned task, it has the ranking of the nodes at cluster time ``now`` (if ``now``
+    is 0, all recorded task failures count against their nodes)."""
+    if _is_new(task):
+        return _missing_address(Allocator.rebuild(view, 0.0), view, task)
+    explainer = Explainer(Placer.rebuild(view, now, make_scheduler).scheduler)
+    service, tasks = view.service(task.service_id), view.tasks_of_service(task.service_id)
+    waits = budget_waits(service, tasks, view.node) if service is not None else {}
+    return _explain_with_notes(explainer, view, task, now, last_failures(tasks), waits)
+
+
+def _explain_with_notes(
+    explainer: Explainer,
+    view: Reader,
+    task: Task,
+    now: float,
+    failures: Mapping[tuple[str, int | str], str],
+    waits: Mapping[str, str],
+) -> Explanation:
+    """Explain a task, and note the results of its health checks, why the tasks before it failed,
+    and what waits for its service's budget."""
+    explanation = explainer.explain(task)
+    current_problem = describe_problem(task) if task.state >= TaskState.ASSIGNED else ""
+    earlier_failure = "" if task.state in FAILED else failures.get(slot_identity(task), "")
+    history = failed_before(retry_note(task, now or None), earlier_failure)
+    notes = filter(None, (current_problem, history, waits.get(task.id)))
+    return attrs.evolve(explanation, note="; ".join(notes), lacks=_attachment_problem(view, task))
+
+
+def _missing_address(allocator: Allocator, view: Reader, task: Task) -> Explanation:
+    """Explain which address or port a task waits for before it can be scheduled."""
+    error = allocator.obstacle(view, task)
+    reason = ": ".join(filter(None, (error.message, error.hint))) if error is not None else ""
+    return Explanation(task.id, "", reason or describe_problem(task), {}, ())
+
+
+def explain_service(
+    view: Reader, service: Service, make_scheduler: MakeScheduler = Scheduler, now: float = 0.0
+) -> tuple[Explanation, ...]:
+    """Explain each task that should run for a service; unplaced tasks come first."""
+    explainer = Explainer(Placer.rebuild(view, now, make_scheduler).scheduler)
+    all_tasks = view.tasks_of_service(service.id)
+    failures, waits = last_failures(all_tasks), budget_waits(service, all_tasks, view.node)
+    tasks = [task for task in all_tasks if is_wanted(task) or _is_unfinished_job(task)]
+    tasks.sort(key=lambda task: (task.state > TaskState.PENDING, task.slot, task.node_id))
+    del tasks[EXPLAINED_MAX:]
+    allocator = Allocator.rebuild(view, 0.0) if any(map(_is_new, tasks)) else None
+    return Explanations(
+        _missing_address(allocator, view, task)
+        if allocator is not None and _is_new(task)
+        else _explain_with_notes(explainer, view, task, now, failures, waits)
+        for task in tasks
+    )
+
+
+def _is_unfinished_job(task: Task) -> bool:
+    return task.desired_state is TaskState.COMPLETE and task.state <= TaskState.RUNNING
+
+
+def _attachment_problem(view: Reader, task: Task) -> str:
+    """Return why a task has no addresses in its service's networks on its node, or ""."""
+    if (network := unattached_network(view, task)) is not None:
+        return f"its node has no address on network {network.spec.name}, whose subnet is full"
+    node = view.node(task.node_id) if task.spec.networks and task.node_id else None
+    labels = node.description.engine_labels if node is not None and node.description else {}
+    reason = labels.get(NO_OVERLAY_LABEL)
+    return f"its node has no overlay networking: {reason}" if reason else ""
+
+
+def unattached_network(view: Reader, task: Task) -> Network | None:
+    """Return a network of a placed task on which its node has no address."""
+    if view.is_mirror:
+        return None
+    node = view.node(task.node_id) if task.networks and may_hold_node(task) else None
+    attached = (
+        [attachment.network_id for attachment in node.attachments] if node is not None else []
+    )
+    for attachment in task.networks if node is not None else ():
+        if attachment.addresses and attachment.network_id not in attached:
+            return view.network(attachment.network_id)
+    return None
+
+
+def _is_new(task: Task) -> bool:
+    return task.state is TaskState.NEW

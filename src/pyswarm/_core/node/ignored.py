@@ -1,0 +1,108 @@
+"""Warnings about settings that are valid, as in Docker, but have no effect here.
+
+Refusing them would break stack files and programs that work. Each warning names the setting, and
+explains why it has no effect and what to do.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import attrs
+
+from pyswarm._core.orchestrator.address_usage import has_custom_ipam
+from pyswarm._core.orchestrator.global_ import wants_task_on
+from pyswarm._core.orchestrator.task import is_wanted
+from pyswarm._core.store import Reader
+from pyswarm.model import (
+    Availability,
+    FailureAction,
+    Global,
+    GlobalJob,
+    NetworkSpec,
+    PublishMode,
+    ReplicatedJob,
+    RestartCondition,
+    Service,
+    ServiceSpec,
+)
+from pyswarm.scheduler.shape import level_of
+
+
+def ignored_in_service(spec: ServiceSpec, *, has_mesh: bool) -> Iterator[str]:
+    """Yield a warning for each setting of a service that has no effect. ``has_mesh`` is whether
+    the nodes open published ports."""
+    for port in spec.endpoint.ports if spec.endpoint is not None and not has_mesh else ():
+        # A program that shares its host's network opens its target port by itself.
+        if port.publish_mode is PublishMode.INGRESS and port.published_port != port.target_port:
+            number = port.published_port or f"for {port.target_port}"
+            yield (
+                f"service {spec.name}: the published port {number}/{port.protocol} is not opened, "
+                "because this node's network has no sockets; start the node with listen_addr"
+            )
+    yield from ignored_by_any_swarm(spec)
+    if any(network.driver_options for network in spec.task.networks):
+        yield f"service {spec.name}: driver options of its network attachments are ignored"
+
+
+def ignored_by_any_swarm(spec: ServiceSpec) -> Iterator[str]:
+    """Yield a warning for each setting of a service that Docker's managers ignore too."""
+    for preference in spec.task.placement.preferences:
+        if level_of(preference) is None:
+            yield (
+                f"service {spec.name}: the placement preference {preference.spread!r} is ignored; "
+                "spread over node.labels.KEY or engine.labels.KEY"
+            )
+    if isinstance(spec.mode, ReplicatedJob | GlobalJob) and spec.rollback is not None:
+        yield f"service {spec.name}: rollback settings are ignored for a job"
+    elif spec.rollback is not None and spec.rollback.failure_action is FailureAction.ROLLBACK:
+        yield f"service {spec.name}: a failed rollback cannot be rolled back, and pauses instead"
+
+
+def ignored_by_docker(spec: ServiceSpec, view: Reader) -> Iterator[str]:
+    """Yield a warning for a job whose restart limit Docker's managers do not keep. They refill a
+    failed slot whenever another task of the job ends, and never count a global job's attempts."""
+    mode, policy = spec.mode, spec.task.restart
+    if policy is None or not isinstance(mode, ReplicatedJob | GlobalJob):
+        return
+    if isinstance(mode, ReplicatedJob):
+        is_affected = (mode.total_completions or mode.max_concurrent) > 1
+    else:
+        is_affected = bool(policy.max_attempts) or view.count("node") > 1
+    if is_affected and (policy.max_attempts or policy.condition is RestartCondition.NONE):
+        yield (
+            f"service {spec.name}: Docker does not keep to the restart policy of a job that is "
+            "global or has several tasks; remove the job once it has failed"
+        )
+
+
+def without_nodes(spec: ServiceSpec, view: Reader) -> Iterator[str]:
+    """Yield a warning for a global service or job that no node is eligible for. It converges at
+    once, without any task."""
+    if not isinstance(spec.mode, Global | GlobalJob):
+        return
+    service = attrs.evolve(view.by_name("service", spec.name) or Service("", spec), spec=spec)
+    for node in view.nodes():
+        tasks = view.tasks_of_slot(service.id, 0, node.id)
+        is_active = node.spec.availability is Availability.ACTIVE
+        if (is_active or any(map(is_wanted, tasks))) and wants_task_on(view, service, node, tasks):
+            return
+    yield (
+        f"service {spec.name} runs nowhere, because no active node meets its constraints and is "
+        "free of taints that it does not tolerate"
+    )
+
+
+def ignored_in_network(spec: NetworkSpec) -> Iterator[str]:
+    """Yield a warning for each setting of a network that has no effect."""
+    if spec.ipam.options and not has_custom_ipam(spec):
+        names = ", ".join(spec.ipam.options)
+        yield f"network {spec.name}: the default IPAM driver has no options, and ignores {names}"
+    has_ipv6 = any(":" in config.subnet for config in spec.ipam.configs)
+    if spec.ipv6 and not has_ipv6 and not has_custom_ipam(spec):
+        yield f"network {spec.name} gets no IPv6 addresses; give it an IPv6 subnet"
+    if spec.config_from:
+        yield (
+            f"network {spec.name}: nodes do not read settings from {spec.config_from}, so its "
+            "tasks get no addresses; give the network its own subnet instead"
+        )

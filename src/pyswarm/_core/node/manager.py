@@ -1,0 +1,845 @@
+"""The manager role of a node: its replica of the log, and the store that the log is applied to.
+
+It executes Raft's instructions (``Ready``): it sends messages, writes batches to the disk, holds
+back votes and acknowledgements until they are on disk, and applies committed entries to the store.
+Once it is the leader and has applied the no-op entry of its term, it also holds the
+:class:`~pyswarm._core.node.leadership.Leadership`.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable
+from copy import copy
+from math import inf
+
+import attrs
+
+from pyswarm._base.env import Rng
+from pyswarm._core.node.calls import Barrier
+from pyswarm._core.node.checks import CHECKS_FORMAT, ManagerChecks
+from pyswarm._core.node.clock import ClusterClock, Timings
+from pyswarm._core.node.config import NodeConfig, RecoveredLog
+from pyswarm._core.node.divergence import DIVERGED, diverged_error
+from pyswarm._core.node.effects import PersistLog, Published, WrapKeys
+from pyswarm._core.node.expiry import ExpiryTimers
+from pyswarm._core.node.forks import ForkGuard
+from pyswarm._core.node.held_replies import HeldReplies
+from pyswarm._core.node.inputs import KeysWrapped, Persisted, SnapshotSaved
+from pyswarm._core.node.leadership import Leadership
+from pyswarm._core.node.membership import member_context, node_of_member
+from pyswarm._core.node.messages import HasLeader, ManagerCheck, ManagerReport, RaftPacket
+from pyswarm._core.node.outbox import Outbox
+from pyswarm._core.node.snapshots import SnapshotRestorer, Snapshots, restore
+from pyswarm._core.node.suspects import Suspects
+from pyswarm._core.node.upgrade import UndoWindow, name_older_managers
+from pyswarm._core.store import Commit, Store
+from pyswarm.errors import (
+    FailedPrecondition,
+    ForeignPeer,
+    ResourceExhausted,
+    SwarmError,
+    Unavailable,
+)
+from pyswarm.model.draining import check_drain_order, with_checked_pace
+from pyswarm.model.formats import check_within
+from pyswarm.model.replicas import replica_policy
+from pyswarm.model.requests import UpdateNode
+from pyswarm.model.session import ManagerAddress
+from pyswarm.raft import (
+    Configuration,
+    DiskLost,
+    Entry,
+    EntryKind,
+    HardState,
+    Member,
+    Message,
+    Pipeline,
+    RaftConfig,
+    Ready,
+    Replica,
+)
+from pyswarm.raft.log import NORMAL
+from pyswarm.raft.message import Started, VoteRequest
+from pyswarm.raft.role import LEADER
+
+READ_TIMEOUT_S = 5.0  # a read fails if its read index is not confirmed within this time
+
+DISK_GRACE_S = 3.0
+"""How long callers wait for a disk that fails, before they are rejected. A brief shortage of space
+or file descriptors, and the election of another leader, end within this time."""
+
+STALL_CHECKS = 4
+"""The log is stalled after this many checks, a second apart, between which entries have waited and
+none was committed. Checks are counted instead of seconds, because a pause is no stall."""
+
+SLEEP_TICKS_MAX = 20
+"""A member wakes at least once in this number of ticks (one second), even if its replica needs no
+tick. There are two reasons: the member may become leader at any time and then needs a recent
+wall-clock reading, and the driver measures the event loop's lag from how late the member wakes."""
+
+APPLY_BYTES_MAX = 64 * 1024
+"""The bytes of log entries that a member applies in one step while it catches up, as after a
+restart. That takes 10 to 20 ms."""
+
+HAS_LEADER_FORMAT = 6
+
+NO_LEADER = (
+    "The swarm does not have a leader. It's possible that too few managers are online. "
+    "Make sure more than half of the managers are online."
+)
+
+STRAY = "stray"
+"""The refusal that is stored on the disk of a replica whose swarm yields to another."""
+LEFT_OUT = "left-out"  # the swarm was recovered from another replica
+REMOVED = "removed"  # the swarm has removed the member, and may lack a part of its log
+RECOVERING = "recovering"  # the swarm is being recovered from this disk
+
+REJOIN_HINT = "start it from its original directory, or remove the node and join it again"
+MANAGER_COUNT_KEY = "managers"
+"""The key in an error's details for the number of managers, if too few can be reached. A caller
+that finds this key need not retry soon, because the situation rarely changes quickly."""
+DISK_KEY = "disk_error"  # the same for the cause, if this manager's disk fails
+
+
+@attrs.define
+class _Read:
+    """The callers that share one read index."""
+
+    callers: list[Callable[[SwarmError | None], None]]
+    deadline: float
+
+
+class Manager:
+    """One manager: a member of the Raft group."""
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        log: RecoveredLog,
+        out: Outbox,
+        rng: Rng,
+        *,
+        now: float,
+        on_applied: Callable[[Store, Commit], None],
+    ) -> None:
+        self._on_applied = on_applied
+        self._followed = 0  # the member id of the last leader that this member followed
+        self.config = config
+        self.out = out
+        self.leadership: Leadership | None = None
+        self._wall_offset = 0.0
+        self._woken_at = now
+        self._rng = rng
+        self._now = now
+        self._next_tick = now + config.tick_s
+        self.disk_error: str = ""
+        """The error that currently prevents writes. While it is set, this member neither leads nor
+        votes."""
+        self._disk_failed_at = now
+        self._unapplied: deque[Ready] = deque()
+        self._restorer: SnapshotRestorer | None = None
+        self._wrapped_for: tuple[bytes, int] | None = None
+        self._reads: dict[object, _Read] = {}
+        self._new_read: _Read | None = None
+        self._next_read = 0
+        self._peers: dict[int, ManagerAddress] = {}
+        self._indexed_configuration: Configuration | None = None
+        self._configured_addresses: dict[int, ManagerAddress] = {}
+        """The members of ``_indexed_configuration``, at the addresses that it records."""
+        self._member_addresses: dict[int, ManagerAddress] = {}
+        """The same members, at their latest known addresses."""
+        self._standing: tuple[object, ...] = ()
+        self.has_changed: bool = True
+        """Set when the replica's role, term, leader or configuration changes (see
+        ``Replica.standing``), or when the leadership does. ``NodeMachine`` resets it."""
+        self._last_heard_at: dict[int, float] = {}
+        self._runs: dict[int, int] = {}  # the last ``Started.run`` of each member
+        self.confirmed_at: float = 0.0
+        """The wall-clock time of the last message from the leader, or from any member if this
+        member leads."""
+        self._started_at = self._leader_heard_at = now
+        self.has_caught_up: bool = False
+        """Whether a read has succeeded since this member was paused, had no leader, or had a read
+        time out."""
+        self._is_checking = False  # whether a read that tests this is in progress
+        self._stall_check_at = now
+        self._stalled_index = self._stalled_checks = 0
+        self.store: Store = restore(log.snapshot.chunks) if log.snapshot else Store()
+        self.applied_term: int = log.snapshot.term if log.snapshot else 0
+        """The term of the last entry in the store."""
+        self._raft_config = attrs.evolve(config.raft or RaftConfig(id=1), id=log.member_id)
+        if replica_policy(config.description) is not None:
+            self._raft_config = attrs.evolve(self._raft_config, batch_learners=True)
+        self.replica: Replica = self._create_replica(log)
+        self.forks: ForkGuard = ForkGuard(self)
+        self._pipeline = Pipeline(self.replica)
+        self.replies: HeldReplies = HeldReplies(self.replica, lambda: self._now)
+        self.snapshots: Snapshots = Snapshots(
+            self.replica, out, log.snapshot.index if log.snapshot else 0
+        )
+        self.times: Timings = Timings()
+        self._timers = ExpiryTimers()
+        self._suspects: Suspects | None = None
+        self.undo_window: UndoWindow = UndoWindow(self.store)
+        self.clock: ClusterClock = ClusterClock(self.store.stamp, now, now)
+        self.clock.follow(self.store, log.snapshot.term if log.snapshot else 0, now)
+        self.checks: ManagerChecks = ManagerChecks(self.replica, self.clock, out, config.tick_s)
+        self._wrap_keys()
+        if len(self.replica.configuration.voters) == 1:
+            self.replica.campaign()
+
+    def _create_replica(self, log: RecoveredLog) -> Replica:
+        return Replica(
+            self._raft_config,
+            self._rng.child("raft"),
+            hard_state=log.hard_state,
+            snapshot=log.snapshot,
+            entries=log.entries,
+            bootstrap=self._first_configuration(log),
+            counts_starts=True,
+        )
+
+    def _first_configuration(self, log: RecoveredLog) -> Configuration | None:
+        """Return the initial configuration of a swarm's first manager. A joining manager gets None,
+        and learns the configuration from the leader."""
+        config = self.config
+        is_new = log.hard_state == HardState() and log.snapshot is None and not log.entries
+        if config.bootstrap is None or not is_new:
+            return None
+        own_member = Member(
+            log.member_id, True, member_context(config.identity.node_id, config.addr)
+        )
+        return Configuration((own_member,), log.member_id + 1)
+
+    # -- inputs -----------------------------------------------------------------------------
+
+    def receive(self, peer: ManagerAddress, message: Message, position: str = "") -> None:
+        """Process a peer's Raft message, if the sender's member id belongs to that peer."""
+        if not self.forks.admits(peer.node_id, message, position):
+            return
+        member_node = self._addresses_by_member().get(message.from_)
+        if member_node is not None and member_node.node_id != peer.node_id:
+            self.out.observe("peer.refused", "warning", addr=peer.addr, node=peer.node_id)
+            return
+        if member_node is not None and member_node.addr != peer.addr:
+            self.update_address(peer)
+        self._peers[message.from_] = peer
+        self._last_heard_at[message.from_] = self._now
+        self.replica.step(message)
+        if self.replica.leader in (message.from_, self.replica.id):
+            self.confirmed_at = self._now + self._wall_offset
+        if self.replica.leader == message.from_:
+            self._leader_heard_at, self._followed = self._now, message.from_
+        if type(message) is Started and self._runs.get(message.from_) != message.run:
+            self._runs[message.from_] = message.run
+            self.checks.check_now(self._now)
+        elif type(message) is VoteRequest and message.pre and self._hears_leader():
+            self.out.send(peer.node_id, peer.addr, HasLeader())
+
+    def _hears_leader(self) -> bool:
+        """Return whether this member leads or has just heard from its leader, and may say so."""
+        if not self.store.has_swarm or self.store.swarm.format < HAS_LEADER_FORMAT:
+            return False
+        recent_s = self._raft_config.election_timeout_ticks * self.config.tick_s / 2
+        is_heard = self.leader is not None and self._now - self._leader_heard_at <= recent_s
+        return is_heard or self.leadership is not None
+
+    def note_distant_leader(self, now: float) -> None:
+        """Note that another member has a leader, so the silence of the others proves nothing."""
+        if self.replica.leader is None:
+            self._leader_heard_at = now
+
+    def on_connection_lost(self, addr: str, now: float, *, is_refused: bool) -> None:
+        """Find out whether a lost connection means that the leader's process has ended. A proxy or
+        a new certificate also ends connections, so only the refusal of a new one counts."""
+        if (leader := self.leader) is None or leader.addr != addr:
+            return
+        if is_refused:
+            self.replica.suspect_leader()
+        else:
+            self._check_reads(now)  # its message makes the transport connect again
+
+    def receive_check(
+        self, peer: ManagerAddress, message: ManagerCheck | ManagerReport, now: float
+    ) -> None:
+        """Process a check from the current leader, or a member's answer to one."""
+        if message.term != self.replica.term:
+            return
+        if isinstance(message, ManagerReport):
+            for id, member in self._addresses_by_member().items():
+                if member.node_id == peer.node_id:
+                    self.checks.on_report(id, message, now)
+        elif (leader := self.leader) is not None and leader.node_id == peer.node_id:
+            self.checks.on_check(peer, message, now)
+
+    def update_address(self, peer: ManagerAddress) -> None:
+        """Use this address for a member, until the log or a message provides another address."""
+        members = self._addresses_by_member()
+        for id, known in members.items():
+            if known.node_id == peer.node_id and known != peer and id != self.replica.id:
+                members[id], self.has_changed = peer, True
+
+    def set_wall_clock(self, wall: float, now: float) -> None:
+        """Record the wall-clock time at monotonic ``now``."""
+        self._wall_offset = wall - now
+        self._woken_at = now
+        self.clock.set_wall_clock(wall, now)
+
+    def skip_idle_ticks(self, now: float) -> None:
+        """Fast-forward the replica's clock over the elapsed ticks in which it had nothing to do.
+        Call this before any input that depends on the time."""
+        if now < self._next_tick or not (idle_ticks := self.replica.quiet_ticks()):
+            return
+        passed = 0
+        while passed < idle_ticks and now >= self._next_tick:
+            self._next_tick += self.config.tick_s
+            passed += 1
+        self.replica.skip_ticks(passed)
+        if (late := now - self._next_tick) >= 0 and self.replica.role is not LEADER:
+            # A follower that woke late first reads the messages that its leader sent meanwhile.
+            self._extend_timeouts(late)
+            self._next_tick = now + self.config.tick_s / 2
+
+    def advance_time(self, now: float) -> None:
+        """Run one Raft tick if it is due, and handle expired deadlines. Missed ticks are not made
+        up."""
+        self._now = now
+        if now >= self._next_tick:
+            tick_s = self.config.tick_s
+            if (late := now - self._next_tick) > tick_s:
+                self._extend_timeouts(late)
+            self._next_tick = max(self._next_tick + tick_s, now + tick_s / 2)
+            self.replica.tick()
+        if self._reads:
+            self._expire_reads(now)
+        if now >= self._stall_check_at:
+            self._check_for_stall(now)
+        if self._pipeline.retry_at is not None:
+            self._write(self._pipeline.due(now))
+        if self.leadership is not None:
+            self.replies.release(now)
+
+    def _extend_timeouts(self, seconds: float) -> None:
+        """Extend all timeouts by the time that this node overslept, because it cannot conclude that
+        its peers were silent during that time."""
+        self._started_at += seconds
+        self._leader_heard_at += seconds
+        self.has_caught_up &= not self._is_pause(seconds)
+        self._last_heard_at = {id: at + seconds for id, at in self._last_heard_at.items()}
+        if self.leadership is not None and self.leadership.dispatcher is not None:
+            self.leadership.dispatcher.slept(seconds)
+
+    def wake_at(self) -> float:
+        """Return the monotonic time of the next deadline or tick that has work."""
+        if self.snapshots.is_taking or self._unapplied:
+            return self._now
+        tick_s, leadership = self.config.tick_s, self.leadership
+        idle_ticks = self.replica.quiet_ticks()
+        if idle_ticks and leadership is None and self.replica.role is not LEADER:
+            # Wake one tick early, because ``skip_idle_ticks`` postpones a follower's overdue tick.
+            idle_ticks -= 1
+        at = self._next_tick + idle_ticks * tick_s
+        if at > (latest := self._woken_at + SLEEP_TICKS_MAX * tick_s):
+            at = latest
+        if self.checks.due_at < at:
+            at = self.checks.due_at
+        if self._reads:
+            at = min(at, next(iter(self._reads.values())).deadline)
+        if (retry_at := self._pipeline.retry_at) is not None:
+            at = min(at, retry_at)
+        if leadership is not None:
+            if (due := leadership.wake_at()) is not None and due < at:
+                at = due
+            at = min(at, self.replies.due_at)
+        return at
+
+    def on_disk_result(self, answer: Persisted | SnapshotSaved | KeysWrapped) -> None:
+        """Handle the result of a log write, a snapshot write or a change of keys."""
+        if not isinstance(answer, KeysWrapped) and answer.seat != self.replica.id:
+            return  # ``seat`` is a member id, so this is about the log of an earlier membership
+        match answer:
+            case Persisted() if answer.error is None:
+                self._on_persisted(answer.number)
+            case Persisted(_, _, error, is_final):
+                assert error is not None
+                self._on_write_failed(error, is_final)
+            case SnapshotSaved(index, _, error):
+                self.snapshots.on_saved(index, error, self._now)
+            case KeysWrapped(needs_snapshot):
+                if needs_snapshot:
+                    self.snapshots.require_at(self.replica.last_index)
+
+    def _on_write_failed(self, error: str, is_final: bool) -> None:
+        if not self.disk_error:
+            self._disk_failed_at = self._now
+            self.out.observe("disk.failed", "error", error=error, final=is_final)
+        self.disk_error = error
+        self._pipeline.refused(self._now, is_final=is_final)
+
+    def disk_rejection(self, body: object, now: float) -> Unavailable | None:
+        """Return the error for a local call while the disk fails. Reads go on for as long as the
+        entries in memory suffice."""
+        is_served = isinstance(body, Barrier) and self.has_caught_up
+        if is_served or not self.disk_error or now - self._disk_failed_at < DISK_GRACE_S:
+            return None
+        error = self.no_leader_error()
+        if self.leader is not None:
+            message = f"this manager cannot write its log: {self.disk_error}"
+            error = Unavailable(message, hint="use another manager, or repair this one's disk")
+        error.details[DISK_KEY] = self.disk_error
+        return error
+
+    def _on_persisted(self, number: int) -> None:
+        if self._pipeline.is_refused:
+            self.disk_error = ""
+            self.out.observe("disk.recovered")
+            self._write(self._pipeline.recovered())
+        self._send_after_sync(number)
+
+    def _send_after_sync(self, number: int) -> None:
+        for ready in self._pipeline.safe(number):
+            if ready.messages_after_sync:
+                self._send(ready.messages_after_sync)
+            self.replica.advance(ready)
+
+    def _write(self, readies: Iterable[Ready]) -> None:
+        for ready in readies:
+            self.out.add(PersistLog(ready, self.replica.id))
+
+    # -- handling Ready batches -------------------------------------------------------------
+
+    def drain(self, now: float) -> bool:
+        """Carry out the replica's instructions; return True if there is more work at once."""
+        self._now = now
+        replica, leadership, made_progress = self.replica, self.leadership, False
+        while not replica.is_idle and (ready := replica.ready()) is not None:
+            if ready.messages:
+                self._send(ready.messages)
+            for id in ready.lost_disks:
+                if id == replica.id:
+                    continue  # the node reports that when it halts
+                self.out.observe("peer.disk-lost", "warning", error=str(DiskLost(id, is_copy=True)))
+            if self._pipeline.is_clear(ready):
+                if ready.messages_after_sync:
+                    self._send(ready.messages_after_sync)
+                replica.advance(ready)
+            elif self._pipeline.take(ready):
+                self._write((ready,))
+            else:
+                self._send_after_sync(0)
+            has_results = bool(ready.committed or ready.reads or ready.aborted_reads)
+            if has_results or ready.restore is not None:
+                made_progress = made_progress or has_results
+                self._apply(ready)
+        if (standing := replica.standing) != self._standing:
+            self._standing, self.has_changed = standing, True
+            self.has_caught_up &= replica.leader is not None
+            self._sync_leadership()
+        elif made_progress and leadership is None:
+            self._sync_leadership()  # a new leader becomes active once its first entry is applied
+        return made_progress or self.leadership is not leadership
+
+    def _send(self, messages: Iterable[Message]) -> None:
+        members, window = self._addresses_by_member(), self.undo_window
+        for message in messages:
+            peer = members.get(message.to) or self._peers.get(message.to)
+            if peer is not None and not (
+                peer.node_id in window.older_spares and window.withholds(peer.node_id, message)
+            ):
+                position = self.forks.position_to_send(message)
+                self.out.send(peer.node_id, peer.addr, RaftPacket(message, position))
+
+    def _addresses_by_member(self) -> dict[int, ManagerAddress]:
+        """Return the nodes of the configuration by Raft member id. Other members are reached at the
+        address from which their last message came."""
+        if (configuration := self.replica.configuration) is not self._indexed_configuration:
+            self._indexed_configuration = configuration
+            previous = self._configured_addresses
+            self._configured_addresses = {
+                member.id: node_of_member(member) for member in configuration.members
+            }
+            self._member_addresses = {
+                id: self._member_addresses[id] if previous.get(id) == node else node
+                for id, node in self._configured_addresses.items()
+            }
+            if (own := self._member_addresses.get(self.replica.id)) is not None:
+                self._member_addresses[self.replica.id] = attrs.evolve(own, addr=self.config.addr)
+        return self._member_addresses
+
+    @property
+    def disk_lost_error(self) -> SwarmError | None:
+        """The error with which this member must stop if its disk is refused, or None."""
+        refusal = self.replica.disk_refusal
+        return refusal_error(self.replica.id, refusal) if refusal else None
+
+    @property
+    def is_restoring(self) -> bool:
+        """True while the store is behind the applied index, because a leader's snapshot or a long
+        run of entries is applied in slices."""
+        return bool(self._unapplied)
+
+    def _apply(self, ready: Ready) -> None:
+        """Apply ``ready`` at once if that is quick and nothing is queued; otherwise queue it."""
+        count = len(ready.committed)
+        is_quick = ready.restore is None and (count < 2 or _slice_length(ready.committed) == count)
+        if not self._unapplied and (is_quick or self._still_leads()):
+            self._apply_now(ready)
+            return
+        if ready.restore is not None:
+            self.snapshots.on_restore(ready.restore.index)
+        self._unapplied.append(ready)
+
+    def _apply_slice(self) -> None:
+        """Decode the next slice of a snapshot, or apply the next slice of the queued entries."""
+        ready = self._unapplied[0]
+        if ready.restore is not None:
+            self._restorer = self._restorer or SnapshotRestorer(ready.restore)
+            if (store := self._restorer.step()) is None:
+                return
+            self.store, self._restorer, self.undo_window = store, None, UndoWindow(store)
+            self.applied_term, self._suspects = ready.restore.term, None
+            self.clock.follow(store, ready.restore.term, self._now)
+            self.out.add(Published(None, restored=True))
+            self._wrap_keys()
+        count = _slice_length(ready.committed)
+        if rest := ready.committed[count:]:
+            self._unapplied[0] = attrs.evolve(ready, restore=None, committed=rest)
+            ready = attrs.evolve(ready, committed=ready.committed[:count], reads=())
+        else:
+            self._unapplied.popleft()
+        self._apply_now(ready)
+        self._sync_leadership()
+
+    def _apply_now(self, ready: Ready) -> None:
+        for entry in ready.committed:
+            if entry.kind is NORMAL:
+                self._install(entry)
+            elif entry.kind is EntryKind.MEMBERSHIP and self.leadership is not None:
+                self.leadership.on_membership_applied(entry.index)
+        if ready.committed:
+            self._wrap_keys()
+        for number, _ in ready.reads:
+            self._end_read(number, None)
+        for number in ready.aborted_reads:
+            self._end_read(number, self.no_leader_error())
+
+    def _install(self, entry: Entry) -> None:
+        """Install a committed entry: the leader installs the transaction that it decided, and other
+        members apply the entry."""
+        leadership, self.applied_term = self.leadership, entry.term
+        tx = leadership.transaction_for(entry.index, entry.term) if leadership is not None else None
+        if leadership is not None and tx is not None and self._still_leads():
+            commit = self.store.install(tx)
+            self.clock.follow(self.store, entry.term, self._now)
+            self.out.add(Published(commit))
+            leadership.on_commit(commit, self._now)
+            if self._raft_config.batch_learners:
+                for kind, _, new, _ in commit.changes:
+                    if kind == "lock" and new is not None and new.is_held:
+                        # The lock's new holder may be waiting for the grant.
+                        self.expedite(new.node_id)
+        else:
+            commit = self.store.apply(entry.index, entry.data)
+            self.clock.follow(self.store, entry.term, self._now)
+            self.out.add(Published(commit))
+            self._on_applied(self.store, commit)
+        self._timers.on_commit(commit.changes, self._now)
+        if self._suspects is not None:
+            self._suspects.on_commit(commit)
+        if self.undo_window.is_open or self.undo_window.older_spares:
+            self.undo_window.on_commit(commit)
+
+    @property
+    def suspects(self) -> Suspects:
+        """What a health check has to examine. Commits are tracked only from the first check on."""
+        if self._suspects is None:
+            self._suspects = Suspects(self.store)
+        return self._suspects
+
+    def expedite(self, node_id: str) -> None:
+        """For a short time, send entries to a spare replica without batching, because a caller on
+        that replica is waiting."""
+        if (member_id := self.member_id_of(node_id)) is not None:
+            self.replica.expedite(member_id)
+
+    def member_id_of(self, node_id: str) -> int | None:
+        """Return a node's id in the Raft group, or None if it is not a member."""
+        node = self.store.node(node_id)
+        return node.manager.member_id if node is not None and node.manager is not None else None
+
+    # -- leadership -----------------------------------------------------------------------------
+
+    def _still_leads(self) -> bool:
+        leadership = self.leadership
+        return (
+            leadership is not None
+            and self.replica.role is LEADER
+            and self.replica.term == leadership.term
+        )
+
+    def _sync_leadership(self) -> None:
+        if self.leadership is None:
+            if self.replica.role is not LEADER:  # the usual case
+                return
+        elif self._still_leads():
+            return
+        else:
+            self.resign("leadership was lost")
+        if self.is_restoring or not self.replica.is_leader_ready:
+            return
+        if self.store.has_swarm or self.config.bootstrap is not None:
+            self._begin_leadership()
+
+    def _begin_leadership(self) -> None:
+        term, store, clock = self.replica.term, self.store, self.clock
+        is_timed = clock.is_set
+        if not store.has_swarm or store.swarm.format < CHECKS_FORMAT:
+            # No other manager's clock can be consulted.
+            clock.skip(max(self._now + self._wall_offset - clock.at(self._now), 0.0))
+            clock.lead(store, term, self._now)
+            is_timed = False
+        elif is_timed:
+            clock.lead(store, term, self._now)
+        heard_at = self._last_heard_at.get(self._followed, self._now)
+        self.leadership = Leadership(
+            self.config,
+            self.replica,
+            self.store,
+            self.out,
+            self._rng.child(f"office {term}"),  # seeded runs depend on this name
+            now=self._now,
+            clock=clock,
+            times=self.times,
+            timers=self._timers,
+            former_leader=(self._followed, self._now - heard_at),
+            undo_window=self.undo_window,
+        )
+        if is_timed:
+            self.leadership.shorten_leases(self._now)
+        self.checks.begin_leading(self.leadership, store, self._now)
+        self.has_changed = self.has_caught_up = True
+        self.out.observe("leader.elected", term=term)
+
+    def resign(self, reason: str) -> None:
+        """Drop the leadership; waiting requests fail."""
+        leadership, self.leadership = self.leadership, None
+        if leadership is not None:
+            self.has_changed = True
+            self.out.observe("leader.resigned", term=leadership.term, reason=reason)
+            self.checks.end_leading()
+            self.replies.release(inf)
+            self.replies.askers.clear()
+            leadership.close(reason)
+
+    def work(self, now: float) -> None:
+        """Begin new reads; run the leader's next turn, or the next slice of catching up; and run
+        the next slice of a snapshot."""
+        self._now = now
+        if not self.has_caught_up:
+            self._check_reads(now)
+        if self._new_read is not None:
+            self._begin_read(self._new_read)
+        if now >= self.checks.due_at:
+            self.checks.work(self.store, self._addresses_by_member(), now)
+        if self._unapplied:
+            self._apply_slice()
+            return
+        leadership = self.leadership
+        # Any event that ends a leadership makes the replica non-idle, so `drain` notices it.
+        if leadership is not None and (self.replica.is_idle or self._still_leads()):
+            try:
+                if self.replies.askers:
+                    self._work_for_followers(leadership, now)
+                else:
+                    leadership.work(now)
+            except Exception as problem:
+                # A reconciler that raises is a bug: the turn is dropped, and this member steps down
+                # so that another member can lead.
+                self.out.observe("turn.failed", "critical", error=repr(problem), exc=problem)
+                self.resign(f"internal error: {problem!r}")
+                self.replica.step_down()
+        self.snapshots.work(self.store, now)
+
+    def _work_for_followers(self, leadership: Leadership, now: float) -> None:
+        """Run the next turn, for which callers on followers wait."""
+        index = self.replica.last_index + 1
+        leadership.work(now)
+        if (tx := leadership.transaction_for(index, leadership.term)) is not None:
+            self.replies.on_proposed(tx)
+
+    def _wrap_keys(self) -> None:
+        """Wrap the disk's keys with the unlock key of the swarm object, if it has changed. This
+        also happens at every start, since the node may have stopped before the keys were
+        wrapped."""
+        swarm = self.store.swarm if self.store.has_swarm else None
+        if swarm is not None and (swarm.unlock_key, swarm.keys_version) != self._wrapped_for:
+            self._wrapped_for = swarm.unlock_key, swarm.keys_version
+            self.out.add(WrapKeys(swarm.unlock_key, swarm.version, swarm.keys_version))
+
+    def check_format(self, body: object) -> None:
+        """Raise ``FailedPrecondition`` if a request has fields that some managers do not know."""
+        if not self.undo_window.is_open or not (older := self.undo_window.older):
+            return  # the leader moves the swarm to the format that the request needs
+        format = self.store.swarm.format
+        try:
+            check_within(body, format)
+            # An older leader would store the labels of a drain, and stop the tasks at once.
+            if isinstance(body, UpdateNode) and (node := self.store.node(body.node_id)):
+                check_drain_order(body.spec, node.spec, format)
+                with_checked_pace(body.spec, node.spec, format)
+        except FailedPrecondition as error:
+            name_older_managers(error, older.values())
+            raise
+
+    # -- reads ------------------------------------------------------------------------------
+
+    @property
+    def is_store_current(self) -> bool:
+        """Whether a read of the store is linearizable without a read index: this member leads, and
+        the only vote is its own. A leader that is removing itself has no vote."""
+        replica = self.replica
+        return self.leadership is not None and replica.configuration.voters == (replica.id,)
+
+    def is_catching_up(self, now: float) -> bool:
+        """Return whether this member knows a leader, but may lack something that is committed.
+        Heartbeats do not tell, so it tries linearizable reads until one succeeds. A health check
+        can come before the first step after a pause."""
+        is_behind = not self.has_caught_up or self._is_pause(now - self._next_tick)
+        return is_behind and self.replica.leader is not None and not self.is_store_current
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether this member knows a leader, but has waited for seconds for the next commit."""
+        return self._stalled_checks >= STALL_CHECKS and self._awaited_index == self._stalled_index
+
+    @property
+    def _awaited_index(self) -> int:
+        """The first entry that a leader has yet to commit; 0 without such an entry or a leader."""
+        replica = self.replica
+        is_waiting = replica.leader is not None and replica.commit_index < replica.last_index
+        return replica.commit_index + 1 if is_waiting else 0
+
+    def _check_for_stall(self, now: float) -> None:
+        """Note whether the same entry still waits for its commit. Reads then wait too, if a
+        follower may have committed it (:mod:`~pyswarm.raft.early_commit`)."""
+        self._stall_check_at = now + 1.0
+        if (index := self._awaited_index) and index == self._stalled_index:
+            self._stalled_checks += 1
+            self._check_reads(now)
+        else:
+            self._stalled_index, self._stalled_checks = index, 0
+
+    def _is_pause(self, late_s: float) -> bool:
+        return late_s > 3 * self._raft_config.election_timeout_ticks * self.config.tick_s
+
+    def _check_reads(self, now: float) -> None:
+        if not self._is_checking and self.replica.leader is not None:
+            self._is_checking = True
+            self.read(self._end_check, now)
+
+    def _end_check(self, error: SwarmError | None) -> None:
+        self._is_checking = False
+
+    def read(self, done: Callable[[SwarmError | None], None], now: float) -> None:
+        """Call ``done`` once the store contains everything that was committed before this call. The
+        reads of one step share the read index that :meth:`work` requests."""
+        if self._new_read is None:
+            self._new_read = _Read([], now + READ_TIMEOUT_S)
+        self._new_read.callers.append(done)
+
+    def _begin_read(self, read: _Read) -> None:
+        self._new_read = None
+        number = self._next_read = self._next_read + 1
+        self._reads[number] = read
+        try:
+            self.replica.read_index(number)
+        except ResourceExhausted as error:
+            self._end_read(number, error)
+        except SwarmError:
+            self._end_read(number, self.no_leader_error())
+
+    def _end_read(self, number: object, error: SwarmError | None) -> None:
+        read = self._reads.pop(number, None)
+        self.has_caught_up |= read is not None and error is None
+        for done in read.callers if read is not None else ():
+            done(error and copy(error))  # each caller raises it, and adds a traceback
+
+    def _expire_reads(self, now: float) -> None:
+        while self._reads:
+            number, oldest = next(iter(self._reads.items()))
+            if now < oldest.deadline:
+                return
+            self.has_caught_up = False
+            self._end_read(number, self.no_leader_error())
+
+    def no_leader_error(self) -> Unavailable:
+        """Return the error for a swarm without a leader, with the number of reachable managers."""
+        status = self.replica.status()
+        voters = status.configuration.voters
+        reachable = sum(
+            1 for voter in voters if voter == self.replica.id or self.is_reachable(voter)
+        )
+        hint = (
+            f"{reachable} of {len(voters)} managers can be reached, {len(voters) // 2 + 1} "
+            "are needed"
+        )
+        if self.disk_error:
+            hint += f"; this one does not lead: {self.disk_error}"
+        return Unavailable(
+            NO_LEADER, hint=hint, details={"reachable": reachable, MANAGER_COUNT_KEY: len(voters)}
+        )
+
+    def is_reachable(self, member_id: int) -> bool:
+        """Return whether a message from the member arrived within the last three election timeouts,
+        a period in which every running member campaigns or votes. After a start, all members count
+        as reachable for that long."""
+        timeout_s = self._raft_config.election_timeout_ticks * self.config.tick_s
+        # Followers get messages only from their leader, so the silence of other members counts only
+        # from the leader's last message.
+        heard_at = max(self._last_heard_at.get(member_id, self._started_at), self._leader_heard_at)
+        return self._now - heard_at <= 3 * timeout_s
+
+    @property
+    def leader(self) -> ManagerAddress | None:
+        """The node that leads, as far as this member knows."""
+        leader = self.replica.leader
+        return (
+            None
+            if leader is None
+            else self._addresses_by_member().get(leader) or self._peers.get(leader)
+        )
+
+    def close(self) -> None:
+        """Resign, and fail all requests and reads that still wait for this member."""
+        self.resign("the node is stopping")
+        if self._new_read is not None:
+            self._reads[object()], self._new_read = self._new_read, None
+        for number in list(self._reads):
+            self._end_read(number, Unavailable("the node is stopping"))
+        assert not self._reads
+
+
+def refusal_error(member_id: int, refusal: str) -> SwarmError:
+    """Return the error of a manager whose disk is refused for this reason."""
+    if refusal == DIVERGED:
+        return diverged_error("demote and remove the node, and join it again from a new directory")
+    if refusal == STRAY:
+        return ForeignPeer("this replica gives up its swarm, which has stored no data of its own")
+    if refusal == LEFT_OUT:
+        return Unavailable("the swarm was recovered from another replica, which this one will join")
+    if refusal == REMOVED:
+        return Unavailable("the swarm has removed this replica, which will join it as a new node")
+    if refusal == RECOVERING:
+        return Unavailable("the swarm is being recovered from this replica, which restarts for it")
+    return DiskLost(member_id, is_copy=True, hint=REJOIN_HINT)
+
+
+def _slice_length(entries: tuple[Entry, ...]) -> int:
+    """Return how many of ``entries`` fit into one step; at least 1, unless ``entries`` is empty."""
+    size = 0
+    for count, entry in enumerate(entries):
+        size += len(entry.data)
+        if count and size > APPLY_BYTES_MAX:
+            return count
+    return len(entries)

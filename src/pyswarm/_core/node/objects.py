@@ -1,0 +1,371 @@
+"""The request handlers for objects of the kinds that an application defines.
+
+An object is a ``Resource`` named ``Kind/name``, which makes names unique within a kind. The kind is
+an ``Extension``, registered with its first object. Specs and statuses are JSON that managers store
+without reading it, so managers need the application's classes only for admission.
+
+Updates are checked against an object's ``generation`` rather than its version, so that a status
+that a controller has written meanwhile causes no conflict.
+
+Every write of an object with a ``ttl`` renews it (:mod:`~pyswarm._core.node.expiry`). The store
+gives a mere renewal a new version like any other write, so the object records the version that
+callers continue to see.
+"""
+
+from __future__ import annotations
+
+from hashlib import sha256
+from typing import TYPE_CHECKING, Any
+
+from pyswarm._base.machine import Reason
+from pyswarm._core.node.locks import RENEWED
+from pyswarm._core.node.lookup import free_id
+from pyswarm._core.orchestrator.owners import discard, owner_exists
+from pyswarm._core.store import Reader, Transaction
+from pyswarm._core.store.indexes import OWNABLE_KINDS
+from pyswarm.errors import (
+    AlreadyExists,
+    FailedPrecondition,
+    InvalidArgument,
+    NotFound,
+    OutOfSequence,
+    UndecodableObject,
+)
+from pyswarm.model import Extension, ExtensionSpec, Resource, ResourceSpec, replace
+from pyswarm.model.code import has_code
+from pyswarm.model.formats import check_within
+from pyswarm.model.kinds import RESERVED_PREFIX as RESERVED_PREFIX, check_kind as check_kind
+from pyswarm.model.limits import (
+    LOCK_NAME_CHARACTERS,
+    NAME_CHARACTERS,
+    OBJECT_BYTES,
+    STATUS_BYTES,
+    check_spec,
+    check_ttl,
+)
+from pyswarm.model.requests import (
+    PERMANENT,
+    CreateObject,
+    Fence,
+    RecordOutcomes,
+    RemoveObject,
+    RequestScope,
+    SetFinalizer,
+    UpdateObject,
+)
+
+if TYPE_CHECKING:  # clients use this module's checks, and must not load the scheduler
+    from pyswarm._core.node.context import Context
+
+RELEASES_FORMAT = 5  # the format that introduced versions of classes, and ranks of controllers
+
+STUCK_S = 600.0
+"""An object that has failed, hung or waited for its finalizer for this long makes the swarm
+unhealthy. That allows for a retry after the controller's longest back-off."""
+
+
+def stored_name(kind: str, name: str) -> str:
+    """Return the name of the resource that holds an object."""
+    return f"{kind}/{name}"
+
+
+def object_name(resource: Resource) -> str:
+    """Return the name of an object within its kind."""
+    return resource.spec.name.partition("/")[2]
+
+
+def find_object(view: Reader, kind: str, name: str) -> Resource | None:
+    """Return the object of this kind with this name, ignoring the case of the name."""
+    resource: Resource | None = view.by_name("resource", stored_name(kind, name))
+    return resource if resource is not None and resource.spec.kind == kind else None
+
+
+def objects_of(view: Reader, kind: str) -> list[Resource]:
+    """Return the objects of a kind, in order of creation."""
+    return view.select("resource", "kind", kind)
+
+
+def controller_lock(kind: str) -> str:
+    """Return the name of the lock that the active controller of a kind holds."""
+    return f"controller/{kind}"
+
+
+def hold_queue(kind: str, name: str) -> str:
+    """Return the name of the lock for which the callers queue that want to hold an object. A long
+    name is shortened, but keeps its beginning, by which grants match it."""
+    queue = f"hold/{kind}/{name.lower()}"
+    if len(queue) <= LOCK_NAME_CHARACTERS.maximum and name.isprintable():
+        return queue
+    digest = sha256(ascii(name.lower()).encode()).hexdigest()
+    start = queue if name.isprintable() else f"hold/{kind}/"
+    return start[: LOCK_NAME_CHARACTERS.maximum - len(digest)] + digest
+
+
+def controller_rank(version: int, has_finalizer: bool) -> int:
+    """Return the rank of a controller's lock. A later version of the class outranks an earlier
+    one, and within a version a controller with a finalizer outranks one without."""
+    return 2 * (version - 1) + has_finalizer
+
+
+def _newest_controller_rank(view: Reader, kind: str) -> int:
+    queue = view.select("lock", "queue", controller_lock(kind))
+    return max((int(lock.rank) for lock in queue), default=0)
+
+
+def object_problem(resource: Resource, now: float) -> str:
+    """Describe an object that has been stuck for ``STUCK_S``; return "" for any other object."""
+    # Earlier releases do not set `unsettled_since`.
+    since = resource.unsettled_since or resource.updated_at
+    if resource.pending_delete and now - since >= STUCK_S:
+        problem = "has been waiting for its finalizer"
+    elif resource.error and now - since >= STUCK_S:
+        problem = "has been failing"
+    elif resource.running_since and now - (since := resource.running_since) >= STUCK_S:
+        problem = "has had a call of its controller running"
+    else:
+        return ""
+    error = f": {resource.error}" if resource.error else ""
+    minutes = int(now - since) // 60
+    return f"{resource.spec.kind} {object_name(resource)} {problem} for {minutes} minutes{error}"
+
+
+def create_object(tx: Transaction, request: CreateObject, context: Context) -> Resource:
+    """Create an object, and register its kind if that is new."""
+    kind, name = request.kind, request.name
+    NAME_CHARACTERS.check(len(name))
+    if not name or not name.isprintable():
+        raise InvalidArgument(
+            f"invalid name of an object: {name!r}; use one or more printable characters"
+        )
+    _register(tx, kind, context)
+    if (existing := find_object(tx, kind, name)) is not None:
+        hint = "it is being removed; wait for its finalizer" if existing.pending_delete else ""
+        raise AlreadyExists(
+            f"{kind} {name} already exists", hint=hint, details={"name": existing.spec.name}
+        )
+    version = request.class_version or 1
+    spec = ResourceSpec(stored_name(kind, name), kind, request.payload, request.labels, version)
+    spec = _admitted_spec(tx, spec, None, context)
+    id = free_id(tx, "resource", context.rng)
+    resource = Resource(id, spec, generation=1, edited_at=tx.now, edited_by=tx.caller)
+    if expiry := _expiry_fields(tx, resource, request.ttl, context):
+        resource = replace(resource, **expiry)
+    return tx.create(resource, Reason("create-object", (spec.name,)))
+
+
+def update_object(tx: Transaction, request: UpdateObject, context: Context) -> Resource:
+    """Replace the spec and labels of an object, and renew it. An update that changes neither writes
+    nothing to a permanent object."""
+    current = _get_expected(tx, request)
+    if current.pending_delete:
+        raise FailedPrecondition(
+            f"{current.spec.kind} {object_name(current)} is being removed",
+            hint="wait for its finalizer, then create it again",
+        )
+    if request.is_check:
+        return current
+    stored_version, version = current.spec.class_version, request.class_version or 1
+    if not request.class_version and stored_version > 1:
+        if request.payload != current.spec.payload:
+            raise UndecodableObject(
+                f"the object {object_name(current)} is stored as version {stored_version}, but "
+                "the writer's class is version 1",
+                hint=f"use a release of the application that has version {stored_version}",
+            )
+        version = stored_version
+    spec = replace(
+        current.spec, payload=request.payload, labels=request.labels, class_version=version
+    )
+    if spec != current.spec:
+        spec = _admitted_spec(tx, spec, current.spec, context)
+    expiry = _expiry_fields(tx, current, request.ttl, context)
+    if spec != current.spec:
+        return tx.change(
+            current,
+            Reason("update-object", (spec.name,)),
+            spec=spec,
+            generation=current.generation + 1,
+            edited_at=tx.now,
+            edited_by=tx.caller,
+            **expiry,
+        )
+    if not expiry:
+        return current
+    return tx.change(current, Reason(RENEWED), **expiry | {"kept_version": current.changed_version})
+
+
+def _expiry_fields(
+    tx: Transaction, current: Resource, ttl: float, context: Context
+) -> dict[str, Any]:
+    """Return the fields that a write with a request's ``ttl`` sets; none if the object is permanent
+    before and after it."""
+    credential = current.ttl_credential
+    if ttl == PERMANENT:
+        ttl, credential = 0.0, ""
+    elif not ttl:
+        ttl = current.ttl
+    else:
+        check_ttl(ttl)
+        if tx.get("lock", current.owner) is not None:
+            raise FailedPrecondition(
+                f"{current.spec.kind} {object_name(current)} is held, so it cannot have a ttl",
+                hint="it is removed when its hold() ends, or when that block's own ttl passes",
+            )
+        if credential or ttl != current.ttl:  # repeating a trusted caller's choice only renews
+            credential = context.scope.credential if context.scope is not None else ""
+    if not ttl and not current.ttl:
+        return {}
+    return {
+        "ttl": ttl,
+        "ttl_credential": credential,
+        "expires_at": tx.now + ttl if ttl else 0.0,
+        "renewed_version": tx.version,
+        "kept_version": tx.version,
+    }
+
+
+def expire_object(tx: Transaction, id: str, renewal: int) -> None:
+    """Remove an object whose time is up, unless it was written meanwhile."""
+    current: Resource | None = tx.get("resource", id)
+    if current is not None and current.renewed_version == renewal:
+        discard(tx, current, Reason("object-expired", (f"{current.ttl:g}",)))
+
+
+def remove_object(tx: Transaction, request: RemoveObject, context: Context) -> None:
+    """Remove an object, or mark it for its finalizer."""
+    current = _get_expected(tx, request)
+    if request.force and current.pending_delete and context.scope is not None:
+        _check_not_outranked(tx, current.spec.kind, context.scope)
+    discard(tx, current, Reason("remove-object", (current.spec.name,)), force=request.force)
+
+
+def _check_not_outranked(view: Reader, kind: str, scope: RequestScope) -> None:
+    """Refuse to let a controller complete a removal while a newer controller waits to take over."""
+    for lock in view.select("lock", "queue", controller_lock(kind)):
+        is_caller = Fence(lock.name, lock.token) in scope.fences
+        if is_caller and lock.rank < _newest_controller_rank(view, kind):
+            raise FailedPrecondition(f"the removal is left to a newer controller of {kind}")
+
+
+def set_finalizer(tx: Transaction, request: SetFinalizer, context: Context) -> None:
+    """Record whether removed objects of a kind wait for their controller.
+
+    Only a later release ends that requirement. If an older release takes over, the requirement
+    stays for the objects that exist, since the newer release may have left something to clean up.
+    """
+    kind, version = request.kind, request.class_version
+    extension = _register(tx, kind, context)
+    registered = extension.finalizer_version if extension.has_finalizer else 0
+    if request.enabled:
+        extension = replace(extension, has_finalizer=True, finalizer_until=0.0)
+        if version > registered:
+            is_added = _has_run_without_finalizer(tx, kind, version)
+            extension = replace(extension, finalizer_version=version, is_finalizer_added=is_added)
+    elif _newest_controller_rank(tx, kind) % 2:
+        return  # the newest of the running controllers has a finalizer
+    elif version < registered or (version == registered and extension.is_finalizer_added):
+        extension = replace(extension, finalizer_until=extension.finalizer_until or tx.now)
+    else:
+        extension = replace(
+            extension,
+            has_finalizer=False,
+            finalizer_version=1,
+            is_finalizer_added=False,
+            finalizer_until=0.0,
+        )
+    tx.update(extension, Reason("set-finalizer", (kind,)))
+
+
+def _has_run_without_finalizer(view: Reader, kind: str, version: int) -> bool:
+    """Return whether a controller for this version of the class runs or has run. This assumes that
+    no controller of that version has registered a finalizer."""
+    queue = view.select("lock", "queue", controller_lock(kind))
+    return any(lock.rank == controller_rank(version, False) for lock in queue) or any(
+        resource.spec.class_version == version and (resource.observed_generation or resource.error)
+        for resource in objects_of(view, kind)
+    )
+
+
+def record_outcomes(tx: Transaction, request: RecordOutcomes, context: Context) -> None:
+    """Store what a controller reports. Objects that were removed meanwhile are skipped."""
+    for id, seconds in request.running:
+        if (current := tx.get("resource", id)) is not None:
+            because = Reason("reconcile-slow", (f"{seconds:.0f}",))
+            tx.change(current, because, running_since=tx.now - seconds)
+    for id, observed_generation, status, error in request.outcomes:
+        STATUS_BYTES.check(len(status))
+        if (current := tx.get("resource", id)) is not None:
+            because = Reason("reconcile-failed", (error,)) if error else Reason("reconciled")
+            is_unsettled = error or current.pending_delete
+            tx.change(
+                current,
+                because,
+                observed_generation=observed_generation,
+                status=status,
+                error=error,
+                running_since=0.0,
+                unsettled_since=(current.unsettled_since or tx.now) if is_unsettled else 0.0,
+            )
+
+
+def adopt(tx: Transaction, mark: int, owner: str) -> None:
+    """Make the object with the id ``owner`` the owner of everything that a request has created
+    since ``mark``. A rotated secret or config keeps the owner of the version that it replaces.
+
+    Raises ``NotFound`` if the request has created something and the owner is gone.
+    """
+    for kind, old, new, because in tx.changes_since(mark):
+        if old is None and kind in OWNABLE_KINDS and (created := tx.get(kind, new.id)) is not None:
+            if getattr(created, "predecessors", None) is not None:
+                continue
+            if kind == "config" and has_code(created.spec):
+                continue  # services of other owners may have the same code
+            if not owner_exists(tx, owner):
+                raise NotFound(
+                    f"the object that would own {kind} {created.spec.name} was removed",
+                    hint="if the owner is a lease, it was released or has expired",
+                )
+            tx.change(created, because, owner=owner)
+
+
+def _register(tx: Transaction, kind: str, context: Context) -> Extension:
+    check_kind(kind)
+    extension: Extension | None = tx.by_name("extension", kind)
+    if extension is None:
+        new_extension = Extension(free_id(tx, "extension", context.rng), ExtensionSpec(kind))
+        return tx.create(new_extension, Reason("create-extension", (kind,)))
+    if extension.spec.name != kind:
+        raise AlreadyExists(
+            f"the kinds {kind} and {extension.spec.name} differ only in case",
+            hint="choose another name for the kind",
+            details={"other_kind": extension.spec.name},
+        )
+    return extension
+
+
+def _admitted_spec(
+    tx: Transaction, spec: ResourceSpec, stored: ResourceSpec | None, context: Context
+) -> ResourceSpec:
+    OBJECT_BYTES.check(len(spec.payload))
+    if spec.labels:
+        check_spec(spec, stored)
+    admitted = context.admission.admit_object(tx, spec, stored)
+    if admitted is not spec:
+        OBJECT_BYTES.check(len(admitted.payload))
+        check_within(admitted, tx.swarm.format)
+    return admitted
+
+
+def _get_expected(tx: Transaction, request: UpdateObject | RemoveObject) -> Resource:
+    """Return the object of a request, if it has the generation and the version that are given."""
+    current: Resource | None = tx.get("resource", request.id)
+    if current is None:
+        raise NotFound(f"object {request.id} not found", hint="it was removed")
+    check_kind(current.spec.kind)
+    has_generation = request.generation in (0, current.generation)
+    if not has_generation or request.if_version not in (0, current.changed_version):
+        raise OutOfSequence(
+            f"{current.spec.kind} {object_name(current)} was changed by another writer",
+            hint="read the object again and repeat the change",
+        )
+    return current

@@ -1,0 +1,158 @@
+"""The request handlers for secrets and configs. A payload is encrypted before it arrives, and never
+decrypted here.
+
+The runtime checks a payload's size before encrypting it; names, duplicates and uses are checked
+here.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from pyswarm._base.machine import Reason
+from pyswarm._core.node.context import Context
+from pyswarm._core.node.lookup import check_version, free_id
+from pyswarm._core.node.rotations import check_not_rotated, predecessors_of
+from pyswarm._core.orchestrator.code import needed_parts
+from pyswarm._core.store import Transaction
+from pyswarm.errors import AlreadyExists, InvalidArgument, NotFound
+from pyswarm.model import Config, Secret, SecretSpec, replace
+from pyswarm.model.code import has_code
+from pyswarm.model.requests import (
+    CreateConfig,
+    CreateSecret,
+    RemoveConfig,
+    RemoveSecret,
+    UpdateConfig_,
+    UpdateSecret,
+)
+from pyswarm.secretstore import (
+    Kind,
+    already_exists_error,
+    check_name,
+    check_payload_size,
+    in_use_error,
+)
+
+
+def create_secret(tx: Transaction, request: CreateSecret, context: Context) -> Secret:
+    """Create a secret. A secret that a driver provides has no stored payload."""
+    written = _create(tx, "secret", request, context)
+    assert isinstance(written, Secret)
+    return written
+
+
+def create_config(tx: Transaction, request: CreateConfig, context: Context) -> Config:
+    """Create a config."""
+    written = _create(tx, "config", request, context)
+    assert isinstance(written, Config)
+    return written
+
+
+def _create(
+    tx: Transaction, kind: Kind, request: CreateSecret | CreateConfig, context: Context
+) -> Secret | Config:
+    spec = request.spec
+    check_name(spec.name)
+    driver = getattr(spec, "driver", None)
+    if driver is None:
+        check_payload_size(kind, request.payload.length if request.payload else 0)
+    cls: Any = Secret if isinstance(spec, SecretSpec) else Config
+    id = free_id(tx, kind, context.rng)
+    created = cls(
+        id, spec, request.payload, tx.version, tx.now, tx.now, version_of=request.version_of
+    )
+    created = replace(created, has_recorded_origin=True)
+    if request.replaces:
+        replaced = [tx.need(kind, replaced_id) for replaced_id in request.replaces]
+        if has_code(replaced[0].spec):
+            raise InvalidArgument(
+                f"config {replaced[0].spec.name} holds code, so it cannot be rotated",
+                hint="update the service with the new code",
+            )
+        created = replace(
+            created,
+            predecessors=predecessors_of(tx, kind, replaced),
+            owner=replaced[0].owner,
+            has_recorded_origin=replaced[0].has_recorded_origin,
+        )
+    else:
+        check_not_rotated(tx, kind, spec.name)
+    try:
+        written: Secret | Config = tx.create(created, Reason(f"create-{kind}", (spec.name,)))
+    except AlreadyExists:  # the conflict is in the name, since the id is new
+        raise already_exists_error(kind, spec.name) from None
+    return written
+
+
+def update_secret(tx: Transaction, request: UpdateSecret, context: Context) -> Secret:
+    """Update a secret's labels, or swap names between two versions of it."""
+    written = _update(tx, "secret", request.id, request)
+    assert isinstance(written, Secret)
+    return written
+
+
+def update_config(tx: Transaction, request: UpdateConfig_, context: Context) -> Config:
+    """Update a config's labels, or swap names between two versions of it."""
+    written = _update(tx, "config", request.id, request)
+    assert isinstance(written, Config)
+    return written
+
+
+def _update(
+    tx: Transaction, kind: Kind, id: str, request: UpdateSecret | UpdateConfig_
+) -> Secret | Config:
+    obj: Any = tx.need(kind, id)
+    spec = replace(obj.spec, labels=request.labels)
+    changed = replace(obj, spec=spec)
+    because = Reason(f"update-{kind}", (spec.name,))
+    if request.name and request.name != spec.name:
+        check_version(obj.version, request.version)
+        return _swap_names(tx, kind, changed, request.name, because)
+    written: Secret | Config = tx.update(changed, because, expect=request.version)
+    return written
+
+
+def _swap_names(
+    tx: Transaction, kind: Kind, version: Secret | Config, name: str, because: Reason
+) -> Secret | Config:
+    """Rename the secret or config ``version`` to ``name``, the base name of which it is a version.
+    The object that currently has that name gets the old name of ``version``."""
+    if version.version_of.lower() != name.lower():
+        raise InvalidArgument("only updates to Labels are allowed")
+    holder = tx.by_name(kind, name)
+    if holder is not None:  # names must stay unique, so the holder's name is cleared first
+        tx.update(replace(holder, spec=replace(holder.spec, name="")), because)
+    spec: Any = replace(version.spec, name=name)
+    written: Secret | Config = tx.update(replace(version, spec=spec, version_of=""), because)
+    if holder is not None:
+        spec = replace(holder.spec, name=version.spec.name)
+        tx.update(replace(holder, spec=spec, version_of=name), because)
+    return written
+
+
+def remove_secret(tx: Transaction, request: RemoveSecret, context: Context) -> None:
+    """Delete a secret. Refused while a service's current spec refers to it."""
+    _remove(tx, "secret", request.id)
+
+
+def remove_config(tx: Transaction, request: RemoveConfig, context: Context) -> None:
+    """Delete a config. Refused while a service's current spec refers to it."""
+    _remove(tx, "config", request.id)
+
+
+def _remove(tx: Transaction, kind: Kind, id: str) -> None:
+    if not id:
+        raise InvalidArgument(f"{kind} ID must be provided")
+    obj = tx.get(kind, id)
+    if obj is None:
+        raise NotFound(f"could not find {kind} {id}")
+    users = [service.spec.name for service in tx.services_using(kind, id)]
+    if users:
+        raise in_use_error(kind, obj.spec.name, users)
+    if has_code(obj.spec) and obj.spec.name in needed_parts(tx):
+        raise InvalidArgument(
+            f"config {obj.spec.name} holds code that a rollback or an unfinished task needs",
+            hint="the swarm removes it by itself once it is unused",
+        )
+    tx.delete(kind, id, Reason(f"remove-{kind}", (obj.spec.name,)))

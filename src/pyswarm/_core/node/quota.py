@@ -1,0 +1,66 @@
+"""The quota of the state, which keeps all managers from running out of memory together.
+
+The leader refuses a caller's request if it makes ``Store.state_bytes`` larger, and the result is
+above ``Swarm.state_quota``. Only the request's net effect counts, so removals, smaller specs and
+transactions that free as much as they add always work. There is no alarm to reset: the next request
+succeeds as soon as it fits.
+
+Whatever a full swarm needs in order to keep running, or to be cleaned up, is never refused, even if
+it takes the state above the quota.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from pyswarm._core.store import Change, Store
+from pyswarm._core.store.sizes import STATE_SIZES, replicas_size
+from pyswarm.errors import ResourceExhausted
+from pyswarm.model.kinds import RESERVED_PREFIX
+from pyswarm.model.limits import MIB
+
+DEFAULT_BYTES = 512 * MIB
+"""A manager needs up to four times the state's size, for its log and its snapshots."""
+
+ADVICE = (
+    "remove what is no longer needed, or raise the swarm's state quota if every manager has the "
+    "memory for it"
+)
+
+
+def first_quota(store: Store) -> int:
+    """Return the quota of a swarm that an earlier release ran without one."""
+    return max(DEFAULT_BYTES, 2 * store.state_bytes)
+
+
+def check_growth(store: Store, changes: Iterable[Change], pending: int = 0) -> int:
+    """Return by how many bytes a request's ``changes`` grow the state. ``pending`` is the growth by
+    earlier requests that ``store`` does not have yet.
+
+    Raises ``ResourceExhausted`` if the quota has no room for them.
+    """
+    growth = 0
+    for kind, old, new, _ in changes:
+        if kind not in STATE_SIZES:
+            continue
+        if old and new and old.spec is new.spec:
+            continue  # a controller's status, or the beginning of a removal
+        if kind == "resource" and (new or old).spec.kind.startswith(RESERVED_PREFIX):
+            continue  # credentials, and the swarm's records of stacks and failing work
+        size_of = STATE_SIZES[kind]
+        growth += (size_of(new) if new else 0) - (size_of(old) if old else 0)
+        if kind == "service":  # its tasks follow, and are never refused
+            growth += replicas_size(new) - replicas_size(old)
+    size = store.state_bytes + pending
+    if growth > 0 and 0 < (quota := store.swarm.state_quota) < size + growth:
+        raise ResourceExhausted(
+            f"{describe_usage(size, quota)}, and has no room for {growth:,} more bytes",
+            hint=ADVICE,
+            details={"limit": "state_quota", "maximum": quota},
+        )
+    return growth
+
+
+def describe_usage(size: int, quota: int) -> str:
+    """Say how much of the quota is used."""
+    return f"the swarm's state takes {size / MIB:,.1f} MiB of its quota of {quota / MIB:,.1f} MiB"

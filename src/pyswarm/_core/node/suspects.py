@@ -1,0 +1,98 @@
+"""Tracks the services, objects and locks that may have a problem, so that a health check need not
+read the others.
+
+At first everything is a suspect. A check clears whatever is healthy and cannot become unhealthy by
+the passing of time alone, and a commit makes a suspect of whatever it changes. The cost of a check
+therefore follows the problems and the changes since the previous check.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from pyswarm._core.store import Commit, Store
+    from pyswarm.model import Lock, Resource, Service
+
+
+class Suspects:
+    """The suspects in one store. Use it in the node's loop."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        # By kind, the id of each suspect, with the version at which it last became one.
+        self._ids: dict[str, dict[str, int]] = {
+            kind: dict.fromkeys([obj.id for obj in store.all(kind)], 0)
+            for kind in ("service", "resource", "lock")
+        }
+        self._ids["node"] = {}
+        self._controlled: dict[str, bool] = {}  # the kinds of which a controller has seen an object
+
+    def on_commit(self, commit: Commit) -> None:
+        """Follow a commit that the store has applied."""
+        for kind, old, new, _ in commit.changes:
+            if kind == "task":
+                self._suspect_service((new or old).service_id)
+            elif kind in self._ids:
+                if new is None:
+                    self._ids[kind].pop(old.id, None)
+                else:
+                    self._ids[kind][new.id] = commit.version
+
+    def _suspect_service(self, id: str) -> None:
+        if self._store.get("service", id) is not None:
+            self._ids["service"][id] = self._store.version
+
+    def services(self) -> list[Service]:
+        """Return the suspect services, oldest first. Examining their tasks takes long, so the
+        caller does that outside the node's loop, and then calls :meth:`clear_services`."""
+        for node_id in self._ids["node"]:
+            for task in self._store.select("task", "node", node_id):
+                self._suspect_service(task.service_id)
+        self._ids["node"] = {}
+        services = [self._store.get("service", id) for id in self._ids["service"]]
+        return sorted(services, key=lambda service: (service.created_at, service.spec.name))
+
+    def clear_services(self, ids: Iterable[str], version: int) -> None:
+        """Clear services that were healthy at ``version``, unless they have changed since."""
+        suspects = self._ids["service"]
+        cleared = {id: None for id in ids if suspects.get(id, 0) <= version}
+        # Iterating over a dict takes time for its deleted keys too, so a new one is built.
+        self._ids["service"] = {id: at for id, at in suspects.items() if id not in cleared}
+
+    def locks(self) -> list[Lock]:
+        """Return the locks whose functions ignore their cancellation."""
+        locks = [lock for id in self._ids["lock"] if (lock := self._store.get("lock", id)).overdue]
+        self._ids["lock"] = {lock.id: lock.version for lock in locks}
+        return locks
+
+    def objects(self) -> list[Resource]:
+        """Return the objects that fail, hang or wait for their controller, oldest first. For each
+        kind that a controller has worked on, the result also has an object that shows this."""
+        by_kind: dict[str, list[Resource]] = {kind: [] for kind in self._controlled}
+        for id in self._ids["resource"]:
+            resource = self._store.get("resource", id)
+            by_kind.setdefault(resource.spec.kind, []).append(resource)
+        objects = [one for kind in by_kind for one in self._suspects_of_kind(kind, by_kind[kind])]
+        self._ids["resource"] = {resource.id: resource.version for resource in objects}
+        return sorted(objects, key=lambda resource: (resource.created_at, resource.spec.name))
+
+    def _suspects_of_kind(self, kind: str, objects: list[Resource]) -> list[Resource]:
+        """Objects of a kind without a controller wait for nothing. If the kind has gained its first
+        observed object, or may have lost its last, all its objects are therefore read again."""
+        was_controlled = self._controlled.pop(kind, False)
+        if was_controlled != any(resource.observed_generation for resource in objects):
+            objects = self._store.select("resource", "kind", kind)
+        observed = next((one for one in reversed(objects) if one.observed_generation), None)
+        if observed is not None:
+            self._controlled[kind] = True
+        return [
+            resource
+            for resource in objects
+            if resource.error
+            or resource.pending_delete
+            or resource.running_since
+            or resource is observed
+            or (observed is not None and resource.observed_generation != resource.generation)
+        ]

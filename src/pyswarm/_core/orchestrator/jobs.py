@@ -1,0 +1,292 @@
+"""Jobs: services whose tasks are meant to end.
+
+A replicated job needs a number of completions, with a limit on tasks that run at once; its slots
+count from 0. A global job needs one completion on every node that is ready, active and meets the
+constraints. Each update of the service starts a new *iteration*, and the unfinished tasks of
+earlier iterations are removed. A failed task is restarted in its slot by the restart policy
+(``any`` means ``on-failure`` here). A slot that the policy gives up on is not filled again. A job
+on a schedule gets an iteration when a run is due (see the module ``schedules``).
+
+Swarm checks the nodes only when the job or its tasks change. Here a node that joins, or begins to
+fit, gets its task at once, so the outcome does not depend on timing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from pyswarm._base.env import Rng
+from pyswarm._core.orchestrator.backlog import Backlog, ServiceBacklog
+from pyswarm._core.orchestrator.fit import may_change_fit, meets_constraints
+from pyswarm._core.orchestrator.reasons import because
+from pyswarm._core.orchestrator.replicated import WRITES_PER_TASK
+from pyswarm._core.orchestrator.runs import Run, SlotState, slot_state
+from pyswarm._core.orchestrator.schedules import has_never_run, may_overlap
+from pyswarm._core.orchestrator.slot import change_slot
+from pyswarm._core.orchestrator.task import (
+    has_ended,
+    is_invalid_node,
+    is_job,
+    new_task,
+    should_restart,
+    tasks_of_slot,
+    with_late_admission,
+)
+from pyswarm._core.store import Changes, Reader, Transaction
+from pyswarm.model.objects import Node, Service, Task
+from pyswarm.model.specs import GlobalJob, ReplicatedJob
+from pyswarm.model.states import Availability, NodeState, TaskState
+
+RUNS_KEPT = 5
+"""The number of iterations whose ended tasks are kept, including the current iteration. Swarm keeps
+all of them."""
+
+
+class Jobs:
+    """Creates the tasks of replicated and global jobs."""
+
+    __slots__ = ("_due", "_global", "_nodes", "_runs")
+    watches: frozenset[str] = frozenset({"service", "node", "task"})
+
+    def __init__(self) -> None:
+        self._due = ServiceBacklog()  # jobs to reconcile
+        self._global: dict[str, None] = {}  # all global jobs
+        # The cached state of jobs that were reconciled before. For any other job, all tasks are
+        # read when it is next reconciled.
+        self._runs: dict[str, Run] = {}  # replicated jobs
+        self._nodes: dict[str, Backlog[str]] = {}  # global jobs: the nodes to check again
+
+    @classmethod
+    def rebuild(cls, view: Reader, now: float) -> Jobs:
+        """Create the reconciler with every job queued, except jobs that have obviously finished."""
+        self = cls()
+        for service in view.services():
+            if not _has_finished(view, service):
+                self._on_service(None, service)
+        return self
+
+    def wake_at(self) -> float | None:
+        return 0.0 if self._due else None
+
+    def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng, /) -> None:
+        """Process jobs that changed, slots whose tasks changed, and nodes whose eligibility may
+        have changed."""
+        for change in changed:
+            if change.kind == "task":
+                self._on_task(change.old, change.new)
+            elif change.kind == "service":
+                self._on_service(change.old, change.new)
+            elif change.kind == "node" and may_change_fit(change.old, change.new):
+                for service_id in self._global:
+                    self._queue_node(service_id, change.id)
+        while (due := self._due.first(tx)) is not None:
+            service = tx.service(due)
+            if service is not None and is_job(service) and not self._reconcile(tx, service, rng):
+                return
+            self._due.discard(due)
+
+    def _on_service(self, old: Service | None, new: Service | None) -> None:
+        service = new if new is not None else old
+        assert service is not None
+        if not is_job(service):
+            return
+        is_same_spec = old is not None and new is not None and old.spec is new.spec
+        if is_same_spec and old is not None and old.job_status == service.job_status:
+            return
+        self._runs.pop(service.id, None)
+        self._nodes.pop(service.id, None)
+        self._global.pop(service.id, None)
+        if new is not None:
+            self._due.add(new.id)
+            if isinstance(new.spec.mode, GlobalJob):
+                self._global[new.id] = None
+
+    def _on_task(self, old: Task | None, new: Task | None) -> None:
+        task = new if new is not None else old
+        assert task is not None
+        if task.job_iteration is None:
+            return
+        if task.service_id in self._global:
+            if old is not None and _may_free_slot(old, new):
+                self._queue_node(task.service_id, old.node_id)
+            return
+        run = self._runs.get(task.service_id)
+        if run is None:  # a finished job may have lost one of its completions
+            if old is not None and _may_free_slot(old, new):
+                self._due.add(task.service_id)
+            return
+        if run.iteration != task.job_iteration:
+            return
+        if old is None:
+            if run.is_under_way(task.slot):
+                return  # this reconciler created the task and has counted it
+        elif not _may_free_slot(old, new):
+            return
+        run.touched[task.slot] = None
+        self._due.add(task.service_id)
+
+    def _queue_node(self, service_id: str, node_id: str) -> None:
+        self._due.add(service_id)
+        if service_id in self._nodes:
+            self._nodes[service_id].add(node_id)
+
+    def _reconcile(self, tx: Transaction, service: Service, rng: Rng) -> bool:
+        """Create the tasks that a job needs now. Return False if the turn is full."""
+        if has_never_run(service):
+            return True
+        if isinstance(service.spec.mode, ReplicatedJob):
+            run = self._run_of(tx, service)
+            return run is not None and _fill_slots(tx, service, service.spec.mode, run, rng)
+        nodes = self._pending_nodes_of(tx, service)
+        while nodes is not None and (node_id := nodes.first()) is not None:
+            if tx.room <= 0:
+                return False
+            _fill_node(tx, service, node_id, rng)
+            nodes.discard(node_id)
+        return nodes is not None
+
+    def _run_of(self, tx: Transaction, service: Service) -> Run | None:
+        """Return the job's current iteration, brought up to date; None if the turn is full."""
+        assert service.job_status is not None
+        iteration = service.job_status.iteration
+        run = self._runs.get(service.id)
+        if run is None:
+            current = _current_tasks(tx, service, iteration)
+            if current is None:
+                return None
+            run = self._runs[service.id] = Run(iteration, current)
+        for slot in run.touched:
+            tasks = tasks_of_slot(tx, service, slot, "")
+            run.set(slot, slot_state([task for task in tasks if task.job_iteration == iteration]))
+        run.touched.clear()
+        return run
+
+    def _pending_nodes_of(self, tx: Transaction, service: Service) -> Backlog[str] | None:
+        """Return the nodes to check, which on the first call are all nodes; None if the turn is
+        full."""
+        assert service.job_status is not None
+        nodes = self._nodes.get(service.id)
+        if nodes is None:
+            current = _current_tasks(tx, service, service.job_status.iteration)
+            if current is None:
+                return None
+            nodes = self._nodes[service.id] = Backlog()
+            nodes.update(node.id for node in tx.nodes())
+            nodes.update(task.node_id for task in current)
+        return nodes
+
+
+def _has_finished(view: Reader, service: Service) -> bool:
+    """Return whether a replicated job has all its completions, and no task to remove."""
+    mode, status = service.spec.mode, service.job_status
+    if not isinstance(mode, ReplicatedJob) or status is None:
+        return False
+    completed: dict[int, None] = {}
+    for task in view.tasks_of_service(service.id):
+        if task.job_iteration != status.iteration:
+            if _is_obsolete(task, status.iteration, overlaps=False):
+                return False
+        elif task.state is TaskState.COMPLETE:
+            completed[task.slot] = None
+    return len(completed) >= _completions(mode)
+
+
+def _completions(mode: ReplicatedJob) -> int:
+    return mode.max_concurrent if mode.total_completions is None else mode.total_completions
+
+
+def _may_free_slot(old: Task, new: Task | None) -> bool:
+    """Return whether a task ended, was shut down, or was deleted."""
+    if new is None:
+        return True
+    ended = has_ended(new) and not has_ended(old)
+    return ended or new.desired_state > TaskState.COMPLETE >= old.desired_state
+
+
+def _current_tasks(tx: Transaction, service: Service, iteration: int) -> list[Task] | None:
+    """Return the current iteration's tasks and remove the obsolete tasks of earlier iterations;
+    None if the turn is full."""
+    current: list[Task] = []
+    for task in tx.tasks_of_service(service.id):
+        if task.job_iteration == iteration:
+            current.append(task)
+        elif _is_obsolete(task, iteration, overlaps=may_overlap(service)):
+            if tx.room <= 0:
+                return None
+            reason = because("job-iteration-old", iteration)
+            change_slot(tx, reason, stop=[task], desired=TaskState.REMOVE)
+    return current
+
+
+def _is_obsolete(task: Task, iteration: int, *, overlaps: bool) -> bool:
+    """Return whether an earlier iteration's task must be removed, because it is unfinished, or too
+    old to keep."""
+    if task.desired_state is TaskState.REMOVE:
+        return False
+    if not has_ended(task):
+        return not overlaps
+    return (task.job_iteration or 0) <= iteration - RUNS_KEPT
+
+
+def _fill_slots(tx: Transaction, service: Service, mode: ReplicatedJob, run: Run, rng: Rng) -> bool:
+    total = _completions(mode)
+    missing = min(mode.max_concurrent - run.under_way, total - len(run))
+    allowed = max(tx.room // WRITES_PER_TASK, 1)
+    while missing > 0 and (slot := run.next_free(total)) is not None:
+        if tx.room <= 0 or not allowed:
+            return False
+        _create(tx, service, rng, slot=slot)
+        run.set(slot, SlotState.UNDER_WAY)
+        missing -= 1
+        allowed -= 1
+    return True
+
+
+def _create(
+    tx: Transaction, service: Service, rng: Rng, *, slot: int = 0, node_id: str = ""
+) -> None:
+    assert service.job_status is not None
+    task = new_task(tx, service, rng, slot=slot, node_id=node_id, desired=TaskState.COMPLETE)
+    task = with_late_admission(tx, service, task) if node_id else task
+    change_slot(tx, because("job-slot-free", service.job_status.iteration), create=task)
+
+
+def _fill_node(tx: Transaction, service: Service, node_id: str, rng: Rng) -> None:
+    """Reconcile a global job on one node."""
+    assert service.job_status is not None
+    iteration = service.job_status.iteration
+    node = tx.node(node_id) if node_id else None
+    tasks = [
+        task for task in tx.tasks_of_slot(service.id, 0, node_id) if task.job_iteration == iteration
+    ]
+    if is_invalid_node(node):
+        unfinished = [task for task in tasks if not has_ended(task)]
+        change_slot(tx, because("node-unfit", node_id), stop=unfinished)
+        return
+    assert node is not None
+    if not _takes_jobs(node, service) or _is_satisfied(tasks):
+        return
+    _create(tx, service, rng, node_id=node_id)
+
+
+def _takes_jobs(node: Node, service: Service) -> bool:
+    return (
+        node.state is NodeState.READY
+        and node.spec.availability is Availability.ACTIVE
+        and meets_constraints(node, service.spec.task.placement.constraints)
+    )
+
+
+def _is_satisfied(tasks: Sequence[Task]) -> bool:
+    """Return whether a node with these tasks, oldest first, needs no new task in this iteration.
+
+    That is the case if a task is in progress or complete, or if the last task failed and the policy
+    does not restart it. A task that failed while its node accepted no tasks is restarted.
+    """
+    if any(
+        task.desired_state <= TaskState.COMPLETE or task.state is TaskState.COMPLETE
+        for task in tasks
+    ):
+        return True
+    failed = [task for task in tasks if task.state in (TaskState.FAILED, TaskState.REJECTED)]
+    return bool(failed) and not should_restart(failed[-1], tasks)

@@ -1,0 +1,182 @@
+"""The placer: connects the scheduler to the store.
+
+The scheduler decides (:mod:`pyswarm.scheduler`); the placer passes changes to it and writes its
+decisions. Both see a task from PENDING on, when the allocator is done with it. A task without a
+node is assigned to a node. A task that was created for a particular node, as in a global service,
+is confirmed on that node. The scheduler counts its decisions at once, so it ignores them when they
+come back as changes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from pyswarm._base.env import Rng
+from pyswarm._core.orchestrator.gangs import prepare_successor
+from pyswarm._core.orchestrator.reasons import because
+from pyswarm._core.orchestrator.slot import change_slot
+from pyswarm._core.orchestrator.task import is_wanted, new_task, predecessor, successor_origin
+from pyswarm._core.store import Change, Changes, Reader, Transaction
+from pyswarm.model import Task, replace
+from pyswarm.model.policies import policy_of, with_slot_nodes
+from pyswarm.model.states import TaskState
+from pyswarm.scheduler import Scheduler
+from pyswarm.scheduler.policy import MakeScheduler
+
+PLACED = because("placed")
+CONFIRMED = because("confirmed")
+UNPLACED = because("unplaced")
+NEVER_PLACED = because("never-placed")
+
+
+def load_scheduler(scheduler: Scheduler, view: Reader, tasks: Iterable[Task]) -> Scheduler:
+    """Give ``scheduler`` the networks, nodes and services of ``view``, and ``tasks``; return it."""
+    scheduler.infers_policies = False  # a task without a service is about to be removed
+    for network in view.networks():
+        scheduler.upsert_network(network)
+    for node in view.nodes():
+        scheduler.upsert_node(node)
+    for service in view.services():
+        scheduler.upsert_service(service)
+    for task in tasks:
+        scheduler.upsert_task(task)
+    return scheduler
+
+
+class Placer:
+    """Writes the scheduler's decisions: ASSIGNED, or why a task stays PENDING."""
+
+    __slots__ = ("_upgraded_in", "scheduler")
+    watches: frozenset[str] = frozenset({"network", "node", "service", "swarm", "task"})
+
+    def __init__(self, scheduler: Scheduler) -> None:
+        self.scheduler: Scheduler = scheduler
+        self._upgraded_in = 0  # the version of a turn that has just raised the swarm's format
+
+    @classmethod
+    def rebuild(cls, view: Reader, now: float, make_scheduler: MakeScheduler = Scheduler) -> Placer:
+        """Create the placer with a new scheduler, in which every pending task is queued."""
+        scheduler = load_scheduler(make_scheduler(), view, view.tasks())
+        for node_id in scheduler.failures.expire(now):
+            scheduler.improve(node_id)
+        scheduler.warm()
+        return cls(scheduler)
+
+    @staticmethod
+    def must_see(obj: object) -> bool:
+        """Select the tasks that hold resources of a node, even if their service is set aside."""
+        return isinstance(obj, Task) and obj.state > TaskState.PENDING
+
+    def wake_at(self) -> float | None:
+        """Return 0.0 while decisions remain that the last turn had no room for."""
+        return 0.0 if self.scheduler.is_due or self._upgraded_in else None
+
+    def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng, /) -> None:
+        """Tell the scheduler what changed, then write the decisions that fit into the turn."""
+        sticky: dict[str, None] = {}  # services whose slots may have new nodes
+        for change in changed:
+            self._report(change)
+            if change.kind == "swarm" and change.old and change.old.format != change.new.format:
+                self._upgraded_in = tx.version
+            service = change.new if change.kind == "service" else None
+            if service and (service.slot_nodes or self.scheduler.policy(change.id).is_sticky):
+                sticky[change.id] = None
+        if 0 < self._upgraded_in < tx.version:  # a new format applies from the next turn on
+            self._upgraded_in = 0
+            self._reload_reservations(tx)
+        policies, evicted = self.scheduler.policies, []
+        for decision in self.scheduler.schedule(now, max(0, tx.room), version=tx.version):
+            new = decision.new
+            if policies and self.scheduler.policy(new.service_id).is_sticky:
+                sticky[new.service_id] = None
+            if policies and decision.evicted:
+                change_slot(tx, because("evicted", new.err), stop=[new])
+                evicted.append(new)
+            elif new.state is TaskState.ASSIGNED:
+                tx.update(new, CONFIRMED if decision.old.node_id else PLACED)
+            else:
+                tx.update(new, UNPLACED if new.state <= TaskState.PENDING else NEVER_PLACED)
+        for task in evicted:
+            _requeue(tx, task, now, rng)
+        for service_id in sticky:
+            _record_slot_nodes(tx, service_id)
+
+    def _reload_reservations(self, view: Reader) -> None:
+        """Drop the reservations that an older format did not store, so that they are made again."""
+        for task_id in list(self.scheduler.reservations.reserved):
+            if (task := view.task(task_id)) is not None:
+                self.scheduler.upsert_task(task)
+
+    def _report(self, change: Change) -> None:
+        kind, new = change.kind, change.new
+        scheduler = self.scheduler
+        if kind == "task":
+            if new is not None:
+                scheduler.upsert_task(new)
+            else:
+                scheduler.remove_task(change.old.id)
+        elif kind == "node":
+            if new is None:
+                scheduler.remove_node(change.old.id)
+            elif change.old is None or _is_relevant(change):
+                scheduler.upsert_node(new)
+        elif kind == "network":
+            if new is not None:
+                scheduler.upsert_network(new)
+            else:
+                scheduler.remove_network(change.old.id)
+        elif kind == "service":
+            if new is not None:
+                scheduler.upsert_service(new)
+            else:
+                scheduler.remove_service(change.old.id)
+        elif kind == "swarm" and change.old and change.old.reschedules != new.reschedules:
+            scheduler.reschedule()
+
+
+def _requeue(tx: Transaction, task: Task, now: float, rng: Rng) -> None:
+    """Queue the slot of an evicted task again. That uses up no restart attempt."""
+    if (service := tx.service(task.service_id)) is None:
+        return
+    template = prepare_successor(tx, service, task)
+    siblings = tx.tasks_of_slot(task.service_id, task.slot) if task.job_iteration is None else ()
+    # The slot's other live task, if it has one, holds the slot now.
+    if not any(map(is_wanted, siblings)):
+        successor = new_task(
+            tx,
+            template,
+            rng,
+            slot=task.slot,
+            desired=TaskState.READY,
+            origin=successor_origin(task, service),
+            start_after=now,
+            replaces=predecessor(siblings, tx) or task.id,
+            succeeds=[task],
+        )
+        change_slot(tx, because("requeued"), create=successor)
+
+
+def _record_slot_nodes(tx: Transaction, service_id: str) -> None:
+    """Store the node of each slot of a sticky service, since the slots' old tasks are eventually
+    deleted."""
+    if (service := tx.service(service_id)) is None:
+        return
+    nodes: tuple[str, ...] = ()
+    if policy_of(service.spec).is_sticky:
+        tasks = filter(is_wanted, tx.tasks_of_service(service_id))
+        nodes = with_slot_nodes(service.slot_nodes, tasks)
+    if nodes != service.slot_nodes:
+        tx.update(replace(service, slot_nodes=nodes), because("sticky"))
+
+
+def _is_relevant(change: Change) -> bool:
+    """Return whether a change of a node can affect the scheduler."""
+    old, new = change.old, change.new
+    return bool(
+        old.state is not new.state
+        or old.message != new.message
+        or old.role is not new.role
+        or old.addr != new.addr
+        or (old.spec is not new.spec and old.spec != new.spec)
+        or (old.description is not new.description and old.description != new.description)
+    )

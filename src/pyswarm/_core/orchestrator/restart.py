@@ -1,0 +1,401 @@
+"""Restarts: a task that ended or lost its node gets a successor, which starts after a delay.
+
+The successor is created at once, in the same slot, with the desired state READY, so that it is
+placed and prepared during the restart delay, which grows with the number of failures in a row
+(:mod:`pyswarm.model.backoff`). It starts (desired state RUNNING, or COMPLETE for a job) when the
+delay is over and the old task has stopped. It does not wait for a task on a dead node, nor for a
+task that its node has failed to kill a minute after the end of its grace period.
+
+All state is in the tasks. ``origin`` marks a restart, ``start_after`` is the end of the delay, and
+``replaces`` is the task to wait for. The slot keeps its reserved resources meanwhile
+(``kept_room``). A successor that ends while it waits gets its own successor only when its delay is
+over, so a crash loop respects the delay. Attempts are counted from the tasks in the store that
+ended by themselves, so a drain or the loss of a node uses up no attempt.
+
+If the service has a budget, the successor of a crashed task is *on probation* until it has run for
+the update's ``monitor`` period. Its end is written to the task, so budgets need no clock.
+
+The first tasks of a service that starts after other services wait in the same way (see
+``depends_on``).
+
+An incumbent with a candidate gets no successor, because the candidate takes its place. A failed
+candidate is restarted here too, so that nothing else has to remember its failures.
+
+If a drain is start-first or paced, :mod:`~pyswarm._core.orchestrator.moves` replaces the tasks. A
+task that waits for its start leaves a drained node at once, and its successor continues the wait.
+
+A completed job task is not restarted. A global service's task is restarted on its own node, unless
+the node accepts no tasks or no longer fits.
+"""
+
+from __future__ import annotations
+
+from pyswarm._base.env import Rng
+from pyswarm._base.machine import Reason
+from pyswarm._core.orchestrator.approval import service_for_successor
+from pyswarm._core.orchestrator.backlog import Backlog
+from pyswarm._core.orchestrator.deadlines import Deadlines
+from pyswarm._core.orchestrator.depends_on import awaited_services
+from pyswarm._core.orchestrator.fit import meets_constraints, neighbours_fit
+from pyswarm._core.orchestrator.gangs import prepare_successor, stop_rest_of_gang
+from pyswarm._core.orchestrator.leaving import must_leave, serves_drain, stays_for_now
+from pyswarm._core.orchestrator.reasons import because
+from pyswarm._core.orchestrator.schedules import may_overlap
+from pyswarm._core.orchestrator.slot import Slot, change_slot, has_room
+from pyswarm._core.orchestrator.task import (
+    has_ended,
+    has_stopped,
+    is_invalid_node,
+    is_job,
+    is_pinned,
+    is_unplaced,
+    is_updating,
+    is_wanted,
+    new_task,
+    resources_to_keep,
+    should_restart,
+    successor_origin,
+    tasks_of_slot,
+)
+from pyswarm._core.store import Change, Changes, Reader, Transaction
+from pyswarm.model.backoff import NODE_UNFIT, crash_counts_until, ended_by_itself, failures_in_row
+from pyswarm.model.budgets import MAX_UNAVAILABLE, PROBATION_FORMAT, Budget
+from pyswarm.model.defaults import OLD_TASK_TIMEOUT, monitor, restart_delay
+from pyswarm.model.objects import Node, Service, Task
+from pyswarm.model.replace import replace
+from pyswarm.model.states import Availability, NodeState, TaskOrigin, TaskState
+from pyswarm.model.stopping import grace_period_of
+from pyswarm.scheduler.failures import failures_to_record
+
+
+class Restarts:
+    """Replaces ended tasks according to the restart policy, and starts their successors when they
+    are due."""
+
+    __slots__ = ("_delays", "_to_check", "_waiting", "_waiting_for_service")
+    watches: frozenset[str] = frozenset({"service", "node", "task"})
+
+    def __init__(self) -> None:
+        self._to_check: Backlog[str] = Backlog()  # tasks to check
+        self._delays: Deadlines[str] = Deadlines()  # by task id
+        self._waiting: dict[str, dict[str, None]] = {}  # old task -> successors waiting for its end
+        # Service -> tasks that start after it.
+        self._waiting_for_service: dict[str, dict[str, None]] = {}
+
+    @classmethod
+    def rebuild(cls, view: Reader, now: float) -> Restarts:
+        """Create the reconciler, and queue every task that may need a restart or a start."""
+        self = cls()
+        for task in view.tasks():
+            if _needs_check(task, view):
+                self._to_check.add(task.id)
+        return self
+
+    def wake_at(self) -> float | None:
+        """Return the end of the next delay; 0.0 while work is left from the last turn."""
+        return 0.0 if self._to_check else self._delays.next()
+
+    def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng, /) -> None:
+        """Check the tasks that changed, whose node changed, or whose delay is over."""
+        for change in changed:
+            if change.kind == "task":
+                self._on_task(tx, change)
+            elif change.kind == "node":
+                self._on_node(tx, change)
+            elif change.kind == "service" and self._waiting_for_service:
+                self._to_check.update(self._waiting_for_service.pop(change.id, ()))
+        for due in self._delays.pop_due(now):
+            self._to_check.add(due)
+        while self._to_check and tx.room > 0 and (task_id := self._to_check.pop()) is not None:
+            task = tx.task(task_id)
+            if task is not None and task.desired_state <= TaskState.COMPLETE:
+                self._check_task(tx, task, now, rng)
+
+    def _on_task(self, tx: Transaction, change: Change) -> None:
+        old: Task | None = change.old
+        new: Task | None = change.new
+        if self._waiting_for_service and new is not None:
+            self._to_check.update(self._waiting_for_service.pop(new.service_id, ()))
+        if old is not None and old.desired_state is TaskState.READY:
+            # The task is queued again below if it still waits.
+            for waiting in self._waiting_for_service.values():
+                waiting.pop(old.id, None)
+        # The time limit for a stop begins when the task is told to stop.
+        if new is None or has_stopped(new, tx) or (old and is_wanted(old) and not is_wanted(new)):
+            self._to_check.update(self._waiting.pop(change.id, ()))
+        if new is None or new.desired_state > TaskState.COMPLETE:
+            self._delays.discard(change.id)
+            return
+        # A task that waits to start stays on a lost node, and may then be told to start there.
+        moved = old is None or (old.node_id, old.desired_state) != (new.node_id, new.desired_state)
+        misplaced = moved and new.node_id and is_invalid_node(tx.node(new.node_id))
+        if _is_between_states(new) or misplaced:
+            self._to_check.add(new.id)
+
+    def _on_node(self, tx: Transaction, change: Change) -> None:
+        old: Node | None = change.old
+        new: Node | None = change.new
+        # A node that returns may hold a failed task of a global job, which could not be restarted
+        # without the node.
+        if not is_invalid_node(new) and (old is None or not is_invalid_node(old)):
+            return
+        if old is not None and new is not None and (old.state, old.spec) == (new.state, new.spec):
+            return
+        for task in tx.tasks_of_node(change.id):
+            if not _is_over(task):
+                self._to_check.add(task.id)
+            if task.id in self._waiting and has_stopped(task, tx):
+                self._to_check.update(self._waiting.pop(task.id))
+
+    def _check_task(self, tx: Transaction, task: Task, now: float, rng: Rng) -> None:
+        """Start the task, restart it, or set a deadline to check it again."""
+        service = tx.service(task.service_id)
+        node = tx.node(task.node_id) if task.node_id else None
+        stays = service is not None and (
+            stays_for_now(tx, service, task, node) or serves_drain(tx, service, node)
+        )
+        if task.desired_state is TaskState.READY:
+            leaves = _is_drained(node) and not stays and not has_ended(task)
+            if not leaves and not self._may_start(tx, task, now):
+                return
+            service = tx.service(task.service_id)  # its first start changes it
+        if service is None:
+            return  # the reaper removes it
+        if has_ended(task) or (task.node_id and is_invalid_node(node) and not stays):
+            restart(tx, service, task, rng)
+        elif task.desired_state is TaskState.READY:
+            desired = TaskState.COMPLETE if is_job(service) else TaskState.RUNNING
+            tx.change(task, because("start"), desired_state=desired)
+        elif task.is_on_probation and task.state is TaskState.RUNNING:
+            if now < (ends_at := task.running_at + monitor(service.spec.update)):
+                self._delays.set(task.id, ends_at)
+            else:
+                tx.update(replace(task, is_on_probation=False), because("probation-passed"))
+
+    def _may_start(self, tx: Transaction, task: Task, now: float) -> bool:
+        service = tx.service(task.service_id)
+        if service is not None and service.after:
+            if dependencies := awaited_services(tx, service):
+                for dependency in dependencies:
+                    self._waiting_for_service.setdefault(dependency, {})[task.id] = None
+                return False
+            tx.update(replace(service, after=()), because("first-start"))
+        if now < task.start_after:
+            self._delays.set(task.id, task.start_after)
+            return False
+        old = tx.task(task.replaces) if task.replaces else None
+        if old is None or has_stopped(old, tx):
+            return True
+        if is_wanted(old):  # a member of a gang stops only once its candidate has room
+            if not is_unplaced(task) and not has_room(task, tx):
+                return True  # the candidate has failed or lost its node, and must be replaced
+        else:
+            told_at = max(task.created_at, task.start_after)
+            until = told_at + grace_period_of(old) + OLD_TASK_TIMEOUT
+            if now >= until:
+                return True
+            self._delays.set(task.id, until)
+        self._waiting.setdefault(task.replaces, {})[task.id] = None
+        return False
+
+
+def restart(
+    tx: Transaction, service: Service, task: Task, rng: Rng, budget: Budget | None = None
+) -> bool:
+    """Shut the task down, and create its successor if the slot needs one. Return False if the
+    ``budget`` does not allow that."""
+    node = tx.node(task.node_id) if task.node_id else None
+    if not _is_policy_applicable(tx, service, task, node):
+        return True
+    tasks = tasks_of_slot(tx, service, task.slot, task.node_id)
+    slot = Slot([other for other in tasks if other.job_iteration == task.job_iteration])
+    if not change_slot(tx, why_stopped(tx, task), stop=[task], budget=budget):
+        return False
+    if not _allows_successor(tx, service, node):
+        return True
+    old, new = slot.incumbent, slot.candidate
+    if old is not None and new is not None and task.id != old.id:
+        if task.id == new.id:
+            _restart_candidate(tx, service, slot, rng)
+        return True
+    template = prepare_successor(tx, service, task)
+    if new is not None and tx.task(new.id) is not None:  # a gang may just have deleted it
+        _hand_over(tx, task, new)
+    elif _wants_successor(tx, service, task, slot):
+        successor, reason = _successor(tx, service, template, task, slot, rng)
+        change_slot(tx, reason, create=successor, is_vacant=new is None)
+    elif not ended_by_itself(task):
+        stop_rest_of_gang(tx, service, task)
+    return True
+
+
+def _hand_over(tx: Transaction, old: Task, new: Task) -> None:
+    """Let a candidate that does not run yet take the place of its incumbent."""
+    if is_unplaced(new) and new.kept_room is None:
+        new = replace(new, kept_room=resources_to_keep(tx, [old]))
+    is_stop_first_update = new.desired_state is TaskState.READY and not new.takes_over
+    if new.replaces == old.id and has_stopped(old, tx) and not is_stop_first_update:
+        # The incumbent was lost, and not stopped for this task, so a gang must not run without it.
+        new = replace(new, replaces="")
+    tx.update(new, why_stopped(tx, old))
+
+
+def _restart_candidate(tx: Transaction, service: Service, slot: Slot, rng: Rng) -> None:
+    """Give a candidate that was just shut down a successor in the same role, if it needs one."""
+    old, task = slot.incumbent, slot.candidate
+    assert old is not None and task is not None
+    if (slot.is_moving or slot.reserves_first) and not ended_by_itself(task):
+        return  # the move or the update begins the slot again
+    is_drain = slot.is_moving and must_leave(old, service, tx.node(old.node_id))
+    if not is_drain:  # a drain tries again whatever the restart policy says
+        if slot.is_moving and task.origin is not TaskOrigin.UPDATED:
+            return  # a rebalance gives up
+        if slot.reserves_first and not is_updating(service):
+            return  # a paused update must not stop the incumbent for a spec that has failed
+        if not _wants_successor(tx, service, task, slot):
+            return
+    if is_drain:
+        template = prepare_successor(tx, service, old)
+    else:
+        template = service_for_successor(service, task, tx)
+    successor, reason = _successor(tx, service, template, task, slot, rng)
+    if is_drain:
+        successor = replace(successor, origin=TaskOrigin.CREATED, takes_over=old.id)
+    if slot.reserves_first:
+        successor = replace(successor, replaces=old.id)
+    change_slot(tx, reason, create=successor)
+
+
+def _wants_successor(view: Reader, service: Service, task: Task, slot: Slot) -> bool:
+    """Return whether a task is replaced. Leaving a node before the start is no restart."""
+    is_waiting = task.desired_state is TaskState.READY
+    return (is_waiting and _is_moved(view, service, task)) or should_restart(task, slot.tasks)
+
+
+def _is_moved(view: Reader, service: Service, task: Task) -> bool:
+    node = view.node(task.node_id)
+    return not has_ended(task) and (_is_drained(node) or must_leave(task, service, node))
+
+
+def _successor(
+    tx: Transaction, service: Service, template: Service, task: Task, slot: Slot, rng: Rng
+) -> tuple[Task, Reason]:
+    """Build the successor of ``task`` from ``template``, and return it with its reason."""
+    node, now, is_moved = tx.node(task.node_id), tx.now, _is_moved(tx, service, task)
+    is_planned = is_moved or (
+        node is not None
+        and (node.state is NodeState.DISCONNECTED or (_is_drained(node) and not is_pinned(service)))
+    )
+    # A successor that names its predecessor preempts only within budgets.
+    is_failure = has_stopped(task, tx) and task.err != NODE_UNFIT
+    # Failures of another spec do not count.
+    is_same_spec = task.spec_version == template.spec_version
+    failed = failures_in_row(task) if is_same_spec else 0
+    delay = 0.0 if is_planned else restart_delay(task.spec.restart, failed)
+    origin = successor_origin(task, service)
+    successor = new_task(
+        tx,
+        template,
+        rng,
+        slot=task.slot,
+        node_id=task.node_id if is_pinned(service) else "",
+        desired=TaskState.READY,
+        origin=origin,
+        start_after=now + delay,
+        replaces="" if is_failure and origin is TaskOrigin.RESTARTED else task.id,
+        failures=()
+        if is_pinned(service)
+        else failures_to_record(slot.tasks, service.spec_version, now),
+        failed_before=failed,
+        crash_counts_until=crash_counts_until(task) if is_same_spec else 0.0,
+        succeeds=[task],
+        kept_room=resources_to_keep(tx, [task]),
+    )
+    if is_same_spec and _needs_probation(tx, service, task):
+        successor = replace(successor, is_on_probation=True)
+    if is_moved and task.desired_state is TaskState.READY:
+        successor = continuing_wait(tx, successor, task)
+    reason = ("retry", failed, round(delay)) if failed > 1 else ("restart", task.id)
+    return successor, because(*reason)
+
+
+def _needs_probation(view: Reader, service: Service, task: Task) -> bool:
+    """Return whether the successor of ``task`` may be part of a crash loop that a budget must not
+    rely on."""
+    if MAX_UNAVAILABLE not in service.spec.labels or not view.has_swarm:
+        return False
+    is_suspect = task.is_on_probation or bool(crash_counts_until(task))
+    return is_suspect and view.swarm.format >= PROBATION_FORMAT
+
+
+def continuing_wait(view: Reader, successor: Task, task: Task) -> Task:
+    """Return a successor that waits for whatever ``task``, which has not started, still waits for:
+    its restart delay, and the end of its predecessor."""
+    has_predecessor = not has_stopped(view.task(task.replaces), view)
+    successor = replace(successor, replaces=task.replaces if has_predecessor else task.id)
+    if successor.spec_version != task.spec_version:
+        return successor  # failures of another spec do not count
+    return replace(
+        successor,
+        start_after=max(successor.start_after, task.start_after),
+        failed_before=task.failed_before,
+        crash_counts_until=task.crash_counts_until,
+        is_on_probation=task.is_on_probation,
+    )
+
+
+def why_stopped(view: Reader, task: Task) -> Reason:
+    """Return the reason for shutting down a task that has ended or must leave its node."""
+    if has_ended(task):
+        return because("task-ended", str(task.state))
+    return because(
+        "node-lost" if is_invalid_node(view.node(task.node_id)) else "unfit", task.node_id
+    )
+
+
+def _is_drained(node: Node | None) -> bool:
+    return node is not None and node.spec.availability is Availability.DRAIN
+
+
+def _is_over(task: Task) -> bool:
+    """Return whether the task was shut down, or has completed its part of a job."""
+    desired = task.desired_state
+    return desired > TaskState.COMPLETE or desired is task.state is TaskState.COMPLETE
+
+
+def _is_between_states(task: Task) -> bool:
+    """Return whether a task waits for its restart, its start or the end of its probation."""
+    is_watched = task.is_on_probation and task.state is TaskState.RUNNING
+    return has_ended(task) or task.desired_state is TaskState.READY or is_watched
+
+
+def _needs_check(task: Task, view: Reader) -> bool:
+    """Return whether a new leader must check the task."""
+    if _is_over(task):
+        return False
+    if _is_between_states(task):
+        return True
+    return bool(task.node_id) and is_invalid_node(view.node(task.node_id))
+
+
+def _is_policy_applicable(view: Reader, service: Service, task: Task, node: Node | None) -> bool:
+    """Return whether the restart policy applies to the end of this task."""
+    if is_job(service):
+        assert service.job_status is not None
+        is_current = task.job_iteration == service.job_status.iteration
+        if task.state is TaskState.COMPLETE or not (is_current or may_overlap(service)):
+            return False  # complete, or of an earlier iteration: the job reconciler decides
+    # The reconciler that put a task on a node also shuts it down when the node becomes invalid.
+    return not (is_pinned(service) and is_invalid_node(node)) or serves_drain(view, service, node)
+
+
+def _allows_successor(view: Reader, service: Service, node: Node | None) -> bool:
+    """Return whether a successor may run on the node of a global service's task."""
+    if not is_pinned(service):
+        return True
+    assert node is not None
+    is_active = node.spec.availability is Availability.ACTIVE and node.state is not NodeState.DOWN
+    if not is_active and not serves_drain(view, service, node):
+        return False
+    constraints = service.spec.task.placement.constraints
+    return meets_constraints(node, constraints) and neighbours_fit(view, service, node)

@@ -1,0 +1,494 @@
+"""The state of one rolling update: the phase of each slot, which slot is next, and when the update
+ends.
+
+A slot is DIRTY if it has an outdated live task. When the update *starts* a slot, it creates a task
+of the new spec there, or keeps an existing one. The slot is BUSY until that task has *come up*,
+which means that it was seen running or that it ended without ever running. Then the slot is UP, and
+for ``delay`` seconds it still counts against ``parallelism``. When no slot is dirty, busy or
+delayed, the final monitoring period begins. It lasts ``monitor`` seconds, or ``delay`` + 1 seconds
+if ``delay`` is at least ``monitor``.
+
+An update never completes while a slot has a live task of an earlier spec. A slot that is UP is
+*behind* if its new task has failed in a start-first update, so that the old task still runs. The
+update waits for the restarts of such a slot, and pauses if there are none.
+
+Containers take seconds to replace, so an update notices a version that crashes early before it has
+started many slots. Processes and functions take only milliseconds. An update without a ``delay``
+therefore gives the first new process or function a *trial* period: the update starts no more slots
+until a new task has run for a few seconds.
+
+A dirty slot whose task has no node or no address is UNPLACED. Nothing runs there, so it gets a task
+of the new spec at once, outside ``parallelism``, and the update counts its failure but does not
+wait. A busy slot does block the update when its new task cannot be placed, because the new spec
+may fit nowhere, and continuing would stop every task. If the slot would be empty without the update
+too, because its old task has failed or lost its node, it becomes UNPLACED instead.
+
+A stop-first update also draws on the service's budget (:mod:`~pyswarm._core.orchestrator.budget`),
+and shares its parallelism with graceful drains. When the budget is used up, the update starts only
+slots whose tasks take no traffic.
+
+All of this is read from the tasks, so a new leader continues where the previous leader stopped,
+with the same deadlines. A task that this update created has the origin UPDATED, the service's spec
+version, and a creation time after the update's ``started_at``. An older task that the update kept
+has the origin UPDATED and a ``start_after`` that is not before ``started_at``.
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+from heapq import heapify, heappop, heappush
+
+import attrs
+
+from pyswarm._core.orchestrator.approval import awaits_approval
+from pyswarm._core.orchestrator.budget import BudgetTracker, after_claims
+from pyswarm._core.orchestrator.deadlines import Deadlines
+from pyswarm._core.orchestrator.global_ import occupants, wants_task_on
+from pyswarm._core.orchestrator.slot import Slot
+from pyswarm._core.orchestrator.task import (
+    Outdated,
+    has_ended,
+    has_stopped,
+    is_global,
+    is_invalid_node,
+    is_running,
+    is_unplaced,
+    is_wanted,
+    reported_at,
+    slot_key,
+    updatable,
+)
+from pyswarm._core.store import Reader
+from pyswarm.model.backoff import ended_by_itself
+from pyswarm.model.budgets import MAX_UNAVAILABLE, Budget, rollback_config
+from pyswarm.model.defaults import UPDATE_TRIAL, monitor
+from pyswarm.model.draining import is_draining, is_graceful, paces, starts_first
+from pyswarm.model.label_settings import pause_after
+from pyswarm.model.objects import Service, Task
+from pyswarm.model.policies import policy_of
+from pyswarm.model.specs import UpdateConfig
+from pyswarm.model.states import (
+    Availability,
+    FailureAction,
+    TaskOrigin,
+    TaskState,
+    UpdateOrder,
+    UpdateState,
+)
+
+FINAL_SLACK = 1.0
+"""The final monitoring period lasts ``delay`` plus this many seconds if ``delay`` is at least
+``monitor``."""
+
+Key = tuple[int, str]
+Order = tuple[bool, str, Key]
+"""The sort key of a slot in an update. Slots without a node come last, since they cannot test a
+spec. The order can decide which task gets freed resources, so the slots of a global service are
+sorted by host name and not by their random node ids."""
+_DEFAULT = UpdateConfig()
+
+
+class SlotPhase(Enum):
+    """The phase of a slot in an update."""
+
+    SETTLED = "settled"
+    DIRTY = "dirty"
+    UNPLACED = "unplaced"
+    BUSY = "busy"
+    UP = "up"
+
+
+def is_rollback(service: Service) -> bool:
+    """Return whether the service is being rolled back to its previous spec."""
+    status = service.update_status
+    return status is not None and status.state is UpdateState.ROLLBACK_STARTED
+
+
+def settings(service: Service) -> UpdateConfig:
+    """Return the settings of the service's update or rollback; ``monitor`` is never None."""
+    rollback = is_rollback(service)
+    config = (rollback_config(service.spec) if rollback else service.spec.update) or _DEFAULT
+    return attrs.evolve(config, monitor=monitor(config, rollback=rollback))
+
+
+def live_tasks(tasks: list[Task], service: Service, reader: Reader) -> list[Task]:
+    """Return the live tasks of a slot; none for a global service whose node accepts no tasks."""
+    if not is_global(service):
+        return updatable(tasks, service)
+    if not tasks:
+        return []
+    node = reader.node(tasks[0].node_id) if tasks[0].node_id else None
+    if node is None or not wants_task_on(reader, service, node, tasks):
+        return []
+    return occupants(tasks, service) if node.spec.availability is Availability.ACTIVE else []
+
+
+def progress(service: Service, reader: Reader) -> tuple[int, int]:
+    """Return how many slots have a new task that came up, and how many slots were dirty when the
+    update began.
+
+    Both are 0 without an update. The first number is read from the tasks while an update is in
+    progress, because the service is written only when the update begins, counts a failure or ends.
+    """
+    status = service.update_status
+    if status is None:
+        return 0, 0
+    if status.state in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED):
+        return min(len(Rollout(service, reader).up), status.slots_total), status.slots_total
+    return status.slots_done, status.slots_total
+
+
+def _is_empty_anyway(task: Task, tasks: list[Task], service: Service, reader: Reader) -> bool:
+    """Return whether a new task has found no node, and its slot would be empty without the update
+    too."""
+    if task.state is not TaskState.PENDING or not task.err:
+        return False
+    if (slot := Slot(tasks)).candidate is not None:
+        return False
+    if task.replaces:
+        return _is_lost(reader.task(task.replaces), service, reader)
+    # The update has stopped nothing for this task. If the slot has never had a node either, the
+    # task is the only one with which the update can test its spec.
+    old = reader.task(slot.incumbent_of(task))
+    has_failed = old is not None and bool(old.running_at or ended_by_itself(old))
+    return has_failed or _is_lost(old, service, reader)
+
+
+def _is_lost(old: Task | None, service: Service, reader: Reader) -> bool:
+    """Return whether a task has stopped, and its node would have made it stop anyway."""
+    if old is None or not old.node_id or not has_stopped(old, reader):
+        return False
+    node = reader.node(old.node_id)
+    if node is not None and is_draining(node) and not is_global(service):
+        return not (starts_first(node, service) or paces(node, service))
+    return is_invalid_node(node)
+
+
+def _is_drained_gracefully(tasks: list[Task], reader: Reader) -> bool:
+    """Return whether a slot is unavailable because a graceful drain has stopped its task."""
+    if any(task.takes_traffic for task in tasks):
+        return False
+    return any(is_graceful(reader.node(task.node_id)) for task in tasks if task.node_id)
+
+
+def _trial_seconds(service: Service, config: UpdateConfig) -> float:
+    """Return how long the first new process must run before the update continues; 0.0 if the update
+    has no trial."""
+    if config.delay or config.failure_action is FailureAction.CONTINUE or is_rollback(service):
+        return 0.0
+    assert config.monitor is not None
+    return min(UPDATE_TRIAL, config.monitor)
+
+
+def _is_process(task: Task) -> bool:
+    """Return whether a task that has started is a process or a function. Such a task reports its
+    task id as its container id."""
+    return task.container_id == task.id
+
+
+def _order_of(key: Key, tasks: list[Task], reader: Reader) -> Order:
+    node = reader.node(key[1]) if key[1] else None
+    live = list(filter(is_wanted, tasks))
+    has_no_node = bool(live) and all(map(is_unplaced, live))
+    return has_no_node, node.hostname if node is not None else "", key
+
+
+class Rollout:
+    """The state of one service's update; a cache of its tasks."""
+
+    __slots__ = (
+        "_budget",
+        "_delayed",
+        "_dirty",
+        "_drained",
+        "_heap",
+        "_is_gang",
+        "_new",
+        "_pause_after",
+        "_restoring",
+        "_trial_s",
+        "_trials",
+        "_unplaced",
+        "behind",
+        "busy",
+        "outdated",
+        "service",
+        "settings",
+        "up",
+    )
+
+    def __init__(self, service: Service, reader: Reader) -> None:
+        self.service: Service = service
+        self.settings: UpdateConfig = settings(service)
+        self.outdated: Outdated = Outdated(service)
+        self.busy: dict[Key, None] = {}
+        self.up: dict[Key, float] = {}  # when the slot's task came up
+        self.behind: dict[Key, bool] = {}  # whether a task of the new spec is still to come
+        self._delayed: Deadlines[Key] = Deadlines()
+        self._trial_s = _trial_seconds(service, self.settings)
+        self._trials: Deadlines[Key] = Deadlines()  # when each running new process passes its trial
+        self._pause_after = pause_after(service.spec) if awaits_approval(service) else 0
+        self._new: dict[Key, None] = {}  # slots of the new spec, as long as the update may pause
+        self._drained: dict[Key, None] = {}  # slots that a graceful drain has made unavailable
+        self._budget = BudgetTracker()
+        self._is_gang = policy_of(service.spec).is_gang
+        self._restoring: dict[Key, None] = {}  # lost members of a gang that keep their old spec
+        slots: dict[Key, list[Task]] = {}
+        for task in reader.tasks_of_service(service.id):
+            slots.setdefault(slot_key(task), []).append(task)
+        self._dirty: dict[Key, Order] = {}
+        self._unplaced: dict[Key, Order] = {}
+        for key, tasks in slots.items():
+            self._classify_slot(key, tasks, reader)
+        self._heap = list(self._dirty.values())
+        heapify(self._heap)
+
+    @property
+    def started_at(self) -> float:
+        status = self.service.update_status
+        return status.started_at if status is not None else float("inf")
+
+    @property
+    def dirty(self) -> int:
+        """The number of slots that the update has not started yet."""
+        return len(self._dirty) + len(self._unplaced)
+
+    def refresh(self, key: Key, reader: Reader) -> None:
+        """Read the tasks of one slot again."""
+        tasks = reader.tasks_of_slot(self.service.id, *key)
+        self._budget.touch(key)
+        self._dirty.pop(key, None)
+        self._unplaced.pop(key, None)
+        self._classify_slot(key, tasks, reader)
+        if key in self._dirty:
+            heappush(self._heap, self._dirty[key])
+
+    def _classify_slot(self, key: Key, tasks: list[Task], reader: Reader) -> None:
+        phase, up_at = self.phase(tasks, reader)
+        self.busy.pop(key, None)
+        self.up.pop(key, None)
+        self.behind.pop(key, None)
+        self._delayed.discard(key)
+        self._trials.discard(key)
+        self._drained.pop(key, None)
+        self._restoring.pop(key, None)
+        if len(tasks) > 1 and _is_drained_gracefully(tasks, reader):
+            self._drained[key] = None
+        if self._is_gang and self._restores_gang(Slot(tasks)):
+            phase, self._restoring[key] = SlotPhase.BUSY, None
+        if phase is SlotPhase.DIRTY:
+            self._dirty[key] = _order_of(key, tasks, reader)
+        elif phase is SlotPhase.UNPLACED:
+            self._unplaced[key] = _order_of(key, tasks, reader)
+        elif phase is SlotPhase.BUSY:
+            self.busy[key] = None
+        elif phase is SlotPhase.UP:
+            self.up[key] = up_at
+            old, new = self._old_and_new(tasks, reader)
+            if old:
+                self.behind[key] = bool(new)
+            if self.settings.delay:
+                self._delayed.set(key, up_at + self.settings.delay)
+            elif self._trial_s and any(map(self._is_on_trial, tasks)):
+                self._trials.set(key, up_at + self._trial_s)
+        if self._pause_after:
+            self._new.pop(key, None)
+            version = self.service.spec_version
+            if phase is not SlotPhase.DIRTY and any(t.spec_version == version for t in tasks):
+                self._new[key] = None
+
+    def _restores_gang(self, slot: Slot) -> bool:
+        """Return whether a task brings a member of a gang back with its old spec, and still needs
+        the update to wait; see :mod:`~pyswarm._core.orchestrator.gangs`. It does so until it has a
+        node, or until it runs if it is a candidate, which the update would withdraw."""
+        task = slot.candidate or slot.incumbent
+        if task is None or task.spec_version == self.service.spec_version:
+            return False
+        is_waiting = is_unplaced(task) or (slot.is_moving and task.state < TaskState.RUNNING)
+        return is_waiting and task.created_at >= self.started_at
+
+    def _is_on_trial(self, task: Task) -> bool:
+        return task.state is TaskState.RUNNING and _is_process(task) and self.has_created(task)
+
+    def _trial_ends_at(self, now: float) -> float | None:
+        """Return the end of the trial that blocks dirty slots, or None."""
+        first = self._trials.next() if self._dirty else None
+        return first if first is not None and first > now else None
+
+    def phase(self, tasks: list[Task], reader: Reader) -> tuple[SlotPhase, float]:
+        """Return the phase of a slot with these tasks and, if it is UP, since when."""
+        for task in reversed(tasks):
+            if not self.owns(task, reader):
+                continue
+            # If a task lost its node before it ran, the update waits for its successor.
+            awaits_successor = is_wanted(task) and not ended_by_itself(task)
+            if task.running_at or (has_ended(task) and not awaits_successor):
+                if self._must_start_again(task, tasks, reader):
+                    break
+                running_since = task.running_at or reported_at(task)
+                if self.has_created(task):
+                    return SlotPhase.UP, running_since
+                return SlotPhase.UP, max(running_since, task.start_after)
+            if is_wanted(task):
+                is_empty = _is_empty_anyway(task, tasks, self.service, reader)
+                return SlotPhase.UNPLACED if is_empty else SlotPhase.BUSY, 0.0
+        live = live_tasks(tasks, self.service, reader)
+        if any(self.outdated(task, reader) for task in live):
+            # Until an update is approved, only its first slots may get the new spec.
+            is_unplaced_slot = not self._pause_after and all(map(self._lacks_node, live))
+            return SlotPhase.UNPLACED if is_unplaced_slot else SlotPhase.DIRTY, 0.0
+        return SlotPhase.SETTLED, 0.0
+
+    def _lacks_node(self, task: Task) -> bool:
+        """Return whether a task counts as unplaced. That includes a member of a gang that has
+        failed before its start: until it is replaced, no other task of the gang gets a node."""
+        is_rejected = task.desired_state is TaskState.READY and has_ended(task)
+        return is_unplaced(task) or (self._is_gang and is_rejected)
+
+    def _old_and_new(self, tasks: list[Task], reader: Reader) -> tuple[list[Task], list[Task]]:
+        """Return the outdated live tasks of a slot, and its other live tasks."""
+        live = live_tasks(tasks, self.service, reader)
+        old = [task for task in live if self.outdated(task, reader)]
+        return old, [task for task in live if task not in old] if old else live
+
+    def _must_start_again(self, task: Task, tasks: list[Task], reader: Reader) -> bool:
+        """Return whether a slot in which ``task`` came up still has an outdated task, which nothing
+        is going to replace. A slot whose new task has failed waits until the update is resumed."""
+        old, new = self._old_and_new(tasks, reader)
+        if not old or not all(is_running(other, reader) for other in new):
+            return False
+        return bool(new) or not self._is_new_failure(task, tasks)
+
+    def _is_new_failure(self, task: Task, tasks: list[Task]) -> bool:
+        """Return whether a task of this update has ended by itself since it was last resumed."""
+        status = self.service.update_status
+        # The user who resumed the update knew of earlier failures.
+        is_known = status is not None and 0.0 < status.resumed_at >= reported_at(task)
+        return ended_by_itself(task) and not is_known and self._is_monitored(task, Slot(tasks))
+
+    def _is_monitored(self, task: Task, slot: Slot) -> bool:
+        """Return whether the update answers for a failure of the task."""
+        if self.has_created(task):
+            return True
+        if task.takes_over or not self._is_new(task):
+            return False
+        # The update gives an UNPLACED slot an ordinary task, which differs from a new replica's
+        # only in having had an incumbent.
+        if task.origin is TaskOrigin.CREATED and slot.incumbent_of(task):
+            return True
+        # Any other task of a broken spec, such as a new replica, may use up the budget before the
+        # update has a failure of its own. Further crashes in the same slot do not count again.
+        has_budget = MAX_UNAVAILABLE in self.service.spec.labels
+        is_stop_first = self.settings.order is UpdateOrder.STOP_FIRST
+        is_retry = task.failed_before or task.crash_counts_until
+        return has_budget and is_stop_first and not is_retry and not is_rollback(self.service)
+
+    @property
+    def is_paused_for_approval(self) -> bool:
+        """Whether the update starts no more slots until somebody resumes it."""
+        return bool(self._pause_after and self._dirty and len(self._new) >= self._pause_after)
+
+    def _is_new(self, task: Task) -> bool:
+        """Return whether the task has the new spec, and was created since the update began."""
+        return task.spec_version == self.service.spec_version and task.created_at >= self.started_at
+
+    def has_created(self, task: Task) -> bool:
+        """Return whether this update created the task."""
+        return task.origin is TaskOrigin.UPDATED and self._is_new(task)
+
+    def owns(self, task: Task, reader: Reader) -> bool:
+        """Return whether this update created the task, or kept it for its slot."""
+        if task.origin is not TaskOrigin.UPDATED:
+            return False
+        if self.has_created(task):
+            return True
+        # A task of an earlier update may have been shut down before its restart delay was over.
+        has_served = is_wanted(task) or bool(task.running_at) or ended_by_itself(task)
+        kept = has_served and task.created_at <= self.started_at <= task.start_after
+        return kept and not self.outdated(task, reader)
+
+    def has_failed(self, task: Task, tasks: list[Task]) -> bool:
+        """Return whether one of a slot's ``tasks`` counts as a failure of this update.
+
+        That is the case if this update created it or may be blocked by it, and it ended by itself,
+        either before it ran or within ``monitor`` seconds of starting. A task that was lost with
+        its node is no failure, and neither is a task that was told to stop, whatever its node
+        reports afterwards.
+        """
+        if not is_wanted(task) or not self._is_new_failure(task, tasks):
+            return False
+        assert self.settings.monitor is not None
+        return not task.running_at or reported_at(task) - task.running_at <= self.settings.monitor
+
+    def next_slot(self, now: float, reader: Reader) -> Key | None:
+        """Return the first dirty slot that may start; None if there is none, or ``parallelism`` is
+        reached.
+
+        If all slots are unplaced, the first slot is started like a dirty slot, so that the update
+        monitors at least one task of the new spec.
+        """
+        self._delayed.pop_due(now)
+        parallelism = self.settings.parallelism
+        if parallelism and len(self.busy) + len(self._delayed) >= parallelism:
+            return None
+        if self.is_paused_for_approval or self._restoring or self._trial_ends_at(now) is not None:
+            return None
+        while self._heap:
+            if self._dirty.get(key := self._heap[0][-1]) == self._heap[0]:
+                return self._first_within_budget(key, reader)
+            heappop(self._heap)
+        return None if self.busy or self.up else next(iter(self.unplaced_slots()), None)
+
+    def budget(self, reader: Reader) -> Budget | None:
+        """Return the budget that limits which slots may start; None if nothing limits them."""
+        if self.settings.order is UpdateOrder.START_FIRST:
+            return None
+        budget = self._budget.budget(reader, self.service, is_graceful=bool(self._drained))
+        return after_claims(reader, self.service, budget)
+
+    def _first_within_budget(self, first: Key, reader: Reader) -> Key | None:
+        """Return the first dirty slot whose tasks the budget allows to stop."""
+        if (budget := self.budget(reader)) is None or budget.left:
+            return first
+        unavailable = (key for key in self._dirty if (key[0] or key[1]) not in budget.available)
+        for key in sorted(unavailable, key=self._dirty.__getitem__):
+            if budget.allows_stopping(reader.tasks_of_slot(self.service.id, *key)):
+                return key
+        return None
+
+    def unplaced_slots(self) -> list[Key]:
+        """Return the UNPLACED slots, in the order of the update."""
+        return sorted(self._unplaced, key=self._unplaced.__getitem__)
+
+    @property
+    def is_waiting_for_tasks(self) -> bool:
+        """Whether the update starts no further slot until a new task has come up."""
+        is_full = 0 < self.settings.parallelism <= len(self.busy)
+        return is_full or bool(self._restoring) or (self.is_paused_for_approval and bool(self.busy))
+
+    def is_held_by_budget(self, reader: Reader) -> bool:
+        """Return whether the budget lets no further slot start. The members of a gang that wait for
+        their successors count against it too."""
+        first = next(iter(self._dirty), None)
+        return first is not None and self._first_within_budget(first, reader) is None
+
+    def is_idle(self, now: float) -> bool:
+        """Return whether only a monitoring period is left: either the final period, or the period
+        before the update pauses for approval."""
+        self._delayed.pop_due(now)
+        takes_more = self.dirty and not self.is_paused_for_approval
+        return not takes_more and not self.busy and not len(self._delayed)
+
+    def ends_at(self) -> float:
+        """Return the end of the final monitoring period, if no slot is dirty, busy or delayed."""
+        delay = self.settings.delay
+        monitor_s = self.settings.monitor
+        assert monitor_s is not None
+        done_at = max(self.up.values()) + delay if self.up else self.started_at
+        return done_at + (delay + FINAL_SLACK if delay >= monitor_s else monitor_s)
+
+    def wake_at(self, now: float) -> float | None:
+        """Return the time at which the next step becomes possible without any other change."""
+        if self.is_idle(now):
+            return self.ends_at()
+        return self._trial_ends_at(now) or self._delayed.next()

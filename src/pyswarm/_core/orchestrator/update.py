@@ -1,0 +1,631 @@
+"""Rolling updates and rollbacks of replicated and global services.
+
+When a service's spec changes, its tasks become outdated. This reconciler replaces them slot by
+slot, as the update settings say (see ``rollout``), counts the new tasks that fail, and then
+continues, pauses or rolls back. All state is in the service's ``update_status`` and the tasks.
+
+Stop-first: the new task is READY, and the old task is shut down in the same turn; the restart
+reconciler starts the new task when the old task has stopped. Start-first: the new task is the
+slot's candidate (see ``slot``) and starts at once, and the incumbent is shut down when a candidate
+runs. A candidate that a later change has made outdated or unnecessary is withdrawn at once. A slot
+that already has a task of the new spec keeps that task.
+
+A gang must stay complete, so its old task is shut down only when the new task has a node or a
+reservation. If the new spec fits nowhere, all old tasks keep running.
+
+A paused update stays paused until it is resumed or the service is updated again; slots that it has
+already started are finished. ``approval`` has the rules for updates that pause for approval. A new
+update of a service replaces the update in progress and begins with the slots that are then dirty.
+
+An automatic rollback passes through admission like a manual rollback. If admission refuses the
+previous spec, the update pauses with the reason.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import attrs
+
+from pyswarm._base.env import Rng
+from pyswarm._core.orchestrator.backlog import service_order
+from pyswarm._core.orchestrator.budget import service_budget
+from pyswarm._core.orchestrator.deadlines import Deadlines
+from pyswarm._core.orchestrator.reasons import because
+from pyswarm._core.orchestrator.rollbacks import rollback_record
+from pyswarm._core.orchestrator.rollout import Key, Rollout, is_rollback, live_tasks
+from pyswarm._core.orchestrator.slot import Slot, change_slot, has_room
+from pyswarm._core.orchestrator.task import (
+    Outdated,
+    has_ended,
+    is_global,
+    is_job,
+    is_running,
+    is_unplaced,
+    is_wanted,
+    missing_file,
+    new_task,
+    predecessor,
+    resources_to_keep,
+    slot_key,
+)
+from pyswarm._core.store import Change, Changes, Reader, Transaction
+from pyswarm.errors import SwarmError
+from pyswarm.model.budgets import Budget
+from pyswarm.model.limits import truncated
+from pyswarm.model.objects import Node, Service, Task, UpdateStatus
+from pyswarm.model.policies import policy_of
+from pyswarm.model.replace import replace
+from pyswarm.model.states import FailureAction, TaskOrigin, TaskState, UpdateOrder, UpdateState
+
+RESERVATIONS_FORMAT = 4  # older formats do not store the reservations of tasks
+# The maximum length of a refused rollback's reason in the update's status.
+REFUSAL_CHARACTERS_MAX = 500
+
+AdmitRollback = Callable[[Transaction, Service], Service]
+"""Returns the service with its previous spec as changed by admission, or raises a
+``SwarmError``."""
+
+
+def admit_unchanged(tx: Transaction, service: Service) -> Service:
+    """Admit every rollback, as a swarm without admission functions does."""
+    return service
+
+
+class Updates:
+    """Replaces outdated tasks with tasks of their service's current spec."""
+
+    __slots__ = ("_admit", "_candidates", "_deadlines", "_due", "_rollouts", "_touched", "_unread")
+    watches: frozenset[str] = frozenset({"service", "node", "task"})
+
+    def __init__(self, admit: AdmitRollback = admit_unchanged) -> None:
+        self._admit = admit
+        self._rollouts: dict[str, Rollout] = {}  # by service, while an update is in progress
+        self._unread: dict[str, None] = {}  # services whose tasks must all be read again
+        self._touched: dict[str, dict[Key, None]] = {}  # by service: slots to read again
+        self._due: dict[str, None] = {}  # services to reconcile
+        # By service: the slots with a candidate, and whether their incumbent must stop first.
+        self._candidates: dict[str, dict[Key, bool]] = {}
+        self._deadlines: Deadlines[str] = Deadlines()
+
+    @classmethod
+    def rebuild(cls, view: Reader, now: float, admit: AdmitRollback = admit_unchanged) -> Updates:
+        """Create the reconciler with every service other than a job queued, so that all its tasks
+        are read."""
+        self = cls(admit)
+        for service in view.services():
+            if not is_job(service):
+                self._unread[service.id] = self._due[service.id] = None
+        return self
+
+    def wake_at(self) -> float | None:
+        """Return the end of the next delay or final period; 0.0 while work is left from a turn."""
+        return 0.0 if self._due else self._deadlines.next()
+
+    def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng, /) -> None:
+        """Process changed services, slots and nodes, and deadlines that have passed."""
+        for change in changed:
+            if change.kind == "task":
+                task = change.new or change.old
+                if task.service_id in self._rollouts or task.service_id in self._candidates:
+                    self._touch(task)
+                if change.new is None or not is_wanted(task):
+                    self._on_task_gone(tx, task)
+            elif change.kind == "service":
+                self._on_service(change)
+            elif change.kind == "node":
+                self._on_node(tx, change)
+        for service_id in self._deadlines.pop_due(now):
+            self._due[service_id] = None
+        for service_id in sorted(self._due, key=lambda key: service_order(tx, key)):
+            if tx.room <= 0:
+                return
+            if self._reconcile_service(tx, service_id, now, rng):
+                del self._due[service_id]
+
+    # -- handling changes
+
+    def _on_service(self, change: Change) -> None:
+        new: Service | None = change.new
+        if new is None or is_job(new):
+            self._forget(change.id)
+            return
+        if new.id in self._candidates:
+            self._due[new.id] = None
+        rollout = self._rollouts.get(new.id)
+        if rollout is not None and _is_same_update(rollout.service, new):
+            rollout.service = new
+            return
+        if change.old is None or (rollout is None and _is_ignored_change(change.old, new)):
+            return  # a new service has only one spec, and an ignored change outdates no task
+        self._unread[new.id] = self._due[new.id] = None
+
+    def _on_task_gone(self, tx: Transaction, gone: Task) -> None:
+        """Queue the service for a full check if stopping or deleting a task has left an ended,
+        outdated task as the slot's current task."""
+        service = tx.service(gone.service_id)
+        if service is None or is_job(service) or service.update_status is not None:
+            return
+        live = live_tasks(tx.tasks_of_slot(service.id, *slot_key(gone)), service, tx)
+        if live and not is_wanted(live[0]) and Outdated(service)(live[0], tx):
+            self._unread[service.id] = self._due[service.id] = None
+
+    def _on_node(self, tx: Transaction, change: Change) -> None:
+        old: Node | None = change.old
+        new: Node | None = change.new
+        if old is not None and new is not None and _is_equivalent(old, new):
+            return
+        for task in tx.tasks_of_node(change.id):
+            if task.service_id in self._rollouts or task.service_id in self._candidates:
+                self._touch(task)
+            service = tx.service(task.service_id)
+            if service is None or is_job(service) or service.update_status is not None:
+                continue
+            if task.spec_version != service.spec_version and _represents_slot(tx, task, service):
+                self._unread[service.id] = self._due[service.id] = None
+
+    def _touch(self, task: Task) -> None:
+        self._touched.setdefault(task.service_id, {})[slot_key(task)] = None
+        self._due[task.service_id] = None
+
+    def _forget(self, service_id: str) -> None:
+        self._rollouts.pop(service_id, None)
+        self._unread.pop(service_id, None)
+        self._touched.pop(service_id, None)
+        self._candidates.pop(service_id, None)
+        self._due.pop(service_id, None)
+        self._deadlines.discard(service_id)
+
+    # -- one service
+
+    def _reconcile_service(self, tx: Transaction, service_id: str, now: float, rng: Rng) -> bool:
+        """Reconcile one service. Return False if the turn is full."""
+        service = tx.service(service_id)
+        if service is None or is_job(service):
+            self._forget(service_id)
+            self._due[service_id] = None  # the caller deletes it
+            return True
+        touched = self._touched.pop(service_id, {})
+        if service_id in self._unread:
+            tasks = tx.tasks_of_service(service_id)
+            if _is_up_to_date(service, tasks):
+                self._forget(service_id)
+                self._due[service_id] = None
+                return True
+            touched = {slot_key(task): None for task in tasks}
+        self._settle_candidates(tx, service, touched)
+        rollout = self._current_rollout(tx, service, touched, now)
+        if rollout is None:
+            self._rollouts.pop(service_id, None)
+            self._deadlines.discard(service_id)
+            return True
+        if not _count_failures(tx, rollout, touched, self._admit):
+            return True  # paused or rolling back: the service changed, so it is due again
+        taken: dict[Key, None] = {}
+        while (key := rollout.next_slot(now, tx)) is not None and key not in taken:
+            if tx.room <= 0:
+                return False
+            taken[key] = None
+            _update_slot(tx, rollout, key, now, rng)
+            rollout.refresh(key, tx)
+        for key in rollout.unplaced_slots():
+            if tx.room <= 0:
+                return False
+            _replace_unplaced(tx, rollout.service, key, rng)
+            rollout.refresh(key, tx)
+        self._complete_or_wait(tx, rollout, now)
+        return True
+
+    def _settle_candidates(
+        self, tx: Transaction, service: Service, touched: dict[Key, None]
+    ) -> None:
+        """Promote or withdraw the candidates of these slots, and remember those that remain."""
+        remaining, outdated = self._candidates.pop(service.id, {}), Outdated(service)
+        # Such a stop may wait for the budget, which depends on all slots.
+        touched.update((key, None) for key, stops_first in remaining.items() if stops_first)
+        for key in sorted(touched):
+            tasks = tx.tasks_of_slot(service.id, *key)
+            if len(tasks) > 1 and not _settle(tx, service, slot := Slot(tasks), outdated):
+                remaining[key] = slot.reserves_first
+            else:
+                remaining.pop(key, None)
+        if remaining:
+            self._candidates[service.id] = remaining
+
+    def _current_rollout(
+        self, tx: Transaction, service: Service, touched: dict[Key, None], now: float
+    ) -> Rollout | None:
+        """Return the service's rollout, up to date; None without an update in progress."""
+        if service.id not in self._unread:
+            rollout = self._rollouts.get(service.id)
+            if rollout is not None:
+                for key in touched:
+                    rollout.refresh(key, tx)
+            return rollout
+        del self._unread[service.id]
+        status = service.update_status
+        if status is not None and not status.state.is_under_way:
+            return None
+        rollout = Rollout(service, tx)
+        if status is None or not status.slots_total:
+            if not (slots := rollout.dirty + len(rollout.behind) + len(rollout.busy)):
+                if status is not None:
+                    _complete(tx, service, status, now)
+                return None
+            rollout = Rollout(_record_start(tx, service, slots, now), tx)
+        self._rollouts[service.id] = rollout
+        return rollout
+
+    def _complete_or_wait(self, tx: Transaction, rollout: Rollout, now: float) -> None:
+        """Complete the update if it is over, or set the deadline for its next step."""
+        service = rollout.service
+        wake = rollout.wake_at(now)
+        if wake is not None and wake <= now and rollout.is_idle(now):
+            status = service.update_status
+            assert status is not None
+            if rollout.is_paused_for_approval:
+                _pause_for_approval(tx, rollout, status, now)
+            elif any(rollout.behind.values()):
+                self._deadlines.discard(service.id)
+                return
+            elif rollout.behind:
+                _pause_behind(tx, rollout, status)
+            else:
+                _complete(tx, service, status, now)
+            self._rollouts.pop(service.id)
+            self._deadlines.discard(service.id)
+        elif wake is not None:
+            self._deadlines.set(service.id, wake)
+        else:
+            self._deadlines.discard(service.id)
+
+
+def _represents_slot(reader: Reader, task: Task, service: Service) -> bool:
+    """Return whether this task can determine whether its slot is outdated. That is true of a task
+    that should run, and of an ended task that is not restarted. It is true of any task of a global
+    service, because an ended task counts again if its node now fits."""
+    if is_wanted(task) or is_global(service):
+        return True
+    return task in live_tasks(reader.tasks_of_slot(service.id, *slot_key(task)), service, reader)
+
+
+def _is_ignored_change(old: Service, new: Service) -> bool:
+    """Return whether updates ignore this change of a service, such as one of its endpoint or of
+    its number of replicas."""
+    if old.update_status is not new.update_status:
+        return False
+    if old.spec is new.spec:
+        return True
+    is_same = (old.spec.task, old.spec.endpoint) == (new.spec.task, new.spec.endpoint)
+    return is_same and new.update_status is None
+
+
+def _is_same_update(old: Service, new: Service) -> bool:
+    before, after = old.update_status, new.update_status
+    if before is None or after is None or before.state is not after.state:
+        return False
+    if old.spec is not new.spec:
+        return False  # more replicas, for example, while the update awaits approval
+    return old.spec_version == new.spec_version and before.started_at == after.started_at
+
+
+def _is_equivalent(old: Node, new: Node) -> bool:
+    """Return whether a node's change makes no difference to any service."""
+    return (
+        old.state is new.state
+        and old.spec == new.spec
+        and old.role is new.role
+        and old.description == new.description
+        and old.addr == new.addr
+    )
+
+
+def _record_start(tx: Transaction, service: Service, slots: int, now: float) -> Service:
+    """Record the start of an update in the service."""
+    status = service.update_status
+    if status is None:
+        status = UpdateStatus(UpdateState.UPDATING, "update in progress", now)
+    status = attrs.evolve(status, slots_total=slots)
+    return tx.update(replace(service, update_status=status), because("update-started", slots))
+
+
+def _pause_for_approval(
+    tx: Transaction, rollout: Rollout, status: UpdateStatus, now: float
+) -> None:
+    """Pause the update until somebody resumes it or rolls it back."""
+    done, remaining = len(rollout.up), rollout.dirty
+    message = (
+        f"update paused after {done} of {done + remaining} slots, to be resumed or rolled back"
+    )
+    paused = attrs.evolve(
+        status, state=UpdateState.PAUSED, message=message, slots_done=done, held_at=now
+    )
+    tx.update(replace(rollout.service, update_status=paused), because("update-held", done))
+
+
+def _pause_behind(tx: Transaction, rollout: Rollout, status: UpdateStatus) -> None:
+    """Pause an update that has left old tasks running, and has no further task to wait for."""
+    rolls_back, slots = is_rollback(rollout.service), len(rollout.behind)
+    paused = attrs.evolve(
+        status,
+        state=UpdateState.ROLLBACK_PAUSED if rolls_back else UpdateState.PAUSED,
+        message=(
+            f"{'rollback' if rolls_back else 'update'} paused with an earlier spec in {slots} of "
+            f"{status.slots_total} slots, whose new tasks failed and are not restarted"
+        ),
+        slots_done=len(rollout.up) - slots,
+    )
+    tx.update(replace(rollout.service, update_status=paused), because("update-behind", slots))
+
+
+def _complete(tx: Transaction, service: Service, status: UpdateStatus, now: float) -> None:
+    rolls_back = is_rollback(service)
+    completed = attrs.evolve(
+        status,
+        state=UpdateState.ROLLBACK_COMPLETED if rolls_back else UpdateState.COMPLETED,
+        message="rollback completed" if rolls_back else "update completed",
+        completed_at=now,
+        slots_done=status.slots_total,
+    )
+    tx.update(replace(service, update_status=completed), because("update-completed"))
+
+
+def _is_up_to_date(service: Service, tasks: list[Task]) -> bool:
+    """Return whether the service obviously needs no update: none is in progress, every task is of
+    the current spec, and no slot has a candidate. For a new leader, nearly all services are in this
+    state.
+    """
+    status = service.update_status
+    if status is not None and status.state.is_under_way:
+        return False
+    wanted: dict[Key, None] = {}
+    count = 0
+    for task in tasks:
+        if not task.spec_version or task.spec_version != service.spec_version:
+            return False
+        if is_wanted(task):
+            wanted[slot_key(task)] = None
+            count += 1
+    return len(wanted) == count
+
+
+def _settle(tx: Transaction, service: Service, slot: Slot, outdated: Outdated) -> bool:
+    """Promote or withdraw the candidate of an update. Return False if it must keep waiting."""
+    old, new = slot.incumbent, slot.candidate
+    if old is None or new is None:
+        return True
+    if len(slot.live) > 2:
+        change_slot(tx, because("superseded"), stop=slot.surplus)
+    if slot.is_moving:  # if the update has kept this candidate, its restart returns to the update
+        return new.origin is not TaskOrigin.UPDATED
+    is_old_current, is_new_current = not outdated(old, tx), not outdated(new, tx)
+    is_needless = is_old_current and old.takes_traffic and is_running(old, tx)
+    if is_running(new, tx) and (is_new_current or not is_needless):
+        return change_slot(tx, because("update-old-task", new.id), stop=[old])
+    if is_needless:
+        return change_slot(tx, because("update-needless", old.id), stop=[new])
+    if is_new_current:
+        return _make_room(tx, service, slot, old, new)
+    if is_old_current and old.desired_state is TaskState.READY:
+        return False  # when the update reaches the slot, it also ends the incumbent's delay
+    return change_slot(tx, because("superseded"), stop=[new])
+
+
+def _make_room(tx: Transaction, service: Service, slot: Slot, old: Task, new: Task) -> bool:
+    """Stop an incumbent before its candidate runs, if that is due. Return whether it was.
+
+    The scheduler lets a candidate reserve the room of the task that it ``replaces``. A stop-first
+    gang relies on that. A start-first candidate without room may do the same while its incumbent
+    does not run either, or a broken service could be corrected only with spare room.
+    """
+    if is_start_first := new.desired_state is TaskState.RUNNING:
+        may_take_room = is_unplaced(new) and bool(new.err) and old.state < TaskState.RUNNING
+        if (replaces := old.id if may_take_room else "") != new.replaces:
+            new = tx.change(new, because("update-slot", new.slot or new.node_id), replaces=replaces)
+    if new.replaces != old.id:
+        return False
+    if (is_start_first or _stops_only_with_room(tx, service)) and not has_room(new, tx):
+        return False
+    budget = service_budget(service, tx.tasks_of_service(service.id), tx.node)
+    if not change_slot(tx, because("update-old-task", new.id), stop=[old], budget=budget):
+        return False
+    if not is_start_first:  # the time limit for the stop begins now
+        slowest = predecessor((task for task in slot.tasks if task.id != new.id), tx)
+        new = replace(new, start_after=max(tx.now, new.start_after), replaces=slowest or old.id)
+        tx.update(new, because("update-slot", new.slot))
+    return True
+
+
+def _update_slot(tx: Transaction, rollout: Rollout, key: Key, now: float, rng: Rng) -> None:
+    """Start to bring one slot to the new spec."""
+    service = rollout.service
+    tasks = tx.tasks_of_slot(service.id, *key)
+    live = live_tasks(tasks, service, tx)
+    wanted = list(filter(is_wanted, live))
+    if up_to_date := [t for t in wanted if not has_ended(t) and not rollout.outdated(t, tx)]:
+        _keep_task(tx, rollout, key, wanted, up_to_date, now)
+        return
+    start_first = rollout.settings.order is UpdateOrder.START_FIRST
+    if start_first:
+        # Tasks that are unplaced or have ended would only compete with the new task for resources.
+        replaced, waits_for = [t for t in wanted if is_unplaced(t) or has_ended(t)], ""
+        kept_room = resources_to_keep(tx, replaced)
+    else:
+        replaced, waits_for = wanted, predecessor(tasks, tx)
+        kept_room = resources_to_keep(tx, wanted)
+        if _stops_only_with_room(tx, service):
+            # The slot's live task may not have started yet, because an older one is still stopping.
+            waits_for = predecessor(wanted, tx) or waits_for
+            replaced = [task for task in wanted if task.id != waits_for]
+    new = new_task(
+        tx,
+        service,
+        rng,
+        slot=key[0],
+        node_id=key[1],
+        desired=TaskState.RUNNING if start_first else TaskState.READY,
+        origin=TaskOrigin.UPDATED,
+        start_after=now,
+        replaces=waits_for,
+        succeeds=wanted,
+        kept_room=kept_room,
+    )
+    if not wanted:  # an ended task that is not restarted holds the slot
+        new = replace(new, incumbent=live[0].id)
+    _replace(tx, replaced, new, rollout.budget(tx))
+
+
+def _replace(tx: Transaction, old: list[Task], new: Task, budget: Budget | None = None) -> None:
+    reason = because("update-slot", new.slot or new.node_id)
+    stop_reason = because("update-old-task", new.id)
+    change_slot(tx, reason, create=new, stop=old, stop_reason=stop_reason, budget=budget)
+
+
+def _stops_only_with_room(view: Reader, service: Service) -> bool:
+    """Return whether an old task keeps running until its successor has a node or a reservation."""
+    is_gang = policy_of(service.spec).is_gang
+    return is_gang and view.has_swarm and view.swarm.format >= RESERVATIONS_FORMAT
+
+
+def _replace_unplaced(tx: Transaction, service: Service, key: Key, rng: Rng) -> None:
+    """Replace the task of an unplaced slot with a task of the new spec."""
+    tasks = tx.tasks_of_slot(service.id, *key)
+    stopping = predecessor(tasks, tx)
+    desired = TaskState.READY if stopping else TaskState.RUNNING
+    old = list(filter(is_wanted, tasks))
+    new = new_task(
+        tx,
+        service,
+        rng,
+        slot=key[0],
+        node_id=key[1],
+        desired=desired,
+        replaces=stopping,
+        succeeds=old,
+        kept_room=resources_to_keep(tx, old),
+    )
+    _replace(tx, old, new)
+
+
+def _keep_task(
+    tx: Transaction,
+    rollout: Rollout,
+    key: Key,
+    live: list[Task],
+    up_to_date: list[Task],
+    now: float,
+) -> None:
+    """Keep the slot's task of the new spec and shut down the other.
+
+    With start-first, an older running task keeps running until the kept task runs too. In a gang it
+    keeps running until the kept task has a node or a reservation.
+    """
+    keep = max(up_to_date, key=lambda task: (task.desired_state, task.state))
+    others = [task for task in live if task is not keep]
+    waits = keep.desired_state is TaskState.READY
+    start_first = rollout.settings.order is UpdateOrder.START_FIRST
+    needs_room = is_unplaced(keep) and _stops_only_with_room(tx, rollout.service)
+    follows = (waits or needs_room) and not start_first
+    kept = replace(
+        keep,
+        origin=TaskOrigin.UPDATED,
+        start_after=now,
+        replaces=predecessor(others, tx) if follows else keep.replaces,
+    )
+    if start_first and waits:
+        kept = replace(kept, desired_state=TaskState.RUNNING, replaces="")
+        if kept.kept_room is not None and any(t.id == kept.kept_room.task_id for t in others):
+            kept = replace(kept, kept_room=None)  # start-first would never free that room
+    if start_first and not is_running(kept, tx):
+        others = [task for task in others if task.state is not TaskState.RUNNING]
+    if needs_room and follows:
+        others = [task for task in others if task.id != kept.replaces]
+    if change_slot(tx, because("update-old-task", kept.id), stop=others, budget=rollout.budget(tx)):
+        tx.update(kept, because("update-slot", key[0] or key[1]))
+
+
+def _count_failures(
+    tx: Transaction, rollout: Rollout, keys: dict[Key, None], admit: AdmitRollback
+) -> bool:
+    """Record new failures and act on them. Return False if the update does not continue."""
+    service = rollout.service
+    status = service.update_status
+    assert status is not None
+    action = rollout.settings.failure_action
+    if action is FailureAction.CONTINUE:
+        return True
+    counted = dict.fromkeys(status.failed)
+    slots = (tx.tasks_of_slot(service.id, *key) for key in sorted(keys))
+    failed = [
+        task
+        for tasks in slots
+        for task in tasks
+        if rollout.has_failed(task, tasks) and task.id not in counted
+    ]
+    for task in failed:
+        counted[task.id] = None
+        if len(counted) / max(status.slots_total, 1) > rollout.settings.max_failure_ratio:
+            status = attrs.evolve(status, failed=tuple(counted), slots_done=len(rollout.up))
+            _pause_or_roll_back(tx, service, status, task.id, action, admit)
+            return False
+    if failed:
+        status = attrs.evolve(status, failed=tuple(counted), slots_done=len(rollout.up))
+        updated = replace(service, update_status=status)
+        rollout.service = tx.update(updated, because("update-progress", failed[-1].id))
+    return True
+
+
+def _pause_or_roll_back(
+    tx: Transaction,
+    service: Service,
+    status: UpdateStatus,
+    task_id: str,
+    action: FailureAction,
+    admit: AdmitRollback,
+) -> None:
+    """Pause the update or roll it back, after too many failures."""
+    reason = f"due to failure or early termination of task {task_id}"
+    rolls_back = is_rollback(service)
+    if action is FailureAction.ROLLBACK and not rolls_back and service.previous_spec is not None:
+        started = UpdateStatus(
+            UpdateState.ROLLBACK_STARTED, f"update rolled back {reason}", status.started_at
+        )
+        if not (obstacle := _roll_back(tx, service, started, task_id, admit)):
+            return
+        reason += f", and not rolled back: {obstacle}"
+    operation = "rollback" if rolls_back and action is FailureAction.ROLLBACK else "update"
+    paused = attrs.evolve(
+        status,
+        state=UpdateState.ROLLBACK_PAUSED if rolls_back else UpdateState.PAUSED,
+        message=f"{operation} paused {reason}",
+    )
+    tx.update(replace(service, update_status=paused), because("update-paused", task_id))
+
+
+def _roll_back(
+    tx: Transaction, service: Service, status: UpdateStatus, task_id: str, admit: AdmitRollback
+) -> str:
+    """Restore the previous spec; return the reason if that is not possible.
+
+    There is no rollback to a spec whose secret or config was removed: its tasks could not start,
+    and the tasks that still run would be stopped for nothing.
+    """
+    assert service.previous_spec is not None
+    if missing := missing_file(tx, service.previous_spec.task):
+        return missing
+    try:
+        service = admit(tx, service)
+    except SwarmError as error:
+        return truncated(f"refused by admission: {error.message}", REFUSAL_CHARACTERS_MAX)
+    rolled_back = replace(
+        service,
+        spec=service.previous_spec,
+        spec_version=service.previous_spec_version,
+        spec_written=tx.version,
+        previous_spec=None,
+        previous_spec_version=0,
+        update_status=status,
+        rolled_back=rollback_record(tx, service, status.message),
+    )
+    tx.update(rolled_back, because("update-rolled-back", task_id))
+    return ""

@@ -1,0 +1,23 @@
+"""Internal: the simulator, which runs a whole swarm in virtual time, with faults drawn from a seed.
+
+``world`` runs real node machines on simulated networks, disks and executors. A *history* is one
+simulated run of a swarm: faults, recovery and convergence. ``simulation`` runs one history, and
+``campaign`` runs many histories. ``recording`` replays one node, and ``certificates`` simulates the
+expiry and renewal of the certificates by which hosts trust each other. The invariants are in
+:mod:`pyswarm._core.invariants`. The same seed gives the same history, event for event.
+"""
+
+from __future__ import annotations
+
+from pyswarm._core.invariants import (
+    Checker as Checker,
+    Violation as Violation,
+    check_settled as check_settled,
+    check_view as check_view,
+)
+
+from .certificates import Certificates as Certificates
+from .faults import Faults as Faults
+from .recording import Recording as Recording, replay as replay
+from .simulation import History as History, Simulation as Simulation
+from .world import World as World

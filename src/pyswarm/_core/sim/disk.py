@@ -1,0 +1,121 @@
+"""The simulated disk of one node: the log, and small records beside it.
+
+Small records and task records are durable as soon as they are written. While the disk is full they
+wait, and are written once there is room, before the log (:mod:`~pyswarm._core.sim.logdisk`).
+"""
+
+from __future__ import annotations
+
+import attrs
+
+from pyswarm._base.env import Rng
+from pyswarm._core.agent import SavedTask
+from pyswarm._core.node import NodeRecord, RecoveredLog
+from pyswarm._core.node.record import RECORD
+from pyswarm._core.sim.credentials import HostCredentials
+from pyswarm._core.sim.logdisk import (
+    DiskFaults as DiskFaults,
+    LogDisk,
+    WriteOutcome as WriteOutcome,
+)
+from pyswarm.model import Task, TaskStatus
+from pyswarm.raft import HardState, Ready
+from pyswarm.raft.storedlog import StoredLog
+
+
+class SimulatedDisk(LogDisk):
+    """One node's disk; it outlives the node's crashes."""
+
+    def __init__(self, faults: DiskFaults, rng: Rng) -> None:
+        super().__init__(faults, rng)
+        self.credentials: HostCredentials | None = None
+        """The node's certificate, if the history simulates certificates."""
+        self.commit_hint: tuple[int, int, int] | None = None
+        """How much of the log a replica knew to be committed a moment ago."""
+        self._unsaved: dict[str, bytes | None] = {}
+        self._unsaved_tasks: dict[str, SavedTask | None] = {}
+        self._blobs: dict[str, bytes] = {}
+        self._tasks: dict[str, SavedTask] = {}
+
+    def crash(self) -> None:
+        """Simulate a power loss, which also loses the records that did not fit on the disk."""
+        super().crash()
+        self._unsaved.clear()
+        self._unsaved_tasks.clear()
+
+    def _store(self, ready: Ready, entries_max: int | None = None) -> None:
+        if self._unsaved or self._unsaved_tasks:
+            self._write_unsaved()
+        super()._store(ready, entries_max)
+
+    def save(self, name: str, data: bytes | None) -> None:
+        """Write or delete a small record."""
+        self._unsaved[name] = data
+        self._write_unsaved()
+
+    def save_task(self, task_id: str, task: Task | None, status: TaskStatus | None) -> None:
+        """Write or delete the agent's record of a task."""
+        saved = None if task is None or status is None else SavedTask(task, status)
+        self._unsaved_tasks[task_id] = saved
+        self._write_unsaved()
+
+    def _write_unsaved(self) -> None:
+        """Write the records that wait for room."""
+        if self.is_full:
+            return
+        for name, data in self._unsaved.items():
+            if data is None:
+                self._blobs.pop(name, None)
+            else:
+                self._blobs[name] = data
+        for task_id, saved in self._unsaved_tasks.items():
+            if saved is None:
+                self._tasks.pop(task_id, None)
+            else:
+                self._tasks[task_id] = saved
+        self._unsaved.clear()
+        self._unsaved_tasks.clear()
+
+    def copy(self) -> SimulatedDisk:
+        """Return a copy of the durable contents, like a snapshot of a volume."""
+        copy = SimulatedDisk(self.faults, self._rng)
+        copy.restore(self)
+        return copy
+
+    def restore(self, copy: SimulatedDisk) -> None:
+        """Replace the contents with those of a copy. No node may be running on this disk."""
+        self.stored: StoredLog = copy.stored.copy()
+        self.commit_hint = copy.commit_hint
+        self._blobs, self._tasks = dict(copy._blobs), dict(copy._tasks)
+        self.credentials = copy.credentials and attrs.evolve(copy.credentials, is_copy=True)
+
+    def wipe(self) -> None:
+        """Delete everything that the node has stored."""
+        self.drop_log()
+        self._blobs.clear()
+        self._tasks.clear()
+        self.credentials = self.commit_hint = None
+
+    @property
+    def refusal(self) -> str:
+        """The stored reason why the log must not be used again, or ""."""
+        return self.hard_state.starts.refusal
+
+    @property
+    def record(self) -> NodeRecord | None:
+        """The node's record of itself; None if there is none."""
+        blob = self._blobs.get(RECORD)
+        return None if blob is None else NodeRecord.from_bytes(blob)
+
+    @property
+    def tasks(self) -> dict[str, SavedTask]:
+        """The tasks that the agent has saved, by id."""
+        return dict(self._tasks)
+
+    def log(self, member_id: int) -> RecoveredLog:
+        """Return the log as a restarted member reads it. As on a real disk, a member that has
+        written nothing yet has its epoch from the record."""
+        log = self.stored
+        if log == StoredLog() and (record := self.record) is not None:
+            return RecoveredLog(member_id, HardState(epoch=record.epoch))
+        return RecoveredLog(member_id, log.hard_state, log.snapshot, tuple(log.entries))

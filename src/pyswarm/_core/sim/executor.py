@@ -1,0 +1,162 @@
+"""The simulated executor of one node. It runs tasks in virtual time, and the tasks may crash.
+
+Processes end with their node: after a crash no task runs, and the executor knows of no task.
+Durations and failures are drawn from the seed; a task whose command is ``("exit", "3")`` ends at
+once with that code (``("exit", "3", "1.5")`` after 1.5 s), and ``("sleep", "10")`` succeeds after
+ten seconds. The images in :data:`BAD_IMAGES` are missing, slow to prepare, or crash.
+"""
+
+from __future__ import annotations
+
+import attrs
+
+from pyswarm._base.env import Rng
+from pyswarm._core.agent import (
+    Exited,
+    Operation,
+    OperationDone,
+    Perform,
+    Started,
+    TaskFailed,
+    TaskGone,
+    TaskRejected,
+)
+from pyswarm.errors import SwarmError
+
+BAD_IMAGES = MISSING, SLOW, CRASHING = "missing", "slow", "crashing"
+SLOW_S = 20.0  # the time to prepare the slow image
+CRASHES_AFTER_S = 0.3
+
+
+@attrs.frozen(kw_only=True)
+class ExecutorFaults:
+    """The durations of operations on tasks, and the probabilities of their failures."""
+
+    prepare_max_s: float = 0.2
+    start_max_s: float = 0.05
+    stop_max_s: float = 0.3
+    rejects: float = 0.0
+    """Chance that a task cannot be prepared."""
+    fails_to_start: float = 0.0
+    mean_lifetime_s: float = 0.0
+    """Tasks crash by themselves after a time between 0 and twice this value. 0 means never."""
+
+
+@attrs.define
+class _Running:
+    started: int
+    ends_at: float | None
+    exit_code: int
+
+
+@attrs.frozen
+class DelayedAnswer:
+    """An answer for the agent, due after ``delay`` seconds."""
+
+    delay: float
+    event: OperationDone
+
+
+class SimulatedExecutor:
+    """A node's executor, for one run of the node. Its answers arrive through the simulation's
+    queue."""
+
+    def __init__(self, faults: ExecutorFaults, rng: Rng) -> None:
+        self.faults = faults
+        self._rng = rng
+        self._running: dict[str, _Running] = {}
+        self._prepared: dict[str, None] = {}
+        self._latest: dict[str, int] = {}
+        self._count = 0
+
+    @property
+    def running(self) -> tuple[str, ...]:
+        """The ids of the tasks that run now, in order of their start."""
+        return tuple(self._running)
+
+    def perform(self, now: float, effect: Perform) -> tuple[int, DelayedAnswer]:
+        """Begin an operation; return its number, and its answer with the delay until then.
+
+        A later operation on the same task replaces an earlier operation: check :meth:`is_current`
+        before you deliver the answer.
+        """
+        self._count += 1
+        task_id = effect.task.id
+        self._latest[task_id] = self._count
+        delay, result, error = self._outcome(now, effect)
+        done = OperationDone(task_id, effect.operation, result, error)
+        return self._count, DelayedAnswer(delay, done)
+
+    def is_current(self, task_id: str, number: int) -> bool:
+        """Return False for an operation that a later operation has replaced."""
+        return self._latest.get(task_id) == number
+
+    def deliver(self, now: float, event: OperationDone) -> None:
+        """Apply the result of an operation that has ended."""
+        task_id = event.task_id
+        match event.operation:
+            case Operation.PREPARE if event.error is None:
+                self._prepared[task_id] = None
+            case Operation.START if event.error is None:
+                life = 2 * self.faults.mean_lifetime_s * self._rng.random()
+                ends_at = now + life if self.faults.mean_lifetime_s else None
+                self._running[task_id] = _Running(self._count, ends_at, 1)
+            case Operation.WAIT | Operation.SHUTDOWN | Operation.TERMINATE:
+                self._running.pop(task_id, None)
+            case Operation.REMOVE:
+                self._running.pop(task_id, None)
+                self._prepared.pop(task_id, None)
+            case _:
+                pass
+
+    def kill(self, task_id: str) -> DelayedAnswer | None:
+        """End a running task from outside; return the answer, or None if it does not run."""
+        if task_id not in self._running:
+            return None
+        return DelayedAnswer(0.001, OperationDone(task_id, Operation.WAIT, Exited(137)))
+
+    def _outcome(
+        self, now: float, effect: Perform
+    ) -> tuple[float, Started | Exited | None, SwarmError | None]:
+        faults, rng, task_id = self.faults, self._rng, effect.task.id
+        match effect.operation:
+            case Operation.PREPARE:
+                delay = faults.prepare_max_s * rng.random()
+                image = _image(effect)
+                if image == MISSING or (faults.rejects and rng.chance(faults.rejects)):
+                    return delay, None, TaskRejected(f"No such image: {image}")
+                return SLOW_S if image == SLOW else delay, None, None
+            case Operation.START:
+                delay = faults.start_max_s * rng.random()
+                if faults.fails_to_start and rng.chance(faults.fails_to_start):
+                    return delay, None, TaskFailed("starting container failed: simulated")
+                return delay, Started(f"container-{task_id}", rng.below(30_000) + 2), None
+            case Operation.WAIT:
+                return self._wait(now, effect)
+            case Operation.SHUTDOWN | Operation.TERMINATE:
+                return faults.stop_max_s * rng.random(), Exited(137), None
+            case Operation.REMOVE:
+                return 0.001, None, None
+
+    def _wait(
+        self, now: float, effect: Perform
+    ) -> tuple[float, Started | Exited | None, SwarmError | None]:
+        running = self._running.get(effect.task.id)
+        if running is None:
+            return 0.001, None, TaskGone(f"No such container: {effect.task.name}")
+        container = effect.task.spec.container
+        command = (*container.command, *container.args) if container is not None else ()
+        if command[:1] == ("exit",):
+            return float(command[2]) if command[2:] else 0.001, Exited(int(command[1])), None
+        if command[:1] == ("sleep",):
+            return float(command[1]), Exited(0), None
+        if _image(effect) == CRASHING:
+            return CRASHES_AFTER_S, Exited(1), None
+        if running.ends_at is None:
+            return float("inf"), Exited(0), None
+        return max(running.ends_at - now, 0.001), Exited(running.exit_code), None
+
+
+def _image(effect: Perform) -> str:
+    container = effect.task.spec.container
+    return "" if container is None else container.image

@@ -1,0 +1,169 @@
+"""The fault settings and random decisions of one simulated run (a *history*), drawn from a seed.
+
+A ``Faults`` object has the faults of one history. ``Faults.drawn(rng)`` gives each history its own
+mixture of faults, sometimes a mild one, so that a campaign covers combinations that nobody would
+think of.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Any, cast
+
+import attrs
+
+from pyswarm._base.env import Rng
+from pyswarm._core.sim.disk import DiskFaults
+from pyswarm._core.sim.executor import ExecutorFaults
+from pyswarm._core.sim.network import NetworkFaults
+
+WRONG_YEAR_MAX_S = 20 * 365 * 86_400.0
+
+
+@attrs.frozen(kw_only=True)
+class Faults:
+    """The faults of one history. Mean times between events apply to the whole swarm and are in
+    virtual seconds; 0 means never."""
+
+    network: NetworkFaults = NetworkFaults()
+    disk: DiskFaults = DiskFaults()
+    executor: ExecutorFaults = ExecutorFaults()
+    crash_every_s: float = 0.0
+    """The mean time between two node crashes, each of which simulates a power loss."""
+    down_max_s: float = 8.0
+    """The longest time until a crashed node starts again."""
+    killed: float = 0.0
+    """Share of the crashes that only end the node's process, so that its peers notice at once."""
+    reset_every_s: float = 0.0
+    """The mean time between two events in which the connections of the running leader break."""
+    reset_max_s: float = 0.4
+    """The longest time for which it then refuses new connections, which it does in half of the
+    events, like a proxy that restarts."""
+    partition_every_s: float = 0.0
+    partition_max_s: float = 6.0
+    one_way: float = 0.3
+    """Share of partitions that cut one direction only."""
+    disk_full_every_s: float = 0.0
+    """The mean time between two events in which a disk fills up."""
+    disk_full_max_s: float = 8.0
+    """The longest time until a full disk has room again."""
+    all_full: float = 0.2
+    """Share of the full-disk events that fill the disks of all managers at once."""
+    log_entries: int = 0
+    """The log is compacted after this many entries, so that slow followers need a snapshot. 0 keeps
+    the default."""
+    kill_every_s: float = 0.0
+    """The mean time between two events in which a running task is killed from outside."""
+    clock_skew_max_s: float = 2.0
+    """The maximum offset of a host's wall clock, in either direction."""
+    clock_jump_every_s: float = 0.0
+    """The mean time between two events in which a wall clock is set to another offset."""
+    wrong_year: float = 0.0
+    """Share of the wall clocks that are off by years, when their host is added or they are set."""
+    old: float = 0.0
+    """Share of the hosts that begin with an older version of pyswarm."""
+    upgrade_every_s: float = 5.0
+    """Mean time between the upgrades of two hosts that run the older version."""
+
+    @classmethod
+    def none(cls) -> Faults:
+        """Return no faults at all."""
+        return cls(clock_skew_max_s=0.0)
+
+    @classmethod
+    def drawn(cls, rng: Rng) -> Faults:
+        """Draw the mixture of one history."""
+
+        def often(most: float, least: float, share: float) -> float:
+            return rng.uniform(least, most) if rng.chance(share) else 0.0
+
+        connections = rng.child("connections")
+        return cls(
+            killed=connections.choice((0.0, 0.5, 1.0)),
+            reset_every_s=connections.choice((0.0, 5.0, 20.0)),
+            network=NetworkFaults(
+                loss=rng.choice((0.0, 0.0, 0.005, 0.02, 0.1)),
+                duplication=rng.choice((0.0, 0.01, 0.1)),
+                slow=rng.choice((0.0, 0.01, 0.1)),
+            ),
+            disk=DiskFaults(stall=rng.choice((0.0, 0.0, 0.02))),
+            executor=ExecutorFaults(
+                rejects=rng.choice((0.0, 0.0, 0.05)),
+                fails_to_start=rng.choice((0.0, 0.0, 0.05)),
+                mean_lifetime_s=rng.choice((0.0, 0.0, 30.0)),
+            ),
+            crash_every_s=often(30.0, 5.0, 0.7),
+            partition_every_s=often(30.0, 6.0, 0.6),
+            kill_every_s=often(10.0, 1.0, 0.5),
+            disk_full_every_s=often(30.0, 5.0, 0.5),
+            log_entries=rng.choice((0, 20, 60)),
+            old=rng.choice((0.0, 0.0, 0.5, 1.0)),
+        )
+
+    def clock_offset(self, rng: Rng) -> float:
+        """Draw the offset of a wall clock."""
+        is_wrong_year = self.wrong_year and rng.chance(self.wrong_year)
+        most = WRONG_YEAR_MAX_S if is_wrong_year else self.clock_skew_max_s
+        return rng.uniform(-most, most)
+
+    def hurried(self, times: float) -> Faults:
+        """Return these faults with events ``times`` times as frequent, and outages shorter by the
+        same factor."""
+        spans = [
+            field.name
+            for field in attrs.fields(Faults)
+            if field.name.endswith(("every_s", "max_s"))
+        ]
+        spans.remove("clock_skew_max_s")
+        return attrs.evolve(self, **{name: getattr(self, name) / times for name in spans})
+
+    def only(self, names: Collection[str]) -> Faults:
+        """Return these faults, with each continuous fault (:data:`CONSTANT`) turned off unless it
+        is in ``names``."""
+        left: Any = self
+        for name, (part, field, none) in CONSTANT.items():
+            if name not in names:
+                holder = getattr(left, part) if part else left
+                without = attrs.evolve(holder, **{field: none})
+                left = attrs.evolve(left, **{part: without}) if part else without
+        return cast("Faults", left)
+
+
+CONSTANT: dict[str, tuple[str, str, float]] = {
+    "losses": ("network", "loss", 0.0),
+    "duplicates": ("network", "duplication", 0.0),
+    "delays": ("network", "slow", 0.0),
+    "stalls": ("disk", "stall", 0.0),
+    "rejections": ("executor", "rejects", 0.0),
+    "failed-starts": ("executor", "fails_to_start", 0.0),
+    "ends": ("executor", "mean_lifetime_s", 0.0),
+    "short-logs": ("", "log_entries", 0),
+    "skews": ("", "clock_skew_max_s", 0.0),
+    "wrong-years": ("", "wrong_year", 0.0),
+    "old-versions": ("", "old", 0.0),
+}
+"""Continuous faults: name → (part, field, the value that turns them off)."""
+
+
+class Decisions:
+    """The random decisions of one history.
+
+    Each decision, such as ``crash-3``, has its own name and randomness, so one decision can be left
+    out while the other decisions stay the same. :mod:`~pyswarm._core.sim.shrinking` relies on that.
+    """
+
+    def __init__(self, rng: Rng) -> None:
+        self._rng = rng
+        # The names of the decisions to take; None means all.
+        self.only: Collection[str] | None = None
+        self._numbers: dict[str, int] = {}
+        self.taken: list[str] = []
+
+    def take(self, kind: str) -> Rng | None:
+        """Return the next decision's own randomness, or None if it is left out."""
+        number = self._numbers[kind] = self._numbers.get(kind, 0) + 1
+        name = f"{kind}-{number}"
+        if self.only is not None and name not in self.only:
+            return None
+        self.taken.append(name)
+        return self._rng.child(name)

@@ -1,0 +1,104 @@
+"""A backup location, and the writers that the managers of a simulated swarm run."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from pyswarm._base.env import Rng
+from pyswarm._core.backups.layout import Codec
+from pyswarm._core.backups.policy import BackupPolicy
+from pyswarm._core.backups.reader import Reader
+from pyswarm._core.backups.writer import Writer, is_sound, must_flush
+from pyswarm._core.node import Halted, NodeMachine
+from pyswarm._core.node.inputs import AdvanceTokens
+from pyswarm._core.node.manager import Manager
+from pyswarm._core.sim.object_store import SimulatedObjectStore, StoreFaults
+from pyswarm._core.sim.world import SimulatedHost, World
+from pyswarm._core.store import Store
+from pyswarm.errors import SwarmError, Unavailable
+
+POLICY = BackupPolicy("simulated", keep=60.0)
+FLUSH_AGAIN_S = 1.0
+
+
+class ReplicaBackup:
+    """Does what :class:`pyswarm._runtime.backup_stream.BackupStream` does, for every host."""
+
+    def __init__(self, world: World, rng: Rng, faults: StoreFaults | None = None) -> None:
+        self._world = world
+        self.store: SimulatedObjectStore = SimulatedObjectStore(
+            world, faults or StoreFaults(), rng.child("store")
+        )
+        self.codec: Codec = Codec([b"secret"], rng.child("entropy").bytes)
+        self._writers: dict[str, tuple[Manager, object, Writer]] = {}
+        """By host name, the latest writer with its manager and its leadership."""
+        self._yielded: dict[str, object] = {}  # each host's last superseded leadership
+        self._flushing: dict[str, int] = {}  # the ``life`` of each host that flushes, by its name
+
+    def newest_state(self) -> Store | None:
+        """Return what a restore would get now."""
+        reader = Reader(self.codec)
+        head = self.store.read(reader.head())
+        if head is None or head.snapshot is None:
+            return None
+        store: Store = self.store.read(reader.load(head)).replay()
+        return store
+
+    def writer_of(self, host: SimulatedHost) -> Writer | None:
+        """Return the writer of a host that leads."""
+        manager = host.machine.manager if host.machine is not None else None
+        known = self._writers.get(host.name)
+        return known[2] if known and manager and known[1] is manager.leadership else None
+
+    def is_flushing(self, host: SimulatedHost) -> bool:
+        """Return whether a host whose node has stopped is still completing the backup."""
+        return self._flushing.get(host.name) == host.life
+
+    def write(self, host: SimulatedHost) -> None:
+        """Keep a writer running while the host leads. Call this regularly."""
+        manager = host.machine.manager if host.machine is not None else None
+        if manager is None or (leadership := manager.leadership) is None or not is_sound(manager):
+            return
+
+        def leads() -> bool:
+            is_leader = manager.leadership is leadership and host.life == life
+            return is_leader and is_sound(manager) and self._yielded.get(host.name) != leadership
+
+        def end(_: object, error: SwarmError | None) -> None:
+            assert error is None
+            self._yielded[host.name] = leadership
+
+        life, known = host.life, self._writers.get(host.name)
+        if known is None or known[1] is not leadership:
+            known = self._writers[host.name] = manager, leadership, self._new_writer(host, manager)
+            writer = known[2]
+            for procedure in writer.append_records(), writer.upload_snapshots(), writer.maintain():
+                self.store.run(host, procedure, end, leads)
+        if not leads():
+            return
+        known[2].collect()
+        if (token_time := known[2].owed_token_time) is not None:
+            self._world.send_input(host, AdvanceTokens(token_time))
+
+    def flush(self, host: SimulatedHost, machine: NodeMachine, halt: Halted) -> None:
+        """Complete the backup after a clean stop, unless the host crashes or starts again."""
+        manager, life = machine.manager, host.life
+        has_led = self._writers.get(host.name, (None,))[0] is manager
+        if halt.reason != "stopped" or manager is None or not must_flush(manager, has_led=has_led):
+            return
+        writer, self._flushing[host.name] = self._new_writer(host, manager), life
+
+        def attempt() -> None:
+            self.store.run(host, writer.flush(), done, lambda: host.life == life)
+
+        def done(_: object, error: SwarmError | None) -> None:
+            if isinstance(error, Unavailable):
+                self._world.at(FLUSH_AGAIN_S, attempt)
+            else:
+                del self._flushing[host.name]
+
+        attempt()
+
+    def _new_writer(self, host: SimulatedHost, manager: Manager) -> Writer:
+        now, tell = partial(self._world.local, host), partial(self._world.send_input, host)
+        return Writer(manager, POLICY, self.codec, now, tell)

@@ -1,0 +1,105 @@
+"""Services, jobs and gangs compete for the CPUs of a full swarm.
+
+A workload for :class:`~pyswarm._core.sim.simulation.Simulation` (``workload="contention"``).
+Meanwhile, the services crash, are updated to other sizes, and are rebalanced.
+:mod:`pyswarm._core.invariants.contention` has the rules.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any
+
+import attrs
+
+from pyswarm._core.invariants.contention import check_contention
+from pyswarm._core.invariants.state import Violation
+from pyswarm._core.node.rebalancing import plan_moves
+from pyswarm._core.sim.workloads.policies import PolicyWorkload
+from pyswarm._core.sim.workloads.services import service_update
+from pyswarm._core.sim.world import SimulatedHost
+from pyswarm._core.store import Commit, Store
+from pyswarm.model import (
+    NANO,
+    Mount,
+    Replicated,
+    ResourceRequirements,
+    Resources,
+    Service,
+    TaskState,
+    service_spec,
+)
+from pyswarm.model.policies import policy_of
+from pyswarm.model.requests import CreateService, MoveTasks, RemoveService
+
+SERVICES_MAX = 9
+REPLICAS_MAX = 8
+CRASHES = ("exit", "1", "0.1")
+CPUS = (1, 1, 2, 3, 4, 100)  # a node has four CPUs
+
+
+class ContentionWorkload(PolicyWorkload):
+    """Random requests for contested CPUs."""
+
+    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
+        changes = (self._update, self._resize, self._scale, self._roll_back, self._remove)
+        return (*(self._create,) * 6, *changes, self._availability, self._rebalance)
+
+    def _check(self, store: Store, commit: Commit) -> Iterable[Violation]:
+        return [*super()._check(store, commit), *check_contention(store, commit)]
+
+    def mend(self, host: SimulatedHost, store: Store) -> bool:
+        """Remove the services that keep crashing, and the jobs that an update made endless."""
+        return self._send_repairs(
+            host, [RemoveService(s.id) for s in store.services() if _is_broken(s)]
+        )
+
+    def unsettled(self, store: Store) -> list[str]:
+        """Also return the placed tasks of jobs, since their resources have yet to pass to other
+        tasks."""
+        placed = (t for t in store.tasks() if TaskState.ASSIGNED <= t.state <= TaskState.RUNNING)
+        jobs = [f"{task.name} has not ended" for task in placed if task.job_iteration is not None]
+        return super().unsettled(store) + jobs
+
+    def _create(self, store: Store) -> Any:
+        if store.count("service") >= SERVICES_MAX:
+            return self._remove(store)
+        rng = self._rng
+        self._name_count += 1
+        replicas = 1 + rng.below(REPLICAS_MAX)
+        options: dict[str, Any] = {"command": ("run", "1"), "update_monitor": 0.5}
+        if rng.chance(0.35):
+            command = ("sleep", str(1 + rng.below(6)))
+            options = {"mode": "replicated-job", "max_concurrent": replicas, "command": command}
+        elif rng.chance(0.2):
+            options["command"], replicas = CRASHES, 1
+        spec = service_spec(
+            f"service-{rng.below(100)}-{self._name_count}",  # names say nothing about the order
+            image="simulated",
+            replicas=replicas,
+            reserve_cpu=rng.choice(CPUS),
+            restart_delay=0.1,
+            priority=rng.choice((0, 0, 0, 0, 1)),
+            gang=rng.chance(0.25),
+            mounts=[Mount("/data", "data")] if rng.chance(0.2) else [],
+            **options,
+        )
+        return CreateService(spec)
+
+    def _resize(self, store: Store) -> Any:
+        gangs = [service for service in store.services() if policy_of(service.spec).gang_size]
+        service = self._rng.choice(gangs) if gangs else self._service(store)
+        if service is None or not isinstance(service.spec.mode, Replicated):
+            return None
+        resources = ResourceRequirements(reservations=Resources(self._rng.choice(CPUS) * NANO))
+        return service_update(service, task=attrs.evolve(service.spec.task, resources=resources))
+
+    def _rebalance(self, store: Store) -> Any:
+        moves = plan_moves(store, now=store.stamp)
+        return MoveTasks(tuple((move.task_id, move.target_id) for move in moves)) if moves else None
+
+
+def _is_broken(service: Service) -> bool:
+    container = service.spec.task.container
+    command = container.command if container is not None else ()
+    return command == CRASHES or (service.job_status is not None and command[:1] == ("run",))

@@ -1,0 +1,159 @@
+"""Transactions on objects of an application's kind, and a watcher that moves between managers.
+
+Each transaction moves an amount between two accounts, or opens or closes an empty account, so the
+sum of all balances is zero at every version. The watcher is the application's own code. It follows
+whichever manager is up from its last bookmark, and now and then loses its bookmark, as after a
+restore.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any
+
+from pyswarm._base.env import Rng
+from pyswarm._core.invariants.state import Violation
+from pyswarm._core.node.manager import Manager
+from pyswarm._core.node.object_watch import Bookmark, ObjectCursor, ObjectMirror
+from pyswarm._core.node.objects import objects_of
+from pyswarm._core.sim.workloads.services import Workload
+from pyswarm._core.sim.world import World
+from pyswarm._core.store import Commit, Store
+from pyswarm.model import Resource, ResourceSpec
+from pyswarm.model.requests import CreateObject, RemoveObject, Together, UpdateObject
+
+KIND = "Account"
+NAMES = ("a", "b", "c", "d", "e")
+WATCH_EVERY_S = 0.7
+
+
+class ObjectWorkload(Workload):
+    """Random transfers, creations and removals, and one watcher."""
+
+    def __init__(self, world: World, rng: Rng, *, every_s: float = 0.2) -> None:
+        super().__init__(world, rng, every_s=every_s)
+        self._watch_rng = rng.child("watcher")
+        self.changes: int = 0  # the number of changes that the watcher has received
+        self._start_watcher()
+
+    def _start_watcher(self) -> None:
+        self._cursor = ObjectCursor(KIND)
+        self._mirror = ObjectMirror()
+        self._manager: Manager | None = None  # the manager whose store the cursor reads
+        self._bookmark: Bookmark | None = None
+        self._read_version = 0
+        self._seen: dict[str, Resource] = {}  # the state that the watcher's changes add up to
+        self._removed: dict[str, None] = {}
+
+    def rewind(self, version: int, commits: Sequence[Commit]) -> None:
+        """Also start a new watcher, since the changes that it has received may be undone."""
+        super().rewind(version, commits)
+        self._cursor.close()
+        self._start_watcher()
+
+    def start(self) -> None:
+        """Begin to send requests and to watch."""
+        super().start()
+        self._watch()
+
+    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
+        return (
+            self._open,
+            self._open,
+            self._close,
+            self._close,
+            self._transfer,
+            self._empty_account,
+        )
+
+    def _open(self, store: Store) -> Any:
+        return CreateObject(KIND, self._rng.choice(NAMES), b"0")
+
+    def _close(self, store: Store) -> Any:
+        empty = [account for account in objects_of(store, KIND) if not _balance(account)]
+        if not empty:
+            return None
+        account = self._rng.choice(empty)
+        return RemoveObject(account.id, account.generation)
+
+    def _transfer(self, store: Store, *, everything: bool = False) -> Any:
+        accounts = objects_of(store, KIND)
+        if len(accounts) < 2:
+            return None
+        source = self._rng.choice(accounts)
+        target = self._rng.choice([account for account in accounts if account is not source])
+        amount = _balance(source) if everything else 1 + self._rng.below(9)
+        return Together((_with_amount_added(source, -amount), _with_amount_added(target, amount)))
+
+    def _empty_account(self, store: Store) -> Any:
+        return self._transfer(store, everything=True)
+
+    def _on_answer(self, value: Any, error: Any) -> None:
+        super()._on_answer(None, error)  # accounts that were confirmed may be closed again
+
+    def _watch(self) -> None:
+        self._world.at(WATCH_EVERY_S, self._watch)
+        managers = [
+            host.machine.manager
+            for host in self._world.managers()
+            if host.machine is not None and host.machine.manager is not None
+            if host.machine.store.has_swarm and host.machine.store.version >= self._read_version
+        ]
+        if not managers:
+            return  # a real watcher waits for a linearizable read
+        if self._watch_rng.chance(0.2):
+            self._manager = self._bookmark = None
+        manager = self._watch_rng.choice(managers)
+        if manager is not self._manager:
+            self._cursor.close()
+            self._manager, self._cursor = manager, ObjectCursor(KIND, after=self._bookmark)
+        store = manager.store
+        self._new_violations += [Violation("watches", message) for message in self._read(store)]
+        if total := sum(map(_balance, objects_of(store, KIND))):
+            self._new_violations.append(
+                Violation("whole transactions", f"the balances add up to {total}")
+            )
+
+    def _read(self, store: Store) -> Iterator[str]:
+        """Read all changes up to the store's version; yield a message for each change that was
+        missed or repeated."""
+        while updates := self._cursor.take(store):
+            has_gap = updates[0][0] == "list"
+            if has_gap and self._bookmark is not None and self._bookmark[1] >= store.compacted:
+                yield f"the watcher started over, although it could continue at {self._bookmark[1]}"
+            for update in updates:
+                if update[0] == "at":
+                    self._bookmark, has_gap = update[1], False
+                for action, account in self._mirror.apply(update):
+                    self.changes += 1
+                    yield from self._receive(action, account, has_gap)
+        self._read_version = store.version
+        if _states(self._seen.values()) != _states(objects_of(store, KIND)):
+            yield f"the watcher has missed a change up to version {store.version}"
+
+    def _receive(self, action: str, account: Resource, has_gap: bool) -> Iterator[str]:
+        before, name = self._seen.pop(account.id, None), account.spec.name
+        if account.id in self._removed or (before is None) != (action == "create"):
+            yield f"the watcher got a repeated or misplaced {action} of {name}"
+        elif before is not None and action == "update":
+            if account.version <= before.version:
+                yield f"the watcher got version {account.version} of {name} again"
+            elif not has_gap and account.generation != before.generation + 1:
+                yield f"the watcher has missed generation {before.generation + 1} of {name}"
+        if action == "remove":
+            self._removed[account.id] = None
+        else:
+            self._seen[account.id] = account
+
+
+def _states(accounts: Iterable[Resource]) -> dict[str, tuple[int, ResourceSpec]]:
+    """Return the accounts without their times, which a step of the clock alters silently."""
+    return {account.id: (account.version, account.spec) for account in accounts}
+
+
+def _balance(account: Resource) -> int:
+    return int(account.spec.payload)
+
+
+def _with_amount_added(account: Resource, amount: int) -> UpdateObject:
+    return UpdateObject(account.id, account.generation, b"%d" % (_balance(account) + amount))

@@ -1,0 +1,425 @@
+"""Random requests for services, networks and nodes, in the forms that users choose.
+
+Each request goes to a random manager, and the next request does not depend on its answer. Confirmed
+requests are remembered, so that a checker can look for them at the end.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any
+
+import attrs
+
+from pyswarm._base.env import Rng
+from pyswarm._core.invariants.state import Violation
+from pyswarm._core.node.config import TICK_S
+from pyswarm._core.node.membership import node_of_member
+from pyswarm._core.sim.faults import Faults
+from pyswarm._core.sim.world import SimulatedHost, World
+from pyswarm._core.store import Commit, Store
+from pyswarm.errors import SwarmError
+from pyswarm.model import (
+    Availability,
+    ConfigReference,
+    ConfigSpec,
+    ContainerSpec,
+    EndpointSpec,
+    Global,
+    NetworkAttachmentConfig,
+    NetworkSpec,
+    Node,
+    PortConfig,
+    Replicated,
+    Resources,
+    RestartPolicy,
+    Role,
+    RootCAState,
+    Sealed,
+    SecretReference,
+    SecretSpec,
+    Service,
+    ServiceSpec,
+    SwarmSpec,
+    TaskSpec,
+    UpdateConfig,
+)
+from pyswarm.model.references import with_container
+from pyswarm.model.requests import (
+    CreateConfig,
+    CreateNetwork,
+    CreateSecret,
+    CreateService,
+    RemoveConfig,
+    RemoveNetwork,
+    RemoveNode,
+    RemoveSecret,
+    RemoveService,
+    UpdateNode,
+    UpdateService,
+)
+from pyswarm.model.resources import ResourceRequirements
+
+SERVICES_MAX = 6
+REPLICAS_MAX = 8
+NETWORKS_MAX = 3
+PAYLOADS_MAX = 3
+MANAGERS_MIN = 2
+MANAGERS_MAX = 5
+HOSTS_JOINING_MAX = 2  # new hosts in one history
+NODES_REMOVED_MAX = 1
+JOIN_AGAIN_S = 3.0  # how long a host that was not admitted waits before it asks again
+
+
+@attrs.frozen(kw_only=True)
+class Setting:
+    """The options with which a workload sets up its world."""
+
+    tick_s: float = TICK_S
+    """The length of a Raft tick. The intervals of faults and requests, and the time in which a
+    swarm must converge, grow with it."""
+    lasts_s: float | None = None
+    """How long the faults of a history last, overriding the caller's value. None keeps that
+    value."""
+    spec: SwarmSpec = SwarmSpec()
+    root: RootCAState | None = None
+    faults: Faults | None = None
+    """The faults of every history. If this is None, they are drawn from the history's seed."""
+
+
+def service_update(service: Service, **fields: Any) -> UpdateService:
+    """Return the request that changes these fields of ``service``'s spec."""
+    return UpdateService(service.id, service.version, attrs.evolve(service.spec, **fields))
+
+
+def node_update(node: Node, **fields: Any) -> UpdateNode:
+    """Return the request that changes these fields of ``node``'s spec."""
+    return UpdateNode(node.id, node.version, attrs.evolve(node.spec, **fields))
+
+
+def forced_update(service: Service) -> UpdateService:
+    """Return the request that replaces the tasks of ``service``."""
+    task = service.spec.task
+    return service_update(service, task=attrs.evolve(task, force_update=task.force_update + 1))
+
+
+def activations(nodes: Iterable[Node]) -> Iterator[UpdateNode]:
+    """Yield the requests that let all ``nodes`` take tasks."""
+    for node in nodes:
+        if node.spec.availability is not Availability.ACTIVE:
+            yield node_update(node, availability=Availability.ACTIVE)
+
+
+class Workload:
+    """Random requests, ``every_s`` seconds apart on average, until ``stop``."""
+
+    starts_hosts = False
+    """Whether the workload adds the hosts and forms the swarm itself, while the faults happen."""
+
+    @classmethod
+    def setting(cls, rng: Rng) -> Setting:
+        """Return the setting of one history."""
+        return Setting()
+
+    def __init__(self, world: World, rng: Rng, *, every_s: float = 1.5) -> None:
+        self._world = world
+        self._rng = rng  # the randomness of the current request
+        self._times = rng.child("times")
+        self.every_s = every_s
+        self.faults: Faults = Faults.none()
+        """The faults of this history; the simulation sets them."""
+        self.size: tuple[int, int] = (3, 0)
+        """The numbers of managers and workers that were asked for; the simulation sets them."""
+        self._name_count = 0
+        self._stopped = False
+        self.asked: int = 0
+        self.confirmed: list[tuple[str, str, int]] = []
+        """(kind, id, version) of the objects that successful requests returned."""
+        self.refused: dict[str, int] = {}  # how often each error code was the answer
+        self.removed: dict[str, None] = {}
+        """Ids of the nodes whose removal was requested: they may or may not have been removed."""
+        self._replaced: dict[tuple[str, int], None] = {}
+        """(id, version) of the objects that an update has replaced."""
+        self._new_violations: list[Violation] = []
+        self._joined = 0
+
+    def start(self) -> None:
+        """Begin to send requests."""
+        self._schedule_next()
+
+    def stop(self) -> None:
+        """Send no more requests."""
+        self._stopped = True
+
+    def restart(self, host: SimulatedHost) -> None:
+        """Start the node on a host again after a crash."""
+        self._world.start(host)
+
+    def rewind(self, version: int, commits: Sequence[Commit]) -> None:
+        """Forget what happened after ``version``, which a forced recovery may have lost.
+        ``commits`` are the commits up to that version."""
+        self.confirmed = [confirmed for confirmed in self.confirmed if confirmed[2] <= version]
+        self._replaced.clear()
+
+    def mend(self, host: SimulatedHost, store: Store) -> bool:
+        """Repair whatever keeps the swarm from converging, and return whether there was anything.
+        By default, this activates drained and paused nodes if a task finds no node."""
+        waits = any(task.err and not task.node_id for task in store.tasks())
+        return waits and self._send_repairs(host, activations(store.nodes()))
+
+    def _send_repairs(self, host: SimulatedHost, bodies: Iterable[Any]) -> bool:
+        """Send requests that repair something; return whether there were any."""
+        requests = list(bodies)
+        for body in requests:
+            self._world.request(host, body, self._on_answer)
+        return bool(requests)
+
+    def wrong(self) -> list[Violation]:
+        """Return the violations of this workload's own rules since the last call."""
+        violations, self._new_violations = self._new_violations, []
+        return violations
+
+    def unsettled(self, store: Store) -> list[str]:
+        """Describe everything that has not converged yet, other than services and nodes."""
+        host_node_ids = [host.node_id for host in self._world.hosts.values()]
+        return [
+            f"no host is node {node.id}" for node in store.nodes() if node.id not in host_node_ids
+        ]
+
+    def _violate(self, invariant: str, message: str) -> None:
+        self._new_violations.append(Violation(invariant, message))
+
+    def _schedule_next(self) -> None:
+        self._world.at(2 * self.every_s * self._times.random(), self._send_random_request)
+
+    def _send_random_request(self) -> None:
+        if self._stopped:
+            return
+        rng = self._world.decisions.take("request")
+        hosts = list(self._world.managers())
+        if rng is not None and hosts:
+            self._rng = rng
+            host = rng.choice(hosts)
+            body = self._next_request(host)
+            if body is not None:
+                self._submit(host, body)
+                if isinstance(body, UpdateService) and self._rng.chance(0.2):
+                    self._submit(self._rng.choice(hosts), self._conflicting_update(body))
+        self._schedule_next()
+
+    def _submit(self, host: SimulatedHost, body: Any) -> None:
+        self.asked += 1
+        replaces = isinstance(body, UpdateService) and not body.resume  # resuming twice is harmless
+        base = (body.service_id, body.version) if replaces else None
+
+        def answered(value: Any, error: SwarmError | None) -> None:
+            if error is None and base is not None and value.version > base[1]:
+                if base in self._replaced:
+                    message = f"two updates replaced version {base[1]} of {value.spec.name}"
+                    self._new_violations.append(Violation("no lost updates", message))
+                self._replaced[base] = None
+            self._on_answer(value, error)
+
+        self._world.request(host, body, answered)
+
+    def _conflicting_update(self, body: UpdateService) -> UpdateService:
+        """Return a conflicting request by another user who saw the same version of the service."""
+        if body.spec is None:
+            return body
+        return attrs.evolve(body, spec=attrs.evolve(body.spec, labels={"by": str(self.asked)}))
+
+    def _on_answer(self, value: Any, error: SwarmError | None) -> None:
+        if error is not None:
+            self.refused[error.code] = self.refused.get(error.code, 0) + 1
+        elif value is not None:
+            self.confirmed.append((type(value).__name__.lower(), value.id, value.version))
+
+    def _next_request(self, host: SimulatedHost) -> Any:
+        assert host.machine is not None and host.machine.manager is not None
+        store = host.machine.manager.store
+        return self._rng.choice(self._request_makers())(store) if store.has_swarm else None
+
+    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
+        """Return the functions that create requests; a function is listed several times to make it
+        more likely."""
+        return (*self._service_makers(), self._role, self._remove_node, self._join)
+
+    def _service_makers(self) -> tuple[Callable[[Store], Any], ...]:
+        """Return the functions whose requests leave the membership as it is."""
+        return (
+            self._create,
+            self._create,
+            self._create,
+            self._create,
+            self._scale,
+            self._scale,
+            self._scale,
+            self._update,
+            self._update,
+            self._roll_back,
+            self._remove,
+            self._availability,
+            self._create_network,
+            self._remove_network,
+            self._create_payload,
+            self._remove_payload,
+        )
+
+    def _service(self, store: Store) -> Service | None:
+        services = list(store.services())
+        return self._rng.choice(services) if services else None
+
+    def _create(self, store: Store) -> Any:
+        if store.count("service") >= SERVICES_MAX:
+            return None
+        self._name_count += 1
+        rng = self._rng
+        replicated = rng.chance(0.8)
+        mode = Replicated(rng.below(REPLICAS_MAX)) if replicated else Global()
+        networks = [network for network in store.networks() if network.spec.driver == "overlay"]
+        wanted = [network for network in networks if not network.spec.ingress and rng.chance(0.4)]
+        ports = (PortConfig(80),) if rng.chance(0.3) else ()
+        reserved = Resources(nano_cpus=rng.choice((0, 0, 500_000_000)))
+        return CreateService(
+            ServiceSpec(
+                name=f"service-{self._name_count}",
+                task=TaskSpec(
+                    container=ContainerSpec(
+                        image="simulated",
+                        command=("run", "1"),
+                        secrets=tuple(
+                            SecretReference(secret.id, secret.spec.name, secret.spec.name)
+                            for secret in store.secrets()
+                            if rng.chance(0.4)
+                        ),
+                        configs=tuple(
+                            ConfigReference(
+                                config_object.id, config_object.spec.name, config_object.spec.name
+                            )
+                            for config_object in store.configs()
+                            if rng.chance(0.4)
+                        ),
+                    ),
+                    restart=RestartPolicy(delay=rng.choice((0.0, 0.5, 2.0))),
+                    networks=tuple(NetworkAttachmentConfig(network.id) for network in wanted),
+                    resources=ResourceRequirements(reservations=reserved),
+                ),
+                mode=mode,
+                update=UpdateConfig(parallelism=rng.below(3), monitor=1.0),
+                endpoint=EndpointSpec(ports=ports) if ports else None,
+            )
+        )
+
+    def _scale(self, store: Store) -> Any:
+        service = self._service(store)
+        if service is None or not isinstance(service.spec.mode, Replicated):
+            return None
+        return service_update(service, mode=Replicated(self._rng.below(REPLICAS_MAX)))
+
+    def _update(self, store: Store) -> Any:
+        service = self._service(store)
+        if service is None or service.spec.task.container is None:
+            return None
+        command = ("run", str(self._rng.below(1000)))
+        return service_update(service, task=with_container(service.spec, command=command).task)
+
+    def _roll_back(self, store: Store) -> Any:
+        service = self._service(store)
+        if service is None:
+            return None
+        return UpdateService(service.id, service.version, None, True)
+
+    def _remove(self, store: Store) -> Any:
+        service = self._service(store)
+        return RemoveService(service.id) if service is not None else None
+
+    def _availability(self, store: Store) -> Any:
+        node = self._rng.choice(list(store.nodes()))
+        wanted = self._rng.choice(
+            (Availability.ACTIVE, Availability.ACTIVE, Availability.PAUSE, Availability.DRAIN)
+        )
+        return node_update(node, availability=wanted)
+
+    def _create_network(self, store: Store) -> Any:
+        if store.count("network") >= NETWORKS_MAX + 3:
+            return None
+        self._name_count += 1
+        return CreateNetwork(NetworkSpec(name=f"network-{self._name_count}"))
+
+    def _remove_network(self, store: Store) -> Any:
+        own_networks = [
+            network for network in store.networks() if network.spec.name.startswith("network-")
+        ]
+        return RemoveNetwork(self._rng.choice(own_networks).id) if own_networks else None
+
+    def _create_payload(self, store: Store) -> Any:
+        self._name_count += 1
+        sealed = Sealed(1, b"", b"simulated", 9, b"")
+        if self._rng.chance(0.5):
+            if store.count("secret") < PAYLOADS_MAX:
+                return CreateSecret(SecretSpec(name=f"secret-{self._name_count}"), sealed)
+        elif store.count("config") < PAYLOADS_MAX:
+            return CreateConfig(ConfigSpec(name=f"config-{self._name_count}"), sealed)
+        return None
+
+    def _remove_payload(self, store: Store) -> Any:
+        secrets, configs = list(store.secrets()), list(store.configs())
+        if self._rng.chance(0.5):
+            return RemoveSecret(self._rng.choice(secrets).id) if secrets else None
+        return RemoveConfig(self._rng.choice(configs).id) if configs else None
+
+    def _role(self, store: Store) -> Any:
+        """Promote or demote a node, perhaps the leader.
+
+        A promoted node does not count among the remaining managers until it votes: it may be down,
+        and never catch up.
+        """
+        nodes = list(store.nodes())
+        node = self._rng.choice(nodes)
+        if node.spec.desired_role is Role.MANAGER:
+            voters = self._staying_voters(store)
+            role, allowed = Role.WORKER, len(voters - {node.id}) >= MANAGERS_MIN
+        else:
+            role, allowed = (
+                Role.MANAGER,
+                sum(node.should_be_manager for node in nodes) < MANAGERS_MAX,
+            )
+        return node_update(node, desired_role=role) if allowed else None
+
+    def _staying_voters(self, store: Store) -> frozenset[str]:
+        """Return the ids of the voters that will stay; an empty set if there is no leader."""
+        leader = self._world.leader()
+        if leader is None or leader.machine is None or leader.machine.manager is None:
+            return frozenset()
+        members = leader.machine.manager.replica.configuration.members
+        voting = [store.node(node_of_member(member).node_id) for member in members if member.voter]
+        return frozenset(
+            [node.id for node in voting if node is not None and node.should_be_manager]
+        )
+
+    def _remove_node(self, store: Store) -> Any:
+        nodes = [node for node in store.nodes() if not node.should_be_manager]
+        if len(nodes) < 2 or len(self.removed) >= NODES_REMOVED_MAX or self._rng.chance(0.5):
+            return None
+        node = self._rng.choice(nodes)
+        self.removed[node.id] = None
+        return RemoveNode(node.id, force=True)
+
+    def _join(self, store: Store) -> Any:
+        """Add a host that asks to join until it is admitted. The host sends the request itself, so
+        this returns None."""
+        if self._joined < HOSTS_JOINING_MAX:
+            self._joined += 1
+            host = self._world.add_host(f"late-{self._joined}")
+            managers = sum(node.should_be_manager for node in store.nodes())
+            should_be_manager = managers < MANAGERS_MAX and self._rng.chance(0.5)
+            self._ask_to_join(host, Role.MANAGER if should_be_manager else Role.WORKER)
+        return None
+
+    def _ask_to_join(self, host: SimulatedHost, role: Role) -> None:
+        if host.identity is not None:
+            return
+        managers = list(self._world.managers())
+        if managers:
+            self._world.join(host, role, self._rng.choice(managers))
+        self._world.at(JOIN_AGAIN_S * self._world.pace, lambda: self._ask_to_join(host, role))

@@ -1,0 +1,253 @@
+"""The encoding of a turn as a log entry, from which every manager derives the same store.
+
+An entry consists of a magic string, a format number, and one msgpack array with four elements:
+
+1. the stamp (cluster time);
+2. the list of reasons for the changes;
+3. the task specs that must be written in full, because they are neither the current nor the
+   previous spec of the task's service (see :mod:`.task_codec`);
+4. the changes, grouped by kind of object, in the order of the store's tables.
+
+A change is an array that begins with the index of its reason, followed by
+
+* for a new object, every field that differs from its default;
+* for a changed object, its id and the fields that changed;
+* for a deleted object, its id.
+
+A reason is ``[code, *args]``. If a request caused the change, the reason also has the fields of the
+request's caller: ``[[code, *caller], *args]``. Versions and timestamps are not encoded for each
+object. Every written object gets the entry's version and stamp.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from functools import lru_cache
+from typing import Any, NamedTuple
+
+import msgpack
+
+from pyswarm._base.machine import Caller, Reason
+from pyswarm._core.store.change import Change
+from pyswarm._core.store.sizes import Fields, written_fields
+from pyswarm._core.store.snapshot import MALFORMED_CHUNK
+from pyswarm._core.store.task_codec import TaskReader, TaskWriter, interned_service
+from pyswarm.errors import Internal, InvalidArgument, NewerFormat, SwarmError
+from pyswarm.model.codegen import set_class
+from pyswarm.model.formats import FORMAT, stated
+from pyswarm.model.objects import KINDS
+from pyswarm.model.replace import stamped
+from pyswarm.model.wire import decoder_of, pack, patch
+
+MAGIC = b"pswe"
+_HEADER = MAGIC + bytes([FORMAT])
+
+Overlays = Mapping[str, Mapping[str, Change]]
+"""A transaction's net changes, by kind and then by id. Each kind's changes are called an *overlay*,
+because queries read them on top of the committed rows."""
+Get = Callable[[str, str], Any]  # ``get(kind, id)`` returns an object, or None
+
+
+class DecodedEntry(NamedTuple):
+    """A decoded entry."""
+
+    stamp: float
+    overlays: dict[str, dict[str, Change]]
+
+
+# -- writing
+
+
+def encode_entry(
+    overlays: Overlays,
+    stamp: float,
+    get: Get,
+    format: int = FORMAT,
+    known: Mapping[int, Fields] | None = None,
+) -> bytes:
+    """Encode net changes. ``get`` reads the state after them. ``known`` has the fields of some
+    changes already, by their ``id()``."""
+    specs: list[Fields] = []
+    reasons = _Reasons()
+    groups = []
+    for kind, overlay in overlays.items():
+        if not overlay:
+            continue
+        if kind == "task":
+            writer = TaskWriter(lambda id: get("service", id))
+            items = [
+                _task_item(change, writer, reasons)
+                for change in overlay.values()
+                if change[1] is not None or change[2] is not None
+            ]
+            specs = writer.specs
+        else:
+            items = _items(overlay.values(), reasons, known or {})
+        if items:
+            groups.append([kind, items])
+    body = [stamp, reasons.listed, specs, groups]
+    return (_HEADER if format == FORMAT else MAGIC + bytes([stated(format)])) + pack(body)
+
+
+class _Reasons:
+    """The reasons of an entry, without duplicates; most changes of a turn share a few."""
+
+    def __init__(self) -> None:
+        self.listed: list[list[Any]] = []
+        self._numbers: dict[tuple[object, ...], int] = {}
+        self._last: Reason | None = None
+        self._last_number = 0
+
+    def number(self, reason: Reason) -> int:
+        if reason is self._last:
+            return self._last_number
+        code: object = reason.code
+        if (caller := reason.caller) is not None:
+            origin = (caller.node_id, caller.node_name, caller.via, caller.user, caller.uid)
+            code = (code, *origin, *caller.organizations)
+        number = self._numbers.setdefault((code, reason.args), len(self.listed))
+        if number == len(self.listed):
+            self.listed.append([code, *reason.args])
+        self._last, self._last_number = reason, number
+        return number
+
+
+def _items(
+    changes: Iterable[Change], reasons: _Reasons, known: Mapping[int, Fields]
+) -> list[list[Any]]:
+    items: list[list[Any]] = []
+    for change in changes:
+        _, old, new, reason = change
+        if new is not None:
+            number = reasons.number(reason)
+            fields = known.get(id(change)) or written_fields(old, new)
+            items.append([number, fields] if old is None else [number, new.id, fields])
+        elif old is not None:
+            items.append([reasons.number(reason), old.id])
+    return items
+
+
+def _task_item(change: Change, writer: TaskWriter, reasons: _Reasons) -> list[Any]:
+    _, old, new, reason = change
+    number = reasons.number(reason)
+    if new is None:
+        return [number, old.id]
+    if old is None:
+        return [number, writer.new(new)]
+    return [number, new.id, writer.changed(old, new)]
+
+
+# -- reading
+
+
+def decode_entry(data: bytes, version: int, get: Get) -> DecodedEntry:
+    """Decode the net changes of an entry; ``get`` reads the state before them.
+
+    Raises:
+        InvalidArgument: the data is not an entry.
+        NewerFormat: a later release wrote it.
+        Internal: the entry does not fit the state.
+    """
+    if data[: len(_HEADER)] != _HEADER:
+        check_header(data, MAGIC, "entry")
+    try:
+        body = msgpack.unpackb(memoryview(data)[len(_HEADER) :], strict_map_key=False)
+        return _EntryReader(body, version, get).read()
+    except SwarmError:
+        raise
+    except MALFORMED_CHUNK as error:
+        raise InvalidArgument(f"malformed entry {version}: {error!r}") from error
+
+
+def kinds_in(data: bytes) -> list[str]:
+    """Return the kinds of the objects that a valid entry changes."""
+    *_, groups = msgpack.unpackb(memoryview(data)[len(_HEADER) :], strict_map_key=False)
+    return [kind for kind, _ in groups]
+
+
+def stated_format(data: bytes) -> int:
+    """Return the format that an entry or the first slice of a snapshot states; 0 for other data."""
+    return data[len(MAGIC)] if len(data) > len(MAGIC) and data[:3] == MAGIC[:3] else 0
+
+
+def check_header(data: bytes, magic: bytes, what: str) -> None:
+    """Raise ``InvalidArgument`` unless ``data`` begins with ``magic`` and a format number, and
+    ``NewerFormat`` if a later release wrote it."""
+    if bytes(data[: len(magic)]) != magic or not (format := stated_format(data)):
+        raise InvalidArgument(f"the data is not a store's {what}")
+    if format > FORMAT:
+        raise NewerFormat(
+            f"a store's {what} is in format {format}; this version reads up to {FORMAT}",
+            hint="start the version of pyswarm that wrote it, or a later one",
+            details={"format": format},
+        )
+
+
+@lru_cache(maxsize=256, typed=True)  # shares Caller objects among the many changes in the history
+def _caller(
+    node_id: str, node_name: str, via: str, user: str, uid: int | None, *organizations: str
+) -> Caller:
+    return Caller(node_id, node_name, via, user, uid, organizations)
+
+
+def _reason(code: Any, args: tuple[Any, ...]) -> Reason:
+    if code.__class__ is list:
+        return Reason(code[0], args, _caller(*code[1:]))
+    return Reason(code, args)
+
+
+class _EntryReader:
+    def __init__(self, body: Any, version: int, get: Get) -> None:
+        stamp, reasons, specs, self._groups = body
+        self._stamp = stamp + 0.0
+        self._version = version
+        self._get = get
+        self._reasons = [_reason(code, tuple(args)) for code, *args in reasons]
+        self._overlays: dict[str, dict[str, Change]] = {}
+        self._tasks = TaskReader(self._service)
+        if specs:
+            self._tasks.add_specs(specs)
+
+    def read(self) -> DecodedEntry:
+        for kind, items in self._groups:
+            if kind not in KINDS:
+                raise InvalidArgument(f"unknown kind of object {kind!r}")
+            overlay = self._overlays.setdefault(kind, {})
+            for item in items:
+                change = self._change(kind, item)
+                overlay[change.id] = change
+        del self._tasks  # it refers to this reader, and the cycle would keep a dropped store alive
+        return DecodedEntry(self._stamp, self._overlays)
+
+    def _service(self, id: str) -> Any:
+        change = self._overlays["service"].get(id) if "service" in self._overlays else None
+        return change.new if change is not None else self._get("service", id)
+
+    def _change(self, kind: str, item: list[Any]) -> Change:
+        reason = self._reasons[item[0]]
+        if len(item) == 2 and isinstance(item[1], dict):
+            return Change(kind, None, self._created(kind, item[1]), reason)
+        old = self._get(kind, item[1])
+        if old is None:
+            raise Internal(f"entry {self._version} changes {kind} {item[1]}, which does not exist")
+        if len(item) == 2:
+            return Change(kind, old, None, reason)
+        return Change(kind, old, self._changed(kind, old, item[2]), reason)
+
+    def _created(self, kind: str, data: dict[int, Any]) -> Any:
+        if kind == "task":
+            obj: Any = self._tasks.task(data)
+        else:
+            obj = decoder_of(KINDS[kind], trusted=True)(data)
+            if kind == "service":
+                obj = interned_service(obj, None)
+        if self._get(kind, obj.id) is not None:
+            raise Internal(f"entry {self._version} creates {kind} {obj.id}, which already exists")
+        return stamped(obj, self._version, self._stamp, self._stamp)
+
+    def _changed(self, kind: str, old: Any, data: dict[int, Any]) -> Any:
+        new = self._tasks.changed(old, data) if kind == "task" else patch(old, data)
+        new.version = self._version
+        new.updated_at = self._stamp
+        set_class(new, old.__class__)
+        return interned_service(new, old) if kind == "service" else new

@@ -1,0 +1,1 @@
+"""Internal: event loops, sockets, the kernel's networks, and clients of engines and registries."""

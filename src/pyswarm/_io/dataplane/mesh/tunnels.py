@@ -1,0 +1,224 @@
+"""The tunnels of a node: an outgoing tunnel to each node whose tasks it forwards to, and an
+incoming tunnel from each node that forwards to its tasks.
+
+A removed node's tunnels are closed with all their streams. A tunnel whose certificate has expired,
+or whose root was replaced, gets no new streams. Its clients may finish, so that a rotation
+interrupts nobody: a node that has a new certificate opens new tunnels for further clients.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable
+from typing import Protocol
+
+from pyswarm._core.network import Target
+from pyswarm._io.dataplane.mesh.loop import PollLoop
+from pyswarm._io.dataplane.mesh.relay import SWEEP_S, Relay, RelayEnd
+from pyswarm._io.dataplane.mesh.sockets import SocketAddress, connect
+from pyswarm._io.dataplane.mesh.tunnel import (
+    ANSWER_TIMEOUT_S,
+    Answered,
+    StreamRequest,
+    Tunnel,
+    TunnelStream,
+)
+from pyswarm._io.dataplane.mesh.udp_proxy import connect_datagrams
+from pyswarm._io.ioutil.channel import Channel
+
+IDLE_TUNNEL_S = 300.0  # how long a tunnel without clients is kept
+
+Found = Callable[[SocketAddress | None], None]
+
+
+class TunnelCallbacks(Protocol):
+    """The functions of the node that tunnels call. Calls and callbacks run in the loop's thread."""
+
+    def dial(self, target: Target, opened: Callable[[Channel | None], None], /) -> None:
+        """Open a connection to the task's node."""
+        ...
+
+    def locate(self, wanted: StreamRequest, found: Found, /, *, peer: str = "") -> None:
+        """Find a task of this node, for the node ``peer``."""
+        ...
+
+    def is_revoked(self, node_id: str, /) -> bool:
+        """Return whether the node was removed from the swarm."""
+        ...
+
+
+class TunnelPool:
+    """All tunnels of this node, in both directions. Runs in the loop's thread."""
+
+    def __init__(self, loop: PollLoop, node: TunnelCallbacks) -> None:
+        self.loop = loop
+        self.relays: dict[Relay, str] = {}  # connections from other nodes → task of this node
+        self.places: dict[tuple[str, StreamRequest], SocketAddress] = {}
+        """Where this node's tasks listen, by the requesting node and its request; cleared with
+        every change of rules."""
+        self._node = node
+        self._by_node: dict[str, Tunnel] = {}  # the tunnel for new clients to each node
+        self._open: dict[Tunnel, tuple[str, float]] = {}
+        """All open tunnels, with their peers' ids and how long each is kept without clients."""
+        self._dial_waiters: dict[str, list[Callable[[Tunnel | None], None]]] = {}
+        """Callbacks that wait for a tunnel to a node."""
+        loop.call_later(SWEEP_S, self._sweep)
+
+    # -- to other nodes
+
+    def ask(self, target: Target, request: StreamRequest, answered: Answered) -> None:
+        """Ask the task's node for a stream to the task."""
+
+        def on_tunnel(tunnel: Tunnel | None) -> None:
+            if tunnel is None:
+                answered(None, False)
+            else:
+                self._open_stream(tunnel, target, request, answered)
+
+        if (known := self._by_node.get(target.node_id)) is not None:
+            on_tunnel(known)
+            return
+        waiting = self._dial_waiters.setdefault(target.node_id, [])
+        waiting.append(on_tunnel)
+        if len(waiting) == 1:
+            self._node.dial(target, lambda channel: self._on_opened(target.node_id, channel))
+
+    def _on_opened(self, node_id: str, channel: Channel | None) -> None:
+        tunnel = None
+        if channel is not None and self._node.is_revoked(node_id):
+            channel.sock.close()
+        elif channel is not None:
+            tunnel = self._by_node[node_id] = Tunnel(
+                self.loop, channel, on_closed=lambda: self._forget(node_id, tunnel)
+            )
+            self._open[tunnel] = node_id, IDLE_TUNNEL_S
+        for on_tunnel in self._dial_waiters.pop(node_id):
+            on_tunnel(tunnel)
+
+    def _forget(self, node_id: str, tunnel: Tunnel | None) -> None:
+        """Send no more clients through this tunnel."""
+        if tunnel is not None and not tunnel.is_open:
+            self._open.pop(tunnel, None)
+        if self._by_node.get(node_id) is tunnel:
+            del self._by_node[node_id]
+
+    def _open_stream(
+        self, tunnel: Tunnel, target: Target, request: StreamRequest, answered: Answered
+    ) -> None:
+        is_pending = True
+
+        def on_answer(is_accepted: bool, *, is_reached: bool = True) -> None:
+            nonlocal is_pending
+            if not is_pending:
+                return
+            is_pending = False
+            if not is_accepted:
+                stream.drop()
+            answered(stream if is_accepted else None, is_reached)
+
+        def on_timeout() -> None:
+            if is_pending:  # existing clients keep the tunnel, but new clients must not wait for it
+                self._forget(target.node_id, tunnel)
+                on_answer(False, is_reached=False)
+
+        stream = tunnel.ask(request, on_answer)
+        stream.on_lost = on_timeout
+        self.loop.call_later(ANSWER_TIMEOUT_S, on_timeout)
+
+    # -- for other nodes
+
+    def serve(self, channel: Channel, peer: str, is_valid: Callable[[], bool]) -> None:
+        """Serve the node ``peer``, which has opened ``channel`` to reach tasks of this node, for as
+        long as its certificate ``is_valid``."""
+
+        def on_request(stream: TunnelStream, encoded: bytes) -> None:
+            if self._node.is_revoked(peer):
+                tunnel.close()
+            elif is_valid():
+                self._on_request(stream, peer, encoded)
+            elif len(tunnel.streams) > 1:
+                stream.answer(is_accepted=False)
+            else:
+                tunnel.close()  # an older node opens a new tunnel only after this
+
+        tunnel = Tunnel(
+            self.loop, channel, on_request, on_closed=lambda: self._open.pop(tunnel, None)
+        )
+        # The limit is longer here, so that the opening node closes the tunnel first.
+        self._open[tunnel] = peer, 2 * IDLE_TUNNEL_S
+
+    def _on_request(self, stream: TunnelStream, peer: str, encoded: bytes) -> None:
+        try:
+            request = StreamRequest.from_bytes(encoded)
+        except ValueError:
+            stream.tunnel.close()
+            return
+
+        def on_located(task_address: SocketAddress | None) -> None:
+            if task_address is None:
+                self._answer(stream, peer, request, None)
+                return
+            if request.protocol == "udp":
+                self._serve_datagrams(stream, task_address)
+                return
+            self.places[peer, request] = task_address
+            connect(self.loop, task_address, lambda sock: self._answer(stream, peer, request, sock))
+
+        address = self.places.get((peer, request))
+        if address is not None:
+            on_located(address)
+        else:
+            self._node.locate(request, on_located, peer=peer)
+
+    def _serve_datagrams(self, stream: TunnelStream, address: SocketAddress) -> None:
+        send_and_close = (
+            connect_datagrams(self.loop, address, stream.send_datagram) if stream.is_open else None
+        )
+        if send_and_close is None:
+            stream.drop()
+            return
+        stream.on_datagram, stream.on_lost = send_and_close
+        stream.answer(is_accepted=True)
+
+    def _answer(
+        self, stream: TunnelStream, peer: str, request: StreamRequest, task: socket.socket | None
+    ) -> None:
+        if task is None:
+            self.places.pop((peer, request), None)
+        if not stream.is_open:
+            if task is not None:
+                task.close()
+            return
+        stream.answer(is_accepted=task is not None)
+        if task is not None:
+            relay = Relay(stream, RelayEnd(self.loop, task), self._on_relay_end)
+            self.relays[relay] = request.task_id
+
+    def _on_relay_end(self, relay: Relay) -> None:
+        self.relays.pop(relay, None)
+
+    # -- both
+
+    def review(self, has_new_credentials: bool) -> None:
+        """Close the tunnels of removed nodes. With new credentials, further clients get new
+        tunnels."""
+        for tunnel, (peer, _) in list(self._open.items()):
+            if self._node.is_revoked(peer):
+                tunnel.close()
+        if has_new_credentials:
+            self._by_node.clear()
+
+    def _sweep(self) -> None:
+        for relay in [relay for relay in self.relays if relay.is_stale()]:
+            relay.close()
+        for tunnel, (_, idle_limit) in list(self._open.items()):
+            if not tunnel.streams and self.loop.now - tunnel.since > idle_limit:
+                tunnel.close()
+        self.loop.call_later(SWEEP_S, self._sweep)
+
+    def end(self) -> None:
+        """Close all relays and tunnels at once."""
+        for relay in list(self.relays):
+            relay.close()
+        for tunnel in list(self._open):
+            tunnel.close()

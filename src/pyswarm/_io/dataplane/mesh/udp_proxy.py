@@ -1,0 +1,262 @@
+"""One published UDP port of this node.
+
+All datagrams of a client go to one task, whose answers return to the client. This is a *flow*; it
+ends when it has been idle for :data:`FLOW_IDLE_S`, or when the task ends. The client's next
+datagram then starts another flow. Datagrams for tasks of other nodes go through tunnels, each as a
+frame.
+"""
+
+from __future__ import annotations
+
+import socket
+import sys
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import ClassVar
+
+from pyswarm._core.network import Port
+from pyswarm._core.network.proxy_protocol import Address, proxy_header
+from pyswarm._io.dataplane.mesh.loop import IN, PollLoop
+from pyswarm._io.dataplane.mesh.proxy import AVOID_UNREACHABLE_S, Proxy, ProxyCallbacks
+from pyswarm._io.dataplane.mesh.sockets import SocketAddress, open_socket
+from pyswarm._io.dataplane.mesh.task_search import TaskSearch
+from pyswarm._io.dataplane.mesh.tunnel import StreamRequest, TunnelStream
+
+FLOW_IDLE_S = 60.0
+"""The idle timeout of a flow; Linux's connection tracking uses 30 to 120 s."""
+
+FLOWS_MAX = 16_384  # the most flows of one port; a new flow evicts the least recently used
+SWEEP_S = 5.0  # the interval between searches for idle flows
+DATAGRAMS_PER_EVENT = 64  # datagrams read from one socket before others get their turn
+
+QUEUED_MAX = 256
+"""The most datagrams of one client that are queued until its task is found. They are then sent at
+once, and a socket's default buffer holds no more."""
+
+QUEUED_BYTES_MAX = 8 * 1024 * 1024  # the limit for the queues of all clients of one port
+WAITING_MAX = 256  # the most clients that keep trying while no task accepts them
+LATE_ANSWER_S = 5.0  # how long the answers of a stopping task are still forwarded
+
+IP_PKTINFO = getattr(socket, "IP_PKTINFO", 8 if sys.platform == "linux" else 26)  # from 3.12 on
+PKTINFO_SPACE = 64  # enough for the ancillary data of either IP version
+
+FlowKey = tuple[socket.socket, Address, bytes]
+"""The port's socket, the client's address, and the packed address to which the client has sent. A
+connected client accepts answers only from that address."""
+
+
+class UdpProxy(Proxy):
+    """Forwards the datagrams of one port."""
+
+    KIND: ClassVar[int] = socket.SOCK_DGRAM
+
+    def __init__(
+        self,
+        loop: PollLoop,
+        callbacks: ProxyCallbacks,
+        hosts: Sequence[str],
+        port: Port,
+        *,
+        is_published: bool = True,
+    ) -> None:
+        super().__init__(loop, callbacks, hosts, port, is_published=is_published)
+        self.flows: dict[FlowKey, Flow] = {}
+        self.waiting: set[Flow] = set()  # flows that every task has refused so far
+        self.draining: set[Flow] = set()  # flows of stopping tasks, which only forward answers
+        self.task_ids: set[str] = set()
+        self.queued_bytes: int = 0
+        loop.call_later(SWEEP_S, self._sweep)
+
+    def close(self) -> None:
+        """Close the port and end all flows at once, since UDP has no end of a connection."""
+        for flow in [*self.flows.values(), *self.draining]:
+            flow.give_up()
+        super().close()
+
+    end = close
+
+    def _keep_only(self, task_ids: set[str]) -> None:
+        self.task_ids = task_ids
+        for key, flow in list(self.flows.items()):
+            if flow.task_id and flow.task_id not in task_ids:
+                self.draining.add(self.flows.pop(key))
+                self.loop.call_later(LATE_ANSWER_S, flow.give_up)
+
+    def _serve(self, listener: socket.socket) -> None:
+        with suppress(OSError, AttributeError):  # without it, the system chooses the source
+            if listener.family == socket.AF_INET6:
+                listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
+            else:
+                listener.setsockopt(socket.IPPROTO_IP, IP_PKTINFO, 1)
+        self.loop.watch(listener.fileno(), IN, partial(self._receive, listener))
+
+    # -- datagrams
+
+    def _receive(self, sock: socket.socket, _: int) -> None:
+        for _ in range(DATAGRAMS_PER_EVENT):
+            try:
+                data, ancillary, _, client = sock.recvmsg(65_535, PKTINFO_SPACE)
+            except OSError:
+                return
+            key = sock, client, _destination(ancillary)
+            if (flow := self.flows.get(key)) is None:
+                self._start_flow(key, data)
+            else:
+                flow.last_active_at = self.loop.now
+                flow.send(data)
+
+    def _start_flow(self, key: FlowKey, data: bytes) -> None:
+        if len(self.flows) >= FLOWS_MAX:
+            min(self.flows.values(), key=lambda flow: flow.last_active_at).give_up()
+        flow = self.flows[key] = Flow(self, key)
+        flow.send(data)
+        flow.begin()
+
+    def _sweep(self) -> None:
+        cutoff = self.loop.now - FLOW_IDLE_S
+        for flow in [flow for flow in self.flows.values() if flow.last_active_at < cutoff]:
+            flow.give_up()
+        if not self.is_closed:
+            self.loop.call_later(SWEEP_S, self._sweep)
+
+
+class Flow(TaskSearch[UdpProxy]):
+    """One client and its task. ``send`` queues datagrams until the task is found."""
+
+    __slots__ = ("_close", "_has_ended", "_key", "_queued", "last_active_at", "send", "task_id")
+
+    def __init__(self, proxy: UdpProxy, key: FlowKey) -> None:
+        super().__init__(proxy)
+        self.task_id: str = ""  # set once a task has accepted the client
+        self.last_active_at: float = proxy.loop.now
+        self.send: Callable[[bytes], None] = self._enqueue
+        self._key = key
+        self._has_ended = False
+        self._queued: list[bytes] = []
+        self._close: Callable[[], None] | None = None
+
+    def begin(self) -> None:
+        """Try the next task, unless the flow has ended meanwhile."""
+        if not self._has_ended:
+            super().begin()
+
+    def give_up(self) -> None:
+        """End the flow. The client's next datagram starts another."""
+        if self._has_ended:
+            return
+        self._has_ended = True
+        self._stop_waiting()
+        if self in self.proxy.draining:
+            self.proxy.draining.remove(self)
+        else:
+            del self.proxy.flows[self._key]
+        if self._close is not None:
+            self.proxy.balancer.ended(self.task_id)
+            self._close()
+
+    def _enqueue(self, data: bytes) -> None:
+        total = self.proxy.queued_bytes + len(data)
+        if len(self._queued) < QUEUED_MAX and total <= QUEUED_BYTES_MAX:
+            self.proxy.queued_bytes = total
+            self._queued.append(data)
+
+    def _may_wait(self) -> bool:
+        self.proxy.waiting.add(self)
+        return len(self.proxy.waiting) <= WAITING_MAX and super()._may_wait()
+
+    def _stop_waiting(self) -> list[bytes]:
+        """Release this flow's share of the port's limits, and return its queued datagrams."""
+        queued, self._queued = self._queued, []
+        self.proxy.queued_bytes -= sum(map(len, queued))
+        self.proxy.waiting.discard(self)
+        return queued
+
+    def _connect_locally(self, request: StreamRequest) -> None:
+        self.proxy.callbacks.locate(request, self._on_located)
+
+    def _on_located(self, address: SocketAddress | None) -> None:
+        if address and (opened := connect_datagrams(self.proxy.loop, address, self._answer)):
+            self._on_connected(*opened)
+        else:
+            self._on_refused()
+
+    def _join(self, task: TunnelStream) -> None:
+        task.on_datagram, task.on_lost = self._answer, self._on_lost
+        self._on_connected(task.send_datagram, task.drop)
+
+    def _on_connected(self, send: Callable[[bytes], None], close: Callable[[], None]) -> None:
+        assert self.target is not None
+        if self._has_ended or self.target.task_id not in self.proxy.task_ids:
+            close()
+            self._on_refused()
+            return
+        self.task_id, self.send, self._close = self.target.task_id, send, close
+        if self.proxy.forward.proxy_protocol:
+            sock, client, local = self._key
+            with suppress(OSError):  # the port may have been closed for a task to bind it
+                host, port, *_ = sock.getsockname()
+                host = socket.inet_ntop(sock.family, local) if local else host
+                send(proxy_header(client, (host, port), datagram=True))
+        for data in self._stop_waiting():
+            send(data)
+
+    def _answer(self, data: bytes) -> None:
+        sock, client, local = self._key
+        self.last_active_at = self.proxy.loop.now
+        with suppress(OSError):
+            sock.sendmsg([data], _from_address(local), 0, client)
+
+    def _on_lost(self) -> None:
+        self.proxy.balancer.rest(self.task_id, self.proxy.loop.now + AVOID_UNREACHABLE_S)
+        self.give_up()
+
+
+def _destination(ancillary: list[tuple[int, int, bytes]]) -> bytes:
+    """Return the local address from which a datagram is to be answered, or b"" for any."""
+    for level, _, info in ancillary:
+        if level == socket.IPPROTO_IP:
+            return info[4:8] if any(info[4:8]) else info[8:12]  # macOS leaves the first empty
+        return b"" if info[0] == 0xFF else info[:16]  # a multicast address cannot be a source
+    return b""
+
+
+def _from_address(local: bytes) -> list[tuple[int, int, bytes]]:
+    """Return the ancillary data that sends a datagram from ``local``, on any interface."""
+    if len(local) == 16:
+        return [(socket.IPPROTO_IPV6, socket.IPV6_PKTINFO, local + bytes(4))]
+    return [(socket.IPPROTO_IP, IP_PKTINFO, bytes(4) + local + bytes(4))] if local else []
+
+
+def connect_datagrams(
+    loop: PollLoop, address: SocketAddress, answer: Callable[[bytes], None]
+) -> tuple[Callable[[bytes], None], Callable[[], None]] | None:
+    """Return functions that send to a task of this host and that end the flow, or None. ``answer``
+    receives the task's datagrams.
+    """
+    try:
+        sock, host = open_socket(loop, address[0], socket.SOCK_DGRAM)
+        sock.setblocking(False)
+        sock.connect((host, address[1]))
+    except OSError:
+        return None
+
+    def on_readable(_: int) -> None:
+        for _ in range(DATAGRAMS_PER_EVENT):
+            try:
+                data = sock.recv(65_535)
+            except OSError:
+                return
+            answer(data)
+
+    def send(data: bytes) -> None:
+        with suppress(OSError):  # refused, or the buffer is full: UDP may lose datagrams
+            sock.send(data)
+
+    def close() -> None:
+        if sock.fileno() >= 0:
+            loop.forget(sock.fileno())
+            sock.close()
+
+    loop.watch(sock.fileno(), IN, on_readable)
+    return send, close

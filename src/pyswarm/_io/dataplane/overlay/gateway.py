@@ -1,0 +1,105 @@
+"""The route between a host and the tasks that have network namespaces of their own.
+
+Each task gets an interface on one bridge. The host sees only a link to that bridge, whose name is
+unique to the node. Over this link the host reaches the tasks, for their published ports, and they
+reach the outside with the host's address. Tasks do not reach each other over it.
+
+The link disappears with the node. Its nftables table remains after a ``kill -9``; it has the link's
+name, so the next node recognizes and removes it.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Iterable
+from contextlib import suppress
+from ipaddress import IPv4Network
+from zlib import crc32
+
+from pyroute2 import IPRoute
+from pyroute2.netlink.exceptions import NetlinkError
+
+from pyswarm._core.network.overlay import mac_of
+from pyswarm._io.dataplane.dns.resolvconf import ResolvFile
+from pyswarm._io.dataplane.overlay import filters, forwarding, namespaces
+from pyswarm._io.dataplane.overlay.fabric import Fabric, TaskInterface, dump_consistently
+from pyswarm._io.dataplane.overlay.gateway_subnet import PREFIX, configured_pools, free_subnet
+from pyswarm.ipam import Subnet
+
+BRIDGE, UPLINK = "gateway", "uplink"
+
+
+class Gateway:
+    """The gateway of one node. Methods run in the fabric's thread."""
+
+    def __init__(self, fabric: Fabric, node_id: str, peers: Iterable[str] = ()) -> None:
+        self._fabric = fabric
+        self.name: str = f"{filters.NAME}{crc32(node_id.encode()) & 0xFFFFFF:06x}"
+        self._untracked_ports: dict[int, None] = {}
+        fabric.add_bridge(BRIDGE)
+        with namespaces.inside(fabric.host), IPRoute() as links:
+            # The kernel removes the link of this node's last run only some time after a kill.
+            for index in links.link_lookup(ifname=self.name):
+                with suppress(NetlinkError):
+                    links.link("del", index=index)
+            filters.sweep()
+            pools = configured_pools(os.environ)
+            used = _used_networks(links, peers)
+            self._subnet = Subnet(str(free_subnet(pools, used, crc32(node_id.encode()))))
+            peer = {"ifname": UPLINK, "net_ns_fd": fabric.namespace}
+            links.link("add", ifname=self.name, kind="veth", peer=peer)
+            index = links.link_lookup(ifname=self.name)[0]
+            links.addr("add", index=index, address=self._subnet.gateway, prefixlen=PREFIX)
+            links.link("set", index=index, state="up")
+            filters.apply(filters.gateway(self.name, self._subnet.cidr))
+            forwarding.enable()
+        fabric.adopt(UPLINK, BRIDGE)
+        self.address: str = self._subnet.gateway
+
+    def plug(
+        self, name: str, address: str, *, has_default_route: bool, more: Iterable[str] = ()
+    ) -> TaskInterface:
+        """Return a task's interface, with its leased ``address`` and ``more`` addresses."""
+        gateway = self._subnet.gateway if has_default_route else ""
+        addresses = (f"{address}/{PREFIX}", *more)
+        return TaskInterface(
+            BRIDGE, name, mac_of(address), addresses, gateway=gateway, is_isolated=True
+        )
+
+    def lease(self) -> str:
+        """Return a free address, at which the host will reach a task."""
+        return self._subnet.allocate()
+
+    def release(self, address: str) -> None:
+        """Free the address of an ended task."""
+        self._subnet.release(address)
+
+    def exempt_from_tracking(self, ports: Iterable[int]) -> None:
+        """Exempt packets between hosts to these UDP ports from connection tracking."""
+        new = [port for port in dict.fromkeys(ports) if port not in self._untracked_ports]
+        if new:
+            with namespaces.inside(self._fabric.host):
+                filters.apply("\n".join(filters.notrack_script(self.name, port) for port in new))
+            self._untracked_ports.update(dict.fromkeys(new))
+
+    def close(self) -> None:
+        """Remove the link and the table from the host, and restore its forwarding setting."""
+        with namespaces.inside(self._fabric.host), IPRoute() as links:
+            for index in links.link_lookup(ifname=self.name):
+                links.link("del", index=index)
+            filters.sweep()
+            forwarding.restore()
+
+
+def _used_networks(links: IPRoute, peers: Iterable[str]) -> list[IPv4Network]:
+    """Return the IPv4 addresses of peers and name servers, and the destinations of the host's
+    routes except the default."""
+    networks = []
+    for host in (*peers, *(host for host, _ in ResolvFile().read().servers)):
+        with suppress(ValueError):  # a name or an IPv6 address
+            networks.append(IPv4Network(host))
+    for route in dump_consistently(lambda: links.get_routes(family=socket.AF_INET)):
+        if (destination := route.get("dst")) and route.get("dst_len"):
+            networks.append(IPv4Network(f"{destination}/{route['dst_len']}", strict=False))
+    return networks

@@ -1,0 +1,128 @@
+"""Applies a node's network rules to the kernel, and connects tasks to their networks.
+
+It combines the overlay networks (:mod:`.fabric`) with the route to the host (:mod:`.gateway`).
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable, Sequence
+from functools import wraps
+from itertools import count
+from typing import ParamSpec, TypeVar
+
+import attrs
+from pyroute2.netlink.exceptions import NetlinkError
+
+from pyswarm._core.network.overlay import Rule, Segment, Tunnels
+from pyswarm._io.dataplane.overlay import namespaces
+from pyswarm._io.dataplane.overlay.fabric import Fabric, TaskInterface
+from pyswarm._io.dataplane.overlay.gateway import Gateway
+from pyswarm._io.dataplane.overlay.pings import Pings
+from pyswarm._io.ioutil import fork
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def _raises_os_error(function: Callable[P, T]) -> Callable[P, T]:
+    """Convert the function's netlink errors to ``OSError``."""
+
+    @wraps(function)
+    def call(*args: P.args, **kwargs: P.kwargs) -> T:
+        try:
+            return function(*args, **kwargs)
+        except NetlinkError as error:
+            raise OSError(error.code, os.strerror(error.code).lower()) from error
+
+    return call
+
+
+class Kernel:
+    """Applies rules and connects tasks. It is created and used in one thread, which enters the
+    fabric's namespace; only ``pings`` may be used from any thread. All methods raise
+    ``OSError``."""
+
+    @_raises_os_error
+    def __init__(self, node_id: str, key: str, peers: Iterable[str] = ()) -> None:
+        self._fabric = Fabric(key)
+        self.pings: Pings = self._fabric.pings
+        try:
+            self._gateway = Gateway(self._fabric, node_id, peers)
+        except BaseException:
+            self._fabric.close()
+            raise
+        self.host_address: str = self._gateway.address
+
+    @_raises_os_error
+    def close(self) -> None:
+        """Remove the gateway and the fabric."""
+        try:
+            self._gateway.close()
+        finally:
+            self._fabric.close()
+
+    @_raises_os_error
+    def apply(self, gone: Sequence[Rule], new: Sequence[Rule]) -> None:
+        """Apply a difference between rules."""
+        self._fabric.apply(gone, new)
+        self._gateway.exempt_from_tracking(
+            rule.port
+            for rule in new
+            if isinstance(rule, Tunnels) or (isinstance(rule, Segment) and not rule.is_encrypted)
+        )
+
+    def plug_of(
+        self, network_id: str, name: str, mac: str, addresses: tuple[str, ...]
+    ) -> TaskInterface:
+        """Return a task's interface on a network."""
+        return TaskInterface(self._fabric.bridge_of(network_id), name, mac, addresses)
+
+    @_raises_os_error
+    def plug(
+        self,
+        plugs: Iterable[TaskInterface],
+        other: Iterable[str],
+        namespace: int | None,
+        *,
+        has_default_route: bool,
+    ) -> tuple[int, list[int], str]:
+        """Add a task's overlay interfaces, and a gateway interface to the host, which also gets the
+        ``other`` addresses.
+
+        Return the task's namespace, the indexes of the veth peers in the fabric, and the address at
+        which the host reaches the task.
+        """
+        address = self._gateway.lease()
+        descriptor = (
+            namespaces.new() if namespace is None else fork.close_on_fork(os.dup(namespace))
+        )
+        try:
+            taken = self._fabric.clear(descriptor) if namespace is not None else []
+            names = (name for number in count() if (name := f"eth{number}") not in taken)
+            plugs = [attrs.evolve(plug, name=next(names)) for plug in plugs]
+            gateway_interface = self._gateway.plug(
+                next(names), address, has_default_route=has_default_route, more=other
+            )
+            return descriptor, self._fabric.plug(descriptor, [*plugs, gateway_interface]), address
+        except BaseException:
+            os.close(descriptor)
+            self._gateway.release(address)
+            raise
+
+    @_raises_os_error
+    def plug_one(self, plug: TaskInterface, namespace: int) -> tuple[int, list[int], str]:
+        """Add one overlay interface to a stand-alone container. It needs no gateway interface,
+        because its engine provides one. The name is not ``ethN``, which the engine may need later.
+        The result is like that of :meth:`plug`."""
+        plug = attrs.evolve(plug, name=f"overlay{plug.bridge[1:]}")
+        self._fabric.clear(namespace, plug.name)
+        ports = self._fabric.plug(namespace, [plug])
+        return fork.close_on_fork(os.dup(namespace)), ports, ""
+
+    @_raises_os_error
+    def unplug(self, ports: Iterable[int], address: str) -> None:
+        """Remove the interfaces of an ended task, and free its address."""
+        self._fabric.unplug(ports)
+        if address:
+            self._gateway.release(address)

@@ -1,0 +1,152 @@
+"""A running node's structured log events, and its metrics.
+
+Every event goes to the standard logger ``pyswarm.node``, with its name and fields in the message
+and as ``extra`` (``event``, ``node``, ``fields``), so the host's logging configuration applies. The
+list of events is in docs/reference/metrics.md. An :class:`Observer` gets the same events and may
+count or time them; the default one keeps plain numbers that ``cluster.status()`` shows.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Callable, Mapping
+from datetime import UTC, datetime
+from typing import Any, Protocol
+
+from pyswarm._base.exports import exported_by
+from pyswarm.model.strings import printable, printable_document
+
+logger: logging.Logger = logging.getLogger("pyswarm.node")
+
+error_listeners: list[Callable[[str, BaseException], bool]] = []
+"""How a ``LocalSwarm`` learns of failed assertions, whatever the level of the logger. The latest
+listener is asked first, in any thread, and returns whether the node is its own."""
+
+_LEVELS = {
+    "debug": logging.DEBUG,
+    "info": logging.INFO,
+    "warning": logging.WARNING,
+    "error": logging.ERROR,
+    "critical": logging.CRITICAL,
+}
+
+
+@exported_by("pyswarm")
+class Observer(Protocol):
+    """Receives events for metrics or traces. Runs in the node's loop, so it must not wait."""
+
+    def event(self, name: str, fields: Mapping[str, object]) -> None:
+        """Receive an event (the names are in docs/reference/metrics.md)."""
+        ...
+
+    def count(self, name: str, value: float = 1.0) -> None:
+        """Add ``value`` to a counter."""
+        ...
+
+    def observe(self, name: str, value: float) -> None:
+        """Record a measured value, in the unit that the name ends with (``_s``, ``_bytes``)."""
+        ...
+
+
+class SafeObserver:
+    """Protects the node from errors of the program's observer: they are logged, the first one with
+    its traceback, and the node continues."""
+
+    def __init__(self, observer: Observer, node: str) -> None:
+        self._observer = observer
+        self._node = node
+        self._has_failed = False
+
+    def event(self, name: str, fields: Mapping[str, object]) -> None:
+        self._call_observer("event", name, fields)
+
+    def count(self, name: str, value: float = 1.0) -> None:
+        self._call_observer("count", name, value)
+
+    def observe(self, name: str, value: float) -> None:
+        self._call_observer("observe", name, value)
+
+    def _call_observer(self, method: str, *arguments: object) -> None:
+        try:
+            getattr(self._observer, method)(*arguments)
+        except Exception as error:
+            level, exc = ("debug", None) if self._has_failed else ("error", error)
+            self._has_failed = True
+            fields = {"method": method, "error": repr(error), "exc": exc}
+            log_event(self._node, "observer.failed", level, fields)
+
+
+class Counters:
+    """The default observer: counters, and count and sum of measured values."""
+
+    def __init__(self) -> None:
+        self.values: dict[str, float] = {}
+
+    def event(self, name: str, fields: Mapping[str, object]) -> None:
+        self.count(f"events.{name}")
+
+    def count(self, name: str, value: float = 1.0) -> None:
+        self.values[name] = self.values.get(name, 0.0) + value
+
+    def observe(self, name: str, value: float) -> None:
+        self.count(f"{name}.count")
+        self.count(f"{name}.sum", value)
+
+
+@exported_by("pyswarm")
+class JsonFormatter(logging.Formatter):
+    """Formats each record as one line with a JSON object, in which an event's fields keep their
+    names."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        """Return the line."""
+        event, fields = getattr(record, "event", ""), getattr(record, "fields", {})
+        entry: dict[str, Any] = {
+            "time": datetime.fromtimestamp(record.created, UTC).isoformat(),
+            "level": record.levelname.lower(),
+            "logger": record.name,
+        }
+        if event:
+            entry |= {"event": event, "node": getattr(record, "node", "")}
+            entry |= {f"{key}_" if key in entry else key: value for key, value in fields.items()}
+        else:
+            entry["message"] = record.getMessage()
+        if record.exc_info:
+            entry["exception"] = self.formatException(record.exc_info)
+        elif record.exc_text:  # the record comes from the node's own process
+            entry["exception"] = record.exc_text
+        return printable_document(json.dumps(entry, default=str, ensure_ascii=False))
+
+
+def _field_text(key: str, value: object) -> str:
+    """Format a field for an event's message. A ``time`` is in seconds since the epoch."""
+    if key == "time" and isinstance(value, int | float):
+        return datetime.fromtimestamp(value, UTC).isoformat(timespec="seconds")
+    return f"{value}"
+
+
+def announce_error(node: str, error: BaseException) -> None:
+    """Tell the :data:`error_listeners` about an exception that ``node`` has caught and survives."""
+    for listener in error_listeners[::-1]:
+        if listener(node, error):
+            return
+
+
+def log_event(node: str, event: str, level: str, fields: Mapping[str, Any]) -> None:
+    """Write one event to the standard logger. The field ``exc`` adds an exception's traceback."""
+    if (error := fields.get("exc")) is not None:
+        announce_error(node, error)
+    number = _LEVELS[level]
+    if logger.isEnabledFor(number):
+        plain = {key: value for key, value in fields.items() if key != "exc"}
+        text = " ".join(f"{key}={_field_text(key, value)}" for key, value in plain.items())
+        logger.log(
+            number,
+            "%s node=%s %s",
+            event,
+            printable(node),
+            printable(text),
+            exc_info=fields.get("exc"),
+            extra={"event": event, "node": node, "fields": plain},
+        )

@@ -1,0 +1,329 @@
+"""Calls the application's functions from a trio task, and reports those that misbehave.
+
+:func:`call_user` chooses the loop or thread in which a function runs. A :class:`SupervisedCall`
+also covers what can go wrong after its caller has been cancelled: the function may raise during its
+clean-up, swallow the cancellation, or never end.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from math import inf
+from typing import Any
+
+import trio
+
+from pyswarm._io.ioutil.calls import STOPPED, Call, nothing
+from pyswarm._io.ioutil.clock import simulated_clock
+from pyswarm._io.ioutil.determinism import report_wrong_loop
+from pyswarm._io.ioutil.errorgroups import is_cancellation, is_exit, plain_errors
+from pyswarm._io.ioutil.loops import (
+    SHUTDOWN_S,
+    Loop,
+    TaskCancelled,
+    current_loop,
+    is_unattended,
+    trio_loop,
+    user_loop,
+)
+from pyswarm._io.ioutil.observe import announce_error, log_event
+from pyswarm.errors import Cancelled, SwarmError, exception_text
+
+SLOW_S = 30.0
+"""A call that should be brief is reported when it has run for this long."""
+
+CANCEL_AGAIN_FRACTION = 0.1
+"""The fraction of the grace period after which an unprotected function is cancelled again. For a
+lease, the first repeat thereby comes when the next holder can begin."""
+
+_ENDINGS = (trio.Cancelled, asyncio.CancelledError, SystemExit, KeyboardInterrupt, GeneratorExit)
+"""The exceptions with which a cancelled function ends without having failed."""
+
+
+def is_async(function: Callable[..., object]) -> bool:
+    """Return whether ``function`` is an ``async def``, or an object whose ``__call__`` is one."""
+    call = type(function).__call__
+    return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(call)
+
+
+def can_use_threads() -> bool:
+    """Return whether the current trio loop can run the application's blocking functions."""
+    return simulated_clock() is None or trio_loop().has_virtual_threads
+
+
+def _runs_in_thread(function: Callable[..., object], may_block: bool) -> bool:
+    return (may_block or user_loop() is None) and not is_async(function) and can_use_threads()
+
+
+async def call_user(function: Callable[..., Any], *args: Any, may_block: bool = False) -> Any:
+    """Call a plain or async function of the application, from a trio task, and return its result.
+
+    It runs in the application's own loop. For blocking code, which has none, a coroutine runs in
+    this loop and a plain function in a worker thread. With ``may_block``, a plain function always
+    runs in a worker thread, which is abandoned if the caller is cancelled. A loop with a simulated
+    clock uses only virtual threads, since its time would pass while any other thread runs.
+
+    ``SystemExit`` and the like end the block that the caller works for. If nobody would notice that
+    (see :data:`is_unattended`), they become an ordinary error, which the caller logs and survives.
+    """
+    loop = user_loop() or trio_loop()
+    try:
+        if _runs_in_thread(function, may_block):
+            return await call_in_thread(loop, function, *args, abandon=True)
+        return await loop.run(resolve, function, *args)
+    except TaskCancelled:
+        # asyncio.run cancels all tasks at once when it shuts down, so the caller's block is about
+        # to end. An error before that would be reported as a failure, and the function retried.
+        await trio.sleep(SHUTDOWN_S)
+        raise
+    except BaseException as error:
+        if is_exit(error) and is_unattended.get():
+            raise _as_exception(error) from error
+        raise
+
+
+async def call_in_thread(
+    loop: Loop, function: Callable[..., Any], *args: Any, abandon: bool = False
+) -> Any:
+    """Call a plain function in a worker thread. If it returns an awaitable, as a lambda that calls
+    an async function does, await that in ``loop``."""
+    # The result is wrapped, because trio would refuse a bare coroutine.
+    (result,) = await trio_loop().run_in_thread(lambda: (function(*args),), abandon=abandon)
+    return await loop.run(resolve, lambda: result) if inspect.isawaitable(result) else result
+
+
+async def resolve(function: Callable[..., Any], *args: Any) -> Any:
+    """Return ``function(*args)``, awaited if it is awaitable."""
+    try:
+        result = function(*args)
+        return await result if inspect.isawaitable(result) else result
+    except Exception as error:
+        report_wrong_loop(error)
+        raise
+
+
+def failure_in(error: BaseException | None) -> BaseException | None:
+    """Return what is left of a function's exception without cancellations and requests to exit."""
+    if isinstance(error, BaseExceptionGroup) and not isinstance(error, Exception):
+        error = error.split(_ENDINGS)[1]
+        while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
+            error = error.exceptions[0]
+    return None if isinstance(error, _ENDINGS) else error
+
+
+def _as_exception(error: BaseException) -> Exception:
+    if isinstance(error, Exception):
+        return error
+    wrapped = RuntimeError(f"the function raised {error!r}")
+    wrapped.__cause__ = error
+    return wrapped
+
+
+class SupervisedCall:
+    """One call of an application's function, which log events of ``node`` call ``name``.
+
+    A cancelled caller waits for an async function to end, and logs a warning if that takes longer
+    than ``grace`` seconds. Once ``unprotected`` is set, the function is cancelled again at
+    intervals. A function that runs for ``slow`` seconds gets a warning too.
+    """
+
+    waits_for_thread = False
+    """Whether a cancelled caller gives a thread the grace period, or abandons it at once."""
+
+    def __init__(
+        self,
+        node: str,
+        name: str,
+        *,
+        grace: float = SHUTDOWN_S,
+        slow: float = inf,
+        unprotected: trio.Event | None = None,
+    ) -> None:
+        self._node = node
+        self._name = name
+        self._grace = grace
+        self._slow = slow
+        self._unprotected = trio.Event() if unprotected is None else unprotected
+        self._cancel_again: Callable[[], None] = nothing
+        self._error: BaseException | None = None  # the function's, until it has been passed on
+        # The function can outlast `run` in a thread, or in an asyncio loop that has been stopped.
+        self._is_running = self._has_returned = False
+        self._state_lock = threading.Lock()
+        self.uses_thread: bool = False
+        self.is_overdue: bool = False
+        """Whether the function has outlasted the grace period after its cancellation."""
+        self.ended: trio.Event = trio.Event()
+        """Set when the function has ended, which can be after :meth:`run` has."""
+
+    async def run(self, function: Callable[..., Any], *args: Any, may_block: bool = False) -> Any:
+        """Do what :func:`call_user` does. If the caller is cancelled, an exception of the function
+        goes to :meth:`on_late_error` instead."""
+        self.uses_thread = _runs_in_thread(function, may_block)
+        wrapper = self._call_in_thread if self.uses_thread else self._call_in_loop
+        outcome = Call(function, args)  # the nursery would wrap an exception in a group
+        with plain_errors():
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._supervise)
+                try:
+                    call = partial(wrapper, trio_loop(), function, args)
+                    return await call_user(call, may_block=may_block)
+                except BaseException as error:
+                    is_cancelled = trio.current_effective_deadline() == -inf
+                    if is_exit(error) or not (is_cancelled or is_cancellation(error)):
+                        self._error, outcome.error = None, error
+                finally:
+                    with self._state_lock:
+                        self._has_returned, has_ended = True, not self._is_running
+                    if has_ended:
+                        self._end()
+        if outcome.error is None:
+            await trio.lowlevel.checkpoint()
+            raise Cancelled(STOPPED)  # a shield has come between the caller and its cancellation
+        return outcome.result()
+
+    def on_late_error(self, error: Exception) -> None:
+        """Report an exception that the function has raised after its caller was cancelled."""
+        self._log("callback.failed", "error", error=exception_text(error), exc=error)
+
+    def on_cancel_thread(self) -> None:
+        """Ask a function that runs in a thread to return."""
+
+    def on_overdue(self) -> None:
+        """Note that :attr:`is_overdue` has become true."""
+
+    def on_end(self) -> None:
+        """Note that the function has ended."""
+
+    async def _call_in_loop(
+        self, home: Loop, function: Callable[..., Any], args: tuple[Any, ...]
+    ) -> Any:
+        self._cancel_again = current_loop().forced_canceller()
+        with self._enclosing(home) as is_wanted:
+            return await resolve(function, *args) if is_wanted else None
+
+    def _call_in_thread(
+        self, home: Loop, function: Callable[..., Any], args: tuple[Any, ...]
+    ) -> Any:
+        with self._enclosing(home) as is_wanted:
+            result = function(*args) if is_wanted else None
+        if inspect.isawaitable(result) and not self._has_returned:
+            return self._call_in_loop(home, lambda: result, ())
+        return result
+
+    @contextmanager
+    def _enclosing(self, home: Loop) -> Iterator[bool]:
+        """Enclose the function, in any thread. Yields False if its caller has left already."""
+        with self._state_lock:
+            is_wanted = self._is_running = not self._has_returned
+        try:
+            yield is_wanted
+        except BaseException as error:
+            self._error = error
+            raise
+        finally:
+            with self._state_lock:
+                self._is_running, is_last = False, is_wanted and self._has_returned
+            if is_last:
+                home.soon(self._end, self._report_error)
+
+    def _end(self) -> None:
+        self._report_error()
+        self.ended.set()
+        self.on_end()
+
+    def _report_error(self) -> None:
+        error, self._error = self._error, None
+        if (failure := failure_in(error)) is not None:
+            self.on_late_error(_as_exception(failure))
+
+    async def _supervise(self) -> None:
+        try:
+            if self._slow < inf and not await self._ends_within(self._slow):
+                self._log("callback.slow", "warning", running_s=self._slow)
+            await self.ended.wait()
+        except trio.Cancelled:  # not raised again, so that it never joins the function's exception
+            if not self.ended.is_set():
+                with trio.CancelScope(shield=True):
+                    await self._supervise_clean_up()
+
+    async def _supervise_clean_up(self) -> None:
+        if self.uses_thread:
+            self.on_cancel_thread()
+        await trio.lowlevel.checkpoint()  # most functions end at once
+        overdue_at = trio.current_time() + self._grace
+        while self._is_awaited():
+            is_unprotected, now = self._unprotected.is_set(), trio.current_time()
+            interval = self._grace * CANCEL_AGAIN_FRACTION
+            pause = interval if self.is_overdue else min(interval, overdue_at - now)
+            if await self._ends_within(max(pause, 0.0)):
+                return
+            if not self.is_overdue and trio.current_time() >= overdue_at:
+                self.is_overdue = True
+                self._log("callback.overdue", "warning", cancelled_s=self._grace)
+                self.on_overdue()
+            if is_unprotected:
+                self._cancel_again()
+
+    def _is_awaited(self) -> bool:
+        if self.ended.is_set():
+            return False
+        if self.uses_thread and self.waits_for_thread and not self.is_overdue:
+            return True
+        return not self._has_returned
+
+    async def _ends_within(self, seconds: float) -> bool:
+        with trio.move_on_after(seconds):
+            await self.ended.wait()
+        return self.ended.is_set()
+
+    def _log(self, event: str, level: str, **fields: object) -> None:
+        log_event(self._node, event, level, {"callback": self._name, **fields})
+
+
+class _DriverCall(SupervisedCall):
+    def on_late_error(self, error: Exception) -> None:
+        announce_error(self._node, error)
+        withheld = without_message(error)
+        self._log("callback.failed", "error", error=type(error).__name__, exc=withheld)
+
+
+async def call_driver(node: str, name: str, function: Callable[..., Any], request: object) -> Any:
+    """Call a driver of the application, and log an unexpected exception.
+
+    A cancelled caller does not wait for the driver, so its timeout holds whatever the driver does.
+    The log omits the exception's message, which may contain the driver's credentials.
+    """
+    unprotected, returned = trio.Event(), trio.Event()
+    unprotected.set()
+    call = _DriverCall(node, name, unprotected=unprotected)
+    results: list[Any] = []
+    errors: list[Exception] = [Cancelled(STOPPED)]
+
+    async def run() -> None:
+        is_unattended.set(True)
+        try:
+            results.append(await call.run(function, request, may_block=True))
+        except Exception as error:
+            errors.append(error)
+            if not isinstance(error, SwarmError):
+                call.on_late_error(error)
+
+    cancel = trio_loop().spawn(run, on_done=returned.set)
+    try:
+        await returned.wait()
+    finally:
+        cancel()
+    if not results:
+        raise errors.pop()
+    return results[0]
+
+
+def without_message(error: Exception) -> Exception:
+    """Return an exception that has the traceback of ``error``, but only the name of its class."""
+    withheld = Exception(f"{type(error).__name__} (the message is withheld: it may hold a secret)")
+    return withheld.with_traceback(error.__traceback__)

@@ -1,0 +1,265 @@
+"""Gets a starting node its network address and, over TLS, its certificate.
+
+A :class:`Location` reserves an address before the node runs. Over TLS it also has the node's
+certificate, which the node keeps in its own state.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+
+import attrs
+import trio
+
+from pyswarm._core.node import RecoveredLog
+from pyswarm._core.node.messages import JoinReply, JoinRequest
+from pyswarm._core.node.record import NodeRecord
+from pyswarm._io.ioutil import addresses
+from pyswarm._io.ioutil.clock import SystemClock
+from pyswarm._io.ioutil.observe import log_event
+from pyswarm._runtime.network import Network
+from pyswarm._runtime.node_disk import Disk
+from pyswarm._runtime.tls import Credentials, NodeNetwork, TlsNetwork, expiry, joining
+from pyswarm._runtime.tls.external import SigningFunction, issue
+from pyswarm.ca import JoinToken
+from pyswarm.errors import (
+    CertificateExpired,
+    FailedPrecondition,
+    InvalidArgument,
+    ManagerMoved,
+    SwarmError,
+)
+from pyswarm.model import Identity, NodeDescription, Swarm
+
+NO_CERTIFICATE = "this node has no certificate: its swarm used an in-memory network"
+ADDRESSES = "addresses"  # the name of the blob with the addresses of the node's last run
+
+
+@attrs.frozen
+class Location:
+    """A node's network and its address in it."""
+
+    network: Network
+    addr: str
+
+    def use_credentials(self, disk: Disk, credentials: Credentials | None) -> None:
+        """Use these credentials from now on, also after a restart."""
+        if isinstance(self.network, NodeNetwork):
+            assert credentials is not None
+            self.network.credentials = credentials
+            disk.certificates.put(credentials)
+
+    async def load_credentials(
+        self, disk: Disk, record: NodeRecord, log: RecoveredLog | None
+    ) -> None:
+        """Load the credentials from the node's disk. A manager replaces expired credentials at
+        once; other nodes replace them when they reach a manager.
+
+        Raises ``CertificateExpired``, ``ForeignCertificate``, and ``FailedPrecondition`` if there
+        are no credentials.
+        """
+        if not isinstance(self.network, NodeNetwork):
+            return
+        credentials, now = disk.certificates.load(), SystemClock().realtime()
+        if credentials is None:
+            raise FailedPrecondition(NO_CERTIFICATE, hint="join the swarm with a token")
+        credentials.check_own(record.identity, now)
+        self.network.credentials = credentials
+        if now <= credentials.certificate.not_after or log is None or not record.member_id:
+            return
+        store = await trio.to_thread.run_sync(expiry.replay_log, log)
+        try:
+            self.use_credentials(
+                disk,
+                await expiry.renew_from_store(credentials, store, now, self.network.external_ca),
+            )
+        except SwarmError as problem:
+            if all(manager.node_id == record.identity.node_id for manager in record.managers):
+                raise CertificateExpired(
+                    f"the certificate has expired and cannot be renewed: {problem.message}",
+                    hint="nothing was changed; check this host's clock, and that the swarm's "
+                    "external CA works and is passed as TlsNetwork(external_ca=…)",
+                ) from None
+
+    def save_addresses(self, disk: Disk, data_path: str) -> None:
+        """Store the node's addresses for :func:`former_addresses`."""
+        if not isinstance(self.network, NodeNetwork):
+            return
+        listen = self.network.listen
+        is_implied = (
+            addresses.is_local_address(self.addr) if listen.is_any else self.addr == str(listen)
+        )
+        saved = {
+            "node": self.addr,
+            "listen": str(listen),
+            "advertise": None if is_implied else self.addr,
+            "data_path": data_path or None,
+        }
+        disk.save(ADDRESSES, json.dumps(saved).encode())
+
+    def with_tls_info(self, description: NodeDescription) -> NodeDescription:
+        """Return ``description`` with the roots that the node trusts and the issuer of its
+        certificate."""
+        if not isinstance(self.network, NodeNetwork) or self.network.credentials is None:
+            return description
+        return attrs.evolve(description, tls=self.network.credentials.tls)
+
+    def close(self) -> None:
+        """Release the address, because no node started."""
+        if isinstance(self.network, NodeNetwork):
+            self.network.close()
+
+
+@attrs.frozen
+class FormerAddresses:
+    """The addresses for a restart; None means the default for that address."""
+
+    listen: str | None = None
+    advertise: str | None = None
+    data_path: str | None = None
+
+
+def former_addresses(disk: Disk, record: NodeRecord) -> FormerAddresses:
+    """Return the addresses of the node's last run, if they are still valid.
+
+    They are invalid if a restore gave the node another address, or if this host no longer has them.
+    Older versions did not store them. In these cases, the defaults are derived from the advertised
+    address.
+    """
+    saved = json.loads(disk.directory.state.load(ADDRESSES) or b"{}")
+    if saved.get("node") != record.addr or not addresses.is_local_address(saved["listen"]):
+        return FormerAddresses()
+    data_path = saved["data_path"]
+    has_data_path = data_path is not None and addresses.is_local_address(data_path)
+    return FormerAddresses(
+        saved["listen"], saved["advertise"], data_path if has_data_path else None
+    )
+
+
+def check_addresses(network: Network, listen: str | None, advertise: str | None) -> None:
+    """Raise ``InvalidArgument`` for addresses that are invalid on any host."""
+    if not isinstance(network, TlsNetwork):
+        if listen is not None:
+            raise InvalidArgument(
+                "a listening address needs a network with sockets", hint="network=TlsNetwork()"
+            )
+        return
+    listen_address = addresses.listen_address(listen)
+    if advertise is not None:
+        addresses.advertise_address(
+            advertise, attrs.evolve(listen_address, port=listen_address.port or 1)
+        )
+
+
+def data_path_address(text: str) -> str:
+    """Return the IP address for the node's overlay traffic, or "" for an empty string. Raises
+    ``InvalidArgument``."""
+    return addresses.data_path_address(text) if text else ""
+
+
+MOVED_HINT = (
+    "let it advertise {} again; or demote it, let it leave and join it again; if it is the "
+    "only manager, restart it with force_new_cluster, which keeps its state"
+)
+
+
+def check_not_moved(location: Location, known_addr: str) -> None:
+    """Raise ``ManagerMoved`` unless a manager has the address at which the other nodes know it.
+    Workers may return at any address: their next session announces the new address.
+    """
+    if isinstance(location.network, NodeNetwork) and location.addr != known_addr:
+        raise ManagerMoved(
+            f"the swarm knows this manager at {known_addr}, and it would be at {location.addr} now",
+            hint=MOVED_HINT.format(known_addr),
+        )
+
+
+def preferred_address(network: Network, record: NodeRecord, listen: str | None) -> str:
+    """Return the former address of a node that restarts without an ``advertise_addr``.
+
+    If the host no longer has that address, a worker takes the host's new address. A manager keeps
+    the address in its log, since it may be behind a NAT, and logs a warning that explains what to
+    do if it is not.
+    """
+    if not isinstance(network, TlsNetwork) or addresses.is_local_address(record.addr):
+        return record.addr
+    if listen is not None and not addresses.listen_address(listen).is_any:
+        return record.addr  # the listening address determines the advertised address
+    if not record.member_id:
+        return addresses.moved_address(record.addr)
+    log_event(
+        record.identity.node_id,
+        "address.foreign",
+        "warning",
+        {
+            "addr": record.addr,
+            "hint": "this host does not have the address that the swarm knows its manager by: fine "
+            "behind a NAT; " + MOVED_HINT.format(record.addr),
+        },
+    )
+    return record.addr
+
+
+def reserve_address(
+    network: Network, listen: str | None, advertise: str | None, preferred: str | None = None
+) -> Location:
+    """Reserve the requested address, or else the node's previous address (``preferred``), or else
+    any free address."""
+    if isinstance(network, TlsNetwork):
+        node_network = network.for_node(listen, advertise, preferred)
+        return Location(node_network, node_network.advertised)
+    endpoint = network.attach(advertise or preferred, lambda: None, lambda *_: None)
+    endpoint.close()
+    return Location(network, endpoint.addr)
+
+
+async def first_credentials(
+    location: Location, swarm: Swarm, identity: Identity
+) -> Credentials | None:
+    """Return the credentials of a swarm's first node. The node signs its own certificate, unless
+    the certificate authority is external."""
+    if not isinstance(location.network, NodeNetwork):
+        return None
+    return await issue_credentials(swarm, identity, location.network.external_ca)
+
+
+async def issue_credentials(
+    swarm: Swarm, identity: Identity, external: SigningFunction | None
+) -> Credentials:
+    """Return a new key, with a certificate from the swarm's certificate authority."""
+    key, csr = joining.new_key_and_csr()
+    chain = await issue(
+        swarm.root_ca,
+        csr,
+        identity,
+        now=SystemClock().realtime(),
+        expiry_s=swarm.spec.ca.node_cert_expiry,
+        external=external,
+    )
+    return Credentials(key, chain, swarm.root_ca.cert)
+
+
+async def join_by_certificate(
+    network: TlsNetwork,
+    listen: str | None,
+    advertise: str | None,
+    remotes: Sequence[str],
+    request: JoinRequest,
+) -> tuple[Location, JoinReply, Credentials]:
+    """Pin the root certificate, reserve an address, and join. Raises the error with which the
+    manager rejects the node, ``FingerprintMismatch`` or ``Unavailable``."""
+    for remote in remotes:
+        addresses.split(remote)
+    root, local_host = await joining.pinned_root(remotes, JoinToken.parse(request.token))
+    if advertise is None and addresses.listen_address(listen).is_any:
+        advertise = local_host  # the local address of the connection to the managers
+    location = reserve_address(network, listen, advertise)
+    try:
+        key, csr = joining.new_key_and_csr()
+        request = attrs.evolve(request, addr=location.addr, csr=csr)
+        reply, credentials = await joining.join(remotes, root, request, key)
+    except BaseException:
+        location.close()
+        raise
+    return location, reply, credentials

@@ -1,0 +1,366 @@
+"""Streams the log lines of tasks from their nodes to a manager.
+
+The manager requests the log from the task's node batch by batch, with numbered requests
+(``LogsRequest``). The node waits a little for lines and answers (``LogsResponse``); a repeated
+request gets the same answer. So the reader sets the pace, a lost message costs a repeated request,
+and the stream of a reader that disappears times out. Only runtimes exchange these messages; the
+machines do not see them. Nodes answer only requests from managers.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import aclosing, asynccontextmanager, suppress
+from typing import Any, ClassVar, Protocol
+
+import attrs
+import trio
+
+from pyswarm._base.env import system_entropy
+from pyswarm._core.agent import LogLine, TaskGone
+from pyswarm._io.ioutil.errorgroups import run_alongside
+from pyswarm._runtime.node import RunningNode
+from pyswarm._runtime.tls import wire
+from pyswarm.errors import (
+    Internal,
+    InvalidArgument,
+    SwarmError,
+    Unavailable,
+    exception_text,
+    from_wire,
+)
+
+# The maximum lines in one message: about ten kilobytes, so that a reader can stop soon.
+BATCH_LINES_MAX = 256
+BATCH_BYTES = 1024 * 1024  # a message takes no further line once it is this large
+POLL_S = 5.0  # how long a node waits for lines before it answers with an empty batch
+RESPONSE_TIMEOUT_S = POLL_S + 5.0  # after this time, the request was lost or the node is gone
+ATTEMPTS_MAX = 3  # attempts at one request before the node counts as gone
+IDLE_S = 30.0  # a node stops reading a log after this long without a further request
+STREAMS_MAX = 256  # readers that a node serves at once; each holds a log open
+Lines = tuple[LogLine, ...]
+LineSink = Callable[[Lines], Awaitable[None]]
+
+
+@attrs.frozen
+class LogQuery:
+    """Selects lines of a task's log."""
+
+    task_id: str
+    since: float = 0.0
+    follow: bool = False
+    tail: int | None = None
+    """The number of last lines. As in Docker, both streams are counted together."""
+    stdout: bool = True
+    stderr: bool = True
+
+    def includes(self, line: LogLine) -> bool:
+        """Return whether the line's stream is selected."""
+        return self.stderr if line.stream == "stderr" else self.stdout
+
+
+@attrs.frozen
+class LogsRequest:
+    """A reader requests the next lines. ``stream`` identifies the reader, and ``question`` is the
+    request's sequence number, starting at 1."""
+
+    stream: int
+    question: int
+    query: LogQuery
+
+
+@attrs.frozen
+class LogsCancel:
+    """A reader needs no more lines."""
+
+    stream: int
+
+
+@attrs.frozen
+class LogsResponse:
+    """A node's response to the request with the same ``stream`` and sequence number (``question``).
+    ``ended`` means that no more lines follow, and ``error`` holds the cause in its wire form."""
+
+    stream: int
+    question: int
+    lines: Lines = attrs.field(default=(), repr=False)
+    ended: bool = False
+    error: dict[str, Any] | None = None
+
+
+class LogSource(Protocol):
+    """Fetches the log lines of any task of the swarm."""
+
+    async def fetch(self, node_id: str, addr: str, query: LogQuery, put: LineSink) -> None:
+        """Call ``await put(lines)`` for every batch. Raises an error if the log cannot be read."""
+        ...
+
+
+class Broker:
+    """Exchanges messages with the brokers of other nodes. ``questions`` lists the request classes,
+    which only managers may send. ``answers`` is the response class, which every node may send."""
+
+    questions: ClassVar[tuple[type, ...]]
+    answers: ClassVar[type]
+
+    def __init__(self, node: RunningNode, nursery: trio.Nursery) -> None:
+        self._node = node
+        self._nursery = nursery
+        self._token = trio.lowlevel.current_trio_token()
+        # Request numbers start at a random value, so that a restarted node cannot mistake answers
+        # to its previous run for answers to this run.
+        self._numbers = itertools.count(int.from_bytes(system_entropy(6), "big"))
+        for kind in (*self.questions, self.answers):
+            node.message_handlers[kind] = self._on_message
+
+    def _on_message(self, identity: Any, addr: str, message: Any) -> None:
+        """Receive a message from another node's broker, on any thread."""
+        if identity is None or identity.swarm_id != self._node.machine.identity.swarm_id:
+            return
+        if identity.is_manager or not isinstance(message, self.questions):
+            with suppress(trio.RunFinishedError):
+                self._token.run_sync_soon(self._take, identity.node_id, addr, message)
+
+    def _take(self, sender: str, addr: str, message: Any) -> None:
+        """Handle a message in the node's loop."""
+        raise AssertionError("abstract")
+
+
+class LogBroker(Broker):
+    """Sends the logs of this node's tasks, and fetches the logs of tasks on other nodes."""
+
+    questions: ClassVar[tuple[type, ...]] = (LogsRequest, LogsCancel)
+    answers = LogsResponse
+
+    def __init__(self, node: RunningNode, nursery: trio.Nursery) -> None:
+        super().__init__(node, nursery)
+        self._serving: dict[tuple[str, int], trio.MemorySendChannel[LogsRequest]] = {}
+        self._reading: dict[int, tuple[str, trio.MemorySendChannel[LogsResponse]]] = {}
+        """For each stream, the id of the node that has the log and the channel for its
+        responses."""
+
+    def _take(
+        self, sender: str, addr: str, message: LogsRequest | LogsCancel | LogsResponse
+    ) -> None:
+        if isinstance(message, LogsResponse):
+            source_node, reader = self._reading.get(message.stream, ("", None))
+            if reader is not None and source_node == sender:
+                with suppress(trio.WouldBlock):
+                    reader.send_nowait(message)
+            return
+        key = (sender, message.stream)
+        channel = self._serving.get(key)
+        if isinstance(message, LogsCancel):
+            if channel is not None:
+                channel.close()
+        elif channel is not None:
+            with suppress(trio.WouldBlock, trio.ClosedResourceError):
+                channel.send_nowait(message)
+        elif len(self._serving) < STREAMS_MAX and not self._nursery.cancel_scope.cancel_called:
+            self._serving[key], requests = trio.open_memory_channel[LogsRequest](2)
+            self._serving[key].send_nowait(message)
+            self._nursery.start_soon(self._serve, key, addr, message.query, requests)
+
+    # -- serving
+
+    async def _serve(
+        self,
+        key: tuple[str, int],
+        addr: str,
+        query: LogQuery,
+        requests: trio.MemoryReceiveChannel[LogsRequest],
+    ) -> None:
+        response = LogsResponse(key[1], 0)
+        try:
+            async with self._batches(query) as batches:
+                while not response.ended:
+                    request = await _next_request(requests)
+                    if request is None:
+                        return
+                    if request.question != response.question:
+                        response = await _answer(batches, request)
+                    self._node.send(addr, response, key[0])
+        finally:
+            del self._serving[key]
+
+    @asynccontextmanager
+    async def _batches(self, query: LogQuery) -> AsyncIterator[_Batches]:
+        """Yield the log of a task on this node, in batches."""
+        send, receive = trio.open_memory_channel[LogLine](BATCH_LINES_MAX)
+        batches = _Batches(receive)
+        executor = self._node.bridge.executor
+
+        async def pump() -> None:
+            lines = executor.logs(
+                query.task_id, since=query.since, follow=query.follow, tail=query.tail
+            )
+            async with send:
+                try:
+                    async with aclosing(lines) as open_lines:
+                        async for line in open_lines:
+                            if query.includes(line):
+                                await send.send(line)
+                except TaskGone:
+                    pass  # nothing was written, or all of it is gone: the log is empty
+                except SwarmError as problem:
+                    batches.error = problem
+                except Exception as bug:  # it fails this reader, not the node
+                    batches.error = Internal(exception_text(bug))
+
+        async with run_alongside(pump):
+            yield batches
+
+    # -- fetching
+
+    async def fetch(self, node_id: str, addr: str, query: LogQuery, put: LineSink) -> None:
+        """Call ``await put(lines)`` for every batch, from this node or from the node at ``addr``.
+
+        Raises ``Unavailable`` if that node does not answer, and the errors of its executor.
+        """
+        if node_id == self._node.machine.node_id:
+            async with self._batches(query) as batches:
+                while (lines := await batches.take()) is not None:
+                    await put(lines)
+            if batches.error is not None:
+                raise batches.error
+            return
+        stream = next(self._numbers)
+        send, responses = trio.open_memory_channel[LogsResponse](2)
+        self._reading[stream] = node_id, send
+        try:
+            for number in itertools.count(1):
+                request = LogsRequest(stream, number, query)
+                response = await self._request_batch(node_id, addr, request, responses)
+                if response.lines:
+                    await put(response.lines)
+                if response.error is not None:
+                    raise from_wire(response.error)
+                if response.ended:
+                    return
+        finally:
+            del self._reading[stream]
+            self._node.send(addr, LogsCancel(stream), node_id)
+
+    async def _request_batch(
+        self,
+        node_id: str,
+        addr: str,
+        request: LogsRequest,
+        responses: trio.MemoryReceiveChannel[LogsResponse],
+    ) -> LogsResponse:
+        for _ in range(ATTEMPTS_MAX):
+            if not self._node.send(addr, request, node_id):
+                break
+            with trio.move_on_after(RESPONSE_TIMEOUT_S):
+                while True:
+                    response = await responses.receive()
+                    if response.question == request.question:
+                        return response
+        raise Unavailable(f"the node at {addr} does not answer: its logs cannot be read")
+
+
+class _Batches:
+    """Lines of one task that wait for the next request."""
+
+    def __init__(self, receive: trio.MemoryReceiveChannel[LogLine]) -> None:
+        self._receive = receive
+        self.error: SwarmError | None = None  # the executor's error, which ended the log
+
+    async def take(self) -> Lines | None:
+        """Wait for at least one line, and return the available lines; None at the end of the
+        log."""
+        try:
+            lines = [await self._receive.receive()]
+        except trio.EndOfChannel:
+            return None
+        size = len(lines[0].data)
+        while len(lines) < BATCH_LINES_MAX and size < BATCH_BYTES:
+            try:
+                lines.append(self._receive.receive_nowait())
+            except (trio.WouldBlock, trio.EndOfChannel):
+                break
+            size += len(lines[-1].data)
+        return tuple(lines)
+
+
+async def _next_request(requests: trio.MemoryReceiveChannel[LogsRequest]) -> LogsRequest | None:
+    """Return the reader's next request; None if it has finished or disappeared."""
+    with trio.move_on_after(IDLE_S), suppress(trio.EndOfChannel):
+        return await requests.receive()
+    return None
+
+
+async def _answer(batches: _Batches, request: LogsRequest) -> LogsResponse:
+    """Return the next lines or the end of the log, or an empty response after ``POLL_S``."""
+    with trio.move_on_after(POLL_S):
+        lines = await batches.take()
+        if lines is not None:
+            return LogsResponse(request.stream, request.question, lines)
+        error = batches.error.to_wire() if batches.error is not None else None
+        return LogsResponse(request.stream, request.question, (), True, error)
+    return LogsResponse(request.stream, request.question)
+
+
+# -- the wire form of the messages
+
+_STREAMS = ("stdout", "stderr")
+
+
+def _encode_response(response: LogsResponse) -> Any:
+    lines = [(line.stream, line.time, line.data) for line in response.lines]
+    return (response.stream, response.question, lines, response.ended, response.error)
+
+
+def _decode_response(content: Any) -> LogsResponse:
+    stream, question, lines, ended, error = content
+    check = wire.check_plain
+    if error is not None:
+        check(error, dict)
+        check(error.get("details"), dict)
+    return LogsResponse(
+        check(stream, int),
+        check(question, int),
+        tuple([_decode_line(*line) for line in lines]),
+        check(ended, bool),
+        error,
+    )
+
+
+def _decode_line(stream: Any, time: Any, data: Any) -> LogLine:
+    if stream not in _STREAMS:
+        raise InvalidArgument("a log line has an unknown stream")
+    return LogLine(stream, wire.check_plain(time, float, int), wire.check_plain(data, bytes))
+
+
+def _decode_request(content: Any) -> LogsRequest:
+    stream, question, task_id, since, follow, tail, stdout, stderr = content
+    check = wire.check_plain
+    query = LogQuery(
+        check(task_id, str),
+        check(since, float, int),
+        check(follow, bool),
+        None if tail is None else check(tail, int),
+        check(stdout, bool),
+        check(stderr, bool),
+    )
+    return LogsRequest(check(stream, int), check(question, int), query)
+
+
+wire.register(
+    40,
+    LogsRequest,
+    wire.Sender.MANAGER,
+    encode=lambda request: (request.stream, request.question, *attrs.astuple(request.query)),
+    decode=_decode_request,
+)
+wire.register(41, LogsCancel, wire.Sender.MANAGER)
+wire.register(
+    42,
+    LogsResponse,
+    wire.Sender.MEMBER,
+    lane=wire.Lane.BULK,
+    is_for_managers=True,
+    encode=_encode_response,
+    decode=_decode_response,
+)

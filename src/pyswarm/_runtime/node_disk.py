@@ -1,0 +1,401 @@
+"""A node's disk, as its runtime uses it: the log, a few small records, the agent's tasks.
+
+The state is kept in a directory or in memory (``state_dir=None``). Both are a
+:class:`~pyswarm.storage.StateDirectory`. A :class:`MemoryDirectory` outlives a node that
+crashes, so a node can be started again from it.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from functools import partial
+from itertools import islice
+from pathlib import Path
+
+import attrs
+import msgpack
+import trio
+
+from pyswarm._base.env import Entropy, system_entropy
+from pyswarm._core.agent import SavedTask
+from pyswarm._core.node import NodeRecord, RecoveredLog
+from pyswarm._core.node.record import RECORD, is_init_unfinished
+from pyswarm._core.store.entry import stated_format
+from pyswarm._io.ioutil.waiter import Waiter
+from pyswarm._runtime.tls.keyfiles import CertificateStore, certificate_store
+from pyswarm.errors import InvalidArgument, NewerFormat
+from pyswarm.model import Identity, Task, TaskStatus
+from pyswarm.model.formats import FORMAT, STATED_FORMAT, fits
+from pyswarm.model.wire import decode_trusted, encode
+from pyswarm.raft import Entry, EntryKind, HardState, Ready, Snapshot, unpack_slices
+from pyswarm.secretstore import UnlockKey
+from pyswarm.storage import (
+    Batch,
+    FileDirectory,
+    Identity as LogIdentity,
+    LogStorage,
+    MemoryDirectory,
+    MissingFile,
+    StateDirectory,
+)
+from pyswarm.storage.filestorage import FileStorage
+from pyswarm.storage.keyvalue import KeyValueDirectory, Storage, set_aside_values
+from pyswarm.storage.protocol import FORMAT_RECORD, SyncTimes
+
+TASK_PREFIX = "task/"  # names of the agent's records
+LOG = "log"
+"""The name of the marker record that shows that the log has been written to. A member whose log is
+missing has lost its votes, and must not be mistaken for a member that never voted."""
+
+Done = Callable[[BaseException | None], None]
+"""Called on the node's loop with None once the data is on disk, or with the error."""
+
+
+@attrs.frozen
+class RecoveredState:
+    """The contents of a disk at opening. ``record`` is None if no node ever used the disk."""
+
+    record: NodeRecord | None = None
+    log: RecoveredLog | None = None
+    tasks: dict[str, SavedTask] = attrs.field(factory=dict)
+
+    @property
+    def is_init_unfinished(self) -> bool:
+        """Whether the first node of a swarm stopped before it wrote the swarm to its log. No other
+        node can be a member of that swarm."""
+        return self.record is not None and is_init_unfinished(self.record, self.log)
+
+    is_unfounded = is_init_unfinished  # the name in earlier releases
+
+
+@attrs.frozen
+class _Move:
+    """The first log entry in a newer format."""
+
+    index: int
+    format: int
+
+
+class Disk:
+    """One node's state. Writes are queued and done in order, on the directory's own thread."""
+
+    def __init__(self, directory: StateDirectory) -> None:
+        self.directory = directory
+        self.path: Path | None = directory.path if isinstance(directory, FileDirectory) else None
+        self.certificates: CertificateStore = certificate_store(directory)
+        self.notes: tuple[str, ...] = directory.notes
+        """Descriptions of the data that was truncated or removed on opening, because the last run
+        ended in the middle of a write."""
+        self._identity: Identity | None = None
+        self._log: LogStorage | None = None
+        self._has_log_marker = directory.state.load(LOG) is not None
+        self._format = int(directory.state.load(FORMAT_RECORD) or 1)
+        self._final_format = self._format  # needed by the data that no leader can replace
+        self._moves: list[_Move] = []  # in the order of the log, until a snapshot covers them
+        self._state_write_failed = False
+        self._held_readies = 0
+        self._failed_ready: tuple[int, BaseException] | None = None
+
+    @property
+    def is_persistent(self) -> bool:
+        """Whether the state outlives the node, so that the node can restart from it."""
+        return not isinstance(self.directory, MemoryDirectory)
+
+    is_lasting = is_persistent  # the name in earlier releases
+
+    def load(self) -> RecoveredState:
+        """Return the stored state. Blocking; call it once, before anything is written. Raises
+        ``MissingFile``, the errors of :meth:`.FileStorage.load`, and ``InvalidArgument`` for a
+        record that is not a node's."""
+        if self._format > FORMAT:
+            raise NewerFormat(
+                f"the node's state is in format {self._format}; this version reads up to {FORMAT}",
+                hint="start the version of pyswarm that wrote it, or a later one",
+                details={"format": self._format},
+            )
+        blob = self.directory.state.load(RECORD)
+        if blob is None:
+            if self.directory.has_log():
+                raise MissingFile("state")  # without it, the log's owner is unknown
+            return RecoveredState()
+        record = NodeRecord.from_bytes(blob)
+        self.belongs_to(record.identity)
+        log: RecoveredLog | None = None
+        directory = self.directory
+        was_dropped = isinstance(directory, FileDirectory) and directory.finish_dropping_log()
+        if record.member_id:
+            if self._has_log_marker and not was_dropped and not directory.has_log():
+                raise MissingFile("raft")
+            recovered = self._open_log().load()
+            # A Raft member that has written nothing yet has its epoch from the record.
+            state = HardState(epoch=record.epoch) if recovered.is_empty else recovered.hard_state
+            log = RecoveredLog(record.member_id, state, recovered.snapshot, recovered.entries)
+            self.notes += recovered.notes
+            self._final_format = 1
+            self._follow_log(log.entries, log.snapshot)
+            if self._needed_format() < self._format:  # a task or an earlier log has set the mark
+                self._final_format = self._format
+        return RecoveredState(record, log, dict(self._load_tasks()))
+
+    def _load_tasks(self) -> list[tuple[str, SavedTask]]:
+        tasks = []
+        for name in self.directory.state.names(TASK_PREFIX):
+            blob = self.directory.state.load(name)
+            if blob is not None:
+                task, status = msgpack.unpackb(blob, strict_map_key=False)
+                saved = SavedTask(decode_trusted(Task, task), decode_trusted(TaskStatus, status))
+                tasks.append((name.removeprefix(TASK_PREFIX), saved))
+        return tasks
+
+    def belongs_to(self, identity: Identity) -> None:
+        """Bind the log to its node and swarm."""
+        self._identity = identity
+
+    def _open_log(self) -> LogStorage:
+        assert self._identity is not None, "whose log?"
+        identity = LogIdentity(self._identity.swarm_id, self._identity.node_id)
+        self._log = self.directory.log(identity)
+        return self._log
+
+    def persist(self, ready: Ready, done: Done) -> None:
+        """Write a Ready's snapshot, hard state and entries, in that order, and sync.
+
+        After an error every Ready is refused until the failed Ready is submitted again.
+        """
+        is_marking = False
+        # In the newest format, only a snapshot or a replaced move can change what the disk needs.
+        may_end_move = self._moves and (
+            ready.snapshot is not None
+            or (ready.entries and ready.entries[0].index <= self._moves[-1].index)
+        )
+        if self._format < FORMAT or may_end_move:
+            self._follow_log(ready.entries, ready.snapshot)
+            is_marking = self._update_mark()
+        if self._failed_ready is not None and self._failed_ready[0] != ready.number:
+            done(self._failed_ready[1])
+        elif is_marking or self._state_write_failed or self._held_readies:
+            self._persist_after_state(ready, done)
+        else:
+            self._submit(ready, done)
+
+    def _follow_log(self, entries: Sequence[Entry], snapshot: Snapshot | None) -> None:
+        """Note the moves to a new format that a write to the log adds, replaces or makes final."""
+        if snapshot is not None:
+            self._final_format = max(self._final_format, format_of_log((), snapshot))
+            self._moves = [move for move in self._moves if move.index > snapshot.index]
+        while entries and self._moves and self._moves[-1].index >= entries[0].index:
+            self._moves.pop()
+        needed = self._needed_format()
+        for entry in entries:
+            if entry.kind is EntryKind.NORMAL and (format := stated_format(entry.data)) > needed:
+                self._moves.append(_Move(entry.index, format))
+                needed = format
+
+    def _needed_format(self) -> int:
+        return max(self._final_format, self._moves[-1].format if self._moves else 1)
+
+    def _update_mark(self) -> bool:
+        """Make earlier releases refuse this disk, before it gets data that they would take for
+        damage, and accept it again if another leader replaces that data. Return whether a write of
+        the data has to wait for the mark."""
+        marked, self._format = self._format, self._needed_format()
+        if self._format != marked:
+            self.save(FORMAT_RECORD, b"%d" % self._format if self._format > 1 else None)
+        return self._format > marked
+
+    async def write_now(
+        self,
+        hard_state: HardState,
+        entries: tuple[Entry, ...] = (),
+        snapshot: Snapshot | None = None,
+    ) -> None:
+        """Write to the log of a node that is not running. Raises the disk's errors."""
+        written = Waiter()
+        ready = Ready(0, hard_state, entries, snapshot=snapshot)
+        self.persist(ready, lambda error: written.answer(None, error))
+        await written.wait()
+
+    async def install(self, record: NodeRecord, log: RecoveredLog) -> None:
+        """Write a restored manager to an empty disk. An interrupted write leaves a disk that
+        :attr:`~RecoveredState.is_init_unfinished`."""
+        self.belongs_to(record.identity)
+        self.save(RECORD, record.to_bytes())
+        await self.write_now(log.hard_state, log.entries, log.snapshot)
+
+    def _submit(self, ready: Ready, done: Done) -> None:
+        batch = Batch(ready.hard_state, ready.entries, ready.snapshot)
+        log = self._ensure_log()
+        on_written = done if self._has_log_marker else partial(self._on_first_log_write, log, done)
+        # The Ready's messages are already sent, so the followers work while the loop writes.
+        log.submit(batch, on_written, prompt=True)
+
+    def _on_first_log_write(self, log: LogStorage, done: Done, error: BaseException | None) -> None:
+        if error is None and self._log is log and not self._has_log_marker:
+            self._has_log_marker = True
+            self.save(LOG, b"")
+        done(error)
+
+    def _ensure_log(self) -> LogStorage:
+        if self._log is None:
+            # This is a new Raft member, so any log of an earlier membership is discarded (see
+            # ``NodeRecord``).
+            self._log = self._open_log()
+            self._log.start_empty()
+        return self._log
+
+    def _persist_after_state(self, ready: Ready, done: Done) -> None:
+        """Retry the failed write of the node's record, and then write the log. If a member's vote
+        were on disk without its member id, it would be given that id again and could vote twice."""
+        self._held_readies += 1
+        self._failed_ready = None
+
+        def on_saved(error: BaseException | None) -> None:
+            self._held_readies -= 1
+            self._on_state_written(error)
+            if error is None and self._failed_ready is None:
+                self._submit(ready, done)
+                return
+            if self._failed_ready is None:
+                assert error is not None
+                self._failed_ready = (ready.number, error)
+            done(self._failed_ready[1])
+
+        self.directory.state.save(RECORD, self.directory.state.load(RECORD) or b"", on_saved)
+
+    def _on_state_written(self, error: BaseException | None) -> None:
+        self._state_write_failed = error is not None
+
+    def save_snapshot(self, snapshot: Snapshot, keep_old: int, done: Done) -> None:
+        """Write a snapshot in advance, separately from the log. It takes effect with the Ready that
+        contains it."""
+        self._ensure_log().save_snapshot(snapshot, done, keep_old=keep_old)
+
+    async def wrap_keys(
+        self, unlock_key: UnlockKey | None, version: int, keys_version: int = 0
+    ) -> bool:
+        """See :meth:`~.storage.StateDirectory.rewrap`; the node's private key is encrypted too."""
+
+        async def rewrap() -> bool:
+            directory = self.directory
+            # The released protocol, which programs may implement, has no ``keys_version``.
+            if isinstance(directory, FileDirectory | KeyValueDirectory | MemoryDirectory):
+                return await directory.rewrap(unlock_key, version, keys_version=keys_version)
+            return await directory.rewrap(unlock_key, version)
+
+        return await self.certificates.rewrap_key(unlock_key, rewrap)
+
+    def save(self, name: str, data: bytes | None) -> None:
+        """Store a small record under ``name``, or delete it.
+
+        A failed write is retried with the next change of a record, and before the next write to the
+        log.
+        """
+        if data is None:
+            self.directory.state.delete(name, self._on_state_written)
+        else:
+            self.directory.state.save(name, data, self._on_state_written)
+
+    def save_task(self, task_id: str, task: Task | None, status: TaskStatus | None) -> None:
+        """Store the task and status that the agent needs after a restart, or delete them."""
+        if task is None or status is None:
+            self.save(TASK_PREFIX + task_id, None)
+        else:
+            format = max(self._format, STATED_FORMAT - 1)
+            while not (fits(task, format) and fits(status, format)):
+                format += 1
+                self._final_format = format
+            self._update_mark()
+            self.save(TASK_PREFIX + task_id, msgpack.packb([encode(task), encode(status)]))
+
+    def drop_log(self) -> None:
+        """Delete the log after all queued writes, because this member left permanently."""
+        self._log = self._failed_ready = None
+        self._final_format, self._moves = self._format, []
+        if self._has_log_marker:
+            self._has_log_marker = False
+            self.save(LOG, None)
+        self.directory.drop_log()
+
+    def trim_log(self) -> None:
+        """Free the space that a crash has left in a log that will not be written again."""
+        if isinstance(self._log, FileStorage):
+            self._log.trim()
+
+    async def forget(self) -> None:
+        """Delete everything, because the node left its swarm."""
+        self.drop_log()
+        for name in self.directory.state.names():
+            self.directory.state.delete(name)
+        self._format = self._final_format = 1
+        self.certificates.forget()
+        await self.directory.rewrap(None, 0)
+
+    @property
+    def sync_times(self) -> SyncTimes | None:
+        """The durations of writes; None in memory."""
+        return self.directory.disk.times if isinstance(self.directory, FileDirectory) else None
+
+    async def aclose(self) -> None:
+        """Finish queued writes and release the directory."""
+        # Do not write the log marker any more. If the first write to the log completes after this
+        # point, it is treated as if a crash had interrupted it.
+        self._has_log_marker = True
+        with trio.CancelScope(shield=True):
+            await self.directory.aclose()
+
+
+def format_of_log(entries: Iterable[Entry], snapshot: Snapshot | None) -> int:
+    """Return the newest format that these entries and this snapshot state."""
+    parts = [entry.data for entry in entries if entry.kind is EntryKind.NORMAL]
+    if snapshot is not None:
+        with suppress(InvalidArgument):  # whoever restores the snapshot reports that
+            parts += islice(unpack_slices(snapshot.chunks), 1)
+    return max([1, *map(stated_format, parts)])
+
+
+async def set_aside(
+    disk: Disk, state: str | os.PathLike[str] | MemoryDirectory | Storage | None
+) -> str:
+    """Close ``disk`` and leave ``state`` without a node. Return where the old state is kept, or ""
+    if it was only in memory. Raises ``DiskFull`` and ``WriteFailed``."""
+    if isinstance(state, MemoryDirectory | None):
+        await disk.forget()
+        await disk.aclose()
+        return ""
+    disk.trim_log()
+    await disk.aclose()
+    if isinstance(state, str | os.PathLike):
+        return str(await trio.to_thread.run_sync(FileDirectory.set_aside, state))
+    return await trio.to_thread.run_sync(set_aside_values, state)
+
+
+def open_disk(
+    state_dir: str | os.PathLike[str] | MemoryDirectory | Storage | None,
+    *,
+    unlock_key: UnlockKey | None = None,
+    entropy: Entropy = system_entropy,
+) -> tuple[Disk, RecoveredState]:
+    """Open the disk at ``state_dir`` (None: in memory, lost with the process); return it and its
+    contents.
+
+    Blocking, so it may be called in a worker thread. Raises the errors of
+    :meth:`FileDirectory.open` and :meth:`FileStorage.load`, after releasing the directory.
+    """
+    directory: StateDirectory
+    if state_dir is None:
+        directory = MemoryDirectory().open()
+    elif isinstance(state_dir, MemoryDirectory):
+        directory = state_dir.open()
+    elif isinstance(state_dir, str | os.PathLike):
+        directory = FileDirectory.open(state_dir, unlock_key=unlock_key, entropy=entropy)
+    else:
+        directory = KeyValueDirectory(state_dir, unlock_key)
+    disk = Disk(directory)
+    try:
+        return disk, disk.load()
+    except BaseException:
+        if isinstance(directory, FileDirectory):
+            directory.close()
+        raise

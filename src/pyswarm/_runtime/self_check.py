@@ -1,0 +1,130 @@
+"""Finds the faults of a running node that its heartbeats and task states do not show.
+
+An *outage* means that the executor cannot run or observe tasks, so the leader stops using the node.
+A *problem* keeps some clients from reaching running tasks, or a manager from voting. It is shown to
+operators, but moves no task. Both reach the leader as engine labels in the node's description,
+each under the code that ``cluster.health()`` gives it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from pyswarm._core.agent.abilities import ReportsOutages
+from pyswarm._core.backups.agreement import has_older_leader, missing_location
+from pyswarm._core.backups.writer import was_replaced
+from pyswarm._core.node.checks import NO_MAJORITY_PROBLEM
+from pyswarm._core.node.leadership import superseded_error
+from pyswarm._core.node.manager import Manager
+from pyswarm._runtime.node import RunningNode
+from pyswarm.errors import FailedPrecondition
+from pyswarm.model.faults import (
+    BACKUP_DIFFERS,
+    OUTAGE_CODE,
+    REJOINING,
+    fault_labels,
+    reported_faults,
+)
+
+CHECK_EVERY_S = 2.0
+
+REPORT_AFTER_S = 20.0
+"""How long a problem must last to be reported. If the cause is a dead peer, the leader has marked
+that peer as down by then, so the other nodes do not all report that they cannot reach it."""
+
+ROLLOUT_S = 600.0
+"""A disagreement about the backup that lasts longer than a rolling change becomes an error."""
+
+Fault = tuple[str, str]  # a code and a message
+
+
+class SelfCheck:
+    """The faults of one node. Call :meth:`labels` regularly, in the node's loop."""
+
+    def __init__(self, node: RunningNode, executor: object) -> None:
+        self._node = node
+        self._executor = executor if isinstance(executor, ReportsOutages) else None
+        self._since: dict[Fault, float] = {}  # when each current problem was first seen
+        self._logged_since: float | None = None
+
+    def labels(self, now: float) -> dict[str, str]:
+        """Return the engine labels that describe the node's faults; an empty mapping if it is
+        healthy."""
+        self._since = {fault: self._since.get(fault, now) for fault in self._problems()}
+        self._log_wrong_clock(now)
+        # A rolling upgrade waits for health after each manager, and has the leader last.
+        differs_s = ROLLOUT_S if has_older_leader(self._node.machine.manager) else REPORT_AFTER_S
+        lasting = [
+            ("backup" if code == BACKUP_DIFFERS and now - since >= ROLLOUT_S else code, message)
+            for (code, message), since in self._since.items()
+            if now - since >= (differs_s if code == BACKUP_DIFFERS else REPORT_AFTER_S)
+        ]
+        outage = self._executor.outage if self._executor is not None else ""
+        return fault_labels({OUTAGE_CODE: outage, **_by_code(lasting)})
+
+    def _log_wrong_clock(self, now: float) -> None:
+        """A clock that is far off makes certificates seem invalid, so the node may be unable to
+        report its fault to the leader."""
+        for (code, message), since in self._since.items():
+            if code == "clock" and now - since >= REPORT_AFTER_S and since != self._logged_since:
+                self._logged_since = since
+                self._node.observe("clock.wrong", "warning", {"reason": message})
+
+    def _problems(self) -> Iterator[Fault]:
+        node = self._node
+        for problem in (*node.mesh.problems(), *node.overlay.problems()):
+            yield "network", problem
+        yield from _certain_problems(node)
+        if (manager := node.machine.manager) is not None:
+            fault = node.backup.location_fault() if node.backup else missing_location(manager)
+            if fault is not None:
+                yield fault
+            for problem in manager.checks.problems(node.clock.monotonic()):
+                yield "states-differ" if problem == NO_MAJORITY_PROBLEM else "clock", problem
+
+
+def own_faults(node: RunningNode) -> dict[str, str]:
+    """Return a node's fault messages by code: the faults that it already reports to the leader, and
+    those that are certain without a waiting period."""
+    if node.halted is not None:
+        faults = {"stopped": str(node.halted.error or f"it has stopped: {node.halted.reason}")}
+        if node.rejoin_progress is not None and (refusal := node.machine.disk_refusal):
+            faults[REJOINING] = (
+                f"it has given up its state ({refusal}), and continues by itself without a "
+                f"restart; {node.rejoin_progress()}"
+            )
+        return faults
+    return reported_faults(node.machine.agent.description) | _by_code(_certain_problems(node))
+
+
+def own_problem(node: RunningNode) -> str:
+    """Return a node's faults in one message; "" if it has none."""
+    if node.halted is not None and node.halted.error is None:
+        return ""
+    faults = own_faults(node)
+    return faults.get(OUTAGE_CODE) or "; ".join(sorted(faults.values()))
+
+
+def _certain_problems(node: RunningNode) -> Iterator[Fault]:
+    manager = node.machine.manager
+    if manager is not None and manager.disk_error:
+        yield "disk", f"its log cannot be written: {manager.disk_error}"
+    if manager is not None and (refusal := _write_refusal(manager)) is not None:
+        yield "superseded", f"{refusal.message}; {refusal.hint}"
+    elif node.backup is not None and (progress := node.backup.progress()) and progress.problem:
+        yield "backup", progress.problem
+    if node.peer_problem:
+        yield "second-swarm", node.peer_problem
+
+
+def _write_refusal(manager: Manager) -> FailedPrecondition | None:
+    if manager.leadership is not None:
+        return manager.leadership.write_refusal()
+    return superseded_error() if was_replaced(manager) else None
+
+
+def _by_code(faults: Iterable[Fault]) -> dict[str, str]:
+    messages: dict[str, str] = {}
+    for code, message in sorted(faults):
+        messages[code] = f"{messages[code]}; {message}" if code in messages else message
+    return messages

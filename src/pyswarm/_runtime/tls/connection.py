@@ -1,0 +1,279 @@
+"""One TLS connection between two nodes, used in both directions.
+
+A connection runs two tasks. The writer sends fragments from the queue, and the reader delivers
+complete messages. One further task for all connections finds those that are *half open*: the other
+host disappeared without closing them. Any error ends the connection, and the endpoint opens a new
+connection.
+"""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Callable, Iterable
+from typing import Any
+
+import trio
+from cryptography.hazmat.primitives.serialization import Encoding
+
+from pyswarm._io.ioutil.channel import Channel
+from pyswarm._io.ioutil.clock import wall_time
+from pyswarm._io.ioutil.concurrency import BurstHint
+from pyswarm._runtime.tls import wire
+from pyswarm._runtime.tls.credentials import certificate_of
+from pyswarm._runtime.tls.exchange import Hello, Ping
+from pyswarm._runtime.tls.frames import FRAGMENT_BYTES_MAX, FrameReader, SendQueue, whole_fragment
+from pyswarm.ca.certificate import NodeCertificate, load_bundle
+from pyswarm.errors import InvalidArgument
+from pyswarm.model import Identity
+
+HANDSHAKE_S = 5.0
+"""The timeout of the TLS handshake and one message each way, which take a few milliseconds."""
+
+KEEPALIVE_S = 6.0
+"""The time without a message after which this side sends a ping. It exceeds the default period of
+an agent's heartbeats, so that a session needs no pings. Earlier releases end a connection after 10
+seconds of silence."""
+
+CHECKS_PER_KEEPALIVE = 6
+SILENT_S = 12.0  # the time after which a silent peer is considered gone
+STALL_S = 20.0  # the connection ends if the peer takes longer than this to read 64 KiB
+IDLE_S = 300.0
+"""A connection that carried no message for this long is closed; the next message opens a new
+connection."""
+
+ANONYMOUS_S = 30.0  # the timeout for a peer without a certificate, request and answer included
+RETIRE_S = 1.0  # how long a replaced connection still receives
+DRAIN_S = 1.0  # how long a node that stops waits until its last messages are sent
+_URGENT, _COMMON = wire.Lane.LOG, wire.Lane.COMMON
+CONNECTION_ERRORS: tuple[type[Exception], type[Exception], type[Exception]] = (
+    trio.BrokenResourceError,
+    trio.ClosedResourceError,
+    OSError,
+)
+
+
+class PeerRefused(Exception):
+    """Raised if a peer is refused, for its certificate or for a message that it may not send."""
+
+
+class PeerConnection:
+    """An open connection; ``identity`` comes from the peer's certificate, if it has one. The
+    endpoint lowers its role if the node has lost that role."""
+
+    def __init__(self, channel: Channel, *, dialed: bool) -> None:
+        self.channel = channel
+        self.dialed = dialed
+        self.identity: Identity | None = None
+        self.certificate: NodeCertificate | None = None
+        self.root_pem: bytes = b""  # the root that this side trusted when the handshake began
+        self.is_removed: bool = False  # whether the peer was removed from the swarm
+        self.valid_until: float = float("inf")
+        self.leaf: bytes = b""  # the peer's certificate, DER
+        self.own_chain: bytes = b""  # the certificate that this side presented to a caller, PEM
+        self.hello: Hello = Hello()
+        self.queue: SendQueue = SendQueue()
+        self.addr = ""  # the sender's address for messages that arrive here
+        self.retired: bool = False
+        self.opened_at: float = trio.current_time()
+        self.last_received_at: float = self.opened_at
+        self.last_sent_at: float = self.opened_at
+        self.last_message_at: float = self.opened_at
+        self.has_more: bool = False  # whether the message being delivered is followed by others
+        self._has_work = trio.Event()
+        self._bursts = BurstHint()
+        self._is_writing = False
+        self._is_idle = False  # the writer sleeps, and all earlier messages have been sent
+        self._reader = FrameReader(wire.ANONYMOUS_BYTES_MAX)
+        self._scope = trio.CancelScope()
+        self._early_messages: list[bytes] = []
+
+    @property
+    def own_certificate(self) -> bytes:
+        """The first certificate of ``own_chain``, in DER, as the caller has received it."""
+        return load_bundle(self.own_chain)[0].public_bytes(Encoding.DER)
+
+    # -- handshake
+
+    async def handshake(self, hello: Hello, *, now: float) -> None:
+        """Run the handshake. Raises ``PeerRefused`` and :data:`CONNECTION_ERRORS`."""
+        with trio.move_on_after(HANDSHAKE_S):
+            await self.channel.handshake()
+            self._read_certificate(now)
+            if self.channel.protocol:
+                return
+            self.put(hello)
+            await self._write_waiting()
+            self.hello = await self._first_message()
+            return
+        raise PeerRefused("the handshake took too long")
+
+    def _read_certificate(self, now: float) -> None:
+        der, tls = self.channel.peer_certificate, self.channel.tls
+        if not der or tls is None or tls.context.verify_mode is ssl.CERT_NONE:
+            return
+        self.leaf = der
+        self.certificate = certificate = certificate_of(der)
+        self.identity, self.valid_until = certificate.identity, certificate.not_after
+        if now > self.valid_until:
+            raise PeerRefused("the certificate has expired")
+        self._reader.limit = wire.MESSAGE_BYTES_MAX
+
+    async def _first_message(self) -> Hello:
+        while not self._early_messages:
+            self._early_messages += self._reader.feed(await self._receive())
+        _, message = wire.decode(self._early_messages.pop(0), wire.ANONYMOUS_BYTES_MAX)
+        if not isinstance(message, Hello):
+            raise PeerRefused("the first message is not a hello")
+        return message
+
+    async def _receive(self) -> bytes:
+        data = await self.channel.receive()
+        if not data:
+            raise trio.BrokenResourceError("the peer closed the connection")
+        self.last_received_at = trio.current_time()
+        return data
+
+    # -- sending
+
+    def put(self, message: Any) -> bool:
+        """Queue a message. Return False if there is no room."""
+        return self.put_bytes(wire.kind_of(type(message)).lane(message), wire.encode(message))
+
+    def put_bytes(self, lane: wire.Lane, data: bytes, now: float | None = None) -> bool:
+        """Queue an encoded message. Return False if there is no room.
+
+        A Raft message is sent immediately if the writer is idle, because a commit waits for it. The
+        same applies to an ordinary message that is not part of a burst, such as a forwarded
+        request. Other messages wait for the writer, which sends several with one system call.
+        """
+        now = trio.current_time() if now is None else now
+        is_urgent = lane <= _URGENT or (lane is _COMMON and self._bursts.is_alone(now))
+        if self._is_idle and is_urgent and len(data) <= FRAGMENT_BYTES_MAX:
+            self.last_sent_at = now
+            if not self.channel.send(whole_fragment(lane, data)):
+                self.wake()
+            return True
+        is_queued = self.queue.put(lane, data)
+        self.wake()
+        return is_queued
+
+    def wake(self) -> None:
+        """Wake the writer for messages in the queue."""
+        self._is_idle = False
+        self._has_work.set()
+
+    async def _write_waiting(self) -> None:
+        channel = self.channel
+        while (chunk := self._next_chunk()) or channel.pending or channel.failure:
+            self._is_writing = True
+            with trio.move_on_after(STALL_S) as stalled:
+                channel.send(chunk)
+                await channel.drain()
+            self._is_writing = False
+            if stalled.cancelled_caught:
+                raise trio.BrokenResourceError("the peer does not read any data")
+            self.last_sent_at = trio.current_time()
+
+    def _next_chunk(self) -> bytes:
+        """Return the next bytes to send: several small fragments, or one large fragment."""
+        parts, size = [], 0
+        while size < FRAGMENT_BYTES_MAX // 2 and (fragment := self.queue.next_fragment()):
+            parts.append(fragment)
+            size += len(fragment)
+        return b"".join(parts)
+
+    # -- lifecycle
+
+    async def run(self, on_message: Callable[[PeerConnection, bytes], None]) -> None:
+        """Run until either side ends the connection. Raises no errors. The caller also has to run
+        :func:`keep_alive`.
+
+        ``on_message`` receives every message; it raises ``PeerRefused`` or ``InvalidArgument`` to
+        end the connection.
+        """
+        with self._scope:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._until_broken, self._write, on_message)
+                await self._until_broken(self._read, on_message)
+
+    async def _until_broken(self, task: Any, on_message: Any) -> None:
+        try:
+            await task(on_message)
+        except (*CONNECTION_ERRORS, PeerRefused, InvalidArgument):
+            pass
+        self._scope.cancel()
+
+    async def _read(self, on_message: Callable[[PeerConnection, bytes], None]) -> None:
+        early, self._early_messages = self._early_messages, []
+        for message in early:
+            on_message(self, message)
+
+        def feed(data: bytes) -> None:
+            self.last_received_at = trio.current_time()
+            messages = self._reader.feed(data)
+            for number, message in enumerate(messages, 1):
+                self.has_more = number < len(messages)
+                on_message(self, message)
+
+        await self.channel.pass_on(feed)
+
+    async def _write(self, _: object) -> None:
+        while True:
+            self._is_idle = not self._has_work.is_set()
+            await self._has_work.wait()
+            self._has_work = trio.Event()
+            await self._write_waiting()
+            if self.retired and not self.queue:
+                await trio.sleep(RETIRE_S)
+                return
+
+    def check(self, now: float, wall: float) -> None:
+        """End the connection if it is silent, unused or expired. Otherwise send a ping if due."""
+        if (
+            now - self.last_received_at > SILENT_S
+            or now - self.last_message_at > IDLE_S
+            or (self.identity is None and now - self.opened_at > ANONYMOUS_S)
+            or wall > self.valid_until
+        ):
+            self.cancel()
+        elif now - self.last_sent_at >= KEEPALIVE_S and not self.queue:
+            self.put(Ping())
+
+    def retire(self) -> None:
+        """Finish sending the current message and then close, because this connection has been
+        replaced."""
+        self.retired = True
+        self.wake()
+
+    def cancel(self) -> None:
+        """End the connection at once."""
+        self._scope.cancel()
+
+    async def drain(self) -> None:
+        """Send the waiting messages, within :data:`DRAIN_S`."""
+        with trio.move_on_after(DRAIN_S):
+            while self._has_unsent_data():  # noqa: ASYNC110 - once, at the end of a node
+                await trio.sleep(0.005)
+
+    def _has_unsent_data(self) -> bool:
+        is_sending = self.queue or self._is_writing or self.channel.pending
+        return bool(is_sending) and not self._scope.cancel_called
+
+    def close(self) -> None:
+        """Close the socket."""
+        self._is_idle = False
+        self.channel.close()
+
+
+async def keep_alive(connections: Callable[[], Iterable[PeerConnection]]) -> None:
+    """Check running connections until cancelled. A timer for each would cost a manager with many
+    agents more than their heartbeats do."""
+    interval = KEEPALIVE_S / CHECKS_PER_KEEPALIVE
+    while True:
+        due = trio.current_time() + interval
+        await trio.sleep_until(due)
+        if trio.current_time() > due + interval:
+            await trio.sleep(interval)  # this process was stalled, and first reads what has arrived
+        now, wall = trio.current_time(), wall_time()
+        for connection in connections():
+            connection.check(now, wall)

@@ -1,0 +1,232 @@
+"""Signs the certificates of nodes. Any manager can do this, since every manager's store has the
+CA's key.
+
+A :class:`Registrar` answers nodes that join or renew. The node's machine forwards a join to the
+leader, which checks the token; the registrar adds the certificate to the leader's answer. The
+*request id* lets a repeated attempt find the node that the first attempt created. The id alone must
+not be enough to get a certificate, so the token is checked again here, and the id becomes invalid
+once the node has presented its certificate. A renewal is for the node in the caller's certificate,
+in its current role.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any
+
+import attrs
+import trio
+
+from pyswarm._core.node import FromPeer
+from pyswarm._core.node.join import JOINED_AND_REMOVED
+from pyswarm._core.node.machine import NOT_A_MANAGER
+from pyswarm._core.node.messages import JoinReply, JoinRequest
+from pyswarm._core.node.rights import earliest_start, role_for
+from pyswarm._runtime.node import RunningNode
+from pyswarm._runtime.tls import expiry
+from pyswarm._runtime.tls.endpoint import TlsEndpoint
+from pyswarm._runtime.tls.exchange import (
+    CertificateRequest,
+    CertificateResponse,
+    ExpiredCertificateRequest,
+)
+from pyswarm._runtime.tls.external import issue
+from pyswarm._runtime.tls.wire import pack_error
+from pyswarm.ca import JoinToken, role_of_token
+from pyswarm.errors import (
+    AlreadyExists,
+    FailedPrecondition,
+    NotFound,
+    PermissionDenied,
+    SwarmError,
+    Unavailable,
+)
+from pyswarm.model import Identity, Swarm, TLSInfo
+
+CONCURRENT_REQUESTS_MAX = 64
+"""The limit of concurrent certificate requests. Signing takes about 0.3 ms; waiting for the leader
+takes longer."""
+
+JOIN_REQUEST_S = 7.0
+"""How long this manager waits for the leader during a join. It is shorter than the time for which
+the joining node waits for this manager."""
+
+TOO_MANY = "too many nodes are requesting certificates"
+
+
+class Registrar:
+    """Answers certificate requests on a manager."""
+
+    def __init__(self, node: RunningNode, endpoint: TlsEndpoint, nursery: trio.Nursery) -> None:
+        self._node = node
+        self._endpoint = endpoint
+        self._nursery = nursery
+        self._pending_requests = 0
+        self._joining: dict[str, JoinRequest] = {}  # by request id, until the machine answers
+        node.message_handlers[JoinRequest] = self._on_join_request
+        node.message_completers[JoinReply] = self._complete
+        node.message_handlers[CertificateRequest] = self._on_renewal_request
+        node.message_handlers[ExpiredCertificateRequest] = self._on_expired_request
+        endpoint.present_root = self.present_root
+
+    def present_root(self) -> bytes:
+        """Return the root for joining nodes: the root whose digest is in the swarm's tokens, even
+        before this node has learned that a rotation is over.
+        """
+        manager = self._node.machine.manager
+        if manager is None or not manager.store.has_swarm:
+            return self._endpoint.credentials.root_pem
+        return manager.store.swarm.root_ca.cert
+
+    def _on_join_request(self, identity: Identity | None, addr: str, request: JoinRequest) -> None:
+        """Pass a join request to the machine, with an empty ``TLSInfo`` in the node's description.
+
+        The empty value makes a root rotation wait until the node reports its certificate. With
+        ``tls=None``, the node would count as a node that needs no certificate.
+        """
+        if identity is not None:
+            return  # the reply would go to whatever address this member claims
+        if self._node.machine.manager is None:
+            self._refuse(addr, request.request_id, Unavailable(NOT_A_MANAGER))
+            return
+        while len(self._joining) >= CONCURRENT_REQUESTS_MAX:
+            del self._joining[next(iter(self._joining))]  # the oldest request was never answered
+        self._joining[request.request_id] = request
+        description = attrs.evolve(request.description, tls=TLSInfo())
+        request = attrs.evolve(request, description=description)
+        self._node.driver.post(FromPeer(None, addr, request))
+
+    def _complete(self, addr: str, reply: JoinReply) -> None:
+        """Send the machine's reply to a join, with a certificate if the join succeeded."""
+        request = self._joining.pop(reply.request_id, None)
+        if request is None or reply.error is not None:
+            self._endpoint.send(addr, reply, "")
+        elif self._is_full:
+            self._refuse(addr, reply.request_id, Unavailable(TOO_MANY))
+        else:
+            self._pending_requests += 1
+            self._nursery.start_soon(self._certify, addr, request, reply)
+
+    async def _certify(self, addr: str, request: JoinRequest, reply: JoinReply) -> None:
+        try:
+            reply = await self._add_certificate(request, reply)
+        except SwarmError as error:
+            self._refuse(addr, reply.request_id, error)
+        else:
+            self._endpoint.send(addr, reply, "")
+        finally:
+            self._pending_requests -= 1
+
+    def _refuse(self, addr: str, request_id: str, error: SwarmError) -> None:
+        self._endpoint.send(addr, JoinReply(request_id, error=error), "")
+
+    @property
+    def _is_full(self) -> bool:
+        return (
+            self._pending_requests >= CONCURRENT_REQUESTS_MAX
+            or self._nursery.cancel_scope.cancel_called
+        )
+
+    def _on_renewal_request(
+        self, identity: Identity | None, addr: str, request: CertificateRequest
+    ) -> None:
+        assert identity is not None, "the endpoint accepts this request only from members"
+        self._answer(
+            addr, identity.node_id, request.number, partial(self._renew, identity, request)
+        )
+
+    def _on_expired_request(
+        self, identity: Identity | None, addr: str, request: ExpiredCertificateRequest
+    ) -> None:
+        node_id = "" if identity is None else identity.node_id
+        self._answer(addr, node_id, 0, partial(self._replace_expired, request))
+
+    def _answer(
+        self,
+        addr: str,
+        node_id: str,
+        number: int,
+        work: Callable[[], Awaitable[CertificateResponse]],
+    ) -> None:
+        """Send the result of ``work``, or its error."""
+
+        def refuse(error: SwarmError) -> None:
+            self._endpoint.send(addr, CertificateResponse(number, error=pack_error(error)), node_id)
+
+        async def run() -> None:
+            try:
+                self._endpoint.send(addr, await work(), node_id)
+            except SwarmError as error:
+                refuse(error)
+            finally:
+                self._pending_requests -= 1
+
+        if self._is_full:
+            refuse(Unavailable(TOO_MANY))
+        else:
+            self._pending_requests += 1
+            self._nursery.start_soon(run)
+
+    async def _renew(self, identity: Identity, request: CertificateRequest) -> CertificateResponse:
+        return await self.issue_for_member(await self._current_store(), identity.node_id, request)
+
+    async def _replace_expired(self, request: ExpiredCertificateRequest) -> CertificateResponse:
+        own, now = self._endpoint.credentials, self._node.clock.realtime()
+        node_id = expiry.authenticate(request, own, now).node_id
+        store = await self._current_store()
+        expiry.check_no_session(store, node_id)
+        return await self.issue_for_member(store, node_id, CertificateRequest(0, request.csr))
+
+    async def _current_store(self) -> Any:
+        if self._node.machine.manager is None:
+            raise FailedPrecondition(NOT_A_MANAGER)
+        return await self._node.barrier(timeout_s=JOIN_REQUEST_S)
+
+    async def _add_certificate(self, request: JoinRequest, reply: JoinReply) -> JoinReply:
+        """Return the answer with the new member's certificate."""
+        store = await self._current_store()
+        role = role_of_token(
+            request.token,
+            manager=JoinToken.parse(store.swarm.root_ca.manager_token),
+            worker=JoinToken.parse(store.swarm.root_ca.worker_token),
+        )
+        node = store.node(reply.node_id)
+        if node is None:
+            raise PermissionDenied(JOINED_AND_REMOVED)
+        if node.description is not None and node.description.tls not in (None, TLSInfo()):
+            raise AlreadyExists(f"node {node.id} joined with this request, and has a certificate")
+        root, coming = store.swarm.root_ca.trusted
+        return attrs.evolve(
+            reply,
+            role=role,
+            chain=await self._sign(
+                store.swarm, request.csr, Identity(node.id, role, store.swarm.id)
+            ),
+            root=root,
+            coming=coming,
+            as_of=store.as_of,
+        )
+
+    async def issue_for_member(
+        self, store: Any, node_id: str, wanted: CertificateRequest
+    ) -> CertificateResponse:
+        """Return a member's next certificate. Raises ``NotFound`` and ``Unavailable``."""
+        node = store.node(node_id)
+        if node is None:
+            raise NotFound(f"node {node_id} not found when attempting to renew certificate")
+        identity = Identity(node_id, role_for(node), store.swarm.id)
+        chain = await self._sign(store.swarm, wanted.csr, identity)
+        root, coming = store.swarm.root_ca.trusted
+        return CertificateResponse(wanted.number, chain, root, coming=coming, as_of=store.as_of)
+
+    async def _sign(self, swarm: Swarm, csr: bytes, identity: Identity) -> bytes:
+        return await issue(
+            swarm.root_ca,
+            csr,
+            identity,
+            now=self._node.clock.realtime(),
+            expiry_s=swarm.spec.ca.node_cert_expiry,
+            external=self._endpoint.external_ca,
+            not_before=earliest_start(swarm, identity.node_id),
+        )

@@ -1,0 +1,283 @@
+"""Keeps the certificate of a running node valid.
+
+A :class:`Renewer` renews the node's own certificate: at a random point of its validity, as soon as
+the node's role changes, and when the leader asks for it because the root is being replaced. It also
+follows the leader's list of trusted roots. Even a manager takes that list from its session with the
+leader. Its own store may be far behind after a start, and a node that trusted only an old root
+could never connect to catch up. If the certificate has expired, see :mod:`.expiry`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+import attrs
+import trio
+
+from pyswarm._base.env import Rng, system_entropy
+from pyswarm._core.agent import DescriptionChanged
+from pyswarm._core.node import FromExecutor, FromPeer
+from pyswarm._core.node.certificate_policy import needs_new_certificate, own_node, rejection_reason
+from pyswarm._core.node.rights import earliest_start
+from pyswarm._io.ioutil.observe import log_event
+from pyswarm._runtime.network import Network
+from pyswarm._runtime.node import RunningNode
+from pyswarm._runtime.node_disk import Disk
+from pyswarm._runtime.tls import expiry
+from pyswarm._runtime.tls.credentials import Credentials
+from pyswarm._runtime.tls.endpoint import TlsEndpoint
+from pyswarm._runtime.tls.exchange import CertificateRequest, CertificateResponse
+from pyswarm._runtime.tls.joining import check_issued, new_key_and_csr
+from pyswarm._runtime.tls.keyfiles import CertificateStore
+from pyswarm._runtime.tls.network import NodeNetwork
+from pyswarm._runtime.tls.readmission import Readmission
+from pyswarm._runtime.tls.registrar import Registrar
+from pyswarm._runtime.tls.wire import unpack_error
+from pyswarm.ca import Issuer, Renewal
+from pyswarm.ca.certificate import load_bundle
+from pyswarm.ca.renewal import FORCED_RENEWAL_DELAY_S
+from pyswarm.errors import SwarmError, Unavailable
+from pyswarm.model.session import OpenSession, SessionRefused
+
+RENEW_ANSWER_S = 5.0
+POLL_S = 0.2  # the interval between two checks of this node's own role
+REDATE_PAUSE_S = 60.0
+"""The pause between two attempts to get a certificate that begins after this node's last demotion.
+An external CA that backdates its certificates issues one only when enough time has passed."""
+
+
+class Renewer:
+    """Renews this node's certificate before it expires and when its role changes."""
+
+    def __init__(
+        self,
+        node: RunningNode,
+        endpoint: TlsEndpoint,
+        registrar: Registrar,
+        store: CertificateStore,
+        report: Callable[[dict[str, Any]], None],
+    ) -> None:
+        self._node = node
+        self._endpoint = endpoint
+        self._registrar = registrar
+        self._store = store
+        self._report = report
+        self._rng = Rng(int.from_bytes(system_entropy(16), "big"))
+        self._number = self._rng.getrandbits(32)
+        self._answers: trio.MemorySendChannel[CertificateResponse] | None = None
+        node.message_handlers[CertificateResponse] = self._on_message
+        self._renewal = Renewal(self._rng)
+        self._redate_at = float("-inf")
+        self._parse_certificate(endpoint.credentials)
+        self._schedule_renewal()
+
+    def _schedule_renewal(self) -> None:
+        certificate = self._endpoint.credentials.certificate
+        self._renewal.issued(certificate.not_before, certificate.not_after)
+
+    def _parse_certificate(self, credentials: Credentials) -> None:
+        """Parse the certificate once, for the frequent checks."""
+        self._tls, self._certificate = credentials.tls, credentials.certificate
+        expected_issuer = Issuer.of(load_bundle(credentials.coming_pem or credentials.root_pem)[0])
+        self._is_outdated = credentials.issuer != expected_issuer
+
+    async def _adopt(self, credentials: Credentials) -> None:
+        await self._store.save(credentials)
+        was_covered = self._is_covered_by_demotion(self._certificate.not_before)
+        is_covered = self._is_covered_by_demotion(credentials.certificate.not_before)
+        if is_covered and credentials.identity.is_manager:
+            self._redate_at = trio.current_time() + REDATE_PAUSE_S
+        self._endpoint.use(credentials, reconnect=was_covered and not is_covered)
+        self._parse_certificate(credentials)
+
+    def _is_covered_by_demotion(self, not_before: float) -> bool:
+        """Return whether peers that have not heard of this manager's latest promotion would take a
+        certificate with this start for a worker's."""
+        manager = self._node.machine.manager
+        if manager is None or not manager.store.has_swarm:
+            return False
+        return not_before < earliest_start(manager.store.swarm, self._node.machine.node_id)
+
+    def _on_message(self, _: object, __: str, message: CertificateResponse) -> None:
+        if self._answers is not None and message.number == self._number:
+            try:
+                self._answers.send_nowait(message)
+            except (trio.WouldBlock, trio.BrokenResourceError, trio.ClosedResourceError):
+                pass
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        clock, renewal = self._node.clock, self._renewal
+        while True:
+            await trio.sleep(POLL_S)
+            if self._node.halted is not None:
+                continue
+            forced = False
+            try:
+                await self.follow_trust()
+                is_unusable = self._is_unusable(clock.realtime())
+                forced = is_unusable or self._must_renew_early()
+                if not renewal.is_due(clock.realtime(), forced=forced):
+                    continue
+                if is_unusable:
+                    await self._replace_unusable()
+                    continue
+                if forced:
+                    await trio.sleep(FORCED_RENEWAL_DELAY_S)
+                    await self.follow_trust()
+                await self.renew()
+            except (SwarmError, OSError) as problem:  # such as no free file descriptor
+                renewal.failed(clock.realtime(), forced=forced)
+                self._report({"error": str(problem), "failures": renewal.failures})
+
+    def _is_unusable(self, now: float) -> bool:
+        """Return whether peers reject the certificate because of its validity period. A certificate
+        that is not yet valid was issued while a clock was wrong, unless this is a worker with an
+        open session, which shows that its own clock is slow."""
+        machine = self._node.machine
+        if now < self._certificate.not_before:
+            return machine.manager is not None or not machine.agent.session_id
+        return now > self._certificate.not_after
+
+    async def _replace_unusable(self) -> None:
+        """Get a certificate without presenting the current certificate. Raises a ``SwarmError``."""
+        machine, current = self._node.machine, self._endpoint.credentials
+        renewed = None
+        if machine.manager is not None:
+            now, external = self._node.clock.realtime(), self._endpoint.external_ca
+            with suppress(SwarmError):  # another manager may be able to sign
+                renewed = await expiry.renew_from_store(
+                    current, machine.manager.store, now, external
+                )
+        others = [
+            manager.addr for manager in machine.managers if manager.node_id != machine.node_id
+        ]
+        try:
+            await self._adopt(renewed or await expiry.renew_from_managers(current, others))
+        except expiry.NotAMember as answer:
+            # The machine decides whether that means removal, as for any refused session.
+            refused = SessionRefused("", answer.refusal.code, answer.refusal.message)
+            self._node.driver.post(FromPeer(answer.peer, answer.addr, refused))
+            raise answer.refusal from None
+        self._schedule_renewal()
+
+    def _must_renew_early(self) -> bool:
+        """Return whether the certificate must be renewed now, because its role, date or issuer is
+        outdated, or because its key was stored unencrypted or under an earlier unlock key."""
+        node = own_node(self._node.machine)
+        if node is None:
+            return False
+        if self._store.was_unencrypted and self._node.machine.manager is not None:
+            return True
+        is_covered = self._is_covered_by_demotion(self._certificate.not_before)
+        if is_covered and trio.current_time() >= self._redate_at:
+            return True
+        return needs_new_certificate(
+            node, self._endpoint.identity.role, is_outdated=self._is_outdated
+        )
+
+    async def follow_trust(self) -> None:
+        """Trust the roots that the leader announces, and report this node's certificate to the
+        leader."""
+        agent, credentials = self._node.machine.agent, self._endpoint.credentials
+        trust = credentials.trust.newer(agent.trust)
+        is_changed = (trust.root, trust.coming) != (credentials.root_pem, credentials.coming_pem)
+        # A node that has missed a rotation keeps its old roots. They tell it that it must join
+        # again, and it could not restart with roots that reject its own certificate.
+        if trust.root and is_changed and (updated := credentials.trusting(trust)).is_anchored:
+            await self._adopt(updated)
+        if agent.description.tls != self._tls:
+            description = attrs.evolve(agent.description, tls=self._tls)
+            self._node.driver.post(FromExecutor(DescriptionChanged(description)))
+
+    async def renew(self) -> None:
+        """Renew key and certificate. Raises a ``SwarmError``, and then keeps the old pair."""
+        key, csr = new_key_and_csr()
+        current = self._endpoint.credentials
+        if self._node.machine.manager is not None and self._may_sign_own_certificate():
+            store = await self._node.barrier(timeout_s=RENEW_ANSWER_S)
+            request = CertificateRequest(self._number, csr)
+            response = await self._registrar.issue_for_member(
+                store, self._node.machine.node_id, request
+            )
+        else:
+            response = await self._request_certificate(csr)
+        as_of = max(current.as_of, response.as_of)
+        credentials = attrs.evolve(current, key_pem=key, chain_pem=response.chain, as_of=as_of)
+        trusted = current.root_pem, current.coming_pem
+        roots = response.root, response.coming
+        check_issued(credentials, current.identity.node_id, current.identity.swarm_id)
+        problem = rejection_reason(self._node.machine, credentials.identity.role, roots, trusted)
+        if problem is not None:
+            raise Unavailable(problem)
+        await self._adopt(credentials)
+        self._schedule_renewal()
+
+    def _may_sign_own_certificate(self) -> bool:
+        """Return whether this manager may sign its own certificate, which requires that its current
+        certificate has the manager role."""
+        return self._endpoint.identity.is_manager
+
+    async def _request_certificate(self, csr: bytes) -> CertificateResponse:
+        last_error: SwarmError = Unavailable("no manager is known")
+        own_id = self._node.machine.node_id
+        for manager in self._node.machine.managers:
+            if manager.node_id == own_id:
+                continue
+            self._number += 1
+            self._answers, answers = trio.open_memory_channel[CertificateResponse](1)
+            last_error = Unavailable(f"the manager at {manager.addr} does not answer")
+            request = CertificateRequest(self._number, csr)
+            if not self._endpoint.send(manager.addr, request, manager.node_id):
+                continue
+            with trio.move_on_after(RENEW_ANSWER_S):
+                response = await answers.receive()
+                problem = unpack_error(response.error)
+                if problem is None:
+                    return response
+                last_error = problem
+        raise last_error
+
+
+def refusal_logger(
+    observe: Callable[[str, str, dict[str, Any]], None],
+) -> Callable[[str, dict[str, Any]], None]:
+    """Return a function that logs rejected messages. A malformed message from a member is logged as
+    a warning, once for each new error. All other rejections are logged at debug level."""
+    last_errors: dict[str, str] = {}
+
+    def refused(reason: str, fields: dict[str, Any]) -> None:
+        node, error = fields.get("node", ""), fields.get("error", "")
+        is_new_error = reason == "garbage" and bool(node) and last_errors.get(node) != error
+        if is_new_error:
+            last_errors[node] = error
+        observe(
+            "peer.refused", "warning" if is_new_error else "debug", {"reason": reason, **fields}
+        )
+
+    return refused
+
+
+def start_certificates(
+    network: Network, node: RunningNode, disk: Disk, nursery: trio.Nursery
+) -> None:
+    """Start the background work that issues certificates to other nodes (on a manager) and renews
+    this node's certificate."""
+    if not isinstance(network, NodeNetwork):
+        return
+    endpoint = network.endpoint
+    assert endpoint is not None
+
+    def report(event: str, level: str, fields: dict[str, Any]) -> None:
+        log_event(node.machine.config.description.hostname, event, level, fields)
+        node.observer.event(event, fields)
+
+    def on_renewal_late(fields: dict[str, Any]) -> None:
+        report("certificate.late", "warning", fields)
+
+    endpoint.on_refused = refusal_logger(report)
+    registrar = Registrar(node, endpoint, nursery)
+    node.message_handlers[OpenSession] = Readmission(node, network.secret_keys, nursery).on_request
+    nursery.start_soon(Renewer(node, endpoint, registrar, disk.certificates, on_renewal_late).run)

@@ -1,0 +1,125 @@
+"""Lets a manager collect the resource usage (CPU, memory) of tasks from their nodes.
+
+A manager asks each node once for all tasks that it is interested in. A node that does not answer in
+time is left out, until the next request. Only runtimes exchange these messages.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import ClassVar
+
+import attrs
+import trio
+
+from pyswarm._io.ioutil.errorgroups import first_error
+from pyswarm._runtime.log_broker import Broker
+from pyswarm._runtime.node import RunningNode
+from pyswarm._runtime.task_usage import TaskUsage as TaskUsage
+from pyswarm._runtime.tls import wire
+from pyswarm.errors import SwarmError
+from pyswarm.model import NodeState, Task
+from pyswarm.model.formats import format_of
+from pyswarm.model.value import value
+
+RESPONSE_TIMEOUT_S = 3.0  # the timeout for a node, which reads a few files or queries its engine
+USAGE_FORMAT = 2  # the first format whose nodes answer usage requests
+
+
+@value
+@attrs.frozen(weakref_slot=False)
+class UsageRequest:
+    """A manager's request for the usage of these tasks. The response repeats ``number``."""
+
+    number: int
+    tasks: tuple[str, ...] = ()
+
+
+@value
+@attrs.frozen(weakref_slot=False)
+class UsageResponse:
+    """A node's answer, without the tasks that are not running."""
+
+    number: int
+    found: tuple[TaskUsage, ...] = ()
+
+
+@attrs.define
+class _PendingRequest:
+    node_id: str
+    answered: trio.Event = attrs.field(factory=trio.Event)
+    found: tuple[TaskUsage, ...] = ()
+
+
+class UsageBroker(Broker):
+    """Measures the tasks of this node, and asks other nodes for the usage of their tasks."""
+
+    questions: ClassVar[tuple[type, ...]] = (UsageRequest,)
+    answers = UsageResponse
+
+    def __init__(self, node: RunningNode, nursery: trio.Nursery) -> None:
+        super().__init__(node, nursery)
+        self._pending: dict[int, _PendingRequest] = {}
+
+    async def usage_of(self, tasks: Iterable[Task]) -> list[TaskUsage]:
+        """Return the usage of these tasks. Tasks whose nodes do not answer are left out."""
+        by_node: dict[str, list[str]] = {}
+        for task in tasks:
+            by_node.setdefault(task.node_id, []).append(task.id)
+        usages: list[TaskUsage] = []
+
+        async def ask(node_id: str, ids: tuple[str, ...]) -> None:
+            usages.extend(await self._ask(node_id, ids))
+
+        with first_error():
+            async with trio.open_nursery() as nursery:
+                for node_id, ids in by_node.items():
+                    nursery.start_soon(ask, node_id, tuple(ids))
+        return sorted(usages, key=lambda usage: usage.task_id)
+
+    async def _ask(self, node_id: str, ids: tuple[str, ...]) -> tuple[TaskUsage, ...]:
+        if node_id == self._node.machine.node_id:
+            return await self._measure(ids)
+        node = self._node.store.node(node_id)
+        if node is None or node.state is NodeState.DOWN:
+            return ()
+        if format_of(node.description) < USAGE_FORMAT:
+            return ()
+        number, pending = next(self._numbers), _PendingRequest(node_id)
+        self._pending[number] = pending
+        try:
+            if self._node.send(node.addr, UsageRequest(number, ids), node_id):
+                with trio.move_on_after(RESPONSE_TIMEOUT_S):
+                    await pending.answered.wait()
+        finally:
+            del self._pending[number]
+        return pending.found
+
+    async def _measure(self, ids: Iterable[str]) -> tuple[TaskUsage, ...]:
+        usages = []
+        for task_id in ids:
+            with suppress(SwarmError):  # the task has ended
+                stats = await self._node.bridge.executor.stats(task_id)
+                figures = (stats.cpu_seconds, stats.memory_bytes, stats.processes)
+                usages.append(TaskUsage(task_id, *figures))
+        return tuple(usages)
+
+    def _take(self, sender: str, addr: str, message: UsageRequest | UsageResponse) -> None:
+        if isinstance(message, UsageRequest):
+            if not self._nursery.cancel_scope.cancel_called:
+                self._nursery.start_soon(self._answer, sender, addr, message)
+            return
+        pending = self._pending.get(message.number)
+        if pending is not None and pending.node_id == sender:
+            pending.found = message.found
+            pending.answered.set()
+
+    async def _answer(self, node_id: str, addr: str, request: UsageRequest) -> None:
+        with trio.move_on_after(RESPONSE_TIMEOUT_S):
+            found = await self._measure(request.tasks)
+            self._node.send(addr, UsageResponse(request.number, found), node_id)
+
+
+wire.register(43, UsageRequest, wire.Sender.MANAGER)
+wire.register(44, UsageResponse, wire.Sender.MEMBER, is_for_managers=True)

@@ -1,1 +1,0 @@
-"""Internal: small utilities that every package may use."""

@@ -1,9 +1,0 @@
-"""Internal: the leader's end of the sessions with agents: heartbeats, assignments and status
-reports.
-
-Only the leader has sessions. The module ``session`` handles the session of one node, and
-``dispatcher`` manages all of them.
-"""
-
-from pyswarm.dispatch.dispatcher import Dispatcher as Dispatcher, ToNode as ToNode
-from pyswarm.dispatch.session import Session as Session

@@ -1,6 +1,0 @@
-"""Internal: what a replica of ``Cluster.form`` does around its node, as pure procedures.
-
-``startup`` decides which node a replica starts, and ``supervisor`` watches the peers while that
-node runs. Their procedures are generators that yield the values of ``requests``. Both
-:mod:`pyswarm.sdk.backends.local.forming` and :mod:`pyswarm.sim.replica_set` drive them.
-"""
