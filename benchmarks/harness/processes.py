@@ -36,7 +36,8 @@ def command(function: Callable[..., Any] | str, *args: Any) -> list[str]:
     if not isinstance(function, str):
         module = function.__module__
         if module == "__main__":
-            module = Path(function.__code__.co_filename).stem
+            file = Path(function.__code__.co_filename)
+            module = f"{file.parent.name}.{file.stem}"
         function = f"{module}:{function.__name__}"
     return [sys.executable, str(BENCHMARKS), CALL, function, json.dumps(args)]
 

@@ -78,7 +78,7 @@ def test_documented_benchmarks_exist() -> None:
     tables = re.findall(r"\| Benchmark \|\n(.*?)\n\n", page, re.S)
     listed = set(re.findall(r"\| `(\w+)[^`|]*` \|$", "\n".join(tables), re.M))
     assert listed
-    assert listed <= {path.stem for path in (ROOT / "benchmarks").glob("*.py")}
+    assert listed <= {path.stem for path in (ROOT / "benchmarks").glob("*/*.py")}
 
 
 def test_the_readme_shows_each_of_the_three_uses_in_a_short_program() -> None:

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 BENCHMARKS = Path(__file__).parents[3] / "benchmarks"
+FILES = [path for path in BENCHMARKS.glob("*/[a-z]*.py") if path.parent.name != "harness"]
 
 
 def output_of(*arguments):
@@ -18,13 +19,13 @@ def output_of(*arguments):
 
 def test_the_entry_point_lists_every_benchmark():
     listed = {line.partition(" ")[0] for line in output_of(BENCHMARKS).splitlines()}
-    names = {path.stem for path in BENCHMARKS.glob("[a-z]*.py")}
+    names = {path.stem for path in FILES}
     assert "growth" in names and names <= listed
 
 
 @pytest.mark.long
 def test_every_benchmark_imports():
-    names = ", ".join(path.stem for path in BENCHMARKS.glob("[a-z]*.py"))
+    names = ", ".join(f"{path.parent.name}.{path.stem}" for path in FILES)
     code = f"import {names}; print(all(callable(one.measure) for one in ({names})))"
     assert output_of("-c", f"import sys; sys.path[0] = {str(BENCHMARKS)!r}; {code}") == "True\n"
 
@@ -53,7 +54,7 @@ def test_raft_benchmark_prints_rows_and_cleans_up(tmp_path):
 @pytest.mark.long
 def test_growth_compares_two_sizes():
     options = ["--subjects", "networks", "--factor", "2", "--json"]
-    usual, larger = json.loads(output_of(BENCHMARKS / "growth.py", *options))["rows"]
+    usual, larger = json.loads(output_of(BENCHMARKS, "growth", *options))["rows"]
     assert (usual["what"], larger["what"]) == ("networks: 100", "networks: 200")
     assert larger["ratio"] == pytest.approx(larger["value"] / usual["value"], rel=0.01)
     assert larger["step_ms"] > 0 and larger["restart_step_ms"] > 0

@@ -1,0 +1,58 @@
+"""Speed of a LocalSwarm in virtual time, as virtual seconds for each second of CPU time.
+
+Three managers and two workers run a service of five function tasks, each of which ends after a
+minute and is restarted. The swarm runs once without faults, and once for each seed with them,
+both under trio and in a VirtualEventLoop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import statistics
+import time
+from collections.abc import Awaitable, Callable
+
+import trio
+
+import harness
+from harness import Row, row
+from pyswarm.testing import LocalSwarm, VirtualEventLoop
+
+
+async def speed(
+    sleep: Callable[[float], Awaitable[None]], seconds: float, seed: int, faults: bool
+) -> float:
+    """Return virtual time divided by CPU time."""
+    images = {"work": lambda task: sleep(60)}
+    async with LocalSwarm(3, 2, images=images, virtual_time=True, seed=seed) as swarm:
+        cluster = swarm.managers[0]
+        await cluster.services.create("work", image="work", replicas=5)
+        virtual, cpu = cluster.now(), time.process_time()
+        await swarm.advance(seconds, faults=faults)
+        return (swarm.managers[0].now() - virtual) / (time.process_time() - cpu)
+
+
+def under_trio(seconds: float, seed: int, faults: bool) -> float:
+    return trio.run(speed, trio.sleep, seconds, seed, faults)
+
+
+def under_asyncio(seconds: float, seed: int, faults: bool) -> float:
+    with asyncio.Runner(loop_factory=VirtualEventLoop) as runner:
+        return runner.run(speed(asyncio.sleep, seconds, seed, faults))
+
+
+def measure(seconds: float = 600, seeds: int = 5) -> list[Row]:
+    """Measure a swarm without faults, then the median over the seeds with faults."""
+    rows = []
+    for loop, run in ("trio", under_trio), ("asyncio", under_asyncio):
+        faulty = [run(seconds, seed, True) for seed in range(seeds)]
+        median = statistics.median(faulty)
+        rows += [
+            row("speed", run(seconds, 0, False), "x real time", f"{loop}, no faults"),
+            row("speed", median, "x real time", f"{loop}, faults", slowest=min(faulty)),
+        ]
+    return rows
+
+
+if __name__ == "__main__":
+    harness.main(measure)
