@@ -26,7 +26,7 @@ import trio
 from hypothesis import HealthCheck, settings
 from trio.testing import MockClock
 
-from phases import FILES_SHOWN, FileTimes, Phases
+from support.phases import FILES_SHOWN, FileTimes, Phases
 
 try:
     import fcntl
@@ -47,8 +47,8 @@ LONG = pytest.mark.long
 RELEASE_TESTS = re.compile(
     r"""tests/(
         # Other projects' programs and the kernel's networks
-        recorded/ | e2e/docker/ | e2e/executors/container/ | e2e/web/ | e2e/dataplane/
-        | e2e/sdk/test_(python_hosts|host_networks) | unit/compose/test_dotenv_against_compose
+        recorded/ | e2e/_api/(docker_server|web)/ | e2e/executors/container/ | e2e/_io/dataplane/
+        | e2e/_api/sdk/test_(python_hosts|host_networks) | unit/compose/test_dotenv_against_compose
         | e2e/cli/test_health_agreement | e2e/executors/process/test_portability
         | e2e/docs/test_recipes.py::test_(?!script) | e2e/docs/test_examples.py::test_dask
         | e2e/docs/test_adapters
@@ -57,10 +57,10 @@ RELEASE_TESTS = re.compile(
         | properties/ | unit/ipam/test_leaks | e2e/benchmarks/ | e2e/cli/test_admin_guide
         | sim/(?!.*(planted|finds_bugs|unfair|combined|failing_store)) | unit/storage/test_log_crash
         | e2e/executors/process/test_(crash_points.*(False|below)|live_restore.*under_load)
-        | e2e/testing/.*(seed[1-9]|failover_operator) | e2e/daemon/test_daemon.*five_daemons
-        | e2e/sdk/test_calling_styles.*(trio-connect|blocking-process)
+        | e2e/testing/.*(seed[1-9]|failover_operator) | e2e/_api/daemon/test_daemon.*five_daemons
+        | e2e/_api/sdk/test_calling_styles.*(trio-connect|blocking-process)
         # Real-time versions of the start-up scenarios that the simulator enumerates
-        | e2e/sdk/test_(one_swarm|rescue) | e2e/docs/test_replicas
+        | e2e/_api/sdk/test_(one_swarm|rescue) | e2e/docs/test_replicas
     )""",
     re.VERBOSE,
 )

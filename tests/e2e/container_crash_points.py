@@ -24,7 +24,6 @@ from typing import Any
 import attrs
 import trio
 
-from engines import IMAGE, EngineProcess
 from pyswarm._core.agent import (
     TaskContext,
     TaskFailed,
@@ -40,6 +39,7 @@ from pyswarm.executors.container import ContainerExecutor
 from pyswarm.executors.container.ownership import HOLDER_LABEL, NODE_LABEL, TASK_LABEL
 from pyswarm.executors.directories import MEMORY_PLACE
 from pyswarm.model import ContainerSpec, Mount, Task, TaskSpec
+from support.engines import IMAGE, EngineProcess
 
 ALL = {"all": True}
 PATIENCE_S = 50

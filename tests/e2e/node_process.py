@@ -21,7 +21,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 from pyswarm import Cluster
 from pyswarm._runtime import TlsNetwork
 from pyswarm.errors import SwarmError
-from swarms import executor
+from support.swarms import executor
 
 
 def say(**answer: Any) -> None:

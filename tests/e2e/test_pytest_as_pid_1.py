@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -10,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from pyswarm._io.ioutil.capabilities import can_make_namespaces
+from support.pytest_setup import copy_setup
 
 TESTS = """
 import os, subprocess, time
@@ -30,8 +30,7 @@ def test_fails():
 @pytest.mark.skipif(not can_make_namespaces(), reason="only root makes namespaces")
 def test_orphans_are_reaped_and_the_exit_code_is_kept(tmp_path: Path) -> None:
     (tmp_path / "test_orphans.py").write_text(TESTS)
-    for name in ("conftest.py", "phases.py"):
-        shutil.copy(Path(__file__).parents[1] / name, tmp_path)
+    copy_setup(tmp_path)
     container = ["unshare", "--pid", "--fork", "--kill-child", "--mount-proc"]
     command = [*container, sys.executable, "-m", "pytest", "test_orphans.py"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)

@@ -12,10 +12,13 @@ from pathlib import Path
 
 import pytest
 
+from support.pytest_setup import copy_setup
+
 ROOT = Path(__file__).parents[2]
 
 TESTS = """
 import pytest
+from support.pytest_setup import copy_setup
 from hypothesis import given, strategies as st
 
 @given(st.integers())
@@ -42,8 +45,7 @@ def test_each_failure_has_its_smallest_example_and_can_be_repeated(
     (tmp_path / "tests").mkdir()
     (tmp_path / "pytest.ini").write_text("[pytest]\n")
     (tmp_path / "tests" / "test_planted.py").write_text(TESTS)
-    for name in ("conftest.py", "phases.py"):
-        shutil.copy(ROOT / "tests" / name, tmp_path / "tests")
+    copy_setup(tmp_path / "tests")
     script = shutil.copy(ROOT / "tests" / "search.py", tmp_path / "tests")
     monkeypatch.setattr(sys, "argv", [script, "tests", "--seed", "1", "--times", "1", "--json"])
     with pytest.raises(SystemExit) as ended:

@@ -19,12 +19,12 @@ from contextlib import ExitStack
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from engines import engine
-from hosts import switched
 from outages.application import Settings
 from outages.checks import violations
 from outages.processes import Replicas, read_history
 from outages.virtual import run_virtually
+from support.engines import engine
+from support.hosts import switched
 
 SHOWN_MAX = 20
 

@@ -17,10 +17,10 @@ from random import Random
 
 import psutil
 
-from engines import IMAGE
 from outages.checks import unsettled
 from outages.history import History
 from outages.replica import CONTAINERS
+from support.engines import IMAGE
 
 PORT = 2377
 RECOVERY_S = 150.0  # for the swarm to form, and for each step of its recovery

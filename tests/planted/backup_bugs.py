@@ -9,7 +9,6 @@ from typing import Any
 
 import attrs
 
-from backup_simulation import BackupSimulation
 from planted.table import Ended, Histories, Patch, Report, planted
 from pyswarm._core.backups import founding
 from pyswarm._core.backups.requests import Create
@@ -17,6 +16,7 @@ from pyswarm._core.backups.writer import Writer
 from pyswarm._core.sim.object_store import StoreFaults
 from pyswarm._core.sim.steps import Steps, pause
 from pyswarm._core.sim.world import SimulatedHost
+from support.backup_simulation import BackupSimulation
 
 Group = list[SimulatedHost]
 

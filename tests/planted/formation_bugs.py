@@ -7,9 +7,9 @@ from typing import Any
 
 import attrs
 
-from formation_simulation import FormationSimulation
 from planted.table import Histories, Patch, Report, planted
 from pyswarm._core.node.formation import Formation, states_of
+from support.formation_simulation import FormationSimulation
 
 A, B, C, D = (f"10.0.0.{number}" for number in range(1, 5))
 

@@ -22,7 +22,7 @@ from pyswarm._core.sim.workloads.services import Workload
 from pyswarm.errors import SwarmError
 from pyswarm.model import NodeState, Resources, TaskState, replace, requests
 from pyswarm.model.resources import NANO, ResourceRequirements
-from unit.orchestrator.harness import WHY, Program, ReconcilerHarness
+from unit._core.orchestrator.harness import WHY, Program, ReconcilerHarness
 
 STEPS = 45
 HANDLERS = {

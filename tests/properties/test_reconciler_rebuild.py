@@ -8,8 +8,6 @@ its spec, nothing has leaked, and no address or port is allocated twice.
 
 from __future__ import annotations
 
-import sys
-from pathlib import Path
 from typing import Any
 
 import attrs
@@ -34,10 +32,7 @@ from pyswarm.model.states import (
     UpdateOrder,
     UpdateState,
 )
-
-sys.path.insert(0, str(Path(__file__).parents[1] / "unit"))
-
-from orchestrator.harness import (
+from unit._core.orchestrator.harness import (
     Global,
     GlobalJob,
     Program,

@@ -2,7 +2,7 @@
 
 Starting processes is slow, so there is one long scenario: four daemons outside a swarm, three
 managers and a worker, a lost quorum, a forced new cluster, and a locked manager.
-tests/unit/docker/api replays the same records in memory.
+tests/unit/_core/docker_api replays the same records in memory.
 """
 
 from __future__ import annotations

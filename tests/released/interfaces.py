@@ -13,18 +13,18 @@ from collections.abc import Iterator
 
 import attrs
 import click
+
+from pyswarm import Cluster, ProcessExecutor
+from pyswarm.cli.commands import pyswarm
 from pyswarm.control.wire_classes import value_classes
 from pyswarm.docker.api.errors import Refused
 from pyswarm.docker.api.routes import TABLES, request_of, route
 from pyswarm.docker.api.versions import MIN_VERSION, format_version
+from pyswarm.errors import SwarmError
+from pyswarm.model import GenericResource
 from pyswarm.node import lookup
 from pyswarm.sdk.operations import all_targets, remote_methods
 from pyswarm.store import Store
-
-from pyswarm import Cluster, ProcessExecutor
-from pyswarm.cli.commands import pyswarm
-from pyswarm.errors import SwarmError
-from pyswarm.model import GenericResource
 from released import surface
 
 # -- the command line

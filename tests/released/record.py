@@ -30,8 +30,8 @@ HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent))
 
 # ruff: noqa: E402 - they are beside this script, which may run alone
-from documented import BLOCK, CONTINUED, OWN_TESTS
 from released import interfaces, surface
+from support.documented import BLOCK, CONTINUED, OWN_TESTS
 
 Offered = dict[str, dict[str, Any]]
 """The importable names and their objects, by module."""

@@ -22,17 +22,17 @@ from pathlib import Path
 from typing import Any
 
 import trio
+
+import pyswarm
+from pyswarm import Cluster
 from pyswarm.agent import TaskContext
+from pyswarm.errors import SwarmError
+from pyswarm.model import Swarm, to_dict
 from pyswarm.runtime import MemoryTransport, TlsNetwork
 from pyswarm.runtime.daemon.memory import Addresses, Memory
 from pyswarm.runtime.executors import CallableExecutor
 from pyswarm.runtime.raftnode import RaftNode, run_raft
 from pyswarm.runtime.storage import FileDirectory, Identity
-
-import pyswarm
-from pyswarm import Cluster
-from pyswarm.errors import SwarmError
-from pyswarm.model import Swarm, to_dict
 from pyswarm.secretstore import Sealer, SecretStore
 from released.objects import SPECS, STATUS
 

@@ -14,12 +14,12 @@ from pathlib import Path
 
 import pytest
 import trio
-from pyswarm.backups import layout
-from pyswarm.sdk.backends.local.restoring import summarize
 
 import pyswarm
 from pyswarm import BackupPolicy, Cluster
+from pyswarm.backups import layout
 from pyswarm.executors import CallableExecutor
+from pyswarm.sdk.backends.local.restoring import summarize
 from pyswarm.secretstore import UnlockKey
 
 SECRETS = ["the first secret of the stored sample", "the second secret of the stored sample"]

@@ -13,16 +13,16 @@ from pathlib import Path
 import attrs
 import pytest
 import trio
+
+import pyswarm
+from e2e._api.sdk.test_calling_styles import daemon
+from e2e._api.sdk.test_object_filters import Report, change_some, check_lists
 from pyswarm.control import additions
 from pyswarm.control.codec import DEFAULT_PEER_FORMAT
 from pyswarm.control.wire_classes import value_classes
-
-import pyswarm
-from e2e.sdk.test_calling_styles import daemon
-from e2e.sdk.test_object_filters import Report, change_some, check_lists
 from pyswarm.model.formats import FORMAT
 from released.test_mixed_versions import FORMATS, HERE, Lives, program, release  # noqa: F401
-from swarms import until
+from support.swarms import until
 
 PEER = HERE / "socket_peer.py"
 TODAY = Path(pyswarm.__file__).parents[1]

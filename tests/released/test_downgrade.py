@@ -16,20 +16,20 @@ from pathlib import Path
 import pytest
 import trio
 from click.testing import CliRunner
-from pyswarm.backups import founding
-from pyswarm.node import leadership, upgrade
 
-from e2e.sdk.test_continuous_backup import backed_up
+from e2e._api.sdk.test_continuous_backup import backed_up
 from pyswarm import BackupPolicy, Cluster
+from pyswarm.backups import founding
 from pyswarm.cli import backups
 from pyswarm.errors import SwarmError
 from pyswarm.model.formats import FORMAT
+from pyswarm.node import leadership, upgrade
 from released.member import exercise
 from released.releases import FORMATS, NEWEST
 from released.stored import FORM_SECRET, LOCKED, MANAGER, WORKER, facts, options
 from released.test_mixed_versions import HERE, Lives, program
 from released.test_stored import known, opened
-from swarms import WAIT_S, free_ports, until
+from support.swarms import WAIT_S, free_ports, until
 
 pytestmark = pytest.mark.long
 

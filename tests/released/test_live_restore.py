@@ -13,7 +13,7 @@ from pyswarm import Cluster, ProcessExecutor
 from pyswarm.model import TaskState
 from released.releases import FORMATS
 from released.test_mixed_versions import program, release as release
-from swarms import WAIT_S, until
+from support.swarms import WAIT_S, until
 
 pytestmark = [
     pytest.mark.long,

@@ -14,7 +14,7 @@ from pyswarm import Cluster
 from pyswarm.model.formats import FORMAT
 from released.stored import FORM_SECRET, options
 from released.test_mixed_versions import HERE, Lives, Program, program
-from swarms import WAIT_S, free_ports
+from support.swarms import WAIT_S, free_ports
 
 pytestmark = [pytest.mark.long, pytest.mark.release]
 

@@ -12,7 +12,7 @@ from pyswarm import Cluster, Converged, FailedPrecondition, Unavailable
 from released.releases import FORMATS
 from released.stored import options
 from released.test_mixed_versions import Lives, Upgrade, release  # noqa: F401
-from swarms import WAIT_S, until
+from support.swarms import WAIT_S, until
 
 pytestmark = pytest.mark.long
 

@@ -13,7 +13,7 @@ from pyswarm.errors import FailedPrecondition
 from pyswarm.model.formats import FORMAT
 from released.stored import options
 from released.test_mixed_versions import Lives, Upgrade, release as release
-from swarms import WAIT_S, until
+from support.swarms import WAIT_S, until
 
 FILE = """
 services:

@@ -24,7 +24,7 @@ from pyswarm.raftnode import RaftNode, TcpTransport, run_raft
 from pyswarm.storage import FileDirectory, Identity
 from released.releases import COMMITS, FORMATS
 from released.stored import options
-from swarms import WAIT_S, free_ports, until
+from support.swarms import WAIT_S, free_ports, until
 
 HERE = Path(__file__).parent
 pytestmark = pytest.mark.long

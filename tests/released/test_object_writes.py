@@ -4,12 +4,12 @@ import pytest
 import trio
 
 import pyswarm
-from e2e.sdk.test_held_objects import Member
+from e2e._api.sdk.test_held_objects import Member
 from released.releases import NEWEST
 from released.stored import options
 from released.test_control_socket import PEER
 from released.test_mixed_versions import Lives, Upgrade, program, release  # noqa: F401
-from swarms import WAIT_S
+from support.swarms import WAIT_S
 
 
 @pytest.mark.long

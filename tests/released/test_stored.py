@@ -11,17 +11,17 @@ from typing import Any
 
 import pytest
 import trio
-from pyswarm.daemon.saved_addresses import AddressFile, SavedAddresses
-from pyswarm.ioutil.capabilities import can_make_namespaces
-from pyswarm.node.explain import service_note
-from pyswarm.runtime.backup import verify
-from pyswarm.sdk.backends.local.backup import restore
 
 from pyswarm import Cluster, Grants, Locked
+from pyswarm.daemon.saved_addresses import AddressFile, SavedAddresses
 from pyswarm.errors import AlreadyExists, InvalidArgument, PermissionDenied
+from pyswarm.ioutil.capabilities import can_make_namespaces
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.policies import Policy, policy_of
+from pyswarm.node.explain import service_note
 from pyswarm.raftnode import MemoryTransport, RaftNode, run_raft
+from pyswarm.runtime.backup import verify
+from pyswarm.sdk.backends.local.backup import restore
 from pyswarm.secretstore import Sealer, SecretStore
 from pyswarm.storage import FileDirectory, Identity
 from released.objects import SPECS, STATUS
@@ -39,7 +39,7 @@ from released.stored import (
     options,
     quota_class,
 )
-from swarms import WAIT_S, until
+from support.swarms import WAIT_S, until
 
 
 @pytest.fixture(params=COMMITS)

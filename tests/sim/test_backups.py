@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from backup_simulation import BackupSimulation
+from support.backup_simulation import BackupSimulation
 
 
 @pytest.mark.parametrize("seeds", [(0, 41), pytest.param(range(1, 31), marks=pytest.mark.long)])

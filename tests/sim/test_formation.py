@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from formation_simulation import FormationSimulation
 from pyswarm._core.node.formation import (
     FORGET_AFTER_S,
     Formation,
@@ -13,6 +12,7 @@ from pyswarm._core.node.formation import (
     PeerState,
     Wait,
 )
+from support.formation_simulation import FormationSimulation
 
 
 @pytest.mark.parametrize("seeds", [range(40), pytest.param(range(40, 600), marks=pytest.mark.long)])

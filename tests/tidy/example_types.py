@@ -18,7 +18,7 @@ import textwrap
 from collections.abc import Iterator
 from pathlib import Path
 
-from documented import BLOCK, CONTINUED, ONE_PROGRAM, ROOT
+from support.documented import BLOCK, CONTINUED, ONE_PROGRAM, ROOT
 
 WORK = ROOT / "build" / "ci" / "example-types"
 CONTINUES = re.compile(r"<!-- continued -->\n+$")

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import inspect
 
-import blocking_stub
 import pyswarm
 from pyswarm import blocking
+from support import blocking_stub
 
 
 def test_the_stub_is_current(rewrite: bool) -> None:

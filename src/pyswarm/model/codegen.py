@@ -1,7 +1,7 @@
 """Code generation for the value classes, and ``set_class`` for code that builds them quickly.
 
 A leader builds, copies, compares and decodes thousands of values in one turn. Two techniques make
-that several times faster than generic code, as ``benchmarks/values.py`` shows:
+that several times faster than generic code, as ``benchmarks/orchestration/values.py`` shows:
 
 - Each class gets functions without loops, which :func:`compile_function` generates from its fields,
   as attrs and dataclasses do for ``__init__``.

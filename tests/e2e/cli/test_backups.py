@@ -21,7 +21,7 @@ import pyswarm
 from pyswarm import blocking
 from pyswarm._runtime.object_store import DirectoryStore
 from pyswarm.cli import backup_progress, backups
-from swarms import WAIT_S, free_ports
+from support.swarms import WAIT_S, free_ports
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(sys.platform != "linux", reason="a daemon")]
 

@@ -24,13 +24,13 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 from click.testing import CliRunner
 
-from engines import IMAGE, engine
-from hosts import NEEDS_HOSTS, ip, switched
 from pyswarm import SwarmError
 from pyswarm._io.dataplane.overlay import missing, namespaces
 from pyswarm.blocking import Cluster, Daemon
 from pyswarm.cli.commands import pyswarm
-from swarms import WAIT_S
+from support.engines import IMAGE, engine
+from support.hosts import NEEDS_HOSTS, ip, switched
+from support.swarms import WAIT_S
 
 pytestmark = [
     pytest.mark.long,

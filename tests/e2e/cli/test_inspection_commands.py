@@ -16,7 +16,7 @@ from click.testing import CliRunner, Result
 from pyswarm import Cluster, Daemon
 from pyswarm.cli.commands import pyswarm
 from pyswarm.errors import Unavailable
-from swarms import until
+from support.swarms import until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="processes are for Linux")
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from e2e.sdk.test_calling_styles import daemon
+from e2e._api.sdk.test_calling_styles import daemon
 from pyswarm import DeadlineExceeded, InvalidArgument, blocking
 from pyswarm._api.sdk.leased_command import LeasedCommand
 

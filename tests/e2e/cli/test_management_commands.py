@@ -21,7 +21,7 @@ from pyswarm._api.daemon import HostConfig, control, open_host
 from pyswarm._api.daemon.process import DaemonConfig, run_daemon
 from pyswarm._io.registry import Credentials
 from pyswarm.cli.commands import pyswarm
-from swarms import until
+from support.swarms import until
 
 FAST = "--update-monitor 10ms --rollback-monitor 10ms"
 

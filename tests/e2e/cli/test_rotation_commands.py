@@ -8,7 +8,7 @@ from click.testing import CliRunner
 from pyswarm import new_secret
 from pyswarm.blocking import Cluster
 from pyswarm.cli.commands import pyswarm
-from swarms import executor, free_ports
+from support.swarms import executor, free_ports
 
 pytestmark = pytest.mark.long
 

@@ -15,7 +15,7 @@ from pyswarm import Cluster, Daemon
 from pyswarm._api.daemon import HostConfig, control, open_host
 from pyswarm._runtime import MemoryNetwork
 from pyswarm.cli.commands import pyswarm
-from swarms import executor
+from support.swarms import executor
 
 FILE = """
 services:

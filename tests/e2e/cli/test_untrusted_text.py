@@ -17,7 +17,7 @@ from pyswarm._api.daemon import HostConfig, control, open_host
 from pyswarm._core.agent import TaskRejected
 from pyswarm._io.ioutil.observe import JsonFormatter, log_event
 from pyswarm.cli.commands import pyswarm
-from swarms import WAIT_S
+from support.swarms import WAIT_S
 
 TEXT = "a\x1b]0;title\x07\x9b2J\u202e\rb\nFORGED 3/3"
 

@@ -18,9 +18,9 @@ import psutil
 import pytest
 
 import pyswarm
-from e2e.dataplane.test_networks_rootless import NOBODY, python
+from e2e._io.dataplane.test_networks_rootless import NOBODY, python
 from pyswarm.blocking import Cluster
-from swarms import free_ports
+from support.swarms import free_ports
 
 pytestmark = pytest.mark.long
 

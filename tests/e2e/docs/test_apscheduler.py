@@ -14,7 +14,7 @@ import pytest
 
 import pyswarm
 from pyswarm.blocking import Cluster
-from swarms import free_ports
+from support.swarms import free_ports
 
 base = pytest.importorskip("apscheduler.jobstores.base")
 

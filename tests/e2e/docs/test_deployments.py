@@ -13,8 +13,8 @@ import pytest
 import yaml
 
 import pyswarm
-from engines import IMAGE, engine
-from swarms import free_ports
+from support.engines import IMAGE, engine
+from support.swarms import free_ports
 
 HERE = Path(__file__).parent
 EXAMPLES = Path(__file__).parents[3] / "examples"

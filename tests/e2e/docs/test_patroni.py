@@ -17,7 +17,7 @@ import psutil
 import pytest
 
 from pyswarm import new_secret
-from swarms import free_ports
+from support.swarms import free_ports
 
 EXAMPLE = Path(__file__).parents[3] / "examples" / "patroni_dcs.py"
 MEMBERS = ("m1", "m2", "m3")

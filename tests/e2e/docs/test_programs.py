@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-import documented
-from documented import ROOT, Program, programs, released_marks, run
+from support import documented
+from support.documented import ROOT, Program, programs, released_marks, run
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="processes are for Linux")
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from documented import released_marks, versions
+from support.documented import released_marks, versions
 
 TODAYS, *RELEASED = versions("examples/quickstart.py")
 DEMO = ["-m", "pyswarm", "demo"]

@@ -18,9 +18,9 @@ import psutil
 import pytest
 import trio
 
-from documented import BLOCK, released_marks, versions
 from pyswarm._api.daemon.child import LINGER_S
-from swarms import free_ports, until
+from support.documented import BLOCK, released_marks, versions
+from support.swarms import free_ports, until
 
 DEADLINE_S = 120
 PAGES = versions("docs/how-to/frameworks.md", "docs/recipes.md")

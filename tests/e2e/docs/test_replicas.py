@@ -21,7 +21,7 @@ import pytest
 
 import pyswarm
 from pyswarm.blocking import Cluster
-from swarms import WAIT_S, free_ports
+from support.swarms import WAIT_S, free_ports
 
 EXAMPLE = Path(__file__).parents[3] / "examples" / "replicated_app.py"
 

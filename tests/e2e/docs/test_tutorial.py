@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from documented import BLOCK, released_marks, versions
-from swarms import free_ports
+from support.documented import BLOCK, released_marks, versions
+from support.swarms import free_ports
 
 pytestmark = [
     pytest.mark.long,

@@ -18,8 +18,6 @@ from typing import Any
 import attrs
 import pytest
 
-from backend_table import CASES
-from engines import engine
 from pyswarm._core.docker_api.client.versions import FIELDS_SINCE
 from pyswarm.executors.container.field_support import RELEASES, SINCE, honours
 from pyswarm.executors.field_support import (
@@ -30,6 +28,8 @@ from pyswarm.executors.field_support import (
     as_ordinary_user,
     names,
 )
+from support.backend_table import CASES
+from support.engines import engine
 
 TESTS = Path(__file__).parents[2]
 PAGE = (TESTS.parent / "docs/reference/executors.md").read_text(encoding="utf-8")
@@ -89,7 +89,7 @@ def column(request: pytest.FixtureRequest) -> Column:
     with ExitStack() as stack:
         directory = stack.enter_context(TemporaryDirectory(dir="/tmp"))
         os.chmod(directory, 0o777)
-        command = [sys.executable, "-m", "backend_table", backend, directory]
+        command = [sys.executable, "-m", "support.backend_table", backend, directory]
         env = {**os.environ, "PYTHONPATH": str(TESTS), "HOME": directory}
         version = ""
         if backend == "unprivileged":

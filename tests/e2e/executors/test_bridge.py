@@ -42,8 +42,8 @@ from pyswarm.model.session import Assignments, Dependency, Plain, SessionOpened
 from pyswarm.model.specs import ConfigReference, ContainerSpec, Healthcheck, SecretReference
 from pyswarm.model.states import TaskState
 from pyswarm.testing.executors import CallableBehaviours, ShellBehaviours
-from swarms import until
-from unit.agent.harness import LEADER, make_task
+from support.swarms import until
+from unit._core.agent.harness import LEADER, make_task
 
 Op = Operation
 DESCRIPTION = NodeDescription(hostname="node-1")

@@ -13,7 +13,7 @@ from pyswarm.executors.process.executor import ProcessExecutor
 from pyswarm.model.specs import ContainerSpec, Healthcheck
 from pyswarm.model.states import TaskState
 from pyswarm.testing.executors import ShellBehaviours
-from unit.agent.harness import make_task
+from unit._core.agent.harness import make_task
 
 SHELL = ShellBehaviours()
 UNHEALTHY = "task: non-zero exit (137): dockerexec: unhealthy container"

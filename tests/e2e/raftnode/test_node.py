@@ -13,14 +13,14 @@ from pathlib import Path
 import pytest
 import trio
 
-from documented import released_marks, versions
 from pyswarm._base.env import Rng
 from pyswarm.errors import InvalidArgument, Unavailable
 from pyswarm.raft import AddMember, PromoteMember, RaftConfig, RemoveMember
 from pyswarm.raftnode import RaftNode, run_raft
 from pyswarm.raftnode.transport import RECONNECT_SECONDS, MemoryTransport, TcpTransport
 from pyswarm.storage import FileDirectory, Identity, MemoryStorage
-from swarms import free_ports
+from support.documented import released_marks, versions
+from support.swarms import free_ports
 
 TICK = 0.01  # seconds: elections within a quarter of a second
 TODAYS, *RELEASED = versions("examples/replicated_dict.py")

@@ -24,7 +24,7 @@ from pyswarm.raftnode import RaftNode, SlicedStateMachine, StateMachine, run_raf
 from pyswarm.raftnode.statemachine import take_snapshot
 from pyswarm.raftnode.transport import MemoryTransport, TcpTransport
 from pyswarm.storage import Batch, FileDirectory, Identity, MemoryStorage
-from swarms import free_ports
+from support.swarms import free_ports
 
 SLICE = 10  # commands
 SLICE_SECONDS = 0.02

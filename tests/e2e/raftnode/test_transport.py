@@ -19,7 +19,7 @@ from pyswarm.raft import AddMember, RemoveMember
 from pyswarm.raftnode import RaftNode, run_raft
 from pyswarm.raftnode.transport import QUEUE_BYTES_MAX, MemoryTransport, TcpTransport
 from pyswarm.storage import DiskFull, FileDirectory, Identity, MemoryStorage, WriteFailed
-from swarms import free_ports
+from support.swarms import free_ports
 
 
 class Mailbox(list[bytes]):

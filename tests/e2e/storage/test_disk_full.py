@@ -18,7 +18,7 @@ from pyswarm.raft.starts import unanswered_peers
 from pyswarm.storage import directory
 from pyswarm.storage.files import SystemFiles
 from pyswarm.testing import LocalSwarm
-from swarms import IMAGES, WAIT_S, executor, one_node, until
+from support.swarms import IMAGES, WAIT_S, executor, one_node, until
 
 
 class Disk(SystemFiles):

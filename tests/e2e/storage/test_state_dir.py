@@ -24,7 +24,7 @@ from pyswarm.storage import (
     WrongDataKey,
 )
 from pyswarm.testing import LocalSwarm
-from swarms import IMAGES, WAIT_S, executor, one_node, until
+from support.swarms import IMAGES, WAIT_S, executor, one_node, until
 
 
 def contents(path: Path) -> dict[str, bytes]:

@@ -11,7 +11,7 @@ import trio
 
 from pyswarm.errors import FailedPrecondition, LeaseLost
 from pyswarm.testing import LocalSwarm, VirtualEventLoop
-from swarms import until
+from support.swarms import until
 
 
 def run(library, main, *, virtual_time=True):

@@ -22,7 +22,7 @@ from pyswarm.cli.stack import requests_of, yaml_of
 from pyswarm.compose import Stack, load_stack, merge_files
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import ServiceSpec
-from stack_form import differences, normal
+from support.stack_form import differences, normal
 
 FOLDER = Path(__file__).parents[2] / "golden" / "stacks"
 RECORDS = map(json.loads, (FOLDER / "cases.jsonl").read_text(encoding="utf-8").splitlines())

@@ -8,7 +8,7 @@ from pyswarm import ContainerSpec, InvalidArgument, LocalSwarm
 from pyswarm.model import Mount
 from pyswarm.model.differences import differences
 from pyswarm.model.limits import LABELS
-from swarms import executor
+from support.swarms import executor
 
 
 def test_environment_order_matters_only_for_duplicate_names() -> None:

@@ -16,7 +16,7 @@ from pyswarm.raftnode import RaftNode, run_raft
 from pyswarm.raftnode.addresses import is_wildcard
 from pyswarm.raftnode.transport import MemoryTransport, Receive, TcpTransport
 from pyswarm.storage import MemoryStorage
-from swarms import free_ports, until
+from support.swarms import free_ports, until
 
 run = partial(trio.run, clock=MockClock(autojump_threshold=0))
 

@@ -28,7 +28,7 @@ from pyswarm.raftnode.peers import Frame
 from pyswarm.raftnode.transport import MemoryTransport, Receive
 from pyswarm.storage import FileDirectory, Identity, MemoryStorage
 from pyswarm.storage.protocol import Batch
-from swarms import until
+from support.swarms import until
 
 FOUNDERS = {1: "a", 2: "b", 3: "c"}
 

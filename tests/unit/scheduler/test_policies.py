@@ -7,7 +7,7 @@ import trio
 
 from pyswarm import Blocked, Converged, InvalidArgument, LocalSwarm, TaskState, plan, service_spec
 from pyswarm.testing.placement import node, service
-from swarms import WAIT_S, until
+from support.swarms import WAIT_S, until
 
 
 def fleet(*cpus):

@@ -15,11 +15,11 @@ import pytest
 import trio
 
 from e2e.docker_cli import HAS_CLI, NEEDS_CLI, PATIENCE_S
-from engines import IMAGE, NAMES, NAMES_AS_PARAMS, EngineProcess, engine
 from pyswarm._io.dataplane.overlay import missing
 from pyswarm._io.docker_client import EngineAddress, EngineClient
 from pyswarm._io.docker_client.engine import EngineRefusal
-from swarms import free_ports
+from support.engines import IMAGE, NAMES, NAMES_AS_PARAMS, EngineProcess, engine
+from support.swarms import free_ports
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(not HAS_CLI, reason=NEEDS_CLI)]
 

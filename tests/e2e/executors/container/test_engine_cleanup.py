@@ -9,10 +9,11 @@ from pathlib import Path
 import psutil
 import pytest
 
-import engines
+from support import engines
 
 KILLED_RUN = """
-import pathlib, sys, engines
+import pathlib, sys
+from support import engines
 engine = engines.EngineProcess("docker", pathlib.Path(sys.argv[1]))
 engine.start()
 print(engine.process.pid, flush=True)
@@ -27,7 +28,7 @@ def test_dockerd_stops_when_the_test_run_is_killed(tmp_path_factory) -> None:
     directory = tmp_path_factory.mktemp("d")  # a short path, because it holds sockets
     with subprocess.Popen(
         [sys.executable, "-c", KILLED_RUN, directory],
-        cwd=Path(engines.__file__).parent,
+        cwd=Path(engines.__file__).parents[1],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
     ) as run:

@@ -11,8 +11,8 @@ import pytest
 
 from e2e.docker_cli import HAS_CLI, NEEDS_CLI
 from e2e.executors.container.test_daemon import swarm
-from engines import IMAGE, NAMES, engine
 from pyswarm._io.dataplane.overlay import missing
+from support.engines import IMAGE, NAMES, engine
 
 pytestmark = [
     pytest.mark.long,

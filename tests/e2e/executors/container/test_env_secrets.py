@@ -8,7 +8,7 @@ import pytest
 
 from e2e.docker_cli import HAS_CLI, NEEDS_CLI
 from e2e.executors.container.test_daemon import NAMES_AS_PARAMS, SLEEP, swarm
-from engines import engine
+from support.engines import engine
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(not HAS_CLI, reason=NEEDS_CLI)]
 

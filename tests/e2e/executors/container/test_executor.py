@@ -25,7 +25,6 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
 from e2e.container_crash_points import NODE, outlive, task as task_on_networks
-from engines import IMAGE, NAMES_AS_PARAMS, EngineProcess, engine
 from pyswarm import Healthcheck
 from pyswarm._core.agent import Exited, TaskFailed, TaskFile, TemporaryFailure, task_context
 from pyswarm._core.agent.abilities import Execution
@@ -57,6 +56,7 @@ from pyswarm.testing.executors import (
     run_check,
 )
 from pyswarm.testing.programs import PROGRAM_CHECKS
+from support.engines import IMAGE, NAMES_AS_PARAMS, EngineProcess, engine
 
 pytestmark = pytest.mark.long
 

@@ -6,12 +6,12 @@ import sys
 
 import pytest
 
+from e2e._api.sdk.test_credentials import TASK, Report
 from e2e.executors.container.test_jobs import WITH_PYTHON
-from e2e.sdk.test_credentials import TASK, Report
-from engines import NAMES, engine
 from pyswarm import ContainerExecutor, Grants
 from pyswarm.blocking import Cluster
-from swarms import WAIT_S
+from support.engines import NAMES, engine
+from support.swarms import WAIT_S
 
 pytestmark = [pytest.mark.long, pytest.mark.release]
 

@@ -12,15 +12,15 @@ import pytest
 import trio
 
 import pyswarm
-import remote_functions as remote
-from e2e.sdk.test_code import INVALID, as_code
-from engines import IMAGE, NAMES, EngineProcess, engine
+from e2e._api.sdk.test_code import INVALID, as_code
 from pyswarm import ContainerExecutor, DeadlineExceeded, FailedPrecondition, RemoteError, blocking
-from swarms import WAIT_S, until
+from support import remote_functions as remote
+from support.engines import IMAGE, NAMES, EngineProcess, engine
+from support.swarms import WAIT_S, until
 
 pytestmark = pytest.mark.long
 
-IMPORTED = [str(Path(pyswarm.__file__).parents[1]), str(Path(remote.__file__).parent)]
+IMPORTED = [str(Path(pyswarm.__file__).parents[1]), str(Path(remote.__file__).parents[1])]
 SHARED = dict.fromkeys(["/usr", "/lib", "/lib64", sys.base_prefix, sys.prefix, *IMPORTED])
 WITH_PYTHON = {
     "image": IMAGE,

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from e2e.docker.test_docker_services import WORDPRESS
-from engines import EngineProcess, busybox, engine
+from e2e._api.docker_server.test_docker_services import WORDPRESS
 from pyswarm import Cluster
 from pyswarm.executors.container import ContainerExecutor
-from swarms import WAIT_S, free_ports, until
+from support.engines import EngineProcess, busybox, engine
+from support.swarms import WAIT_S, free_ports, until
 
 SHOWS = "cat /run/secrets/*; env | grep DB_HOST; sleep 1000"
 

@@ -10,13 +10,13 @@ import attrs
 import pytest
 import trio
 
-from engines import IMAGE, NAMES_AS_PARAMS, PATIENCE_S, EngineProcess, engine
 from pyswarm._core.agent import task_context
 from pyswarm._io.docker_client import logs
 from pyswarm._io.ioutil.errorgroups import run_alongside
 from pyswarm.executors.container import ContainerExecutor
 from pyswarm.model import ContainerSpec, Task, TaskSpec
 from pyswarm.testing.executors import Bench, ShellBehaviours
+from support.engines import IMAGE, NAMES_AS_PARAMS, PATIENCE_S, EngineProcess, engine
 
 pytestmark = pytest.mark.long
 

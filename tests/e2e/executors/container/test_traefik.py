@@ -14,9 +14,9 @@ import pytest
 
 from e2e.docker_cli import HAS_CLI, NEEDS_CLI, PATIENCE_S
 from e2e.executors.container.test_daemon import swarm
-from engines import IMAGE, EngineProcess, engine
 from pyswarm._io.dataplane.overlay import missing
-from swarms import free_ports
+from support.engines import IMAGE, EngineProcess, engine
+from support.swarms import free_ports
 
 TRAEFIK = shutil.which("traefik")
 

@@ -8,9 +8,9 @@ import pytest
 import trio
 
 from e2e.executors.container.test_daemon import Daemon
-from engines import IMAGE, NAMES, engine
 from pyswarm._io.docker_client import EngineAddress, EngineClient
 from pyswarm._io.docker_client.engine import EngineRefusal
+from support.engines import IMAGE, NAMES, engine
 
 pytestmark = pytest.mark.long
 

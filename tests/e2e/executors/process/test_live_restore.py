@@ -29,7 +29,7 @@ from pyswarm.executors.process import executor as process_executor
 from pyswarm.model import ContainerSpec, Mount, SwarmSpec, Task, TaskSpec, TaskState
 from pyswarm.storage import MemoryDirectory
 from pyswarm.testing.executors import Bench, ShellBehaviours
-from swarms import WAIT_S, until
+from support.swarms import WAIT_S, until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="live restore needs Linux")
 

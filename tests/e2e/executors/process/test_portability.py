@@ -13,7 +13,7 @@ from textwrap import dedent, indent
 import pytest
 
 from pyswarm._io.ioutil.process_table import is_alive
-from swarms import WAIT_S, free_ports, until
+from support.swarms import WAIT_S, free_ports, until
 
 pytestmark = [
     pytest.mark.long,

@@ -37,7 +37,7 @@ from pyswarm.model.specs import BindOptions, DNSConfig, Healthcheck, TmpfsOption
 from pyswarm.model.states import MountType
 from pyswarm.testing.executors import EXECUTOR_CHECKS, ShellBehaviours, check_executor
 from pyswarm.testing.programs import PROGRAM_CHECKS
-from swarms import until
+from support.swarms import until
 
 AS_ROOT = pytest.mark.skipif(not can_make_namespaces(), reason="this is not root on its own host")
 LIMITED = pytest.mark.skipif(

@@ -1,0 +1,645 @@
+"""What lies below the simulated store: obstore, credentials, and Azurite behind a faulty proxy.
+
+Every client is given an endpoint on the loopback interface, and made-up keys.
+"""
+
+from __future__ import annotations
+
+import base64
+import hmac
+import json
+import os
+import re
+import select
+import shutil
+import socket
+import subprocess
+import sys
+import threading
+import time
+from contextlib import closing, contextmanager, suppress
+from email.utils import formatdate
+from http.client import HTTPConnection
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from importlib.metadata import version
+from pathlib import Path
+from urllib.parse import parse_qsl, quote, unquote, urlsplit
+
+import pytest
+import trio
+
+import pyswarm
+from e2e._api.sdk.test_continuous_backup import SECRET, backed_up, names, node, problems
+from pyswarm import BackupPolicy, Cluster
+from pyswarm._api.sdk.backends.local.restoring import summarize
+from pyswarm._core.backups import layout, requests
+from pyswarm._io.ioutil import internals
+from pyswarm._io.ioutil.paths import as_private_file
+from pyswarm._io.ioutil.tls_server import certificate_context
+from pyswarm._runtime.cloud_store import CloudStore
+from pyswarm._runtime.listing_proxy import renaming_foreign_keys
+from pyswarm.ca import Identity, RootCA, create_csr, create_key
+from pyswarm.model import Role
+from support.swarms import WAIT_S, executor, free_ports, until
+
+pytest.importorskip("obstore")
+
+ACCOUNT, KEY = "pyswarm", base64.b64encode(b"a made-up key").decode()
+S3_KEYS = {"access_key_id": "made-up", "secret_access_key": "made-up", "region": "local"}
+
+
+class Proxy(ThreadingHTTPServer):
+    """Forwards requests to a local port, unless ``fault(request)`` handles them and returns True.
+    Without a port, it refuses everything."""
+
+    def __init__(self, port: int | None) -> None:
+        super().__init__(("127.0.0.1", 0), Request)
+        self.port, self.url, self.seen = port, f"http://127.0.0.1:{self.server_port}", []
+        self.fault = lambda request: False
+        self.seconds_per_piece = 0.0
+
+    def handle_error(self, *_):
+        pass  # a client has hung up
+
+
+class Request(BaseHTTPRequestHandler):
+    def log_message(self, *_):
+        pass
+
+    def answer(self, status, body=b"", headers=()):
+        self.send_response_only(status)
+        for name, value in headers:
+            if name.lower() not in ("content-length", "transfer-encoding", "connection"):
+                self.send_header(name, value)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        for start in range(0, len(body), 32 * 1024):
+            time.sleep(self.server.seconds_per_piece)
+            self.wfile.write(body[start : start + 32 * 1024])
+        return True
+
+    def refuse(self, status, code):
+        return self.answer(status, f"<Error><Code>{code}</Code></Error>".encode())
+
+    def forward(self):
+        connection = HTTPConnection("127.0.0.1", self.server.port)
+        try:
+            connection.request(self.command, self.path, self.body, dict(self.headers))
+            reply = connection.getresponse()
+            return reply.status, reply.read(), reply.getheaders()
+        finally:
+            connection.close()
+
+    def serve(self):
+        self.body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        self.server.seen.append(self)
+        if self.server.fault(self):
+            return
+        if self.server.port is None:
+            self.refuse(403, "AccessDenied")
+        else:
+            self.answer(*self.forward())
+
+    do_GET = do_PUT = do_POST = do_DELETE = do_CONNECT = serve
+
+
+@contextmanager
+def serving(port=None):
+    with Proxy(port) as proxy:
+        threading.Thread(target=proxy.serve_forever, args=(0.05,), daemon=True).start()
+        try:
+            yield proxy
+        finally:
+            proxy.shutdown()
+
+
+@pytest.fixture(autouse=True)
+def _no_cloud_settings(monkeypatch, tmp_path):
+    for name in list(os.environ):
+        if name.startswith(("AWS_", "AZURE_", "GOOGLE_", "CLOUDSDK_")):
+            monkeypatch.delenv(name)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+    monkeypatch.setenv("NO_GCE_CHECK", "true")
+    monkeypatch.setenv("no_proxy", "127.0.0.1")
+
+
+@pytest.fixture
+def refusing(monkeypatch):
+    """A server that refuses everything, and also stands in for the metadata service."""
+    with serving() as proxy:
+        monkeypatch.setenv("AWS_METADATA_ENDPOINT", proxy.url)
+        for name in "GCE_METADATA_HOST", "GCE_METADATA_ROOT", "GCE_METADATA_IP":
+            monkeypatch.setenv(name, proxy.url.removeprefix("http://"))
+        yield proxy
+
+
+def failure(location: str, **options) -> pyswarm.SwarmError:
+    with pytest.raises(pyswarm.SwarmError) as caught:
+        trio.run(
+            lambda: summarize(BackupPolicy(location, options=options), SECRET, None, verify=False)
+        )
+    return caught.value
+
+
+# -- settings and errors
+
+
+@pytest.mark.parametrize("name", ["endpoint_url", "aws_endpoint", "config", "AWS_ENDPOINT_URL"])
+def test_every_spelling_of_an_http_endpoint_works(refusing, monkeypatch, name):
+    options = {name: {"endpoint": refusing.url} if name == "config" else refusing.url}
+    if name.isupper():
+        monkeypatch.setenv(name, options.pop(name))
+    error = failure("s3://bucket/app", **S3_KEYS, **options)
+    assert error.message.endswith("for listing: 403 Forbidden: AccessDenied")
+    assert len(refusing.seen) == 1
+
+
+def test_a_misplaced_client_option_is_refused(refusing):
+    error = failure("s3://bucket/app", **S3_KEYS, endpoint=refusing.url, proxy_url=refusing.url)
+    assert isinstance(error, pyswarm.InvalidArgument) and "client_options" in error.hint
+
+
+def test_an_error_never_shows_a_signature(monkeypatch):
+    monkeypatch.setattr(requests, "FIRST_ATTEMPTS", 1)
+    monkeypatch.setenv("AZURE_STORAGE_ENDPOINT", f"http://127.0.0.1:{free_ports(1)[0]}")
+    options = {"sas_key": "sig=hunter2", "retry_config": {"max_retries": 0}}
+    error = failure("az://container/app", account_name=ACCOUNT, **options)
+    assert isinstance(error, pyswarm.Unavailable) and "Connection refused" in error.message
+    assert "hunter2" not in error.message
+
+
+async def test_a_refusal_is_reported_at_once_with_its_present_cause(tmp_path, refusing):
+    async with Cluster.open_or_init(tmp_path / "state", executor=executor()):
+        pass
+    options = {**S3_KEYS, "endpoint": refusing.url}
+    async with node(
+        tmp_path, "state", BackupPolicy("s3://b/app", secret=SECRET, options=options)
+    ) as one:
+        assert "AccessDenied" in (await problems(one))["backup"]
+        refusing.fault = lambda request: request.refuse(404, "NoSuchBucket")
+        await until(lambda: "NoSuchBucket" in one._backend.node.backup.progress().problem)
+        await one.crash()
+
+
+@pytest.mark.parametrize(
+    "place",
+    [Path("s3://bucket/app"), Path("gs://bucket").absolute(), "s3:bucket", "s3//b", "s3:///app"],
+)
+def test_a_mangled_url_is_refused(place):
+    with pytest.raises(pyswarm.InvalidArgument):
+        BackupPolicy(place)
+
+
+def test_a_mangled_url_is_no_target_of_a_restore(tmp_path):
+    with pytest.raises(pyswarm.InvalidArgument, match="mangled URL"):
+        pyswarm.restore(BackupPolicy(tmp_path / "backup", secret=SECRET), tmp_path / "s3://bucket")
+
+
+def test_a_file_url_that_has_lost_a_slash_is_refused(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for place in f"file:/{tmp_path}/backup", f"file://localhost{tmp_path}/backup":
+        assert f"write file://{tmp_path}/backup " in failure(place).hint
+    (tmp_path / tmp_path.parts[1]).mkdir()  # as an earlier release has left it
+    for place in f"file:/{tmp_path}/backup", "file://./backup", "file://relative-backup":
+        assert isinstance(failure(place), pyswarm.NotFound)
+
+
+# -- foreign keys
+
+
+class Bucket(dict):
+    """The objects of a bucket, as a proxy's ``fault`` that speaks the stores' XML APIs."""
+
+    page_keys = 3
+
+    def __call__(self, request):
+        url = urlsplit(request.path)
+        key = unquote(url.path).removeprefix("/bucket").removeprefix("/")
+        if request.command == "POST":
+            keys = re.findall("<Key>(.*?)</Key>", request.body.decode())
+            for key in keys:
+                self.pop(key, None)
+            deleted = "".join(f"<Deleted><Key>{key}</Key></Deleted>" for key in keys)
+            return request.answer(200, f"<DeleteResult>{deleted}</DeleteResult>".encode())
+        if not key:
+            return request.answer(200, self.listing(dict(parse_qsl(url.query))).encode())
+        if request.command == "PUT" and self.setdefault(key, request.body) is not request.body:
+            return request.refuse(412, "PreconditionFailed")
+        if (data := self.get(key)) is None:
+            return request.refuse(404, "NoSuchKey")
+        headers = [("ETag", '"1"'), ("Last-Modified", formatdate(usegmt=True))]
+        return request.answer(200, data if request.command == "GET" else b"", headers)
+
+    def listing(self, query):
+        is_azure = "comp" in query
+        after = bytes.fromhex(query.get("continuation-token", query.get("marker", ""))).decode()
+        after = after or query.get("start-after", query.get("startFrom", ""))
+        keys = sorted(key for key in list(self) if key.startswith(query["prefix"]) and key > after)
+        entry, text = AZURE_ENTRY if is_azure else S3_ENTRY, ""
+        for key in keys[: self.page_keys]:
+            escaped = re.sub("[\0-\37&<]", lambda match: f"&#{ord(match[0])};", key)
+            text += entry.format(escaped, int(not key.endswith("/")))
+        text = f"<Blobs>{text}</Blobs>" if is_azure else f"<Name>bucket</Name>{text}"
+        if len(keys) > self.page_keys:
+            tag = "NextMarker" if is_azure else "NextContinuationToken"
+            text += f"<{tag}>{keys[self.page_keys - 1].encode().hex()}</{tag}>"
+        return f"<Result>{text}</Result>"
+
+
+S3_ENTRY = (
+    "<Contents><Key>{}</Key><Size>{}</Size><LastModified>2027-01-04T00:00:00Z</LastModified>"
+    "</Contents>"
+)
+AZURE_ENTRY = (
+    "<Blob><Name>{}</Name><Properties><Last-Modified>Mon, 04 Jan 2027 00:00:00 GMT</Last-Modified>"
+    "<Content-Length>{}</Content-Length><Content-Type>a/b</Content-Type></Properties></Blob>"
+)
+OWN_NAMES = sorted(map(layout.record_name, range(1, 8)))
+ODD_NAMES = ["/x", "../x", "old//x", "z/./x", "a\tb", "z\1", "z\0", "z\x7f", "z\uffff"]
+ODD_NAMES += [f"{OWN_NAMES[3][4:]}\1", f"{OWN_NAMES[4][4:]}//x", f"/{layout.record_name(99)}"]
+
+
+def odd_bucket(prefix: str) -> Bucket:
+    every_name = (*OWN_NAMES, *(f"log/{name}" for name in ODD_NAMES))
+    return Bucket.fromkeys(f"{prefix}/{name}".lstrip("/") for name in every_name)
+
+
+def own_names(location: str, after: str = "", **options) -> list[str]:
+    pages = CloudStore(BackupPolicy(location, options=options)).list("log", after, 5.0)
+    return [name for page in pages for name in page if name > after and layout.sequence_of(name)]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("scheme", "prefix"), [("s3", ""), ("gs", "a/my app"), ("az", "r&d")])
+def test_keys_that_obstore_rejects_hide_no_other_name(refusing, monkeypatch, scheme, prefix):
+    monkeypatch.setattr("pyswarm._runtime.cloud_store.PAGE_NAMES", 2)
+    refusing.fault = odd_bucket(prefix)
+    options = {"base_url" if scheme == "gs" else "endpoint": refusing.url, "skip_signature": True}
+    options |= {"account_name": ACCOUNT} if scheme == "az" else {}
+    for after, expected in ("", OWN_NAMES), (OWN_NAMES[0], OWN_NAMES[1:]):
+        assert own_names(f"{scheme}://bucket/{prefix}", after, **options) == expected
+
+
+def test_an_obstore_whose_client_cannot_be_copied_is_named(refusing, monkeypatch):
+    monkeypatch.setattr(requests, "FIRST_ATTEMPTS", 1)
+    monkeypatch.setitem(internals.NEEDS, internals.FOREIGN_KEYS, {"obstore.store": "S3Store.gone"})
+    refusing.fault = odd_bucket("app")
+    error = failure("s3://bucket/app", **S3_KEYS, endpoint=refusing.url)
+    assert f"obstore {version('obstore')}, which lacks obstore.store.S3Store.gone" in error.message
+
+
+def test_a_folder_that_is_named_like_a_record_is_no_record(refusing):
+    refusing.fault = Bucket.fromkeys([*OWN_NAMES, f"{layout.record_name(99)}/"])
+    assert own_names("s3://bucket", endpoint=refusing.url, skip_signature=True) == OWN_NAMES
+
+
+@pytest.mark.parametrize("scheme", ["s3", "gs"])
+def test_a_delete_that_is_answered_with_404_fails_unless_the_object_is_gone(refusing, scheme):
+    bucket = Bucket({"kept": b"x"})
+    refusing.fault = lambda request: (
+        bucket(request) if request.command == "GET" else request.refuse(404, "NotFound")
+    )
+    google = {"base_url": refusing.url, "bearer_token": "made-up"}
+    options = google if scheme == "gs" else {**S3_KEYS, "endpoint": refusing.url}
+    store = CloudStore(BackupPolicy(f"{scheme}://bucket", options=options))
+    store.delete(["gone"], 5.0)
+    with pytest.raises(NotImplementedError) as caught:
+        store.delete(["gone", "kept"], 5.0)
+    cause, is_refusal = store.explain(caught.value)
+    assert "AWS_DISABLE_BULK_DELETE" in cause and is_refusal
+
+
+@pytest.mark.parametrize("scheme", ["s3", "gs"])
+def test_a_delete_that_is_confirmed_fails_unless_the_object_is_gone(refusing, scheme):
+    bucket = Bucket({"kept": b"x"})
+
+    def answer(request):
+        if request.command == "GET":
+            return bucket(request)
+        keys = "".join(f"<Deleted><Key>{name}</Key></Deleted>" for name in ("gone", "kept"))
+        return request.answer(200, f"<DeleteResult>{keys}</DeleteResult>".encode())
+
+    refusing.fault = answer
+    google = {"base_url": refusing.url, "bearer_token": "made-up"}
+    options = google if scheme == "gs" else {**S3_KEYS, "endpoint": refusing.url}
+    store = CloudStore(BackupPolicy(f"{scheme}://bucket", options=options))
+    with pytest.raises(OSError, match="keeps the objects") as caught:
+        store.delete(["gone", "kept"], 5.0)
+    assert not store.explain(caught.value)[1]  # a cache may only need a moment
+    bucket.clear()
+    store.delete(["gone", "kept"], 5.0)
+
+
+def serve_tls(server: Proxy, ca: RootCA) -> None:
+    key, identity = create_key(), Identity("store", Role.WORKER, "tests")
+    certificate = ca.sign(create_csr(key), identity, time.time(), hosts="127.0.0.1")
+    with as_private_file(certificate + key) as path:
+        context = certificate_context(path, path)
+    accept = server.get_request
+    server.get_request = lambda: (context.wrap_socket(accept()[0], server_side=True), None)
+    server.url = server.url.replace("http:", "https:")
+
+
+def tunnel(request):
+    """Act as a proxy for https URLs on the loopback interface."""
+    request.send_response_only(200)
+    request.end_headers()
+    with socket.create_connection(("127.0.0.1", int(request.path.rpartition(":")[2]))) as target:
+        other = {request.connection: target, target: request.connection}
+        while data := (source := select.select(other, [], [], WAIT_S)[0][0]).recv(65536):
+            other[source].sendall(data)
+    return True
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "route",
+    [
+        "proxy",
+        *(pytest.param(name, marks=pytest.mark.release) for name in ("excluded", "environment")),
+    ],
+)
+def test_listing_past_foreign_keys_uses_the_clients_options(refusing, monkeypatch, route):
+    ca, other_ca = RootCA.create(time.time()), RootCA.create(time.time())
+    refusing.fault = odd_bucket("app")
+    refusing.fault.page_keys = 1000
+    serve_tls(refusing, ca)
+    client = {"root_certificate": ca.cert_pem, "default_headers": {"x-team": "shop"}}
+    with serving() as proxy:
+        proxy.fault = tunnel
+        if route == "proxy":
+            serve_tls(proxy, other_ca)
+            client["proxy_ca_certificate"] = other_ca.cert_pem.decode()
+        url = proxy.url.replace("//", "//me:secret@")
+        if route == "environment":
+            monkeypatch.setenv("https_proxy", url)
+            monkeypatch.setenv("no_proxy", "example.invalid")
+            monkeypatch.delenv("HTTPS_PROXY", raising=False)
+            monkeypatch.delenv("NO_PROXY", raising=False)
+            client |= {"root_certificate": other_ca.cert_pem, "allow_invalid_certificates": True}
+        else:
+            client["proxy_url"] = url
+        if route == "excluded":
+            client["proxy_excludes"] = "127.0.0.0/8"
+        options = {**S3_KEYS, "endpoint": refusing.url, "client_options": client}
+        assert own_names("s3://bucket/app", **options) == OWN_NAMES
+    passwords = [request.headers["Proxy-Authorization"] for request in proxy.seen]
+    assert passwords == ["Basic bWU6c2VjcmV0"] * (0 if route == "excluded" else 2)
+    direct, repeated = refusing.seen
+    assert repeated.path == direct.path and repeated.headers["x-team"] == "shop"
+    assert "made-up" in repeated.headers["Authorization"]
+    assert "Proxy-Authorization" not in repeated.headers
+
+
+@pytest.mark.long
+def test_listing_past_foreign_keys_checks_the_stores_certificate_and_its_own_password(refusing):
+    serve_tls(refusing, RootCA.create(time.time()))
+    options = {**S3_KEYS, "endpoint": refusing.url, "retry_config": {"max_retries": 0}}
+    client = CloudStore(BackupPolicy("s3://bucket/app", options=options))._client(5.0)
+    with renaming_foreign_keys(client, "log", 5.0) as tolerant:
+        with pytest.raises(Exception, match="CERTIFICATE_VERIFY_FAILED"):
+            tolerant.list("log").collect()
+        port = urlsplit(tolerant.client_options["proxy_url"]).port
+        with closing(HTTPConnection("127.0.0.1", port)) as connection:
+            connection.request("GET", refusing.url)
+            assert connection.getresponse().status == 407
+    assert not refusing.seen
+
+
+@pytest.mark.long
+def test_listing_past_foreign_keys_works_with_the_hosts_role(refusing, monkeypatch):
+    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "false")
+    bucket = odd_bucket("app")
+    role = {"AccessKeyId": "of-role", "SecretAccessKey": "made-up", "Token": "made-up"}
+    role["Expiration"] = "2100-01-01T00:00:00Z"
+
+    def answer(request):
+        if request.path.startswith("/bucket"):
+            return "of-role" in request.headers["Authorization"] and bucket(request)
+        return request.answer(200, json.dumps(role).encode() if "role" in request.path else b"role")
+
+    refusing.fault = answer
+    assert own_names("s3://bucket/app", endpoint=refusing.url) == OWN_NAMES
+
+
+@pytest.mark.long
+def test_a_listing_that_cannot_be_read_never_looks_empty(refusing, monkeypatch):
+    monkeypatch.setattr(requests, "FIRST_ATTEMPTS", 1)
+    refusing.fault = lambda request: request.answer(200, b"<ListBucketResult><Contents>")
+    error = failure("s3://bucket/app", **S3_KEYS, endpoint=refusing.url)
+    assert isinstance(error, pyswarm.Unavailable) and "invalid list response" in error.message
+
+
+@pytest.mark.long
+async def test_foreign_keys_stop_no_start_expiry_verification_or_restore(tmp_path, refusing):
+    odd = {f"app/{folder}{name}" for folder in ("", "log/", "snapshots/") for name in ODD_NAMES}
+    bucket = refusing.fault = Bucket.fromkeys(odd, b"")
+    bucket.page_keys = 1000
+    options = {**S3_KEYS, "endpoint": refusing.url}
+    backup = BackupPolicy(
+        "s3://bucket/app", secret=SECRET, interval=0.02, keep=0.1, options=options
+    )
+    async with node(tmp_path, "first", backup) as cluster:
+        await backed_up(cluster)
+        first_objects, written = set(bucket) - odd, []
+        with trio.fail_after(WAIT_S):
+            while any(name in bucket for name in first_objects):
+                written.append(await cluster.configs.create(f"config-{len(written)}", b"x"))
+                await trio.sleep(0.2)
+        assert (await cluster.status()).backup_failures == 0
+    assert (await summarize(backup, None, None, verify=True)).is_closed
+    async with node(tmp_path, "second", backup) as cluster:
+        assert len(await names(cluster)) == len(written)
+    assert odd <= set(bucket)
+
+
+# -- credentials
+
+
+def test_a_disabled_metadata_service_is_not_asked(refusing, monkeypatch):
+    error = failure("s3://bucket/app", endpoint=refusing.url)
+    assert "AWS_EC2_METADATA_DISABLED" in error.message and not refusing.seen
+    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "false")
+    failure("s3://bucket/app", endpoint=refusing.url)
+    assert refusing.seen[0].path == "/latest/api/token"
+
+
+def test_a_pods_role_needs_no_metadata_service(tmp_path, refusing, monkeypatch):
+    (tmp_path / "token").write_text("made-up")
+    monkeypatch.setenv("AWS_CONTAINER_CREDENTIALS_FULL_URI", f"{refusing.url}/role")
+    monkeypatch.setenv("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", str(tmp_path / "token"))
+    failure("s3://bucket/app", endpoint=refusing.url)
+    assert {request.path for request in refusing.seen} == {"/role"}
+
+
+def write_aws_profile(home: Path, monkeypatch, endpoint: str) -> None:
+    (home / ".aws").mkdir()
+    keys = "aws_access_key_id = from-profile\naws_secret_access_key = made-up"
+    (home / ".aws/credentials").write_text(f"[shop]\n{keys}\n")
+    (home / ".aws/config").write_text(
+        f"[profile shop]\nregion = moon-1\nendpoint_url = {endpoint}\n"
+    )
+    monkeypatch.setenv("AWS_PROFILE", "shop")
+
+
+@pytest.mark.long
+@pytest.mark.release
+def test_an_aws_profile_gives_the_keys_the_region_and_the_endpoint(tmp_path, monkeypatch, refusing):
+    pytest.importorskip("boto3")
+    write_aws_profile(tmp_path, monkeypatch, refusing.url)
+    monkeypatch.setenv("AWS_PROXY_URL", refusing.url)  # whatever the endpoint, nothing leaves
+    assert "AccessDenied" in failure("s3://bucket/app").message
+    [request] = refusing.seen
+    assert request.path.startswith(f"{refusing.url}/bucket")
+    assert "from-profile/" in request.headers["Authorization"]
+    assert "/moon-1/" in request.headers["Authorization"]
+    monkeypatch.setenv("AWS_PROFILE", "typo")
+    assert "typo" in failure("s3://bucket/app", endpoint=refusing.url).message
+
+
+def test_without_boto3_the_error_says_that_the_profile_is_ignored(tmp_path, monkeypatch, refusing):
+    write_aws_profile(tmp_path, monkeypatch, refusing.url)
+    monkeypatch.setitem(sys.modules, "botocore.session", None)
+    assert "boto3 is not installed" in failure("s3://bucket/app", endpoint=refusing.url).message
+
+
+def write_external_account(home: Path, monkeypatch, url: str) -> None:
+    (home / "token").write_text("from the platform")
+    account = {
+        "type": "external_account",
+        "audience": "made-up",
+        "subject_token_type": "urn:ietf:params:oauth:token-type:jwt",
+        "token_url": f"{url}/token",
+        "universe_domain": "invalid",
+        "credential_source": {"file": str(home / "token")},
+    }
+    (home / "account.json").write_text(json.dumps(account))
+    monkeypatch.setenv("GOOGLE_APPLICATION_CREDENTIALS", str(home / "account.json"))
+
+
+@pytest.mark.long
+@pytest.mark.release
+def test_googles_external_account_is_exchanged_for_a_token(tmp_path, monkeypatch, refusing):
+    pytest.importorskip("google.auth.transport.requests")
+    write_external_account(tmp_path, monkeypatch, refusing.url)
+    token = json.dumps({"access_token": "exchanged", "expires_in": 3600}).encode()
+    refusing.fault = lambda request: request.path == "/token" and request.answer(200, token)
+    assert "AccessDenied" in failure("gs://bucket/app", base_url=refusing.url).message
+    assert refusing.seen[-1].headers["Authorization"] == "Bearer exchanged"
+
+
+def test_without_google_auth_the_error_names_it(tmp_path, monkeypatch, refusing):
+    write_external_account(tmp_path, monkeypatch, refusing.url)
+    monkeypatch.setitem(sys.modules, "google.auth", None)
+    assert "needs google-auth" in failure("gs://bucket/app", base_url=refusing.url).message
+
+
+# -- Azurite
+
+
+@pytest.fixture(scope="module")
+def azurite_port(tmp_path_factory):
+    if shutil.which("azurite-blob") is None:
+        pytest.skip("not installed: azurite")
+    [port] = free_ports(1)
+    command = ["azurite-blob", "--blobHost", "127.0.0.1", "--blobPort", str(port), "--silent"]
+    command += ["--inMemoryPersistence", "--disableTelemetry", "--skipApiVersionCheck"]
+    environment = {"PATH": os.environ["PATH"], "AZURITE_ACCOUNTS": f"{ACCOUNT}:{KEY}"}
+    folder = tmp_path_factory.mktemp("azurite")
+    with subprocess.Popen(
+        command, cwd=folder, env=environment, stdout=subprocess.DEVNULL
+    ) as server:
+        try:
+            deadline = time.monotonic() + 2 * WAIT_S
+            while True:
+                with suppress(ConnectionError), socket.create_connection(("127.0.0.1", port)):
+                    break
+                assert server.poll() is None and time.monotonic() < deadline
+                time.sleep(0.2)
+            create_in_azurite(port, "swarms")
+            yield port
+        finally:
+            server.kill()
+
+
+def create_in_azurite(port: int, path: str) -> None:
+    """Create a container, or an empty blob if the path has a slash."""
+    is_blob, target = "/" in path, f"/{ACCOUNT}/{quote(path)}"
+    headers = {"x-ms-blob-type": "BlockBlob"} if is_blob else {}
+    headers |= {"x-ms-date": formatdate(usegmt=True), "x-ms-version": "2023-11-03"}
+    lines = ["PUT", *[""] * 11, *(f"{key}:{value}" for key, value in headers.items())]
+    text = "\n".join([*lines, f"/{ACCOUNT}{target}", *([] if is_blob else ["restype:container"])])
+    signature = base64.b64encode(hmac.digest(base64.b64decode(KEY), text.encode(), "sha256"))
+    headers["Authorization"] = f"SharedKey {ACCOUNT}:{signature.decode()}"
+    with closing(HTTPConnection("127.0.0.1", port)) as connection:
+        connection.request("PUT", target + ("" if is_blob else "?restype=container"), None, headers)
+        assert connection.getresponse().status == 201
+
+
+@pytest.fixture
+def azure(azurite_port, monkeypatch, tmp_path):
+    """A proxy in front of Azurite, whose ``policy`` returns a new location behind it."""
+    with serving(azurite_port) as proxy:
+        monkeypatch.setenv("AZURE_STORAGE_ACCOUNT_NAME", ACCOUNT)
+        monkeypatch.setenv("AZURE_STORAGE_ACCOUNT_KEY", KEY)
+        monkeypatch.setenv("AZURE_STORAGE_USE_EMULATOR", "true")
+        monkeypatch.setenv("AZURITE_BLOB_STORAGE_URL", proxy.url)
+        location = f"az://swarms/{tmp_path.name}"
+        proxy.policy = lambda **fields: BackupPolicy(
+            location, secret=SECRET, interval=0.1, **fields
+        )
+        yield proxy
+
+
+@pytest.mark.long
+@pytest.mark.release
+@pytest.mark.parametrize("foreign", [[], ["log//x", "log/z\t", "log/z//x", "snapshots/z\x7f"]])
+async def test_azure_stores_expires_verifies_and_restores(tmp_path, azure, foreign):
+    backup = azure.policy(keep=1)
+    for name in foreign:
+        create_in_azurite(azure.port, f"swarms/{tmp_path.name}/{name}")
+    async with node(tmp_path, "first", backup) as cluster:
+        written = []
+        with trio.fail_after(WAIT_S):
+            while not any(request.command in ("POST", "DELETE") for request in azure.seen):
+                written.append(await cluster.configs.create(f"config-{len(written)}", b"x"))
+                await trio.sleep(0.5)
+        await backed_up(cluster)
+        assert "backup" not in await problems(cluster)
+    assert (await summarize(backup, None, None, verify=True)).is_closed
+    async with node(tmp_path, "second", backup) as cluster:
+        assert len(await names(cluster)) == len(written)
+
+
+@pytest.mark.long
+@pytest.mark.release
+async def test_a_stop_outlasts_an_outage_a_conflict_a_stall_and_a_lost_answer(
+    tmp_path, azure, monkeypatch
+):
+    monkeypatch.setattr(requests, "STALL_S", 1.0)
+    done = threading.Event()
+    faults = [lambda request: request.refuse(503, "ServerBusy")] * 15
+    faults += [lambda request: request.refuse(409, "Conflict"), lambda request: done.wait(WAIT_S)]
+    faults += [lambda request: request.forward()]
+    async with node(tmp_path, "first", azure.policy()) as cluster:
+        await backed_up(cluster)
+        azure.fault = lambda request: request.command == "PUT" and faults and faults.pop(0)(request)
+        await cluster.configs.create("last", b"x")
+    done.set()
+    assert not faults
+    async with node(tmp_path, "second", azure.policy()) as cluster:
+        assert await names(cluster) == ["last"]
+
+
+@pytest.mark.long
+@pytest.mark.release
+async def test_a_download_may_take_long_while_it_moves(tmp_path, azure, monkeypatch):
+    async with node(tmp_path, "first", azure.policy()) as cluster:
+        await cluster.configs.create("large", os.urandom(480_000))
+    monkeypatch.setattr(requests, "STALL_S", 1.0)
+    monkeypatch.setattr(requests, "STALL_MAX_S", 1.0)
+    azure.seconds_per_piece = 0.12
+    pyswarm.restore(azure.policy(), tmp_path / "second")
+    async with Cluster.open(tmp_path / "second", executor=executor()) as cluster:
+        assert await names(cluster) == ["large"]

@@ -1,0 +1,257 @@
+"""Tasks that run the caller's ``code``, as processes."""
+
+from __future__ import annotations
+
+import gzip
+import importlib
+import io
+import os
+import shutil
+import subprocess
+import sys
+import tarfile
+import zipfile
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from pyswarm import Converged, FailedPrecondition, Grants, PermissionDenied, RemoteError, blocking
+from pyswarm.cli.commands import pyswarm as command
+from pyswarm.model import ConfigReference
+from pyswarm.model.code import CODE_ROOT, PART_BYTES, part_name
+from support.swarms import WAIT_S, free_ports
+
+MAIN = [sys.executable, "-m", "shipped"]
+PACKAGE = """
+RELEASE = 1
+
+def release() -> int:
+    return RELEASE
+
+def serve(task):
+    print(RELEASE, task.configs)
+
+def dependency() -> str:
+    import tinydep
+    return tinydep.NAME
+"""
+CI_TOOLS = Path(__file__).parents[4] / "build/ci/uv/bin"
+
+
+@pytest.fixture
+def package(tmp_path):
+    """Yield a package that only this process has imported, and that no ``sys.path`` leads to."""
+    path = tmp_path / "client" / "shipped"
+    path.mkdir(parents=True)
+    (path / "__init__.py").write_text(PACKAGE)
+    (path / "__main__.py").write_text("import shipped; print(shipped.RELEASE)")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.syspath_prepend(path.parent)
+        module = importlib.import_module("shipped")
+    yield module
+    del sys.modules["shipped"]
+
+
+@pytest.fixture(scope="module")
+def state_dir(tmp_path_factory):
+    return tmp_path_factory.mktemp("state")
+
+
+@pytest.fixture(scope="module")
+def node(state_dir):
+    with blocking.Cluster.open_or_init(state_dir, shared=True) as cluster:
+        cluster.run(["true"])  # its threads start now, and so belong to no test
+        cluster.services.list()
+        yield cluster
+
+
+@pytest.fixture(params=["in-process", "connected"])
+def cluster(request, node, state_dir):
+    if request.param == "in-process":
+        yield node
+    else:
+        with blocking.Cluster.connect(state_dir / "control.sock") as client:
+            yield client
+
+
+def output(service) -> list[bytes]:
+    assert isinstance(service.wait_converged(timeout=WAIT_S), Converged)
+    return [line.data for line in service.logs()]
+
+
+def test_calls_commands_and_services_import_the_callers_package(cluster, package):
+    with pytest.raises(RemoteError, match="No module named 'shipped'"):
+        cluster.call(package.release)
+    assert cluster.call.options(code=[package])(package.release) == 1
+    job = cluster.services.create(
+        "job", function="shipped:serve", mode="replicated-job", code=[package]
+    )
+    assert output(job) == [b"1 {}"]
+    Path(package.__file__).write_text(PACKAGE.replace("= 1", "= 2"))
+    assert cluster.run(MAIN, code=package.__path__).stdout == "2\n"
+    job.update(code=[package])
+    assert b"2 {}" in output(job)
+    job.remove()
+
+
+def test_code_comes_first_in_the_import_path_and_keeps_its_executable_bits(node, tmp_path):
+    (tmp_path / "tool").write_text('#!/bin/sh\necho "${PYTHONPATH#*:}"')
+    (tmp_path / "tool").chmod(0o700)
+    script = ["sh", "-c", '"${PYTHONPATH%%:*}/tool"']
+    assert node.run(script, code=[tmp_path], env={"PYTHONPATH": "/a:/b"}).stdout == "/a:/b\n"
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="user= and read_only= need root")
+def test_another_user_reads_code_that_was_private_on_the_client(node, package):
+    os.chmod(package.__file__, 0o600)
+    before = os.umask(0o077)
+    try:
+        script = ["sh", "-c", 'cat "$PYTHONPATH/shipped/__init__.py"']
+        done = node.run(script, code=[package], user="4321:4321", read_only=True)
+    finally:
+        os.umask(before)
+    assert done.stdout == PACKAGE, done
+
+
+def test_the_command_line_uploads_relative_paths(node, state_dir, package, monkeypatch):
+    def run(*words):
+        result = CliRunner().invoke(command, ["--on", str(state_dir), *words])
+        assert result.exit_code == 0, result.output
+        return result.stdout
+
+    monkeypatch.chdir(Path(package.__file__).parents[1])
+    assert run("run", "--code", "shipped", *MAIN) == "1\n"
+    create = ("service", "create", "-d", "--name", "cli", "--mode", "replicated-job")
+    run(*create, "--code", ".", "host", *MAIN)
+    assert output(node.services.get("cli")) == [b"1"]
+    Path("shipped/__init__.py").write_text("RELEASE = 2")
+    run("service", "update", "-d", "--code", "shipped", "cli")
+    assert b"2" in output(node.services.get("cli"))
+    run("service", "rm", "cli")
+
+
+def test_a_restored_backup_runs_the_code(node, package, tmp_path):
+    node.services.create(
+        "kept",
+        command=MAIN,
+        code=[package],
+        mode="replicated-job",
+        constraints=["node.role==worker"],
+    )
+    node.backup(tmp_path / "backup")
+    node.services.get("kept").remove()
+    words = ["restore", str(tmp_path / "backup"), str(tmp_path / "restored")]
+    assert CliRunner().invoke(command, words).exit_code == 0
+    with blocking.Cluster.open(tmp_path / "restored", force_new_cluster=True) as restored:
+        (kept := restored.services.get("kept")).update(constraints=[])
+        assert output(kept) == [b"1"]
+
+
+def test_a_credential_can_neither_upload_nor_read_code(package, tmp_path):
+    (addr,), secret = [f"127.0.0.1:{port}" for port in free_ports(1)], "0123456789abcdef" * 2
+    form = {"peers": [addr], "managers": 1, "listen_addr": addr, "secret": secret}
+    with blocking.Cluster.form(tmp_path / "replica", **form) as cluster:
+        cluster.services.create("web", command=MAIN, code=[package], replicas=0)
+        monitor = cluster.credentials.create("monitor", Grants(monitor=True))
+        with blocking.Cluster.connect(f"pyswarm://{addr}", secret=monitor) as limited:
+            with pytest.raises(PermissionDenied, match="begin_upload"):
+                limited.run(MAIN, code=[package])
+            with pytest.raises(PermissionDenied):
+                limited.configs.list()
+
+
+# -- archives that pyswarm did not write
+
+
+def archive(*entries: dict[str, object]) -> bytes:
+    with tarfile.open(fileobj=(out := io.BytesIO()), mode="w") as tar:
+        for fields in entries:
+            entry = tarfile.TarInfo()
+            for name, value in fields.items():
+                setattr(entry, name, value)
+            tar.addfile(entry, io.BytesIO(bytes(entry.size)))
+    return out.getvalue()
+
+
+SPARSE = {"GNU.sparse.map": "0,1", "GNU.sparse.size": str(2**40)}
+INVALID = {
+    "parent": archive({"name": "../escaped"}),
+    "inner parent": archive({"name": "a", "type": tarfile.DIRTYPE}, {"name": "a/../../escaped"}),
+    "absolute": archive({"name": "/nonexistent-escaped"}),
+    "link": archive({"name": "a", "type": tarfile.SYMTYPE, "linkname": ".."}, {"name": "a/x"}),
+    "hard link": archive({"name": "a", "type": tarfile.LNKTYPE, "linkname": "../logs"}),
+    "pipe": archive({"name": "a", "type": tarfile.FIFOTYPE}),
+    "implied directories": archive({"name": "a/" * 100 + "x"}),
+    "twice": archive({"name": "a"}, {"name": "a"}),
+    "sparse": archive({"name": "a", "size": 1, "pax_headers": SPARSE}),
+    "false size": archive({"name": "a", "pax_headers": {"GNU.sparse.realsize": str(2**40)}}),
+    "truncated": archive({"name": "a", "size": 5000})[:2000],
+    "no archive": b"text" * 1000,
+}
+
+
+def as_code(cluster, *parts: bytes, content: bytes | None = None) -> list[ConfigReference]:
+    for part in set(parts):
+        cluster.configs.create(part_name(part), content or gzip.compress(part))
+    return [ConfigReference("", part_name(p), f"{CODE_ROOT}/{n}") for n, p in enumerate(parts)]
+
+
+@pytest.mark.parametrize("name", INVALID)
+def test_a_node_rejects_an_invalid_archive(node, state_dir, name):
+    with pytest.raises(FailedPrecondition, match="code cannot be unpacked"):
+        node.run(["true"], configs=as_code(node, INVALID[name]))
+    assert not [*state_dir.rglob("escaped")]
+
+
+def test_a_node_rejects_parts_that_are_false_or_together_too_large(node):
+    for code, message in [
+        (as_code(node, b"a", content=b"plain"), "not in the gzip format"),
+        (as_code(node, b"b", content=gzip.compress(bytes(10**7))), "does not match the digest"),
+        (as_code(node, *[bytes(PART_BYTES)] * 68), "too many bytes of code"),
+    ]:
+        with pytest.raises(FailedPrecondition, match=message):
+            node.run(["true"], configs=code)
+
+
+# -- the manual's recipes for dependencies
+
+
+@pytest.fixture
+def wheels(tmp_path):
+    """Return the options with which an installer finds only one small wheel."""
+    info = "tinydep-1.0.dist-info"
+    (tmp_path / "wheels").mkdir()
+    with zipfile.ZipFile(tmp_path / "wheels/tinydep-1.0-py3-none-any.whl", "w") as wheel:
+        wheel.writestr("tinydep.py", "NAME = 'tiny'")
+        wheel.writestr(f"{info}/METADATA", "Metadata-Version: 2.1\nName: tinydep\nVersion: 1.0\n")
+        wheel.writestr(f"{info}/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\n")
+        wheel.writestr(f"{info}/RECORD", "")
+    return ["--no-index", "--find-links", str(tmp_path / "wheels")]
+
+
+def tool(name: str) -> str:
+    return shutil.which(name, path=CI_TOOLS) or shutil.which(name) or pytest.skip(f"no {name}")
+
+
+@pytest.mark.long
+def test_dependencies_travel_as_a_directory_that_pip_has_filled(node, package, wheels, tmp_path):
+    install = [tool("pip"), "install", "--disable-pip-version-check", *wheels]
+    subprocess.run([*install, "--target", tmp_path / "deps", "tinydep"], check=True)
+    assert node.call.options(code=[package, tmp_path / "deps"])(package.dependency) == "tiny"
+
+
+@pytest.mark.long
+def test_concurrent_tasks_install_dependencies_with_uv(node, package, wheels, tmp_path):
+    main = Path(package.__file__).with_name("__main__.py")
+    main.write_text("import shipped; print(shipped.dependency())")
+    uv = [tool("uv"), "run", "--no-project", *wheels, "--with", "tinydep"]
+    env = {"UV_CACHE_DIR": tmp_path / "cache", "UV_PYTHON": sys.executable, "UV_OFFLINE": "1"}
+
+    def run(_):
+        return node.run([*uv, "python", "-m", "shipped"], code=[package], env=env)
+
+    with ThreadPoolExecutor(3) as threads:
+        results = [*threads.map(run, range(3))]
+    assert [done.stdout for done in results] == ["tiny\n"] * 3, results

@@ -1,0 +1,63 @@
+"""Rebalancing a running swarm: real moves, dry runs and invalid requests."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any
+
+import pytest
+
+from pyswarm import Cluster, InvalidArgument, LocalSwarm, NotFound, Rebalance
+from support.swarms import WAIT_S, executor, one_node
+
+
+@asynccontextmanager
+async def uneven() -> AsyncIterator[Cluster]:
+    """A manager that takes no tasks, and four tasks on one of two workers."""
+    async with LocalSwarm(managers=1, workers=2, executor=lambda name: executor()) as swarm:
+        cluster = swarm.managers[0]
+        nodes = [await cluster.nodes.get(worker.node.id) for worker in swarm.workers]
+        await cluster.node.drain()
+        await nodes[1].pause()
+        options: dict[str, Any] = {"image": "sleeper", "update_parallelism": 2}
+        web = await cluster.services.create("web", replicas=4, **options)
+        await web.wait_converged(timeout=WAIT_S)
+        await nodes[1].activate()
+        yield cluster
+
+
+async def counts(cluster: Cluster) -> list[int]:
+    found: dict[str, int] = {}
+    for task in await cluster.tasks.running(service="web"):
+        found[task.value.node_id] = found.get(task.value.node_id, 0) + 1
+    return sorted(found.values())
+
+
+async def test_tasks_are_rebalanced_only_on_request() -> None:
+    async with uneven() as cluster:
+        dry = await cluster.rebalance(dry_run=True)
+        assert len(dry.moves) == 2 and not dry.made
+        assert "has 0 other tasks of the service" in dry.moves[0].reason
+        supposed = await cluster.plan(Rebalance(["web"], max_moves=1))
+        assert len(supposed.stopped) == len(supposed.placement.assignments) == 1
+        assert await counts(cluster) == [4]
+        first = await cluster.rebalance("web", max_moves=1, timeout=WAIT_S)
+        assert first.made == first.moves == dry.moves[:1]
+        assert await counts(cluster) == [1, 3]
+        second = await cluster.rebalance(timeout=WAIT_S)
+        assert len(second.made) == 1 and not second.failure
+        assert await counts(cluster) == [2, 2]
+        assert not (await cluster.rebalance(timeout=WAIT_S)).moves
+        assert await cluster.check() == []
+
+
+async def test_invalid_rebalance_requests_are_rejected() -> None:
+    async with one_node() as cluster:
+        await cluster.services.create("all", image="sleeper", mode="global")
+        with pytest.raises(InvalidArgument, match="service all is not replicated"):
+            await cluster.rebalance("all")
+        with pytest.raises(InvalidArgument, match="max_moves must be at least 1, not 0"):
+            await cluster.rebalance(max_moves=0)
+        with pytest.raises(NotFound, match="none"):
+            await cluster.rebalance(["none"])

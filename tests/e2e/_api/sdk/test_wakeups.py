@@ -1,0 +1,150 @@
+"""A commit wakes only the callers that it concerns, and the others miss nothing."""
+
+from contextlib import AsyncExitStack
+
+import pytest
+import trio
+
+from e2e._api.sdk.test_credentials import Report, limited_to, manager
+from e2e._api.sdk.test_locks import queued
+from e2e._api.sdk.test_object_cache import Flag, virtual
+from pyswarm import Grants
+from pyswarm._api.sdk import locks
+from pyswarm._api.sdk.object_requests import ObjectRequests
+from pyswarm._core.node.listeners import BOOKMARK_EVERY
+from pyswarm._core.store import watch
+from pyswarm._runtime.node import RunningNode
+from support.swarms import until
+
+
+@pytest.fixture
+def waits(monkeypatch):
+    """The waits for a commit, as they begin. A caller that is woken in vain begins another."""
+    begun, wait_changed = [], RunningNode.wait_changed
+
+    def counted(self, interest=None):
+        begun.append(interest)
+        return wait_changed(self, interest)
+
+    monkeypatch.setattr(RunningNode, "wait_changed", counted)
+    return begun
+
+
+async def test_renewals_and_handovers_wake_no_other_waiter(waits):
+    async with virtual() as (swarm, cluster, _), trio.open_nursery() as nursery:
+        order = []
+
+        async def wait(number):
+            async with cluster.lock("migrate", ttl=1):
+                order.append(number)
+                await trio.sleep(1)
+
+        for number in range(10):
+            nursery.start_soon(wait, number)
+            await swarm.advance("10ms")
+        async with cluster.lock("other"):
+            queue = await cluster.locks.list("migrate")
+        assert [lock.is_held for lock in queue] == [True] + 9 * [False]
+        await swarm.advance("11s")
+        assert order == [*range(10)]
+        assert len(waits) <= 4 * sum(range(10)) + 20  # each is woken by its own renewals only
+
+
+async def test_only_the_holder_of_a_lock_polls_for_a_suspend_of_the_system(monkeypatch):
+    readings, lease_clock = [], locks.lease_clock
+
+    def counted_clock():
+        now, times = lease_clock(), []
+        readings.append(times)
+        return lambda: times.append(now()) or times[-1]
+
+    async def wait():
+        async with cluster.lock("migrate", ttl=900):
+            pass
+
+    monkeypatch.setattr(locks, "lease_clock", counted_clock)
+    monkeypatch.setattr(locks, "SUSPEND_CHECK_S", 0.001)
+    async with manager() as cluster, trio.open_nursery() as nursery, cluster.lock("migrate"):
+        nursery.start_soon(wait)
+        await queued(cluster, 2)
+        holder, waiter = readings
+        holder.clear()
+        await until(lambda: len(holder) >= 100)
+        assert len(waiter) < 20
+
+
+async def test_a_write_wakes_only_the_readers_that_select_it(waits):
+    async with virtual() as (swarm, cluster, flags), AsyncExitStack() as stack:
+        other = await flags.create("other", Flag())
+        nursery = await stack.enter_async_context(trio.open_nursery())
+        stack.callback(nursery.cancel_scope.cancel)
+        nursery.start_soon(other.wait_for, lambda current: False)
+        for stream in flags.watch(name="absent"), flags.watch(label="absent"):
+            nursery.start_soon(anext, stream)
+        await stack.enter_async_context(cluster.objects(Report).cache())
+        await stack.enter_async_context(flags.cache(prefix="web/"))
+        cache = await stack.enter_async_context(flags.cache(prefix="db/"))
+        await swarm.advance("10ms")
+        waits.clear()
+        await flags.create("db/leader", Flag())
+        await swarm.advance("10ms")
+        assert [*cache] == ["db/leader"]
+        assert len([one for one in waits if one is not None]) == 1
+
+
+async def test_an_idle_watch_has_no_gap_when_other_changes_leave_the_history(monkeypatch):
+    monkeypatch.setattr(watch, "HISTORY_BYTES_MAX", 25_000)
+    async with virtual() as (_, cluster, flags), trio.open_nursery() as nursery:
+        changes = flags.watch()
+
+        async def read():
+            assert not (await anext(changes)).after_gap
+
+        nursery.start_soon(read)
+        async with flags.cache() as cache:
+            for number in range(10):
+                await cluster.objects(Report).apply("large", Report(number, "x" * 10_000))
+                await cache.sync(timeout=0.5)
+        await flags.create("first", Flag())
+
+
+async def test_an_idle_watch_keeps_reporting_its_position():
+    async with virtual() as (_, cluster, _), trio.open_nursery() as nursery:
+        updates = ObjectRequests(cluster._backend)._updates("Flag", False)
+        *_, (_, (_, start)) = await updates.take(9)
+        versions = []
+
+        async def read():
+            async for _, (_, version) in updates:
+                versions.append(version - start)
+
+        nursery.start_soon(read)
+        for number in range(2 * BOOKMARK_EVERY + 5):
+            await cluster.objects(Report).apply("other", Report(number))
+        assert versions == [BOOKMARK_EVERY, 2 * BOOKMARK_EVERY]
+        updates.close()
+
+
+async def test_watches_that_one_commit_wakes_see_only_what_each_may():
+    async def read(client, expected, task_status):
+        async with client.objects(Report).watch() as changes:
+            assert (await anext(changes)).name == "shared"
+            task_status.started()
+            for name in expected:
+                assert (await anext(changes)).name == name
+            assert (await anext(changes)).name == "shared"
+
+    async with manager() as cluster, AsyncExitStack() as stack:
+        reports, readers = cluster.objects(Report), [(cluster, ["eu-1", "us-1"])]
+        shared = await reports.create("shared", Report())
+        for number, region in enumerate(["eu", "eu", "us"]):
+            grants = Grants(read={Report: ["shared", f"{region}-*"]})
+            client = await stack.enter_async_context(limited_to(cluster, grants, f"c{number}"))
+            readers.append((client, [f"{region}-1"]))
+        async with trio.open_nursery() as nursery:
+            for reader in readers:
+                await nursery.start(read, *reader)
+            async with cluster.transaction() as tx:
+                for name in "eu-1", "us-1":
+                    tx.objects(Report).create(name, Report())
+            await shared.update(Report(1))

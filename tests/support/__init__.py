@@ -1,0 +1,1 @@
+"""Fixtures, harnesses and programs that the tests of several folders share."""

@@ -1,0 +1,69 @@
+"""A new leader of a large swarm rebuilds its reconcilers in steps while sending heartbeats."""
+
+from __future__ import annotations
+
+import pytest
+
+from pyswarm._core.node import leadership
+from pyswarm._core.orchestrator.order import RECONCILERS
+from pyswarm.model import NodeState, SwarmSpec, service_spec
+from pyswarm.model.requests import CreateService
+from unit._core.node.stepped_cluster import SteppedCluster
+
+
+def test_new_leader_sends_heartbeats_while_rebuilding_reconcilers(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    cluster = SteppedCluster.formed(3, 1)
+    cluster.ask("m1", CreateService(service_spec("before", image="web", replicas=3)))
+    monkeypatch.setattr(leadership, "OBJECTS_PER_STEP", 1)
+    cluster.crash("m1")
+    leader = cluster.new_leader(besides="m1")
+    first = leader.leadership
+    begun = len(first.reconcilers)
+    assert 1 <= begun < len(RECONCILERS)
+    assert not first.is_idle
+    token = cluster.send(leader.name, CreateService(service_spec("meanwhile", image="web")))
+    while len(first.reconcilers) < len(RECONCILERS):
+        begun = len(first.reconcilers)
+        assert token not in leader.replies
+        assert leader.node.wake_at() <= cluster.now, "the next one is due at once"
+        cluster.tick()
+        assert len(first.reconcilers) > begun
+    assert cluster.answer(leader.name, token)[1] is None
+    assert leader.leadership is first, "nobody stood against it meanwhile"
+    assert [type(one) for one in first.reconcilers] == list(RECONCILERS)
+    cluster.settle()
+
+
+def test_many_nodes_are_marked_unknown_over_several_entries(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Each batch of nodes gets its own entry, and queued requests wait for the last one."""
+    monkeypatch.setattr(leadership, "UNKNOWN_NODES_PER_TURN", 2)
+    cluster = SteppedCluster.formed(3, 2)
+    cluster.crash("m1")
+    seen = {one.name: len(one.commits) for one in cluster.managers()}
+    leader = cluster.new_leader(besides="m1")
+    token = cluster.send(leader.name, CreateService(service_spec("waiting", image="web")))
+    assert cluster.answer(leader.name, token)[1] is None
+    commits = leader.commits[seen[leader.name] :]
+    parts = [
+        {
+            one.id
+            for one in commit.changes
+            if one.because.code == "new-leader" and one.kind == "node"
+        }
+        for commit in commits
+    ]
+    sizes = [len(part) for part in parts if part]
+    assert sizes[:2] == [1, 2]
+    assert len(sizes) == 3 and sizes[2] <= 2, "who reports in the last turn is ready in it"
+    kinds = [{one.kind for one in commit.changes} for commit in commits]
+    assert "service" not in kinds[0] and "service" not in kinds[1]
+
+
+def test_unset_heartbeat_period_uses_the_default() -> None:
+    cluster = SteppedCluster.formed(1, spec=SwarmSpec(heartbeat_period=0.0))
+    cluster.wait(30.0)
+    assert [node.state for node in cluster["m1"].store.nodes()] == [NodeState.READY]

@@ -1,0 +1,81 @@
+"""A new service whose tasks start after those of others."""
+
+from __future__ import annotations
+
+import pytest
+
+from pyswarm.model.specs import ContainerSpec, Healthcheck, ReplicatedJob, ServiceSpec, TaskSpec
+from pyswarm.model.states import TaskState
+from unit._core.orchestrator.harness import Program, ReconcilerHarness, make_spec
+
+SLOW = Program(prepare=5.0)
+
+
+def two(world: ReconcilerHarness) -> tuple[str, str]:
+    world.programs["app:slow"] = SLOW
+    db = world.create(make_spec("db", "app:slow"))
+    return db, world.create(make_spec("web", replicas=2), after=((db, "started"),))
+
+
+def test_tasks_are_prepared_and_start_once_the_other_runs() -> None:
+    world = ReconcilerHarness()
+    db, web = two(world)
+    world.run(4)
+    assert [task.state for task in world.tasks(web)] == [TaskState.READY] * 2
+    world.run(2)
+    assert [task.state for task in world.tasks(web)] == [TaskState.RUNNING] * 2
+    assert world.tasks(web)[0].running_at > world.tasks(db)[0].running_at
+    assert world.service(web).after == ()
+    world.report(world.tasks(db)[0], TaskState.FAILED)
+    world.change(web, replicas=3)
+    world.run(1)
+    assert len(world.live(web)) == 3, "only the first start waits"
+
+
+def test_a_new_leader_and_an_update_keep_the_order() -> None:
+    world = ReconcilerHarness()
+    _, web = two(world)
+    world.run(1)
+    world.rebuild()
+    world.change(web, image="app:2")
+    world.run(3)
+    assert world.live(web) == []
+    world.run(60)
+    images = [task.spec.container.image for task in world.live(web) if task.spec.container]
+    assert images == ["app:2"] * 2
+
+
+def test_a_job_is_waited_for_until_it_is_completed() -> None:
+    world = ReconcilerHarness()
+    world.programs["app:slow"] = Program(ends_after=5.0)
+    job = world.create(make_spec("job", "app:slow", mode=ReplicatedJob(1, 2)))
+    web = world.create(make_spec("web"), after=((job, "completed"),))
+    world.run(9)
+    assert world.live(web) == []
+    world.run(4)
+    assert len(world.live(web)) == 1
+
+
+@pytest.mark.parametrize("change", ["removed", "scaled to nothing"])
+def test_dependency_that_can_never_be_met_is_not_awaited(change: str) -> None:
+    world = ReconcilerHarness()
+    db, web = two(world)
+    if change == "removed":
+        world.remove(db)
+    else:
+        world.change(db, replicas=0)
+    world.run(1)
+    assert len(world.live(web)) == 2
+
+
+@pytest.mark.parametrize(("condition", "starts"), [("started", 2), ("healthy", 0)])
+def test_a_task_that_is_starting_is_not_healthy_yet(condition: str, starts: int) -> None:
+    world = ReconcilerHarness()
+    world.programs["app:slow"] = Program(start=30.0)
+    container = ContainerSpec("app:slow", healthcheck=Healthcheck(("CMD", "true")))
+    db = world.create(ServiceSpec("db", TaskSpec(container=container)))
+    web = world.create(make_spec("web", replicas=2), after=((db, condition),))
+    world.run(2)
+    world.report(world.tasks(db)[0], TaskState.STARTING)
+    world.run(2)
+    assert len(world.live(web)) == starts
