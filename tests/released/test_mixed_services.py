@@ -1,4 +1,4 @@
-"""Owners, named replicas and secret variables in a swarm with nodes of an earlier release."""
+"""Owners, named replicas, secret variables and grants beside nodes of an earlier release."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import pytest
 import trio
 
 from pyswarm import Cluster, Converged, FailedPrecondition, Unavailable
+from pyswarm.model.grants import GRANTS_FORMAT
 from released.releases import FORMATS
 from released.stored import options
 from released.test_mixed_versions import Lives, Upgrade, release  # noqa: F401
@@ -60,4 +61,9 @@ async def test_each_option_works_or_is_refused_beside_older_nodes(
         assert (await cluster.nodes.get("c")).id not in {t.node_id for t in await web.running()}
         pinned = await cluster.services.create("pin", constraints=["node.hostname==c"], **WEB)
         assert "1.0.0 or later, for env_secrets" in str((await pinned.explain())[0])
+        if FORMATS[release.name] < GRANTS_FORMAT:
+            keys = {"image": "reader", "grants": "monitor", "constraints": ["node.hostname==c"]}
+            granted = await cluster.services.create("granted", **keys)
+            assert [task.node_id for task in await granted.tasks()] == [""]
+            assert "0.6.0 or later, for grants" in str((await granted.explain())[0])
         await lives.end_all()
