@@ -20,6 +20,7 @@ from pyswarm._api.sdk.streams import Stream
 from pyswarm._base.exports import exported_by
 from pyswarm._io.ioutil.errorgroups import leaves
 from pyswarm.errors import (
+    FailedPrecondition,
     Internal,
     InvalidArgument,
     NotFound,
@@ -201,6 +202,8 @@ class _LogStreamSource:
                         await self._follow_tasks(nursery)
                     except SwarmError as error:
                         self._error = error
+                        if isinstance(error, FailedPrecondition):  # the manager was demoted
+                            nursery.cancel_scope.cancel()
             except* Exception as bugs:  # a bug or a malformed handle ends this stream, not the node
                 self._error = Internal("; ".join(map(exception_text, leaves(bugs))))
 

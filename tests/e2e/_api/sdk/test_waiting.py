@@ -164,7 +164,7 @@ async def test_a_crash_is_noticed_before_the_monitor_period_ends() -> None:
             assert isinstance(await bad.wait_converged(monitored=True), Failed)
 
 
-@pytest.mark.parametrize("wait", ["service", "drain", "events"])
+@pytest.mark.parametrize("wait", ["service", "drain", "events", "logs"])
 async def test_a_wait_ends_when_its_manager_is_demoted(wait: str) -> None:
     async def stop_slowly(task) -> None:
         try:
@@ -192,5 +192,6 @@ async def test_a_wait_ends_when_its_manager_is_demoted(wait: str) -> None:
                 elif wait == "drain":
                     await (await follower.nodes.get(swarm.workers[0].node_id)).drain(wait=True)
                 else:
-                    async for _ in follower.events():
+                    stream = follower.events() if wait == "events" else service.logs(follow=True)
+                    async for _ in stream:
                         pass
