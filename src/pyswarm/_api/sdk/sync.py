@@ -224,14 +224,14 @@ class Startable(SyncProxy, Generic[T]):
         self._wrapped = hosted.enter()
         try:
             proxy = to_blocking(self._loop, self._wrapped)
+            if not isinstance(proxy, SyncProxy) or isinstance(self, type(proxy)):
+                return cast("T", self)
+            if isinstance(proxy, Startable):
+                proxy._hosted = hosted
+            return cast("T", proxy)
         except BaseException as error:  # Ctrl-C; `with` does not call `__exit__` then
             hosted.exit(error)
             raise
-        if not isinstance(proxy, SyncProxy) or isinstance(self, type(proxy)):
-            return cast("T", self)
-        if isinstance(proxy, Startable):
-            proxy._hosted = hosted
-        return cast("T", proxy)
 
     def __exit__(
         self,
