@@ -382,7 +382,7 @@ def test_blocking_api_supports_updates_and_progress() -> None:
         steps = [str(step) for step in web.update_progress()]
         assert steps[-1] == "verify: Service web converged"
         assert cluster.secrets.rotate("key", "two", timeout=WAIT_S).name == "key_v2"
-        assert web.wait_converged(timeout=WAIT_S)
+        assert isinstance(web.wait_converged(timeout=WAIT_S), Converged)
         with cluster.autoscale("web", lambda load: 2, max=2, every=0.02) as scaler:
             while not scaler.last.startswith("scaled from 1 to 2 replicas"):
                 time.sleep(0.02)
