@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Iterable, Mapping
+from collections import Counter
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
@@ -92,14 +93,14 @@ def run(
     chosen = range(first, first + seeds)
     digest = hashlib.sha256()
     violations: list[dict[str, Any]] = []
-    faults: dict[str, int] = {}
+    faults: Counter[str] = Counter()
     virtual_s, settled = 0.0, list[float]()
     with infrequent_gc():
         for history in play(plan, chosen) if play is not None else map(plan.play, chosen):
             digest.update(history.digest.encode())
             virtual_s += history.virtual_s
             settled.append(history.settled_s)
-            _add_counts(faults, history.faults)
+            faults.update(history.faults)
             violations.extend(
                 {"seed": history.seed, "invariant": violation.invariant, "message": str(violation)}
                 for violation in history.violations
@@ -117,8 +118,3 @@ def run(
         "faults": dict(sorted(faults.items())),
         "digest": digest.hexdigest(),
     }
-
-
-def _add_counts(sums: dict[str, int], more: Mapping[str, int]) -> None:
-    for kind, number in more.items():
-        sums[kind] = sums.get(kind, 0) + number

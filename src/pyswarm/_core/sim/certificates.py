@@ -79,10 +79,8 @@ def next_root(name: str, *, external: bool = False) -> RootRotation:
 
 def newest_store(world: World) -> Store | None:
     """Return the newest store of any manager."""
-    machines = [host.machine for host in world.managers()]
-    stores = [
-        machine.store for machine in machines if machine is not None and machine.store.has_swarm
-    ]
+    managers = [host.manager for host in world.managers()]
+    stores = [manager.store for manager in managers if manager and manager.store.has_swarm]
     return max(stores, key=lambda store: store.version, default=None)
 
 
@@ -327,11 +325,10 @@ class Certificates:
                 world.barrier(signer, caught_up)
 
         def caught_up(_: object, error: SwarmError | None) -> None:
-            machine = signer.machine
-            if machine is None or machine.manager is None or error is not None:
+            if signer.manager is None or error is not None:
                 reply(None)
             else:
-                self._sign(host, machine.store, reply)
+                self._sign(host, signer.manager.store, reply)
 
         self._deliver(host, signer, arrived)
 

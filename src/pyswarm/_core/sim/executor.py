@@ -42,13 +42,6 @@ class ExecutorFaults:
     """Tasks crash by themselves after a time between 0 and twice this value. 0 means never."""
 
 
-@attrs.define
-class _Running:
-    started: int
-    ends_at: float | None
-    exit_code: int
-
-
 @attrs.frozen
 class DelayedAnswer:
     """An answer for the agent, due after ``delay`` seconds."""
@@ -64,8 +57,7 @@ class SimulatedExecutor:
     def __init__(self, faults: ExecutorFaults, rng: Rng) -> None:
         self.faults = faults
         self._rng = rng
-        self._running: dict[str, _Running] = {}
-        self._prepared: dict[str, None] = {}
+        self._running: dict[str, float | None] = {}  # when each task crashes, if it does
         self._latest: dict[str, int] = {}
         self._count = 0
 
@@ -95,17 +87,11 @@ class SimulatedExecutor:
         """Apply the result of an operation that has ended."""
         task_id = event.task_id
         match event.operation:
-            case Operation.PREPARE if event.error is None:
-                self._prepared[task_id] = None
             case Operation.START if event.error is None:
                 life = 2 * self.faults.mean_lifetime_s * self._rng.random()
-                ends_at = now + life if self.faults.mean_lifetime_s else None
-                self._running[task_id] = _Running(self._count, ends_at, 1)
-            case Operation.WAIT | Operation.SHUTDOWN | Operation.TERMINATE:
+                self._running[task_id] = now + life if self.faults.mean_lifetime_s else None
+            case Operation.WAIT | Operation.SHUTDOWN | Operation.TERMINATE | Operation.REMOVE:
                 self._running.pop(task_id, None)
-            case Operation.REMOVE:
-                self._running.pop(task_id, None)
-                self._prepared.pop(task_id, None)
             case _:
                 pass
 
@@ -141,8 +127,7 @@ class SimulatedExecutor:
     def _wait(
         self, now: float, effect: Perform
     ) -> tuple[float, Started | Exited | None, SwarmError | None]:
-        running = self._running.get(effect.task.id)
-        if running is None:
+        if effect.task.id not in self._running:
             return 0.001, None, TaskGone(f"No such container: {effect.task.name}")
         container = effect.task.spec.container
         command = (*container.command, *container.args) if container is not None else ()
@@ -152,9 +137,9 @@ class SimulatedExecutor:
             return float(command[1]), Exited(0), None
         if _image(effect) == CRASHING:
             return CRASHES_AFTER_S, Exited(1), None
-        if running.ends_at is None:
+        if (ends_at := self._running[effect.task.id]) is None:
             return float("inf"), Exited(0), None
-        return max(running.ends_at - now, 0.001), Exited(running.exit_code), None
+        return max(ends_at - now, 0.001), Exited(1), None
 
 
 def _image(effect: Perform) -> str:

@@ -46,8 +46,7 @@ class ReplicaBackup:
 
     def writer_of(self, host: SimulatedHost) -> Writer | None:
         """Return the writer of a host that leads."""
-        manager = host.machine.manager if host.machine is not None else None
-        known = self._writers.get(host.name)
+        manager, known = host.manager, self._writers.get(host.name)
         return known[2] if known and manager and known[1] is manager.leadership else None
 
     def is_flushing(self, host: SimulatedHost) -> bool:
@@ -56,7 +55,7 @@ class ReplicaBackup:
 
     def write(self, host: SimulatedHost) -> None:
         """Keep a writer running while the host leads. Call this regularly."""
-        manager = host.machine.manager if host.machine is not None else None
+        manager = host.manager
         if manager is None or (leadership := manager.leadership) is None or not is_sound(manager):
             return
 

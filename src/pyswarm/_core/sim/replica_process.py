@@ -108,7 +108,7 @@ class ReplicaProcess:
         if self._supervisor is not None and self._supervisor.machine is machine:
             self._life, self._answer, self.problem = self._host.life, None, ""
             self._startup.refusal = machine.disk_refusal
-            self._later(POLL_S, self.start)
+            self._world.later(self._host, POLL_S, self.start)
 
     def _start_node(self, choice: Resume | NewNode) -> None:
         world, host, self._answer = self._world, self._host, None
@@ -154,11 +154,11 @@ class ReplicaProcess:
 
         def give_up() -> None:
             world.cancel_join(host)
-            self._later(PAUSE_MAX_S, self.start)
+            world.later(host, PAUSE_MAX_S, self.start)
 
         if (via := world.host_at(way.managers[0])) is not None:
             world.join(host, Role.MANAGER, via, answered)
-        self._later(JOIN_S, give_up)
+        world.later(host, JOIN_S, give_up)
 
     def _supervise(self) -> None:
         host, machine = self._host, self._host.machine
@@ -206,11 +206,6 @@ class ReplicaProcess:
         self._drive(procedure(), outlives_node=True)
 
     # -- requests
-
-    def _later(self, seconds: float, action: Callable[[], None]) -> None:
-        """Schedule an action, which is dropped if the node starts or ends before."""
-        life = self._host.life
-        self._world.at(seconds, lambda: action() if self._host.life == life else None)
 
     def _drive(
         self,

@@ -245,11 +245,9 @@ class Simulation:
         return formed
 
     def _is_formed(self) -> bool:
-        leader = self.world.leader()
-        if leader is None or leader.machine is None:
+        manager = self.world.leading_manager()
+        if manager is None:
             return False
-        manager = leader.machine.manager
-        assert manager is not None
         sessions = manager.leadership.dispatcher if manager.leadership is not None else None
         return (
             len(manager.replica.configuration.voters) == self._managers
@@ -377,12 +375,12 @@ class Simulation:
             return False
         self._sample_at = self.world.now + CONVERGENCE_CHECK_S * self.world.pace
         leader = self.world.leader()
-        if leader is None or leader.machine is None or leader.machine.manager is None:
+        if leader is None or leader.manager is None:
             return False
-        leadership = leader.machine.manager.leadership
+        leadership = leader.manager.leadership
         if leadership is None or leadership.dispatcher is None:
             return False
-        store = leader.machine.store
+        store = leader.manager.store
         if self._repair_at <= self.world.now and self.workload.mend(leader, store):
             self._repair_at = self.world.now + REPAIR_EVERY_S * self.world.pace
             return False
@@ -395,8 +393,8 @@ class Simulation:
 
     def _unconverged_nodes(self, leader: SimulatedHost) -> list[str]:
         """Return the hosts that lack a session, and the nodes that lack the wanted role."""
-        assert leader.machine is not None and leader.machine.manager is not None
-        manager, store = leader.machine.manager, leader.machine.store
+        assert leader.manager is not None
+        manager, store = leader.manager, leader.manager.store
         assert manager.leadership is not None and manager.leadership.dispatcher is not None
         sessions = manager.leadership.dispatcher.session_ids()
         reasons = []
@@ -448,13 +446,13 @@ class Simulation:
             )
 
     def _check_rebuilt_reconcilers(self, leader: SimulatedHost) -> None:
-        assert leader.machine is not None and leader.machine.manager is not None
-        leadership = leader.machine.manager.leadership
+        assert leader.manager is not None
+        leadership = leader.manager.leadership
         if leadership is None or not leadership.is_idle:
             return
         now = leadership.clock.at(self.world.local(leader))
         for violation in check_rebuilt_reconcilers(
-            leader.machine.store, now, leadership.reconcilers, self._rng.child("twins")
+            leader.manager.store, now, leadership.reconcilers, self._rng.child("twins")
         ):
             self._violated(violation)
 

@@ -46,6 +46,7 @@ from pyswarm._core.node import (
     WrapKeys,
 )
 from pyswarm._core.node.config import TICK_S
+from pyswarm._core.node.manager import Manager
 from pyswarm._core.node.membership import member_context
 from pyswarm._core.node.messages import JoinReply, JoinRequest
 from pyswarm._core.node.record import RECORD, NodeRecord
@@ -125,6 +126,11 @@ class SimulatedHost:
     def is_up(self) -> bool:
         """True while a node runs here."""
         return self.machine is not None
+
+    @property
+    def manager(self) -> Manager | None:
+        """The manager role of the node here; None if no node runs, or if it is a worker."""
+        return self.machine.manager if self.machine is not None else None
 
     @property
     def node_id(self) -> str:
@@ -211,6 +217,11 @@ class World:
         if delay != inf:
             heapq.heappush(self._queue, (self.now + delay, next(self._tie_breaker), action))
 
+    def later(self, host: SimulatedHost, delay: float, action: Callable[[], None]) -> None:
+        """Schedule an action that is dropped if the host's node starts or ends before it is due."""
+        life = host.life
+        self.at(delay, lambda: action() if host.life == life else None)
+
     def run(self, seconds: float) -> None:
         """Run the events of the next ``seconds`` of virtual time."""
         end, queue = self.now + seconds, self._queue
@@ -260,17 +271,12 @@ class World:
             del self._by_addr[host.addr]
 
     def found(
-        self,
-        host: SimulatedHost,
-        root: RootCAState | None = None,
-        spec: SwarmSpec | None = None,
-        *,
-        is_forming: bool = False,
+        self, host: SimulatedHost, root: RootCAState | None = None, spec: SwarmSpec | None = None
     ) -> None:
         """Start the first node of a new swarm on ``host``; ``root`` has no tokens yet."""
         rng = self.rng.child("founding")
         node_id = new_id(rng)
-        swarm = self.new_swarm(host, rng, root, spec, is_forming=is_forming)
+        swarm = self.new_swarm(host, rng, root, spec)
         identity = Identity(node_id, Role.MANAGER, swarm.id)
         self.install(host, NodeRecord(identity, host.addr, member_id=1), swarm)
 
@@ -318,8 +324,8 @@ class World:
     def force_new_cluster(self, host: SimulatedHost) -> None:
         """Restart a running manager as the only member of its swarm, as an operator does after the
         loss of the quorum."""
-        assert host.machine is not None and host.machine.manager is not None
-        manager = host.machine.manager
+        manager = host.manager
+        assert manager is not None
         # Otherwise the manager may have applied entries that its own disk does not have.
         is_written = not (host.disk.pending or manager.disk_error)
         self.crash(host)
@@ -373,10 +379,9 @@ class World:
     def _swarm_seen_by(self, host: SimulatedHost) -> Swarm:
         """Return the swarm as ``host`` knows it, for its join tokens."""
         assert self._swarm is not None
-        machine = host.machine
-        if machine is None or machine.manager is None or not machine.store.has_swarm:
+        if host.manager is None or not host.manager.store.has_swarm:
             return self._swarm
-        return machine.store.swarm
+        return host.manager.store.swarm
 
     def _joined(self, host: SimulatedHost, reply: JoinReply) -> None:
         role, done = self._joins.pop(host.addr, (Role.WORKER, None))
@@ -461,15 +466,11 @@ class World:
         """Close a host's connections, and refuse new ones for ``refusing_s`` or until its node
         starts again. After a crash, this is what the peers of a killed process see."""
 
-        def notify(one: SimulatedHost, life: int, addr: str) -> None:
-            if one.life == life:
-                self._step(one, SessionBroken(addr))
-
         host.refuses_until = self.now + refusing_s
         for peer in self.up():
             for one, other in ((peer, host), (host, peer)) if peer is not host else ():
                 for delay in self.network.arrivals(other.name, one.name, self.now):
-                    self.at(delay, partial(notify, one, one.life, other.addr))
+                    self.later(one, delay, partial(self._step, one, SessionBroken(other.addr)))
 
     def wipe(self, host: SimulatedHost) -> None:
         """Crash a host and delete its state directory, so that it may join again as a new node."""
@@ -493,7 +494,7 @@ class World:
         delayed = host.executor.kill(task_id) if host.executor is not None else None
         if delayed is None:
             return False
-        self._executor_answers(host, host.life, None, delayed)
+        self._executor_answers(host, None, delayed)
         return True
 
     # -- callers ----------------------------------------------------------------------------
@@ -511,8 +512,7 @@ class World:
 
     def barrier(self, host: SimulatedHost, done: Done) -> None:
         """Ask for a linearizable read, as ``RunningNode.read`` does."""
-        manager = host.machine.manager if host.machine is not None else None
-        if manager is not None and manager.is_store_current:
+        if host.manager is not None and host.manager.is_store_current:
             done(None, None)
         else:
             self.call(host, Barrier(), done)
@@ -525,11 +525,7 @@ class World:
 
     def managers(self) -> Iterator[SimulatedHost]:
         """Return the hosts whose node runs a member of the swarm's Raft group."""
-        return (
-            host
-            for host in self.hosts.values()
-            if host.machine and host.machine.manager and not self.is_outsider(host)
-        )
+        return (host for host in self.hosts.values() if host.manager and not self.is_outsider(host))
 
     def is_outsider(self, host: SimulatedHost) -> bool:
         """Return whether a host's node has a state that is not the swarm's: it belongs to a stray
@@ -552,12 +548,15 @@ class World:
         replaced."""
         best, best_term = None, -1
         for host in self.managers():
-            assert host.machine is not None
-            manager = host.machine.manager
-            leadership = manager.leadership if manager is not None else None
+            leadership = host.manager.leadership if host.manager is not None else None
             if leadership is not None and leadership.term > best_term:
                 best, best_term = host, leadership.term
         return best
+
+    def leading_manager(self) -> Manager | None:
+        """Return the manager role of the :meth:`leader`."""
+        leader = self.leader()
+        return leader.manager if leader is not None else None
 
     # -- inputs and effects -----------------------------------------------------------------
 
@@ -682,39 +681,31 @@ class World:
 
     def _persist(self, host: SimulatedHost, ready: Any, member_id: int) -> None:
         done_at = host.disk.write(self.now, ready)
-        life = host.life
 
         def written() -> None:
-            if host.life != life:
-                return
             outcome = host.disk.done(ready)
             if outcome is not WriteOutcome.DROPPED:
                 error = None if outcome is WriteOutcome.SAFE else outcome.value
                 self._step(host, Persisted(ready.number, member_id, error))
 
-        self.at(done_at - self.now, written)
+        self.later(host, done_at - self.now, written)
 
     def _save_snapshot(self, host: SimulatedHost, index: int, member_id: int) -> None:
-        life = host.life
-
         def saved() -> None:
-            if host.life == life:
-                error = WriteOutcome.FULL.value if host.disk.is_full else None
-                self._step(host, SnapshotSaved(index, member_id, error))
+            error = WriteOutcome.FULL.value if host.disk.is_full else None
+            self._step(host, SnapshotSaved(index, member_id, error))
 
-        self.at(SNAPSHOT_SAVE_S, saved)
+        self.later(host, SNAPSHOT_SAVE_S, saved)
 
     def _perform_task(self, host: SimulatedHost, effect: Perform) -> None:
         assert host.executor is not None
         number, delayed = host.executor.perform(self.now, effect)
-        self._executor_answers(host, host.life, number, delayed)
+        self._executor_answers(host, number, delayed)
 
-    def _executor_answers(
-        self, host: SimulatedHost, life: int, number: int | None, delayed: Any
-    ) -> None:
+    def _executor_answers(self, host: SimulatedHost, number: int | None, delayed: Any) -> None:
         def answer() -> None:
             executor = host.executor
-            if host.life != life or executor is None:
+            if executor is None:
                 return
             event = delayed.event
             if number is not None and not executor.is_current(event.task_id, number):
@@ -722,7 +713,7 @@ class World:
             executor.deliver(self.now, event)
             self._step(host, FromExecutor(event))
 
-        self.at(delayed.delay, answer)
+        self.later(host, delayed.delay, answer)
 
 
 def _always(host: SimulatedHost, sender: SimulatedHost) -> bool:

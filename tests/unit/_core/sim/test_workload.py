@@ -25,8 +25,7 @@ def asked(*members: Member, left: str = "") -> set[tuple[str, Role]]:
     """
     configuration = Configuration(members, len(members) + 1)
     replica = SimpleNamespace(configuration=configuration)
-    machine = SimpleNamespace(manager=SimpleNamespace(replica=replica))
-    world: Any = SimpleNamespace(leader=lambda: SimpleNamespace(machine=machine))
+    world: Any = SimpleNamespace(leading_manager=lambda: SimpleNamespace(replica=replica))
     store = Store()
     tx = store.begin(1, 1.0)
     for id in "abcd":

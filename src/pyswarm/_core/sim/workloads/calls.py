@@ -103,8 +103,8 @@ class CallWorkload(Workload):
     def _on_read(
         self, host: SimulatedHost, names: list[str], _: object, error: SwarmError | None
     ) -> None:
-        if error is None and host.machine is not None and host.machine.manager is not None:
-            for message in self._missing(host.machine.store, names):
+        if error is None and host.manager is not None:
+            for message in self._missing(host.manager.store, names):
                 self._violate("acknowledged writes", f"{message} on {host.name}")
 
     def _missing(self, store: Store, names: list[str]) -> Iterator[str]:

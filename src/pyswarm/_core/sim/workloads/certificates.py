@@ -264,12 +264,11 @@ class CertificateWorkload(MemberWorkload):
 
     def _is_healthy(self) -> bool:
         """Return whether a leader has a majority, and no node is isolated."""
-        leader = self._world.leader()
+        leader = self._world.leading_manager()
         if leader is None or self._world.network.is_cut:
             return False
-        assert leader.machine is not None and leader.machine.manager is not None
-        voters = leader.machine.manager.replica.configuration.voters
-        managers = [host.machine.manager for host in self._world.managers() if host.machine]
+        voters = leader.replica.configuration.voters
+        managers = [host.manager for host in self._world.managers()]
         up = sum(manager is not None and manager.replica.id in voters for manager in managers)
         return 2 * up > len(voters)
 

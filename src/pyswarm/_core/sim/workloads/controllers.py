@@ -87,10 +87,9 @@ class ControllerWorkload(LocksWorkload):
         if not self._has_finished and not self._live_callers() and any(self._world.managers()):
             self._add_caller()
         for caller in self._live_callers():
-            machine = caller.host.machine
             is_active = caller.token and caller.paused_until <= self._world.now
-            if is_active and machine is not None and machine.manager is not None:
-                for body, scope in _next_steps(caller, machine.store):
+            if is_active and caller.host.manager is not None:
+                for body, scope in _next_steps(caller, caller.host.manager.store):
                     self._send(caller, body, self._on_answer, scope)
 
 

@@ -94,8 +94,8 @@ class DisasterWorkload(ReplicaWorkload):
     def unsettled(self, store: Store) -> list[str]:
         """Also report if the swarm's time has not returned to the true time."""
         reasons, leader = super().unsettled(store), self._world.leader()
-        if leader is not None and leader.machine is not None and leader.machine.manager is not None:
-            time = leader.machine.manager.clock.at(self._world.local(leader))
+        if leader is not None and leader.manager is not None:
+            time = leader.manager.clock.at(self._world.local(leader))
             if abs(ahead := time - self._world.wall(leader)) > TOLERANCE_S + 1.0:
                 reasons.append(f"the swarm's time is off by {ahead:.0f} s")
         return reasons
@@ -352,15 +352,14 @@ class DisasterWorkload(ReplicaWorkload):
         voters = self._voters()
         lost = [host for host in voters if host is not survivor][: len(voters) // 2 + 1]
         # A new replica with a full disk has stored nothing, and would not survive a crash.
-        if not (_is_manager(survivor) and survivor.disk.hard_state.term and lost):
+        if not (survivor.manager and survivor.disk.hard_state.term and lost):
             return
-        assert survivor.machine is not None
-        if _downtime_between(survivor.machine.store, newest_store(world)) > RECOVERY_MARGIN_S / 2:
+        if _downtime_between(survivor.manager.store, newest_store(world)) > RECOVERY_MARGIN_S / 2:
             return
         for host in lost:
             self._replicas.delete(host)
         yield from pause(self._world, rng.uniform(0.5, 3.0))
-        yield from until(lambda: _is_manager(survivor) and not survivor.disk.is_full)
+        yield from until(lambda: survivor.manager is not None and not survivor.disk.is_full)
         if rng.chance(0.5):
             world.noted("forced recoveries", survivor.name)
             world.force_new_cluster(survivor)
@@ -372,8 +371,8 @@ class DisasterWorkload(ReplicaWorkload):
 
     def _recover(self, host: SimulatedHost) -> Steps:
         """Call ``cluster.recover()`` on a replica until the swarm has a leader in a new epoch."""
-        assert host.machine is not None and host.machine.manager is not None
-        epoch, self._has_recovered = host.machine.manager.replica.epoch, True
+        assert host.manager is not None
+        epoch, self._has_recovered = host.manager.replica.epoch, True
 
         def has_new_leader() -> bool:
             leader = self._world.leader()
@@ -387,7 +386,7 @@ class DisasterWorkload(ReplicaWorkload):
 
         while not has_new_leader():
             process = self._replicas.process_of(host)
-            if process is not None and _is_manager(host) and is_fair():
+            if process is not None and host.manager is not None and is_fair():
                 process.recover(lambda value, error: None)
             yield from pause(self._world, RECOVER_AGAIN_S, has_new_leader)
 
@@ -407,19 +406,13 @@ def _is_vote(message: object) -> bool:
     return type(message) is VoteRequest and not message.pre
 
 
-def _is_manager(host: SimulatedHost) -> bool:
-    return host.machine is not None and host.machine.manager is not None
-
-
 def _is_cured(host: SimulatedHost) -> bool:
     """Return whether a snapshot from the leader has replaced a damaged state."""
-    manager = host.machine.manager if host.machine is not None else None
-    return manager is not None and manager.store.get("extension", "damage") is None
+    return host.manager is not None and host.manager.store.get("extension", "damage") is None
 
 
 def _has_disk_error(host: SimulatedHost) -> bool:
-    manager = host.machine.manager if host.machine is not None else None
-    return manager is not None and bool(manager.disk_error)
+    return host.manager is not None and bool(host.manager.disk_error)
 
 
 def _is_working(host: SimulatedHost) -> bool:
@@ -427,11 +420,9 @@ def _is_working(host: SimulatedHost) -> bool:
 
 
 def _has_lasting_object(host: SimulatedHost) -> bool:
-    manager = host.machine.manager if host.machine is not None else None
-    stored = None if manager is None else find_object(manager.store, *LASTING)
+    stored = None if host.manager is None else find_object(host.manager.store, *LASTING)
     return stored is not None and stored.version <= host.disk.last_index
 
 
 def _has_data(host: SimulatedHost) -> bool:
-    manager = host.machine.manager if host.machine is not None else None
-    return manager is not None and manager.store.count("resource") > 0
+    return host.manager is not None and host.manager.store.count("resource") > 0

@@ -172,7 +172,7 @@ class MemberWorkload(Workload):
         if len(members) <= MEMBERS_MIN:
             return None
         host = self._rng.choice(members)
-        if host.machine is not None and host.machine.manager is not None:
+        if host.manager is not None:
             managers = [manager for manager in store.nodes() if manager.should_be_manager]
             if len(managers) <= MANAGERS_MIN:
                 return None
@@ -204,8 +204,7 @@ class MemberWorkload(Workload):
             self._leaving.pop(host.name, None)  # it is the last manager
 
     def _wait_for_demotion(self, host: SimulatedHost, life: int, until: float) -> None:
-        machine = host.machine
-        is_done = host.life != life or machine is None or machine.manager is None
+        is_done = host.life != life or host.manager is None
         if host.name not in self._leaving:
             return
         if is_done or self._world.now >= until:

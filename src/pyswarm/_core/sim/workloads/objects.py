@@ -94,10 +94,10 @@ class ObjectWorkload(Workload):
     def _watch(self) -> None:
         self._world.at(WATCH_EVERY_S, self._watch)
         managers = [
-            host.machine.manager
+            manager
             for host in self._world.managers()
-            if host.machine is not None and host.machine.manager is not None
-            if host.machine.store.has_swarm and host.machine.store.version >= self._read_version
+            if (manager := host.manager) is not None
+            if manager.store.has_swarm and manager.store.version >= self._read_version
         ]
         if not managers:
             return  # a real watcher waits for a linearizable read

@@ -63,8 +63,8 @@ class ProductionWorkload(Workload):
         return (self._add_or_remove, self._force, self._availability)
 
     def _next_request(self, host: SimulatedHost) -> Any:
-        assert host.machine is not None and host.machine.manager is not None
-        store = host.machine.manager.store
+        assert host.manager is not None
+        store = host.manager.store
         return (
             (self._next_setup_request(store) or super()._next_request(host))
             if store.has_swarm

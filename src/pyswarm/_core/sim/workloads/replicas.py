@@ -339,30 +339,28 @@ class ReplicaWorkload(Workload):
 
     def _may_vote(self, host: SimulatedHost) -> bool:
         """Return False if the leader knows that a replica has no vote."""
-        leader = self._world.leader()
-        if leader is None or leader.machine is None or leader.machine.manager is None:
+        if (leader := self._world.leading_manager()) is None:
             return True
-        replica = leader.machine.manager.replica
+        replica = leader.replica
         configurations = replica.configuration, replica.committed_configuration
         return any(host.node_id in _voter_ids(configuration) for configuration in configurations)
 
     def _voters(self) -> list[SimulatedHost]:
         """Return the hosts that vote, according to the leader. The list is empty if there is no
         leader, or while the membership changes."""
-        leader = self._world.leader()
-        if leader is None or leader.machine is None or leader.machine.manager is None:
+        if (leader := self._world.leading_manager()) is None:
             return []
-        replica = leader.machine.manager.replica
+        replica = leader.replica
         is_stable = replica.configuration is replica.committed_configuration
         voters = _voter_ids(replica.configuration) if is_stable else []
         return [host for host in self._world.hosts.values() if host.node_id in voters]
 
     def _is_healthy(self) -> bool:
         """Return whether all replicas are ready, and the right number of them vote."""
-        leader, hosts = self._world.leader(), list(self._world.hosts.values())
-        if leader is None or leader.machine is None or leader.machine.manager is None:
+        leader, hosts = self._world.leading_manager(), list(self._world.hosts.values())
+        if leader is None:
             return False
-        replica, store = leader.machine.manager.replica, leader.machine.store
+        replica, store = leader.replica, leader.store
         return (
             all(map(is_ready, hosts))
             and not any(map(self._world.is_outsider, hosts))

@@ -235,8 +235,8 @@ class Workload:
             self.confirmed.append((type(value).__name__.lower(), value.id, value.version))
 
     def _next_request(self, host: SimulatedHost) -> Any:
-        assert host.machine is not None and host.machine.manager is not None
-        store = host.machine.manager.store
+        assert host.manager is not None
+        store = host.manager.store
         return self._rng.choice(self._request_makers())(store) if store.has_swarm else None
 
     def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
@@ -388,10 +388,9 @@ class Workload:
 
     def _staying_voters(self, store: Store) -> frozenset[str]:
         """Return the ids of the voters that will stay; an empty set if there is no leader."""
-        leader = self._world.leader()
-        if leader is None or leader.machine is None or leader.machine.manager is None:
+        if (leader := self._world.leading_manager()) is None:
             return frozenset()
-        members = leader.machine.manager.replica.configuration.members
+        members = leader.replica.configuration.members
         voting = [store.node(node_of_member(member).node_id) for member in members if member.voter]
         return frozenset(
             [node.id for node in voting if node is not None and node.should_be_manager]

@@ -115,8 +115,8 @@ class StackWorkload(Workload):
         torn = [
             Violation("whole-stacks", f"{stack.name} is of deployments {', '.join(numbers)}")
             for host in self._world.managers()
-            if host.machine is not None and host.machine.manager is not None
-            for stack in deployed_stacks(host.machine.manager.store)
+            if host.manager is not None
+            for stack in deployed_stacks(host.manager.store)
             for numbers in (sorted({service.spec.labels[NUMBER] for service in stack.services}),)
             if len(numbers) > 1
         ]
