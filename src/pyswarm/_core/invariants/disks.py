@@ -8,7 +8,7 @@ contents when they are sent. See :mod:`pyswarm._core.invariants.state`.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 from pyswarm._base.machine import Effect
@@ -23,17 +23,10 @@ NAME = "promises are on disk"
 class AcknowledgedStateIsDurable:
     """A member has the entries that it acknowledges or announces, and its votes, on disk."""
 
-    def observe(self, now: float, host: Any, effect: Effect) -> Iterable[Violation]:
-        if isinstance(effect, SendTo) and isinstance(effect.message, RaftPacket):
-            message = effect.message.message
-            if isinstance(message, (AppendReply, LeaderSynced, VoteReply)):
-                return self._check(host, message)
-        return ()
-
-    def _check(
-        self, host: Any, message: AppendReply | LeaderSynced | VoteReply
-    ) -> Iterator[Violation]:
-        disk = host.disk
+    def observe(self, now: float, host: Any, effect: Effect) -> Iterator[Violation]:
+        if not isinstance(effect, SendTo) or not isinstance(effect.message, RaftPacket):
+            return
+        message, disk = effect.message.message, host.disk
         if isinstance(message, AppendReply):
             if not message.rejected and message.index > disk.last_index:
                 what = f"entries up to {message.index}, has {disk.last_index}"
@@ -42,7 +35,7 @@ class AcknowledgedStateIsDurable:
             if message.index > disk.last_index:
                 what = f"entries up to {message.index}, has {disk.last_index}"
                 yield Violation(NAME, f"{host.name} announces {what}")
-        elif message.granted and not message.pre:
+        elif isinstance(message, VoteReply) and message.granted and not message.pre:
             state = disk.hard_state
             if state.term < message.term or (state.term, state.vote) == (message.term, None):
                 yield Violation(NAME, f"{host.name} votes in term {message.term}")

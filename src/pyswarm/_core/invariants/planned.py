@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from math import inf
 
-from pyswarm._core.invariants.state import Violation
+from pyswarm._core.invariants.state import Violation, wanted_tasks
 from pyswarm._core.store import Change, Commit, Reader
 from pyswarm.model import Replicated, Service, Task, TaskOrigin, TaskState, UpdateState
 from pyswarm.model.budgets import max_unavailable
@@ -55,16 +55,12 @@ def _is_stop(change: Change) -> bool:
     return bool(old.desired_state is TaskState.RUNNING and new.desired_state is TaskState.SHUTDOWN)
 
 
-def _wanted(view: Reader, service: Service) -> list[Task]:
-    return [t for t in view.tasks_of_service(service.id) if t.desired_state <= TaskState.RUNNING]
-
-
 def _check_limits(
     view: Reader, commit: Commit, service: Service, task: Task
 ) -> Iterator[Violation]:
     if any(change.kind == "node" for change in commit.changes):
         return
-    nodes = [(other, view.node(other.node_id)) for other in _wanted(view, service)]
+    nodes = [(other, view.node(other.node_id)) for other in wanted_tasks(view, service)]
     placed = [
         (other.slot, node)
         for other, node in nodes
@@ -80,7 +76,7 @@ def _check_limits(
 
 def _check_gang(view: Reader, service: Service, change: Change) -> Iterator[Violation]:
     """Check that a gang stops if one of its members loses its node and is not replaced."""
-    wanted = _wanted(view, service)
+    wanted = wanted_tasks(view, service)
     is_replaced = any(task.slot == change.new.slot for task in wanted)
     if change.because.code == "node-lost" and not is_replaced and any(t.node_id for t in wanted):
         yield Violation("whole gangs", f"the gang of {change.new.name} continues without it")
@@ -95,7 +91,7 @@ def _check_budget(
     is_drain = code == "node-lost" and node and is_draining(node) and paces(node, service)
     if not is_drain and code not in ("update-old-task", "moved", "unfit"):
         return
-    wanted, replicas = _wanted(view, service), service.spec.mode.replicas
+    wanted, replicas = wanted_tasks(view, service), service.spec.mode.replicas
     limit = max_unavailable(service.spec, replicas)
     if limit is None and is_drain and is_graceful(node) and service.spec.update:
         limit, replicas = service.spec.update.parallelism or None, len({t.slot for t in wanted})

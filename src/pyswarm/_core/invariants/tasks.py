@@ -13,7 +13,7 @@ from typing import Any
 from pyswarm._base.machine import Effect
 from pyswarm._core.agent import Operation, Perform
 from pyswarm._core.invariants.state import Violation, waits_for_room
-from pyswarm._core.invariants.waits import is_paused
+from pyswarm._core.invariants.waits import is_paused, update_settings
 from pyswarm._core.node import Published, SendTo
 from pyswarm._core.store import Change, Commit, Reader
 from pyswarm.model import (
@@ -23,19 +23,13 @@ from pyswarm.model import (
     Task,
     TaskOrigin,
     TaskState,
-    UpdateConfig,
     UpdateOrder,
-    UpdateState,
 )
 from pyswarm.model.assignment_parts import join_parts
-from pyswarm.model.budgets import rollback_config
 from pyswarm.model.session import Assignments
 
 Key = tuple[str, str]
 Slot = tuple[str, int, str]
-
-_PAUSED_STATES = (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED)
-_UNDER_WAY = (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
 
 
 class UpdatesRespectSettings:
@@ -94,7 +88,7 @@ class UpdatesRespectSettings:
 
     def _check_parallelism(self, service_id: str) -> Iterator[Violation]:
         service = self._services.get(service_id)
-        config = _update_settings(service)
+        config = update_settings(service)
         if service is None or config is None or not config.parallelism:
             return
         created = self._created.get(service_id, {})
@@ -116,7 +110,7 @@ class UpdatesRespectSettings:
         if change.kind != "task" or old is None or new is None:
             return
         service = self._services.get(new.service_id)
-        config = _update_settings(service)
+        config = update_settings(service)
         if config is None or config.order is not UpdateOrder.START_FIRST:
             return
         is_stopped = old.desired_state <= TaskState.RUNNING < new.desired_state
@@ -130,17 +124,6 @@ class UpdatesRespectSettings:
 
 def _slot(task: Task) -> Slot:
     return task.service_id, task.slot, "" if task.slot else task.node_id
-
-
-def _update_settings(service: Service | None) -> UpdateConfig | None:
-    """Return the settings of the update in progress."""
-    if service is None or service.update_status is None:
-        return None
-    state = service.update_status.state
-    if state not in _UNDER_WAY:
-        return None
-    rolls_back = state is UpdateState.ROLLBACK_STARTED
-    return (rollback_config(service.spec) if rolls_back else service.spec.update) or UpdateConfig()
 
 
 def _update_start(service: Service | None) -> float | None:
@@ -244,7 +227,7 @@ def _check_specs(view: Reader) -> Iterator[Violation]:
     """Check that every running task has its service's spec, apart from the placement."""
     for service in view.services():
         status = service.update_status
-        if status is not None and status.state in _PAUSED_STATES:
+        if status is not None and status.state.is_paused:
             continue
         if waits_for_room(view, service):
             continue

@@ -41,13 +41,8 @@ def check_waits(view: Reader) -> Iterator[Violation]:
 def _is_stalled(view: Reader, service: Service) -> bool:
     """Return whether a stop-first update leaves old tasks running although it could stop
     another."""
-    status = service.update_status
-    if status is None or not status.state.is_under_way:
+    if (config := update_settings(service)) is None:
         return False
-    is_rollback = status.state is UpdateState.ROLLBACK_STARTED
-    config = (
-        rollback_config(service.spec) if is_rollback else service.spec.update
-    ) or UpdateConfig()
     live = wanted_tasks(view, service)
     old = [
         task
@@ -64,6 +59,17 @@ def _is_stalled(view: Reader, service: Service) -> bool:
     has_more = any(task.id not in replaced for task in old)  # a gang's members wait for room
     is_stop_first = config.order is UpdateOrder.STOP_FIRST
     return is_stop_first and has_more and len(replaced) < max(config.parallelism, 1)
+
+
+def update_settings(service: Service | None) -> UpdateConfig | None:
+    """Return the settings of the update in progress."""
+    if service is None or service.update_status is None:
+        return None
+    state = service.update_status.state
+    if not state.is_under_way:
+        return None
+    rolls_back = state is UpdateState.ROLLBACK_STARTED
+    return (rollback_config(service.spec) if rolls_back else service.spec.update) or UpdateConfig()
 
 
 def is_paused(view: Reader, node_id: str) -> bool:

@@ -99,7 +99,6 @@ class CertificateWorkload(MemberWorkload):
         self._roots = 0
         self._known: Store | None = None
         """The newest store at the last check: all managers may be down for a while."""
-        self._expiry_violations: list[Violation] = []
         self.expired: int = 0  # hosts that were off for longer than their certificate lasted
         self._due: dict[str, float] = {}
         """For each host, the time since which its certificate has been due for renewal, with
@@ -208,8 +207,7 @@ class CertificateWorkload(MemberWorkload):
         store = newest_store(self._world)
         node = store.node(host.node_id) if store is not None else None
         if node is not None and node.state is NodeState.READY:
-            text = f"{host.name} was heard, though its certificate has expired"
-            self._expiry_violations.append(Violation("expiry", text))
+            self._violate("expiry", f"{host.name} was heard, though its certificate has expired")
         self._rejoin(host)
 
     def _rejoin(self, host: SimulatedHost) -> None:
@@ -230,13 +228,7 @@ class CertificateWorkload(MemberWorkload):
         self._known = store
         if store is None:
             return []
-        heard, self._expiry_violations = self._expiry_violations, []
-        return [
-            *super().wrong(),
-            *heard,
-            *self._trust_violations(store),
-            *self._overdue_renewals(store),
-        ]
+        return [*super().wrong(), *self._trust_violations(store), *self._overdue_renewals(store)]
 
     def _trust_violations(self, store: Store) -> Iterator[Violation]:
         for names in self.certificates.untrusted_peers:

@@ -14,7 +14,6 @@ import attrs
 
 from pyswarm._core.invariants.contention import check_contention
 from pyswarm._core.invariants.state import Violation
-from pyswarm._core.node.rebalancing import plan_moves
 from pyswarm._core.sim.workloads.policies import PolicyWorkload
 from pyswarm._core.sim.workloads.services import service_update
 from pyswarm._core.sim.world import SimulatedHost
@@ -30,7 +29,7 @@ from pyswarm.model import (
     service_spec,
 )
 from pyswarm.model.policies import policy_of
-from pyswarm.model.requests import CreateService, MoveTasks, RemoveService
+from pyswarm.model.requests import CreateService, RemoveService
 
 SERVICES_MAX = 9
 REPLICAS_MAX = 8
@@ -93,10 +92,6 @@ class ContentionWorkload(PolicyWorkload):
             return None
         resources = ResourceRequirements(reservations=Resources(self._rng.choice(CPUS) * NANO))
         return service_update(service, task=attrs.evolve(service.spec.task, resources=resources))
-
-    def _rebalance(self, store: Store) -> Any:
-        moves = plan_moves(store, now=store.stamp)
-        return MoveTasks(tuple((move.task_id, move.target_id) for move in moves)) if moves else None
 
 
 def _is_broken(service: Service) -> bool:

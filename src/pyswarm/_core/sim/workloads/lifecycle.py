@@ -19,7 +19,6 @@ from pyswarm._core.sim.workloads.services import (
     SERVICES_MAX,
     Workload,
     activations,
-    forced_update,
     service_update,
 )
 from pyswarm._core.sim.world import SimulatedHost, World
@@ -134,10 +133,6 @@ class LifecycleWorkload(Workload):
     def _settings(self, store: Store) -> Any:
         service = self._service(store)
         return None if service is None else service_update(service, update=random_update(self._rng))
-
-    def _force(self, store: Store) -> Any:
-        service = self._service(store)
-        return None if service is None else forced_update(service)
 
     def _rotate(self, store: Store) -> Any:
         """Give a service a random config, and a random secret or no secret."""

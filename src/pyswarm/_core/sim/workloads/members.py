@@ -64,8 +64,6 @@ FORGED = "forged"  # the name of the config that unauthorized nodes try to creat
 class MemberWorkload(Workload):
     """Random changes of membership, ``every_s`` seconds apart on average."""
 
-    asked: int
-
     def __init__(self, world: World, rng: Rng, *, every_s: float = 1.0) -> None:
         super().__init__(world, rng, every_s=every_s)
         self._waiting: dict[str, None] = {}
@@ -124,20 +122,17 @@ class MemberWorkload(Workload):
         """Request two promotions and two demotions that share a turn."""
         managers = sum(node.should_be_manager for node in store.nodes())
         hosts = list(self._world.managers())
-        for node in self._sample(list(store.nodes()), 4):
+        nodes = list(store.nodes())
+        self._rng.shuffle(nodes)
+        for node in nodes[:4]:
             is_manager = node.should_be_manager
             if managers <= MANAGERS_MIN if is_manager else managers >= MANAGERS_MAX:
                 continue
             managers += -1 if is_manager else 1
             role = Role.WORKER if is_manager else Role.MANAGER
             body = node_update(node, desired_role=role)
-            self.asked += 1
-            self._world.request(self._rng.choice(hosts), body, self._on_answer)
+            self._submit(self._rng.choice(hosts), body)
         return None
-
-    def _sample(self, nodes: list[Node], most: int) -> list[Node]:
-        self._rng.shuffle(nodes)
-        return nodes[:most]
 
     def _join(self, store: Store) -> Any:
         """Add a host. Its node has an id only when it is admitted."""
@@ -275,15 +270,9 @@ class MemberWorkload(Workload):
     def wrong(self) -> list[Violation]:
         """Also return a violation for each forged request that was granted."""
         stores = [host.machine.store for host in self._world.managers() if host.machine]
-        forged = any(
-            config_object.spec.name == FORGED
-            for store in stores
-            for config_object in store.configs()
-        )
-        violations = (
-            [Violation("only managers ask", "a forged request was granted")] if forged else []
-        )
-        return super().wrong() + violations
+        if any(config.spec.name == FORGED for store in stores for config in store.configs()):
+            self._violate("only managers ask", "a forged request was granted")
+        return super().wrong()
 
     # -- convergence
 

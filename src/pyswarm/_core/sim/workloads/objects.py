@@ -110,9 +110,7 @@ class ObjectWorkload(Workload):
         store = manager.store
         self._new_violations += [Violation("watches", message) for message in self._read(store)]
         if total := sum(map(_balance, objects_of(store, KIND))):
-            self._new_violations.append(
-                Violation("whole transactions", f"the balances add up to {total}")
-            )
+            self._violate("whole transactions", f"the balances add up to {total}")
 
     def _read(self, store: Store) -> Iterator[str]:
         """Read all changes up to the store's version; yield a message for each change that was

@@ -17,7 +17,6 @@ The rules of this workload:
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -27,7 +26,6 @@ from pyswarm._base.env import Rng
 from pyswarm._base.machine import Effect
 from pyswarm._core.invariants.state import Violation
 from pyswarm._core.node import Published
-from pyswarm._core.node.rebalancing import plan_moves
 from pyswarm._core.sim.workloads.services import Workload, activations, node_update, service_update
 from pyswarm._core.sim.world import SimulatedHost, World
 from pyswarm._core.store import Change, Commit, Store
@@ -47,7 +45,7 @@ from pyswarm.model import (
     UpdateOrder,
 )
 from pyswarm.model.draining import DRAIN_ORDER, MOVES_FORMAT
-from pyswarm.model.requests import CreateService, MoveTasks
+from pyswarm.model.requests import CreateService
 
 NAMES = ("cache", "db", "web", "batch", "agent")
 RACKS = ("1", "2", "3")
@@ -77,8 +75,15 @@ class PlacementWorkload(Workload):
             SuccessorRunsFirst(),
             RebalanceRespectsParallelism(),
         )
-        for rule in self._rules:
-            world.observers.append(rule.observe)
+        self._seen = 0
+        world.observers.append(self._observe)
+
+    def _observe(self, now: float, host: Any, effect: Effect) -> None:
+        commit = effect.commit if isinstance(effect, Published) else None
+        if commit is not None and commit.version > self._seen:
+            self._seen = commit.version
+            for rule in self._rules:
+                self._new_violations += rule.check(commit)
 
     def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
         return (
@@ -92,10 +97,6 @@ class PlacementWorkload(Workload):
             self._availability,
             self._rebalance,
         )
-
-    def wrong(self) -> list[Violation]:
-        violations = [violation for rule in self._rules for violation in rule.found]
-        return super().wrong() + violations
 
     def mend(self, host: SimulatedHost, store: Store) -> bool:
         """Let every node take tasks again, and drop all constraints if a task waits: another
@@ -141,10 +142,6 @@ class PlacementWorkload(Workload):
         task = attrs.evolve(service.spec.task, placement=self._placement(service.spec.name))
         return service_update(service, task=task)
 
-    def _rebalance(self, store: Store) -> Any:
-        moves = plan_moves(store, now=store.stamp)
-        return MoveTasks(tuple((move.task_id, move.target_id) for move in moves)) if moves else None
-
     def unsettled(self, store: Store) -> list[str]:
         return [f"{task.name} is to move" for task in store.tasks() if _is_to_move(task)]
 
@@ -156,32 +153,13 @@ class PlacementWorkload(Workload):
         return node_update(node, labels=labels)
 
 
-class CommitCheck(ABC):
-    """An invariant that is checked once for each commit."""
-
-    def __init__(self) -> None:
-        self.found: list[Violation] = []
-        self._version = 0
-
-    def observe(self, now: float, host: Any, effect: Effect) -> None:
-        commit = effect.commit if isinstance(effect, Published) else None
-        if commit is not None and commit.version > self._version:
-            self._version = commit.version
-            self._check_commit(commit)
-
-    @abstractmethod
-    def _check_commit(self, commit: Commit) -> None:
-        """Add the violations in ``commit`` to ``found``."""
-
-
-class RestartDelaysGrow(CommitCheck):
+class RestartDelaysGrow:
     """Each failure in a slot lengthens the pause before its next task."""
 
     def __init__(self) -> None:
-        super().__init__()
         self._pauses: dict[tuple[str, int, str, int], list[float]] = {}
 
-    def _check_commit(self, commit: Commit) -> None:
+    def check(self, commit: Commit) -> Iterator[Violation]:
         for change in commit.changes:
             if change.kind != "task" or change.old is not None or change.new is None:
                 continue
@@ -199,20 +177,19 @@ class RestartDelaysGrow(CommitCheck):
             pauses.append(task.start_after - task.created_at)
             if pauses != sorted(set(pauses)) or len(pauses) != task.failed_before - 1:
                 text = f"{task.name} is to start after pauses of {pauses} s"
-                self.found.append(Violation("back-off", text))
+                yield Violation("back-off", text)
 
 
-class SuccessorRunsFirst(CommitCheck):
+class SuccessorRunsFirst:
     """No drain (if start-first) or rebalance stops a running task before its successor runs.
 
     This holds once all managers support starting successors first."""
 
     def __init__(self) -> None:
-        super().__init__()
         self._objects: dict[str, Any] = {}
         self._format = 1
 
-    def _check_commit(self, commit: Commit) -> None:
+    def check(self, commit: Commit) -> Iterator[Violation]:
         for change in commit.changes:
             if change.kind in ("node", "service", "task") and change.new is not None:
                 self._objects[change.id] = change.new
@@ -225,9 +202,9 @@ class SuccessorRunsFirst(CommitCheck):
             if not old.desired_state is TaskState.RUNNING < new.desired_state:
                 continue
             if new.state is TaskState.RUNNING and old.state is TaskState.RUNNING:
-                self._check(new, change.because.code)
+                yield from self._check(new, change.because.code)
 
-    def _check(self, task: Task, why: str) -> None:
+    def _check(self, task: Task, why: str) -> Iterator[Violation]:
         node, service = self._objects[task.node_id], self._objects[task.service_id]
         if why == "moved":
             others = [obj for obj in self._objects.values() if isinstance(obj, Task)]
@@ -242,18 +219,17 @@ class SuccessorRunsFirst(CommitCheck):
             if not (is_drained and has_slots and order == "start-first"):
                 return
         text = f"{task.name} was stopped ({why}) before its successor ran"
-        self.found.append(Violation("gap", text))
+        yield Violation("gap", text)
 
 
-class RebalanceRespectsParallelism(CommitCheck):
+class RebalanceRespectsParallelism:
     """A rebalance moves no more tasks of a service at once than the update parallelism."""
 
     def __init__(self) -> None:
-        super().__init__()
         self._limits: dict[str, int] = {}
         self._moving: dict[str, dict[str, None]] = {}
 
-    def _check_commit(self, commit: Commit) -> None:
+    def check(self, commit: Commit) -> Iterator[Violation]:
         for change in commit.changes:
             if change.kind == "service" and change.new is not None:
                 self._limits[change.id] = change.new.spec.update.parallelism
@@ -262,7 +238,7 @@ class RebalanceRespectsParallelism(CommitCheck):
         for service_id, moving in self._moving.items():
             if len(moving) > self._limits[service_id]:
                 text = f"{len(moving)} tasks move at once of {self._limits[service_id]}"
-                self.found.append(Violation("rebalance", text))
+                yield Violation("rebalance", text)
 
     def _count(self, change: Change) -> None:
         task: Task = change.new or change.old
@@ -273,20 +249,19 @@ class RebalanceRespectsParallelism(CommitCheck):
             moving.pop(task.id, None)
 
 
-class AntiAffinityHolds(CommitCheck):
+class AntiAffinityHolds:
     """No task is placed beside a task of a service that it excludes, or that excludes it."""
 
     def __init__(self) -> None:
-        super().__init__()
         self._nodes: dict[str, dict[str, Task]] = {}
 
-    def _check_commit(self, commit: Commit) -> None:
+    def check(self, commit: Commit) -> Iterator[Violation]:
         placed = [task for change in commit.changes for task in self._apply(change)]
         for task in placed:
             for other in self._nodes[task.node_id].values():
                 if _excludes(task, other) or _excludes(other, task):
                     text = f"{task.name} was placed beside {other.name} on {task.node_id}"
-                    self.found.append(Violation("neighbours", text))
+                    yield Violation("neighbours", text)
 
     def _apply(self, change: Change) -> Iterator[Task]:
         """Note a change; yield the task if it was placed."""

@@ -19,7 +19,6 @@ from pyswarm._base.env import Rng
 from pyswarm._core.invariants.planned import check_planned_work
 from pyswarm._core.invariants.slots import SlotChecker
 from pyswarm._core.invariants.state import Violation, is_unplaceable, wanted_tasks
-from pyswarm._core.node.rebalancing import plan_moves
 from pyswarm._core.sim.executor import BAD_IMAGES
 from pyswarm._core.sim.workloads.policies import PolicyWorkload
 from pyswarm._core.sim.workloads.services import activations, node_update, service_update
@@ -29,13 +28,7 @@ from pyswarm.model import Availability, Replicated, Service, TaskState, service_
 from pyswarm.model.draining import DRAIN_ORDER, DRAIN_PACE, FORCED, GRACEFUL
 from pyswarm.model.policies import policy_of
 from pyswarm.model.references import with_container
-from pyswarm.model.requests import (
-    CreateService,
-    MoveTasks,
-    RemoveService,
-    UpdateService,
-    UpdateSwarm,
-)
+from pyswarm.model.requests import CreateService, RemoveService, UpdateService, UpdateSwarm
 
 PREFIX = "planned-"
 SERVICES_MAX = 3
@@ -66,7 +59,7 @@ class PlannedChanges(PolicyWorkload):
         updates = (*(self._update,) * 4, self._constrain, self._roll_back, self._resume)
         services = (*(self._create,) * 3, *updates, self._scale, self._limit_history)
         nodes = (*(self._drain,) * 3, self._activate, *(self._label,) * 2)
-        return (*services, *nodes, self._rebalance)
+        return (*services, *nodes, self._rebalance_own)
 
     def _check(self, store: Store, commit: Commit) -> Iterable[Violation]:
         return [*check_planned_work(store, commit), *self._slots.check(store, commit)]
@@ -153,9 +146,8 @@ class PlannedChanges(PolicyWorkload):
         host = self._rng.choice(list(self._world.managers()))
         self._send_repairs(host, (r for r in activations(store.nodes()) if self._rng.chance(0.8)))
 
-    def _rebalance(self, store: Store) -> Any:
-        moves = plan_moves(store, [service.id for service in _own(store)], now=store.stamp)
-        return MoveTasks(tuple((move.task_id, move.target_id) for move in moves)) if moves else None
+    def _rebalance_own(self, store: Store) -> Any:
+        return self._rebalance(store, [service.id for service in _own(store)])
 
     def unsettled(self, store: Store) -> list[str]:
         """Describe the gangs that are only partly running, and the tasks with a pending move."""

@@ -31,16 +31,12 @@ class PolicyWorkload(CapacityWorkload):
 
     def __init__(self, world: World, rng: Rng, *, every_s: float = 0.8) -> None:
         super().__init__(world, rng, every_s=every_s)
-        self._found: list[Violation] = []
         self._checked = 0  # the version of the last commit that was checked
         world.observers.append(self._observe)
 
     def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
         creates = (self._create,) * 4
         return (*creates, self._update, self._scale, self._remove, self._label, self._availability)
-
-    def wrong(self) -> list[Violation]:
-        return super().wrong() + self._found
 
     def _observe(self, now: float, host: SimulatedHost, effect: Effect) -> None:
         commit = effect.commit if isinstance(effect, Published) else None
@@ -49,7 +45,7 @@ class PolicyWorkload(CapacityWorkload):
             return
         if store.version == commit.version > self._checked:
             self._checked = commit.version
-            self._found += self._check(store, commit)
+            self._new_violations += self._check(store, commit)
 
     def _check(self, store: Store, commit: Commit) -> Iterable[Violation]:
         return [*check_policies(store, commit), *check_affinities(store, commit)]

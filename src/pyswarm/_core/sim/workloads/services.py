@@ -15,6 +15,7 @@ from pyswarm._base.env import Rng
 from pyswarm._core.invariants.state import Violation
 from pyswarm._core.node.config import TICK_S
 from pyswarm._core.node.membership import node_of_member
+from pyswarm._core.node.rebalancing import plan_moves
 from pyswarm._core.sim.faults import Faults
 from pyswarm._core.sim.world import SimulatedHost, World
 from pyswarm._core.store import Commit, Store
@@ -50,6 +51,7 @@ from pyswarm.model.requests import (
     CreateNetwork,
     CreateSecret,
     CreateService,
+    MoveTasks,
     RemoveConfig,
     RemoveNetwork,
     RemoveNode,
@@ -216,7 +218,7 @@ class Workload:
             if error is None and base is not None and value.version > base[1]:
                 if base in self._replaced:
                     message = f"two updates replaced version {base[1]} of {value.spec.name}"
-                    self._new_violations.append(Violation("no lost updates", message))
+                    self._violate("no lost updates", message)
                 self._replaced[base] = None
             self._on_answer(value, error)
 
@@ -322,6 +324,15 @@ class Workload:
             return None
         command = ("run", str(self._rng.below(1000)))
         return service_update(service, task=with_container(service.spec, command=command).task)
+
+    def _force(self, store: Store) -> Any:
+        """Run a job now, or replace a service's tasks."""
+        service = self._service(store)
+        return None if service is None else forced_update(service)
+
+    def _rebalance(self, store: Store, services: Sequence[str] = ()) -> Any:
+        moves = plan_moves(store, services, now=store.stamp)
+        return MoveTasks(tuple((move.task_id, move.target_id) for move in moves)) if moves else None
 
     def _roll_back(self, store: Store) -> Any:
         service = self._service(store)

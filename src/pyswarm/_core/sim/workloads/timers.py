@@ -14,13 +14,11 @@ import attrs
 from pyswarm._base.env import Rng
 from pyswarm._core.invariants.approvals import check_approvals
 from pyswarm._core.invariants.schedules import ScheduledRuns, check_overlaps
-from pyswarm._core.invariants.state import Violation
 from pyswarm._core.node import Published
 from pyswarm._core.sim.workloads.services import (
     REPLICAS_MAX,
     SERVICES_MAX,
     Workload,
-    forced_update,
     service_update,
 )
 from pyswarm._core.sim.world import SimulatedHost, World
@@ -48,7 +46,6 @@ class TimersWorkload(Workload):
 
     def __init__(self, world: World, rng: Rng, *, every_s: float = 0.8) -> None:
         super().__init__(world, rng, every_s=every_s)
-        self._violations: list[Violation] = []
         self._seen = 0
         self._runs = ScheduledRuns()
         world.observers.append(self._observe)
@@ -60,15 +57,11 @@ class TimersWorkload(Workload):
         if commit.version <= self._seen:
             return
         self._seen = commit.version
-        self._violations += self._runs.count(commit)
+        self._new_violations += self._runs.count(commit)
         # Otherwise the host has applied several commits at once.
         if store.version == commit.version:
-            self._violations += check_approvals(store, commit)
-            self._violations += check_overlaps(store, commit)
-
-    def wrong(self) -> list[Violation]:
-        """Also return the violations of this workload's rules."""
-        return super().wrong() + self._violations
+            self._new_violations += check_approvals(store, commit)
+            self._new_violations += check_overlaps(store, commit)
 
     def mend(self, host: SimulatedHost, store: Store) -> bool:
         """Resume paused updates, too."""
@@ -116,11 +109,6 @@ class TimersWorkload(Workload):
             return None
         body = service_update(service, mode=Replicated(self._rng.below(REPLICAS_MAX)))
         return attrs.evolve(body, reason="the load changed")
-
-    def _force(self, store: Store) -> Any:
-        """Run a job now, or replace a service's tasks."""
-        service = self._service(store)
-        return None if service is None else forced_update(service)
 
     def _set_clock(self, store: Store) -> Any:
         """Set a node's wall clock forward or back."""
