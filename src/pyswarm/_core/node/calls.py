@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable
-from functools import partial
 from math import inf
 from typing import Any
 
@@ -17,12 +16,11 @@ import attrs
 
 from pyswarm._base.env import Rng
 from pyswarm._core.node.config import FORWARD_TIMEOUT_S, FORWARDED_MAX
-from pyswarm._core.node.messages import AttachmentRequest, ForwardReply, ForwardRequest
+from pyswarm._core.node.messages import ForwardReply
 from pyswarm._core.node.outbox import Outbox
 from pyswarm._core.store import Commit, Store
 from pyswarm.errors import SwarmError, Unavailable
-from pyswarm.model import Request, RequestRecord
-from pyswarm.model.requests import SetAttachments
+from pyswarm.model import RequestRecord
 from pyswarm.model.session import ManagerAddress
 
 Done = Callable[[Any, SwarmError | None], None]  # called exactly once, with the value or the error
@@ -76,22 +74,6 @@ class RequestForwarder:
         self._due_at = inf  # at or before the earliest deadline, so that a step need not search
         self._served: OrderedDict[tuple[str, int], None] = OrderedDict()
 
-    def forward(
-        self,
-        leader: ManagerAddress | None,
-        request: Request | SetAttachments,
-        done: Done,
-        now: float,
-        deadline: float | None,
-    ) -> None:
-        """Forward ``request`` to the leader. If no answer arrives in time, its outcome is
-        unknown."""
-        if isinstance(request, Request):
-            message = partial(ForwardRequest, request=request)
-            self.ask(leader, message, done, now, deadline, request.id)
-        else:
-            self.ask(leader, lambda number: AttachmentRequest(number, request), done, now, deadline)
-
     def ask(
         self,
         leader: ManagerAddress | None,
@@ -102,7 +84,7 @@ class RequestForwarder:
         request_id: str = "",
     ) -> None:
         """Send ``message(number)`` with a new number, and call ``done`` with the ``ForwardReply``
-        that has the same number."""
+        that has the same number. If no answer arrives in time, the outcome is unknown."""
         if leader is None:
             done(None, Unavailable("this node has no connection to the swarm's leader"))
             return

@@ -60,19 +60,15 @@ class ManagerChecks:
         self._out = out
         self._leader: _LeaderChecks | None = None
         self._own: OwnDigest | None = None
-        self._has_no_majority = False
+        self.has_no_majority: bool = False
+        """Whether the managers' states differ, and it is unknown which one is right."""
         self._slice_at = inf
         self.due_at: float = inf
         """The monotonic time at which to call :meth:`work`."""
 
-    @property
-    def has_no_majority(self) -> bool:
-        """Whether the managers' states differ, and it is unknown which one is right."""
-        return self._has_no_majority
-
     def problems(self, now: float) -> list[str]:
         """Return what is wrong with this manager's clock, or with the managers' states."""
-        problems = [NO_MAJORITY_PROBLEM] if self._has_no_majority else []
+        problems = [NO_MAJORITY_PROBLEM] if self.has_no_majority else []
         if self._clock.is_set and abs(ahead := self._own_ahead(now)) > TOLERANCE_S:
             problems.append(CLOCK_PROBLEM.format("ahead of" if ahead > 0 else "behind"))
         return problems
@@ -105,10 +101,10 @@ class ManagerChecks:
     def _accept_verdict(self, verdict: str) -> None:
         if not verdict or (own := self._own) is None:
             return
-        if verdict == NO_MAJORITY and not self._has_no_majority:
+        if verdict == NO_MAJORITY and not self.has_no_majority:
             self._out.observe("state.differs", "critical", version=own.version)
-        self._has_no_majority = verdict == NO_MAJORITY
-        if not self._has_no_majority and own.digest and own.digest != verdict:
+        self.has_no_majority = verdict == NO_MAJORITY
+        if not self.has_no_majority and own.digest and own.digest != verdict:
             self._replica.refuse_disk(DIVERGED)
 
     # -- on a follower
@@ -190,7 +186,7 @@ class ManagerChecks:
             is_complete or leader.is_repeating
         )
         if len(replica.configuration.members) == 1:
-            self._has_no_majority = False
+            self.has_no_majority = False
         elif is_over or must_repeat:
             number = 1 if own is None else own.comparison[1] + 1
             self._begin_digest((leader.term, number), store.version, now)

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 
 import attrs
 
 from pyswarm._base.env import Rng
 from pyswarm._core.node.admission import Admission
-from pyswarm._core.orchestrator.allocate import Allocator
 from pyswarm._core.orchestrator.leases import Leases
 from pyswarm._core.store import Transaction
 from pyswarm.model import ServiceSpec
@@ -37,12 +36,3 @@ class Context:
             self.leases.check_ports(tx, spec, service_id)
         else:
             self.deferred_port_checks[spec.name] = None
-
-    @classmethod
-    def for_reconcilers(cls, reconcilers: Iterable[object], rng: Rng) -> Context:
-        """Return a context that shares its leases with the allocator, which is one of
-        ``reconcilers``."""
-        allocator = next(
-            reconciler for reconciler in reconcilers if isinstance(reconciler, Allocator)
-        )
-        return cls(rng, allocator.leases)

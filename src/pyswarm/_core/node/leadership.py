@@ -58,6 +58,7 @@ from pyswarm._core.node.turn import (
     TURN_BYTES_MAX,
     Turn,
     Work,
+    ignore_outcome,
     internal_error,
     kind_of,
     run_requests,
@@ -162,9 +163,9 @@ class Leadership:
         now: float,
         clock: ClusterClock,
         times: Timings,
-        timers: ExpiryTimers | None = None,
-        former_leader: tuple[int, float] = (0, 0.0),
-        undo_window: UndoWindow | None = None,
+        timers: ExpiryTimers,
+        former_leader: tuple[int, float],
+        undo_window: UndoWindow,
     ) -> None:
         self.term: int = replica.term
         # The previous leader's member id, and for how many seconds it has been silent.
@@ -208,7 +209,7 @@ class Leadership:
         self._review_at = float("-inf")  # the earliest time of the next `_review_replicas`
         self._now = self._started_at = self._turn_began_at = now
         self._schedules = Schedules(store.services())
-        self.timers: ExpiryTimers = timers or ExpiryTimers()
+        self.timers: ExpiryTimers = timers
         self.timers.sync_with_store(store, now)
         self._undo_window = undo_window
         self._move_at = now + REGISTRATION_S  # the earliest time of the next move to a new format
@@ -226,7 +227,7 @@ class Leadership:
             assert config.bootstrap is not None, (
                 "only the first node can have a log without a swarm"
             )
-            self._queue.append(Work(self._create_swarm, _ignore_outcome))
+            self._queue.append(Work(self._create_swarm))
 
     def _new_mark(self) -> Mark | None:
         store = self._store
@@ -258,13 +259,8 @@ class Leadership:
         node_ids = [node.id for node in self._store.nodes()]
         for start in range(0, len(node_ids), UNKNOWN_NODES_PER_TURN):
             batch = node_ids[start : start + UNKNOWN_NODES_PER_TURN]
-            self._queue.appendleft(
-                Work(
-                    partial(_mark_nodes_unknown, node_ids=batch, replica=self._replica),
-                    _ignore_outcome,
-                    size=UNKNOWN_BATCH_BYTES,
-                )
-            )
+            run = partial(_mark_nodes_unknown, node_ids=batch, replica=self._replica)
+            self._queue.appendleft(Work(run, size=UNKNOWN_BATCH_BYTES))
 
     def _rebuild_reconcilers(self, now: float) -> None:
         """Rebuild the next reconcilers; in a large swarm, only one per step. If the leader sent
@@ -377,13 +373,9 @@ class Leadership:
             self._out.observe("manager.replaced", "warning", old=old.id, new=node.id)
         return node
 
-    def submit_internal(
-        self, body: Any, done: Callable[[Any, SwarmError | None], None] | None = None
-    ) -> None:
+    def submit_internal(self, body: Any, done: Done = ignore_outcome) -> None:
         """Queue an internal request of the leader. No request record is stored for it."""
-        self._queue.append(
-            Work(lambda tx: control.run(tx, body, self._context), done or _ignore_outcome)
-        )
+        self._queue.append(Work(lambda tx: control.run(tx, body, self._context), done))
 
     def shorten_leases(self, now: float) -> None:
         """Count each ttl from the stamp of its last renewal, now that cluster time is certain."""
@@ -408,7 +400,7 @@ class Leadership:
             self._out.observe("backup.superseded", "critical", reason=reason, hint=hint)
             self._set_superseded(self.is_superseded or not is_by_copy)
         if is_final and self._store.swarm.format >= FINAL_FORMAT:
-            self._queue.append(Work(partial(_finalize, self._replica.epoch), _ignore_outcome))
+            self._queue.append(Work(partial(_finalize, self._replica.epoch)))
 
     def reinstate(self) -> None:
         """Accept writes again, because the backup location belongs to this swarm."""
@@ -420,12 +412,12 @@ class Leadership:
         # Older formats cannot store this, so each new leader has to detect it again.
         if is_superseded != self.is_superseded and self._store.swarm.format >= SUPERSEDED_FORMAT:
             epoch = self._replica.epoch if is_superseded else None
-            self._queue.append(Work(partial(_supersede, epoch), _ignore_outcome))
+            self._queue.append(Work(partial(_supersede, epoch)))
         self.is_superseded = is_superseded
 
     def advance_tokens(self, token_time: float) -> None:
         """Make further fencing tokens greater than those that were made from ``token_time``."""
-        self._queue.append(Work(partial(_advance_tokens, token_time), _ignore_outcome))
+        self._queue.append(Work(partial(_advance_tokens, token_time)))
 
     def register(self, identity: Identity, addr: str, body: RegisterNode, now: float) -> None:
         """Register the node of an agent that opens a session. The node is ready once the turn is
@@ -448,7 +440,7 @@ class Leadership:
         if rejoin is not None:
             self._out.observe("replica.rejoined", replica=node_id)
             run = partial(self._run_replacing, replaced)
-            self._queue.append(Work(lambda tx: run(tx, rejoin, self._context), _ignore_outcome))
+            self._queue.append(Work(lambda tx: run(tx, rejoin, self._context)))
 
         def done(_: Node | None, error: SwarmError | None) -> None:
             # The node is read from the store because, if registering changed nothing, the result
@@ -506,8 +498,8 @@ class Leadership:
             return
         if self._schedules.are_used:
             self._run_schedules(now)
-        if (window := self._undo_window) is not None and window.is_open:
-            self._end_undo_window(window, now)
+        if self._undo_window.is_open:
+            self._end_undo_window(now)
         if self._succession.missing and self._deciding is None:
             self._succession.hand_over(now)
         # During a leadership transfer nothing is proposed, and requests continue waiting.
@@ -650,13 +642,13 @@ class Leadership:
         wall = self.clock.wall(self.clock.at(now))
         for service_id in self._schedules.take_due(self._store, wall):
             run = partial(run_due, service_id=service_id, wall=wall)
-            self._queue.append(Work(run, _ignore_outcome))
+            self._queue.append(Work(run))
 
-    def _end_undo_window(self, window: UndoWindow, now: float) -> None:
+    def _end_undo_window(self, now: float) -> None:
         """Queue the move to this release's format once it is due."""
-        if now >= self._move_at and window.remaining_s(self.clock.at(now)) <= 0:
+        if now >= self._move_at and self._undo_window.remaining_s(self.clock.at(now)) <= 0:
             self._move_at = now + REGISTRATION_S
-            self._queue.append(Work(partial(_move_format, self._store), _ignore_outcome))
+            self._queue.append(Work(partial(_move_format, self._store)))
 
     def transaction_for(self, index: int, term: int) -> Transaction | None:
         """Return the transaction that was committed as this entry, if this leadership proposed
@@ -726,9 +718,7 @@ class Leadership:
             return False
         if self.members.needs_write(self._store, configuration):
             members = self.members
-            self._queue.appendleft(
-                Work(lambda tx: members.write(tx, configuration), _ignore_outcome)
-            )
+            self._queue.appendleft(Work(lambda tx: members.write(tx, configuration)))
             return False
         changes = self.members.changes(self._store, configuration, self._replica.caught_up())
         if (proposed := self._role_changes.propose_first(changes, self._now)) is not None:
@@ -777,10 +767,10 @@ class Leadership:
                 return True
         policy = replica_policy(self._config.description)
         if store.swarm.is_forming and voters.has_enough_replicas(states, policy):
-            self._queue.appendleft(Work(_end_forming, _ignore_outcome))
+            self._queue.appendleft(Work(_end_forming))
         for node in voters.dead_replicas(states, cluster_now, store.swarm.resumed_at):
             self._out.observe("replica.removed", replica=node.id)
-            self._queue.appendleft(Work(partial(drop_replica, node=node), _ignore_outcome))
+            self._queue.appendleft(Work(partial(drop_replica, node=node)))
         return False
 
     # -- deadlines and shutdown --------------------------------------------------------------
@@ -907,10 +897,6 @@ def _advance_tokens(token_time: float, tx: Transaction) -> None:
 
 def _end_forming(tx: Transaction) -> None:
     tx.update(replace(tx.swarm, is_forming=False), Reason("formed"))
-
-
-def _ignore_outcome(value: Any, error: SwarmError | None) -> None:
-    """Ignore the outcome."""
 
 
 def _mark_nodes_unknown(tx: Transaction, node_ids: Iterable[str], replica: Replica) -> None:

@@ -91,6 +91,7 @@ from pyswarm._core.node.shutdown import (
     Shutdown,
     stop_request,
 )
+from pyswarm._core.node.turn import ignore_outcome
 from pyswarm._core.store import Store
 from pyswarm._core.store.transaction import CALLERS_FORMAT
 from pyswarm.errors import FailedPrecondition, PermissionDenied, SwarmError, Unavailable
@@ -356,7 +357,7 @@ class NodeMachine:
                 self._forwarder.on_reply(identity.node_id, number, value, error)
             case LeaveNotice(request_id, force):
                 body = LeaveNode(identity.node_id, force)
-                self._submit(Request(request_id, body, identity), _ignore_outcome, None)
+                self._submit(Request(request_id, body, identity), ignore_outcome, None)
             case JoinReply():
                 pass
             case SessionRefused():
@@ -517,7 +518,8 @@ class NodeMachine:
             if isinstance(call.body, Request) and isinstance(call.body.body, SetAttachments):
                 leader = self.agent.manager if self.agent.session_id else None
                 done = partial(self._out.reply, token)
-                self._forwarder.forward(leader, call.body.body, done, self._now, call.deadline)
+                message = partial(AttachmentRequest, body=call.body.body)
+                self._forwarder.ask(leader, message, done, self._now, call.deadline)
             else:
                 self._out.reply(token, error=FailedPrecondition(NOT_A_MANAGER))
         elif self.manager.disk_error and (
@@ -558,7 +560,8 @@ class NodeMachine:
                 request = attrs.evolve(request, caller=None)
             if format < CALLS_FORMAT and request.call_id:
                 request = attrs.evolve(request, call_id="")
-            self._forwarder.forward(leader, request, done, self._now, deadline)
+            message = partial(ForwardRequest, request=request)
+            self._forwarder.ask(leader, message, done, self._now, deadline, request.id)
 
     def _serve_forwarded(
         self, identity: Identity, addr: str, number: int, request: Request
@@ -817,7 +820,3 @@ def _was_removed_from_group(manager: Manager, manager_status: ManagerStatus | No
         if member_id == replica.id or (is_other_epoch and member_id < replica.id):
             return False
     return manager.leader is None
-
-
-def _ignore_outcome(value: object, error: SwarmError | None) -> None:
-    """Ignore the outcome."""

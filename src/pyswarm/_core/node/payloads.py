@@ -35,23 +35,11 @@ from pyswarm.secretstore import (
 )
 
 
-def create_secret(tx: Transaction, request: CreateSecret, context: Context) -> Secret:
-    """Create a secret. A secret that a driver provides has no stored payload."""
-    written = _create(tx, "secret", request, context)
-    assert isinstance(written, Secret)
-    return written
-
-
-def create_config(tx: Transaction, request: CreateConfig, context: Context) -> Config:
-    """Create a config."""
-    written = _create(tx, "config", request, context)
-    assert isinstance(written, Config)
-    return written
-
-
-def _create(
-    tx: Transaction, kind: Kind, request: CreateSecret | CreateConfig, context: Context
+def create_payload(
+    tx: Transaction, request: CreateSecret | CreateConfig, context: Context
 ) -> Secret | Config:
+    """Create a secret or config. A secret that a driver provides has no stored payload."""
+    kind: Kind = "secret" if isinstance(request, CreateSecret) else "config"
     spec = request.spec
     check_name(spec.name)
     driver = getattr(spec, "driver", None)
@@ -85,24 +73,12 @@ def _create(
     return written
 
 
-def update_secret(tx: Transaction, request: UpdateSecret, context: Context) -> Secret:
-    """Update a secret's labels, or swap names between two versions of it."""
-    written = _update(tx, "secret", request.id, request)
-    assert isinstance(written, Secret)
-    return written
-
-
-def update_config(tx: Transaction, request: UpdateConfig_, context: Context) -> Config:
-    """Update a config's labels, or swap names between two versions of it."""
-    written = _update(tx, "config", request.id, request)
-    assert isinstance(written, Config)
-    return written
-
-
-def _update(
-    tx: Transaction, kind: Kind, id: str, request: UpdateSecret | UpdateConfig_
+def update_payload(
+    tx: Transaction, request: UpdateSecret | UpdateConfig_, context: Context
 ) -> Secret | Config:
-    obj: Any = tx.need(kind, id)
+    """Update the labels of a secret or config, or swap names between two versions of it."""
+    kind: Kind = "secret" if isinstance(request, UpdateSecret) else "config"
+    obj: Any = tx.need(kind, request.id)
     spec = replace(obj.spec, labels=request.labels)
     changed = replace(obj, spec=spec)
     because = Reason(f"update-{kind}", (spec.name,))
@@ -131,17 +107,10 @@ def _swap_names(
     return written
 
 
-def remove_secret(tx: Transaction, request: RemoveSecret, context: Context) -> None:
-    """Delete a secret. Refused while a service's current spec refers to it."""
-    _remove(tx, "secret", request.id)
-
-
-def remove_config(tx: Transaction, request: RemoveConfig, context: Context) -> None:
-    """Delete a config. Refused while a service's current spec refers to it."""
-    _remove(tx, "config", request.id)
-
-
-def _remove(tx: Transaction, kind: Kind, id: str) -> None:
+def remove_payload(tx: Transaction, request: RemoveSecret | RemoveConfig, context: Context) -> None:
+    """Delete a secret or config. Refused while a service's current spec refers to it."""
+    kind: Kind = "secret" if isinstance(request, RemoveSecret) else "config"
+    id = request.id
     if not id:
         raise InvalidArgument(f"{kind} ID must be provided")
     obj = tx.get(kind, id)

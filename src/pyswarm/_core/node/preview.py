@@ -79,7 +79,8 @@ class Preview:
                 rebuilt = rebuild(cls, view, self._now, make_scheduler, self._admit_rollback)
                 reconcilers.add(rebuilt, rng.child(cls.__name__))
         admission = attrs.evolve(admission, is_dry_run=True)
-        self._context = attrs.evolve(Context.for_reconcilers(reconcilers, rng), admission=admission)
+        allocator = next(member for member in reconcilers if isinstance(member, Allocator))
+        self._context = Context(rng, allocator.leases, admission=admission)
         self._delaying = [
             reconciler for reconciler in reconcilers if isinstance(reconciler, Updates | Restarts)
         ]

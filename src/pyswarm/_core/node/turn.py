@@ -48,6 +48,10 @@ longer available. Retrying such a request is useless."""
 _RECORDED = Reason("request")
 
 
+def ignore_outcome(value: Any, error: SwarmError | None) -> None:
+    """Ignore the outcome."""
+
+
 @attrs.define
 class Work:
     """One piece of a turn: a function of the store, and the callback for its outcome."""
@@ -55,7 +59,7 @@ class Work:
     run: Callable[[Transaction], Any]
     """The function to run. If it returns a generator, the generator is run in slices, and its
     return value is the result."""
-    done: Callable[[Any, SwarmError | None], None]
+    done: Callable[[Any, SwarmError | None], None] = ignore_outcome
     request_id: str = ""
     """If set, a retry with the same id gets the recorded outcome instead of a second run."""
     size: int = 0
