@@ -8,11 +8,15 @@ published service costs one check, whatever the size of the swarm.
 
 from __future__ import annotations
 
+from typing import TypeVar
+
 from pyswarm._core.store import Change, Reader
 from pyswarm.model import Node, PortConfig, PublishMode, Service, Task
 from pyswarm.model.formats import format_of
 from pyswarm.model.label_settings import PROXY_LABEL
 from pyswarm.model.session import Backend, Frontend, Traffic
+
+T = TypeVar("T")
 
 TRAFFIC_FORMAT = 2
 """The first message format with traffic. Nodes that read only older ones forward nothing."""
@@ -62,20 +66,20 @@ class TrafficTable:
         self._backends: dict[str, Backend] = {}
         self._changed: dict[tuple[str, str], None] = {}
         for service in view.services():
-            self._put_frontend(service.id, frontend_of(service))
+            self._put("service", self._frontends, service.id, frontend_of(service))
         for task in view.tasks():
-            self._put_backend(task.id, backend_of(task, view))
+            self._put("task", self._backends, task.id, backend_of(task, view))
         self._changed.clear()
 
     def note(self, change: Change, view: Reader) -> None:
         """Apply one change of a commit; ``view`` is the store after the commit."""
         if change.kind == "task":
-            self._put_backend(change.id, backend_of(change.new, view))
+            self._put("task", self._backends, change.id, backend_of(change.new, view))
         elif change.kind == "service":
-            self._put_frontend(change.id, frontend_of(change.new))
+            self._put("service", self._frontends, change.id, frontend_of(change.new))
         elif change.kind == "node" and _has_moved(change.old, change.new):
             for task in view.tasks_of_node(change.id):
-                self._put_backend(task.id, backend_of(task, view))
+                self._put("task", self._backends, task.id, backend_of(task, view))
 
     def difference(self) -> Traffic | None:
         """Return the changes since the last call; None if there are none."""
@@ -96,21 +100,13 @@ class TrafficTable:
         frontends, backends = tuple(self._frontends.values()), tuple(self._backends.values())
         return Traffic(full=True, frontends=frontends, backends=backends)
 
-    def _put_frontend(self, id: str, new: Frontend | None) -> None:
-        if self._frontends.get(id) != new:
-            self._changed["service", id] = None
+    def _put(self, kind: str, table: dict[str, T], id: str, new: T | None) -> None:
+        if table.get(id) != new:
+            self._changed[kind, id] = None
             if new is None:
-                del self._frontends[id]
+                del table[id]
             else:
-                self._frontends[id] = new
-
-    def _put_backend(self, id: str, new: Backend | None) -> None:
-        if self._backends.get(id) != new:
-            self._changed["task", id] = None
-            if new is None:
-                del self._backends[id]
-            else:
-                self._backends[id] = new
+                table[id] = new
 
 
 def _has_moved(old: Node | None, new: Node | None) -> bool:

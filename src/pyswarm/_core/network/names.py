@@ -8,7 +8,7 @@ of its answer.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from ipaddress import ip_address
 
 import attrs
@@ -100,14 +100,10 @@ class Names:
         """Return the names that a service or task had at the last :meth:`update`."""
         return self._of.get(subject, ())
 
-    def all_of(self, networks: Iterable[str]) -> Iterator[str]:
-        """Yield all names on these networks, each once."""
-        listed: dict[str, None] = {}
-        for id in networks:
-            for name in self._index.get(id, {}):
-                if name not in listed and not name.endswith(REVERSE):
-                    listed[name] = None
-                    yield name
+    def all_of(self, networks: Iterable[str]) -> Iterable[str]:
+        """Return all names on these networks, each once."""
+        names = (name for id in networks for name in self._index.get(id, {}))
+        return dict.fromkeys(name for name in names if not name.endswith(REVERSE))
 
     def _owners_of(self, network_id: str, name: str) -> Iterable[Subject]:
         return self._index.get(network_id, {}).get(name, ())

@@ -14,8 +14,8 @@ from ipaddress import ip_address, ip_network
 from pyswarm._base.machine import Reason
 from pyswarm._core.node.context import Context
 from pyswarm._core.node.lookup import find
-from pyswarm._core.orchestrator.task import free_task_id
 from pyswarm._core.store import Reader, Transaction
+from pyswarm._core.store.reader import free_id
 from pyswarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, PermissionDenied
 from pyswarm.model import Availability, Network, Node, Task, TaskSpec, TaskState, replace
 from pyswarm.model.requests import SetAttachments
@@ -82,7 +82,7 @@ def _create(
     for address in config.addresses:
         _check_address(tx, tx.need("network", config.target), address)
     task = Task(
-        id=free_task_id(tx, context.rng),
+        id=free_id(tx, "task", context.rng),
         service_id="",
         spec=TaskSpec(attachment=runtime, networks=(config,)),
         node_id=node.id,

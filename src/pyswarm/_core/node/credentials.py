@@ -11,9 +11,9 @@ from functools import lru_cache
 from typing import TYPE_CHECKING
 
 from pyswarm._base.machine import Reason
-from pyswarm._core.node.lookup import free_id
 from pyswarm._core.node.objects import find_object, objects_of, stored_name
 from pyswarm._core.store import Reader, Transaction
+from pyswarm._core.store.reader import free_id
 from pyswarm.errors import AlreadyExists, InvalidArgument, NotFound, shown
 from pyswarm.model import Resource, ResourceSpec
 from pyswarm.model.limits import CREDENTIALS

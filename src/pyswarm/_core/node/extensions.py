@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pyswarm._base.machine import Reason
 from pyswarm._core.node.context import Context
-from pyswarm._core.node.lookup import free_id
 from pyswarm._core.store import Transaction
+from pyswarm._core.store.reader import free_id
 from pyswarm.errors import AlreadyExists, InvalidArgument, NotFound, OutOfSequence
 from pyswarm.model import Extension, Resource, replace
 from pyswarm.model.requests import (

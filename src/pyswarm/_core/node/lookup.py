@@ -11,8 +11,7 @@ from collections.abc import Iterable, Mapping
 from operator import attrgetter
 from typing import Any
 
-from pyswarm._base.env import Rng
-from pyswarm._base.ids import ID_PREFIX_MIN, new_id
+from pyswarm._base.ids import ID_PREFIX_MIN
 from pyswarm._core.node.rotations import by_name
 from pyswarm._core.store import Reader
 from pyswarm._core.store.indexes import NAMED_KINDS
@@ -221,10 +220,3 @@ def check_version(stored: int, seen: int) -> None:
     """
     if stored != seen:
         raise OutOfSequence("update out of sequence")
-
-
-def free_id(reader: Reader, kind: str, rng: Rng) -> str:
-    """Return a random id that no object of ``kind`` has yet."""
-    while reader.get(kind, id := new_id(rng)) is not None:
-        pass
-    return id

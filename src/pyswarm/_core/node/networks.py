@@ -6,7 +6,6 @@ from collections.abc import Iterable
 
 from pyswarm._base.machine import Reason
 from pyswarm._core.node.context import Context
-from pyswarm._core.node.lookup import free_id
 from pyswarm._core.node.plugins import IPAM
 from pyswarm._core.orchestrator.address_usage import (
     DEFAULT_IPAM,
@@ -17,6 +16,7 @@ from pyswarm._core.orchestrator.address_usage import (
 )
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.store import Reader, Transaction
+from pyswarm._core.store.reader import free_id
 from pyswarm.errors import (
     AlreadyExists,
     FailedPrecondition,

@@ -14,10 +14,11 @@ from itertools import islice
 
 from pyswarm._base.machine import Reason
 from pyswarm._core.node.context import Context
-from pyswarm._core.node.lookup import check_version, free_id
+from pyswarm._core.node.lookup import check_version
 from pyswarm._core.orchestrator.orphan import orphan_tasks
 from pyswarm._core.orchestrator.task import is_pinned, may_hold_node
 from pyswarm._core.store import Reader, Transaction
+from pyswarm._core.store.reader import free_id
 from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied
 from pyswarm.model import (
     Node,

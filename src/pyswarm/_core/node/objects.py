@@ -19,10 +19,10 @@ from typing import TYPE_CHECKING, Any
 
 from pyswarm._base.machine import Reason
 from pyswarm._core.node.locks import RENEWED
-from pyswarm._core.node.lookup import free_id
 from pyswarm._core.orchestrator.owners import discard, owner_exists
 from pyswarm._core.store import Reader, Transaction
 from pyswarm._core.store.indexes import OWNABLE_KINDS
+from pyswarm._core.store.reader import free_id
 from pyswarm.errors import (
     AlreadyExists,
     FailedPrecondition,

@@ -11,10 +11,11 @@ from typing import Any
 
 from pyswarm._base.machine import Reason
 from pyswarm._core.node.context import Context
-from pyswarm._core.node.lookup import check_version, free_id
+from pyswarm._core.node.lookup import check_version
 from pyswarm._core.node.rotations import check_not_rotated, predecessors_of
 from pyswarm._core.orchestrator.code import needed_parts
 from pyswarm._core.store import Transaction
+from pyswarm._core.store.reader import free_id
 from pyswarm.errors import AlreadyExists, InvalidArgument, NotFound
 from pyswarm.model import Config, Secret, SecretSpec, replace
 from pyswarm.model.code import has_code

@@ -13,15 +13,18 @@ import attrs
 from pyswarm._base.machine import Caller, Reason
 from pyswarm._core.node.batch import resolve_references
 from pyswarm._core.node.context import Context
-from pyswarm._core.node.lookup import find, free_id
+from pyswarm._core.node.lookup import find
 from pyswarm._core.node.rotations import without_reverted_rotations
 from pyswarm._core.node.stack_record import delete_unused_undo_plan
 from pyswarm._core.node.update_order import check_rollback_order, check_update_order
 from pyswarm._core.orchestrator.approval import awaits_approval
-from pyswarm._core.orchestrator.autoscale import REASON_MAX, scaling_reason
+from pyswarm._core.orchestrator.autoscale import REASON_MAX
+from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.replicated import remove_replicas
 from pyswarm._core.orchestrator.rollbacks import check_not_rolled_back, rollback_record
 from pyswarm._core.store import Reader, Transaction
+from pyswarm._core.store.indexes import uses_ingress
+from pyswarm._core.store.reader import free_id
 from pyswarm.errors import (
     AlreadyExists,
     FailedPrecondition,
@@ -49,7 +52,6 @@ from pyswarm.model.limits import check_spec
 from pyswarm.model.references import names_in, with_names
 from pyswarm.model.requests import CreateService, RemoveService, RemoveTask, UpdateService
 from pyswarm.model.specs import NetworkAttachmentConfig, TaskSpec
-from pyswarm.model.states import EndpointMode, PublishMode
 from pyswarm.model.validate import check_name_servers, validate_service_spec
 from pyswarm.scheduler import Constraint
 from pyswarm.scheduler.policy import check_policy
@@ -69,7 +71,7 @@ def create_service(tx: Transaction, request: CreateService, context: Context) ->
     status = None
     if schedule_of(spec) is not None:
         status = JobStatus(scheduled_until=context.wall(tx.now))
-    elif _is_job(spec):
+    elif isinstance(spec.mode, ReplicatedJob | GlobalJob):
         status = JobStatus(0, tx.now)
     service = Service(
         id=free_id(tx, "service", context.rng),
@@ -201,7 +203,7 @@ def _rescale(
     if not isinstance(spec.mode, Replicated) or attrs.evolve(spec, mode=before) != service.spec:
         return _write_update(tx, service, spec, request, context)
     text = request.reason or "the caller named the replicas to remove"
-    reason = scaling_reason(before.replicas, spec.mode.replicas, text)
+    reason = because("scaled", before.replicas, spec.mode.replicas, text)
     return _write_without_rollout(tx, service, spec, reason, request.version)
 
 
@@ -430,17 +432,8 @@ def _resolve_network(reader: Reader, config: NetworkAttachmentConfig) -> Network
 
 
 def _check_ingress(tx: Transaction, spec: ServiceSpec, context: Context) -> None:
-    endpoint = spec.endpoint
-    if endpoint is None or endpoint.mode is EndpointMode.DNSRR:
-        return
-    if not any(port.publish_mode is PublishMode.INGRESS for port in endpoint.ports):
-        return
-    if not context.leases.ingress(tx):
+    if uses_ingress(spec.endpoint) and not context.leases.ingress(tx):
         raise FailedPrecondition("service needs ingress network, but no ingress network is present")
-
-
-def _is_job(spec: ServiceSpec) -> bool:
-    return isinstance(spec.mode, (ReplicatedJob, GlobalJob))
 
 
 # The format that introduced the constraint forms that Docker Swarm lacks.

@@ -11,8 +11,8 @@ import attrs
 
 from pyswarm._base.env import Rng
 from pyswarm._base.machine import Reason
-from pyswarm._core.node.lookup import free_id
 from pyswarm._core.store import Reader, Transaction
+from pyswarm._core.store.reader import free_id
 from pyswarm.model import Resource, ResourceSpec, replace
 from pyswarm.model.kinds import STACK_RECORD
 from pyswarm.model.labels import NAMESPACE

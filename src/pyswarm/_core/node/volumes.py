@@ -10,8 +10,8 @@ from collections.abc import Iterator
 
 from pyswarm._base.machine import Reason
 from pyswarm._core.node.context import Context
-from pyswarm._core.node.lookup import free_id
 from pyswarm._core.store import Reader, Transaction
+from pyswarm._core.store.reader import free_id
 from pyswarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument
 from pyswarm.model import TaskState, Volume, VolumeSpec, replace
 from pyswarm.model.requests import CreateVolume, RemoveVolume, UpdateVolume

@@ -30,6 +30,7 @@ from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.recent import Age
 from pyswarm._core.orchestrator.task import endpoint_spec
 from pyswarm._core.store import Change, Changes, Reader, Transaction
+from pyswarm._core.store.indexes import uses_ingress
 from pyswarm.errors import NotFound, SwarmError
 from pyswarm.model.objects import (
     Endpoint,
@@ -42,7 +43,7 @@ from pyswarm.model.objects import (
 )
 from pyswarm.model.replace import replace
 from pyswarm.model.session import OVERLAY_LABEL
-from pyswarm.model.specs import EndpointSpec, NetworkAttachmentConfig, TaskSpec
+from pyswarm.model.specs import NetworkAttachmentConfig, TaskSpec
 from pyswarm.model.states import EndpointMode, TaskState
 from pyswarm.scheduler.group import succeeds_stopped_task
 
@@ -165,7 +166,7 @@ class Allocator:
         try:
             if service is not None:
                 holder = f"service {service.id}"
-                if not self._ingress and _uses_ingress(endpoint_spec(service)):
+                if not self._ingress and uses_ingress(endpoint_spec(service)):
                     raise NotFound("the ingress network is missing", hint="create one")
                 for config in service.spec.task.networks:
                     self._leases_of(view, config.target)
@@ -187,7 +188,7 @@ class Allocator:
         self, task: Task, endpoint: Endpoint | None
     ) -> tuple[NetworkAttachmentConfig, ...]:
         """Return the networks on which a task with this endpoint needs an address."""
-        if endpoint is not None and _uses_ingress(endpoint.spec):
+        if endpoint is not None and uses_ingress(endpoint.spec):
             return (NetworkAttachmentConfig(self._ingress), *task.spec.networks)
         return task.spec.networks
 
@@ -575,10 +576,6 @@ class Allocator:
         return tuple(attachments)
 
 
-def _uses_ingress(spec: EndpointSpec | None) -> bool:
-    return spec is not None and spec.mode is EndpointMode.VIP and any(map(is_ingress, spec.ports))
-
-
 def _needs_leases(service: Service) -> bool:
     return bool(service.spec.endpoint or service.spec.task.networks or service.endpoint)
 
@@ -594,6 +591,3 @@ def _age(holder: Service | Node | Task) -> Age:
         return (holder.created_at, 2, holder.service_id, holder.slot, holder.id)
     kind = 0 if isinstance(holder, Service) else 1
     return (holder.created_at, kind, holder.id, 0, "")
-
-
-__all__ = ["Allocator"]

@@ -14,8 +14,6 @@ from typing import Any
 import attrs
 
 from pyswarm._base.exports import exported_by
-from pyswarm._base.machine import Reason
-from pyswarm._core.orchestrator.reasons import because
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.limits import REPLICAS
 from pyswarm.model.objects import Service
@@ -86,11 +84,6 @@ def load_of(
         None if used is None else used * _NANO_CPUS_PER_CPU / allowed_nano_cpus,
         sum(memory.values()) / len(memory) if memory else None,
     )
-
-
-def scaling_reason(before: int, after: int, reason: str) -> Reason:
-    """Return the reason that events give for a change of the number of replicas."""
-    return because("scaled", before, after, reason)
 
 
 @attrs.frozen

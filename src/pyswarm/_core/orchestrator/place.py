@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from pyswarm._base.env import Rng
+from pyswarm._core.orchestrator.fit import may_change_fit
 from pyswarm._core.orchestrator.gangs import prepare_successor
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.slot import change_slot
@@ -118,7 +119,7 @@ class Placer:
         elif kind == "node":
             if new is None:
                 scheduler.remove_node(change.old.id)
-            elif change.old is None or _is_relevant(change):
+            elif may_change_fit(change.old, new) or change.old.message != new.message:
                 scheduler.upsert_node(new)
         elif kind == "network":
             if new is not None:
@@ -167,16 +168,3 @@ def _record_slot_nodes(tx: Transaction, service_id: str) -> None:
         nodes = with_slot_nodes(service.slot_nodes, tasks)
     if nodes != service.slot_nodes:
         tx.update(replace(service, slot_nodes=nodes), because("sticky"))
-
-
-def _is_relevant(change: Change) -> bool:
-    """Return whether a change of a node can affect the scheduler."""
-    old, new = change.old, change.new
-    return bool(
-        old.state is not new.state
-        or old.message != new.message
-        or old.role is not new.role
-        or old.addr != new.addr
-        or (old.spec is not new.spec and old.spec != new.spec)
-        or (old.description is not new.description and old.description != new.description)
-    )

@@ -12,17 +12,16 @@ from typing import Any
 import attrs
 
 from pyswarm._base.backoff import backoff
+from pyswarm._core.orchestrator.task import is_updating
 from pyswarm._core.store import Reader, Transaction
 from pyswarm.errors import FailedPrecondition
-from pyswarm.model import RolledBackSpec, Service, ServiceSpec, UpdateState
+from pyswarm.model import RolledBackSpec, Service, ServiceSpec
 from pyswarm.model.references import Reference, reference_parts, with_id_and_name, with_references
 from pyswarm.model.wire import packed
 
 PAUSE_FIRST_S, PAUSE_MAX_S = 10.0, 3600.0
 """The pause after a spec's first rollback, and the limit up to which it doubles with each further
 rollback."""
-
-_IN_PROGRESS = (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
 
 
 def _digest(view: Reader, spec: ServiceSpec) -> str:
@@ -54,8 +53,7 @@ def check_not_rolled_back(tx: Transaction, service: Service, spec: ServiceSpec) 
     if (last := service.rolled_back) is None:
         return
     pause = backoff(PAUSE_FIRST_S, PAUSE_MAX_S, last.count - 1)
-    status = service.update_status
-    must_wait = tx.now < last.at + pause or (status is not None and status.state in _IN_PROGRESS)
+    must_wait = tx.now < last.at + pause or is_updating(service)
     if must_wait and last.digest == _digest(tx, spec) != _digest(tx, service.spec):
         raise FailedPrecondition(
             f"this spec of service {spec.name} was rolled back ({last.reason}), and cannot be "

@@ -13,7 +13,6 @@ from collections.abc import Iterable, Sequence
 import attrs
 
 from pyswarm._base.env import Rng
-from pyswarm._base.ids import new_id
 from pyswarm._core.orchestrator.conditions import (
     has_ended as has_ended,
     is_job as is_job,
@@ -22,6 +21,7 @@ from pyswarm._core.orchestrator.conditions import (
 )
 from pyswarm._core.orchestrator.fit import has_finished_update, meets_constraints
 from pyswarm._core.store import Reader, Transaction
+from pyswarm._core.store.reader import free_id
 from pyswarm.model.backoff import ended_by_itself
 from pyswarm.model.objects import Endpoint, Failure, KeptRoom, Service, Task
 from pyswarm.model.references import names_in, reference_parts, references, with_names
@@ -93,13 +93,6 @@ def endpoint_spec(service: Service) -> EndpointSpec:
     return service.spec.endpoint or DEFAULT_ENDPOINT_SPEC
 
 
-def free_task_id(reader: Reader, rng: Rng) -> str:
-    """Draw a new task id that is not in use."""
-    while reader.get("task", task_id := new_id(rng)) is not None:
-        pass
-    return task_id
-
-
 def new_task(
     tx: Transaction,
     service: Service,
@@ -128,7 +121,7 @@ def new_task(
     if log_driver is None and tx.has_swarm:
         log_driver = tx.swarm.spec.default_log_driver
     return Task(
-        id=free_task_id(tx, rng),
+        id=free_id(tx, "task", rng),
         service_id=service.id,
         spec=spec,
         spec_version=service.spec_version,

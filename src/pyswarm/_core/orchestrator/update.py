@@ -31,6 +31,7 @@ from pyswarm._base.env import Rng
 from pyswarm._core.orchestrator.backlog import service_order
 from pyswarm._core.orchestrator.budget import service_budget
 from pyswarm._core.orchestrator.deadlines import Deadlines
+from pyswarm._core.orchestrator.fit import may_change_fit
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.rollbacks import rollback_record
 from pyswarm._core.orchestrator.rollout import Key, Rollout, is_rollback, live_tasks
@@ -53,7 +54,7 @@ from pyswarm._core.store import Change, Changes, Reader, Transaction
 from pyswarm.errors import SwarmError
 from pyswarm.model.budgets import Budget
 from pyswarm.model.limits import truncated
-from pyswarm.model.objects import Node, Service, Task, UpdateStatus
+from pyswarm.model.objects import Service, Task, UpdateStatus
 from pyswarm.model.policies import policy_of
 from pyswarm.model.replace import replace
 from pyswarm.model.states import FailureAction, TaskOrigin, TaskState, UpdateOrder, UpdateState
@@ -151,9 +152,7 @@ class Updates:
             self._unread[service.id] = self._due[service.id] = None
 
     def _on_node(self, tx: Transaction, change: Change) -> None:
-        old: Node | None = change.old
-        new: Node | None = change.new
-        if old is not None and new is not None and _is_equivalent(old, new):
+        if not may_change_fit(change.old, change.new):
             return
         for task in tx.tasks_of_node(change.id):
             if task.service_id in self._rollouts or task.service_id in self._candidates:
@@ -307,17 +306,6 @@ def _is_same_update(old: Service, new: Service) -> bool:
     if old.spec is not new.spec:
         return False  # more replicas, for example, while the update awaits approval
     return old.spec_version == new.spec_version and before.started_at == after.started_at
-
-
-def _is_equivalent(old: Node, new: Node) -> bool:
-    """Return whether a node's change makes no difference to any service."""
-    return (
-        old.state is new.state
-        and old.spec == new.spec
-        and old.role is new.role
-        and old.description == new.description
-        and old.addr == new.addr
-    )
 
 
 def _record_start(tx: Transaction, service: Service, slots: int, now: float) -> Service:

@@ -16,6 +16,7 @@ from collections.abc import Callable, Collection, Hashable, Iterable, Mapping
 from itertools import count
 from typing import Any
 
+from pyswarm.model import EndpointSpec
 from pyswarm.model.grants import account_of
 from pyswarm.model.objects import Node, Resource, Service, Task
 from pyswarm.model.references import reference_parts, references
@@ -232,14 +233,13 @@ def _service_uses(service: Service) -> tuple[tuple[str, str], ...]:
     task = service.spec.task
     used = [("network", network.target) for network in task.networks]
     used += [reference_parts(reference)[:2] for reference in references(task)]
-    if _publishes(service):
+    if uses_ingress(service.spec.endpoint):
         used.append(("ingress", ""))
     return tuple(dict.fromkeys(used))
 
 
-def _publishes(service: Service) -> bool:
-    """Return whether the service has an ingress port, and so uses the ingress network."""
-    endpoint = service.spec.endpoint
+def uses_ingress(endpoint: EndpointSpec | None) -> bool:
+    """Return whether a service has an ingress port, and so uses the ingress network."""
     if endpoint is None or endpoint.mode is EndpointMode.DNSRR:
         return False
     return any(port.publish_mode is PublishMode.INGRESS for port in endpoint.ports)

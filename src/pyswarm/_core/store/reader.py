@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
+from pyswarm._base.env import Rng
+from pyswarm._base.ids import new_id
 from pyswarm.errors import NotFound
 from pyswarm.model.objects import Config, Network, Node, Secret, Service, Swarm, Task
 from pyswarm.model.states import TaskState
@@ -147,3 +149,10 @@ class Reader:
 
     def configs(self) -> Iterator[Config]:
         return self.all("config")
+
+
+def free_id(reader: Reader, kind: str, rng: Rng) -> str:
+    """Return a random id that no object of ``kind`` has yet."""
+    while reader.get(kind, id := new_id(rng)) is not None:
+        pass
+    return id
