@@ -26,8 +26,6 @@ from pyswarm.model.session import Assignments, Dependency
 class Dependencies:
     """The secrets and configs that this node has now, by kind and id."""
 
-    __slots__ = ("_by_key",)
-
     def __init__(self) -> None:
         self._by_key: dict[tuple[str, str], Dependency] = {}
 

@@ -20,16 +20,6 @@ LOST = "connection lost"
 class Outage:
     """Measures the time without a session, and decides when to warn."""
 
-    __slots__ = (
-        "_asked",
-        "_last_failed_addr",
-        "_problems",
-        "_since",
-        "_warn_at",
-        "_warning_count",
-        "warning",
-    )
-
     def __init__(self) -> None:
         self.warning: SessionMissing | None = None  # the last warning, while there is no session
         self.reset()

@@ -20,8 +20,6 @@ BIAS = 0.001  # these four constants are Swarm's
 class Remotes:
     """The managers that an agent knows, by address."""
 
-    __slots__ = ("_managers", "_weights")
-
     def __init__(self) -> None:
         self._managers: dict[str, ManagerAddress] = {}
         self._weights: dict[str, float] = {}

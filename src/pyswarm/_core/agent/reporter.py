@@ -29,8 +29,6 @@ TRANSIENT_DELAY_SECONDS = 0.1
 class Reporter:
     """The statuses that the leader has not recorded yet."""
 
-    __slots__ = ("_in_flight", "_latest", "_sequence", "_urgent", "_waiting", "due_at")
-
     def __init__(self) -> None:
         self._latest: dict[str, TaskStatus] = {}
         self._waiting: dict[str, TaskStatus] = {}

@@ -40,17 +40,6 @@ class NetworkLeases:
     """The leases of one network. A holder is identified by the kind and id of its object, as in
     ``"task <id>"``."""
 
-    __slots__ = (
-        "_addresses",
-        "_families",
-        "_first_config",
-        "_nodes",
-        "_recent",
-        "_reserved",
-        "id",
-        "unplaced",
-    )
-
     def __init__(self, network: Network) -> None:
         self.id: str = network.id
         self._families: dict[bool, list[Subnet]] = {}  # False: IPv4, True: IPv6

@@ -61,18 +61,6 @@ _INGRESS: Missing = ("network", "")
 class Allocator:
     """Allocates and releases addresses and ports."""
 
-    __slots__ = (
-        "_blocked",
-        "_dirty",
-        "_ingress",
-        "_networks",
-        "_nodes_by_network",
-        "_overlay_nodes",
-        "_ports",
-        "_task_counts",
-        "_tasks",
-        "leases",
-    )
     watches: frozenset[str] = frozenset({"swarm", "network", "service", "node", "task"})
 
     def __init__(self) -> None:

@@ -32,7 +32,6 @@ ISSUED = "issued"
 class Certificates:
     """Performs a rotation of the root certificate."""
 
-    __slots__ = ("_asked", "_outdated", "_renewed", "_rotation", "_waiting")
     watches: frozenset[str] = frozenset({"swarm", "node"})
 
     def __init__(self) -> None:

@@ -31,7 +31,6 @@ MESSAGE = "task rejected by constraint enforcer"
 class Enforcer:
     """Rejects tasks that no longer fit their node."""
 
-    __slots__ = ("_due",)
     watches: frozenset[str] = frozenset({"service", "node"})
 
     def __init__(self) -> None:

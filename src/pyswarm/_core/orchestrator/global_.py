@@ -58,7 +58,6 @@ from pyswarm.scheduler.neighbours import on_neighbours
 class GlobalServices:
     """Keeps one task of each global service on every node that fits."""
 
-    __slots__ = ("_nodes", "_pending_nodes", "_services", "_with_neighbour_constraints")
     watches: frozenset[str] = frozenset({"service", "node", "task"})
 
     def __init__(self) -> None:

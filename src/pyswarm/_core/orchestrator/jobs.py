@@ -45,7 +45,6 @@ all of them."""
 class Jobs:
     """Creates the tasks of replicated and global jobs."""
 
-    __slots__ = ("_due", "_global", "_nodes", "_runs")
     watches: frozenset[str] = frozenset({"service", "node", "task"})
 
     def __init__(self) -> None:

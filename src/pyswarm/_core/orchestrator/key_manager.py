@@ -19,7 +19,6 @@ INTERVAL_S = 12 * 3600.0  # as in Swarm
 class KeyManager:
     """Starts a new key interval on schedule, as long as there are encrypted networks."""
 
-    __slots__ = ("_encrypted", "_until")
     watches: frozenset[str] = frozenset({"swarm", "network"})
 
     def __init__(self) -> None:

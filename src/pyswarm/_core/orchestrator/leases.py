@@ -31,19 +31,6 @@ from pyswarm.model.specs import IPAMConfig, ServiceSpec
 class Leases:
     """The subnets, VXLAN ids and published ports in use, as the open transaction sees them."""
 
-    __slots__ = (
-        "_ids",
-        "_ingress",
-        "_journal",
-        "_marks",
-        "_pool",
-        "_position",
-        "_published",
-        "_recent",
-        "_shared",
-        "_tx",
-    )
-
     def __init__(self) -> None:
         self._journal = Journal()
         self._pool: AddressPool | None = None  # None until there is a swarm

@@ -111,7 +111,6 @@ class _ServiceMoves:
 class Moves:
     """Creates candidates for the tasks that are to move, and promotes them once they run."""
 
-    __slots__ = ("_due", "_services")
     watches: frozenset[str] = frozenset({"service", "node", "task"})
 
     def __init__(self) -> None:

@@ -29,7 +29,6 @@ class Orphans:
     """Marks nodes with a lasting outage as down, and orphans the tasks of nodes that were removed
     or have been down too long."""
 
-    __slots__ = ("_deadlines", "_due")
     watches: frozenset[str] = frozenset({"node"})
 
     def __init__(self) -> None:

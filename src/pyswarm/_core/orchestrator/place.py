@@ -47,7 +47,6 @@ def load_scheduler(scheduler: Scheduler, view: Reader, tasks: Iterable[Task]) ->
 class Placer:
     """Writes the scheduler's decisions: ASSIGNED, or why a task stays PENDING."""
 
-    __slots__ = ("_upgraded_in", "scheduler")
     watches: frozenset[str] = frozenset({"network", "node", "service", "swarm", "task"})
 
     def __init__(self, scheduler: Scheduler) -> None:

@@ -31,8 +31,6 @@ ServiceKey = tuple[float, str]  # a service: its creation time and id
 class PublishedPorts:
     """An index from port to the services that publish or request it, the oldest first."""
 
-    __slots__ = ("_services_by_port",)
-
     def __init__(self) -> None:
         self._services_by_port: dict[PortUse, list[ServiceKey]] = {}
 
@@ -115,8 +113,6 @@ def _target_key(port: PortConfig) -> tuple[str, str, int, str]:
 
 class IngressPorts:
     """The ingress ports in use; a cache of the services' endpoints."""
-
-    __slots__ = ("_held", "_leases", "_recent")
 
     def __init__(self) -> None:
         self._leases = PortAllocator()

@@ -44,7 +44,6 @@ SlotName = tuple[str, int, str]  # service id, slot, and node id (global service
 class Reaper:
     """Deletes removed tasks, and history beyond its limit."""
 
-    __slots__ = ("_deleted_services", "_over_limit", "_removed", "_slots")
     watches: frozenset[str] = frozenset({"swarm", "service", "task"})
 
     def __init__(self) -> None:

@@ -41,7 +41,6 @@ WRITES_PER_TASK = 3  # a new task is written when it is created, gets addresses,
 class Replicated:
     """Keeps the number of live slots of each replicated service equal to its replicas."""
 
-    __slots__ = ("_dirty",)
     watches: frozenset[str] = frozenset({"service", "task"})
 
     def __init__(self) -> None:

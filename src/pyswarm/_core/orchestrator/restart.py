@@ -72,7 +72,6 @@ class Restarts:
     """Replaces ended tasks according to the restart policy, and starts their successors when they
     are due."""
 
-    __slots__ = ("_delays", "_to_check", "_waiting", "_waiting_for_service")
     watches: frozenset[str] = frozenset({"service", "node", "task"})
 
     def __init__(self) -> None:

@@ -196,27 +196,6 @@ def _order_of(key: Key, tasks: list[Task], reader: Reader) -> Order:
 class Rollout:
     """The state of one service's update; a cache of its tasks."""
 
-    __slots__ = (
-        "_budget",
-        "_delayed",
-        "_dirty",
-        "_drained",
-        "_heap",
-        "_is_gang",
-        "_new",
-        "_pause_after",
-        "_restoring",
-        "_trial_s",
-        "_trials",
-        "_unplaced",
-        "behind",
-        "busy",
-        "outdated",
-        "service",
-        "settings",
-        "up",
-    )
-
     def __init__(self, service: Service, reader: Reader) -> None:
         self.service: Service = service
         self.settings: UpdateConfig = settings(service)

@@ -53,8 +53,6 @@ then starts over from the present, or else the job might not run for years."""
 class Schedules:
     """The times of the next runs, by the wall clock; a cache of the services."""
 
-    __slots__ = ("_due", "_last_wall_time", "are_used")
-
     def __init__(self, services: Iterable[Service] = ()) -> None:
         self._due: Deadlines[str] = Deadlines()
         self._last_wall_time = 0.0

@@ -76,7 +76,6 @@ def admit_unchanged(tx: Transaction, service: Service) -> Service:
 class Updates:
     """Replaces outdated tasks with tasks of their service's current spec."""
 
-    __slots__ = ("_admit", "_candidates", "_deadlines", "_due", "_rollouts", "_touched", "_unread")
     watches: frozenset[str] = frozenset({"service", "node", "task"})
 
     def __init__(self, admit: AdmitRollback = admit_unchanged) -> None:
