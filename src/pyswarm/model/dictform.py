@@ -21,7 +21,7 @@ import attrs
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.serializable import Json
-from pyswarm.model.value import WrongKindError, converter as content_converter
+from pyswarm.model.value import converted
 
 if TYPE_CHECKING:
     from cattrs import Converter
@@ -109,26 +109,18 @@ def _converter() -> Converter:
     converter = Converter(forbid_extra_keys=True, omit_if_default=True)
     for plain in (str, int, float, bool):
         # Checked as in constructors: cattrs would convert "3" to a number.
-        converter.register_structure_hook(plain, _checked)
+        converter.register_structure_hook(plain, converted)
     converter.register_structure_hook(bytes, _read_bytes)
     converter.register_unstructure_hook(bytes, lambda raw: base64.b64encode(raw).decode())
-    converter.register_structure_hook_func(_is_enum, _checked)
+    converter.register_structure_hook_func(_is_enum, converted)
     # Older cattrs prefers its own hook to the above.
-    converter.register_structure_hook(Enum, _checked)
+    converter.register_structure_hook(Enum, converted)
     converter.register_unstructure_hook_func(_is_enum, str)
-    converter.register_structure_hook_func(_is_mapping, _checked)
+    converter.register_structure_hook_func(_is_mapping, converted)
     converter.register_unstructure_hook_func(_is_mapping, dict)
     converter.register_structure_hook_func(_is_union, _read)
     converter.register_unstructure_hook_func(_is_union, _write_union)
     return converter
-
-
-def _checked(content: Any, hint: Any) -> Any:
-    try:
-        return content_converter(hint)(content)
-    except WrongKindError as error:
-        text = error.sentence or f"must be {error.wanted}, not {content!r}"
-        raise InvalidArgument(text) from None
 
 
 def _is_enum(hint: Any) -> bool:

@@ -18,7 +18,7 @@ from pyswarm.model.labels import Labels
 from pyswarm.model.policies import MAX_REPLICAS_PER, POLICY_LABELS, TAINT_PREFIX, parse_policy
 from pyswarm.model.schedule import Schedule, known_schedule, parse_schedule
 from pyswarm.model.shares import shares_as_labels, shares_from_labels
-from pyswarm.model.specs import GlobalJob, NodeSpec, ReplicatedJob, ServiceSpec
+from pyswarm.model.specs import GlobalJob, NodeSpec, ReplicatedJob, ServiceSpec, total_completions
 
 PAUSE_AFTER = "pyswarm.update.pause-after"
 """The number of slots after which an update waits until somebody resumes it or rolls it back."""
@@ -157,13 +157,9 @@ def _check_schedule(spec: ServiceSpec) -> None:
     if (overlap := overlap_of(spec)) not in OVERLAPS:
         raise InvalidArgument(f"{OVERLAP}: expected {', '.join(OVERLAPS)}, not {overlap!r}")
     mode = spec.mode
-    runs_in_batches = isinstance(mode, ReplicatedJob) and mode.max_concurrent < _completions(mode)
-    if overlap == "allow" and runs_in_batches:
+    in_batches = isinstance(mode, ReplicatedJob) and mode.max_concurrent < total_completions(mode)
+    if overlap == "allow" and in_batches:
         raise InvalidArgument(
             f"{OVERLAP}: runs can overlap only if all tasks of a run start together",
             hint="set max_concurrent to the number of replicas",
         )
-
-
-def _completions(job: ReplicatedJob) -> int:
-    return job.max_concurrent if job.total_completions is None else job.total_completions

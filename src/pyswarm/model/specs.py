@@ -189,6 +189,11 @@ class ReplicatedJob(Spec, Variant):
     """How many tasks must complete. None means ``max_concurrent``."""
 
 
+def total_completions(job: ReplicatedJob) -> int:
+    """Return the number of completions that a job needs."""
+    return job.max_concurrent if job.total_completions is None else job.total_completions
+
+
 @attrs.frozen(weakref_slot=False, repr=False)
 class GlobalJob(Spec, Variant):
     """A job with one task on each node that fits."""

@@ -260,12 +260,12 @@ class TaskOrigin(Grade):
 
 
 UNKNOWN_WORDS: dict[type[Enum], str] = {
-    RestartCondition: "invalid RestartCondition: %q",
-    FailureAction: "unrecognized update failure action %s",
-    UpdateOrder: "unrecognized update order %s",
-    EndpointMode: "invalid resolution mode: %q",
-    MountType: "invalid MountType: %q",
-    Role: "invalid Role: %q",
-    Availability: "invalid Availability: %q",
+    RestartCondition: "invalid RestartCondition: {quoted}",
+    FailureAction: "unrecognized update failure action {word}",
+    UpdateOrder: "unrecognized update order {word}",
+    EndpointMode: "invalid resolution mode: {quoted}",
+    MountType: "invalid MountType: {quoted}",
+    Role: "invalid Role: {quoted}",
+    Availability: "invalid Availability: {quoted}",
 }
-"""Docker's error for a word that an enum does not have (``%q``: quoted, ``%s``: as it is)."""
+"""Docker's error for a word that an enum does not have."""

@@ -49,3 +49,8 @@ def printable_document(text: str) -> str:
     return CONTROL_CHARACTERS.sub(
         lambda match: match[0] if match[0] == "\n" else f"\\u{ord(match[0]):04x}", text
     )
+
+
+def go_quote(text: str) -> str:
+    """Quote a word for one of Docker's messages, like Go's ``%q``."""
+    return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'

@@ -35,6 +35,7 @@ from pyswarm.model.codegen import compile_function, set_class, twin_of
 from pyswarm.model.labels import FrozenDict, no_labels
 from pyswarm.model.serializable import Serializable
 from pyswarm.model.states import UNKNOWN_WORDS
+from pyswarm.model.strings import go_quote
 
 T = TypeVar("T")
 Convert = Callable[[Any], Any]
@@ -306,6 +307,16 @@ def converter(hint: Any) -> Convert:
     return _instance((hint,))
 
 
+def converted(content: Any, hint: Any) -> Any:
+    """Check and convert one value for an annotation, as a constructor does. Raises
+    ``InvalidArgument``, with Docker's message if Docker has one."""
+    try:
+        return converter(hint)(content)
+    except WrongKindError as error:
+        text = error.sentence or f"must be {error.wanted}, not {content!r}"
+        raise InvalidArgument(text) from None
+
+
 def _string(content: Any) -> str:
     if isinstance(content, str) and not isinstance(content, Enum):
         return str(content)
@@ -404,8 +415,7 @@ def _unknown_word(cls: type[Enum], content: Any) -> str:
     sentence = UNKNOWN_WORDS.get(cls)
     if sentence is None or not isinstance(content, str):
         return ""
-    quoted = '"' + content.replace("\\", "\\\\").replace('"', '\\"') + '"'
-    return sentence.replace("%q", quoted).replace("%s", content)
+    return sentence.format(word=content, quoted=go_quote(content))
 
 
 def _instance(classes: tuple[type, ...]) -> Convert:

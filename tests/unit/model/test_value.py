@@ -84,6 +84,7 @@ NAN, INF = float("nan"), float("inf")
             "RaftSettings.snapshot_interval must be at least 0, not -1",
         ),
         (lambda: NodeSpec(desired_role="boss"), 'invalid Role: "boss"'),
+        (lambda: NodeSpec(desired_role="a%s"), 'invalid Role: "a%s"'),
         (lambda: NodeSpec(availability='a"b'), 'invalid Availability: "a\\"b"'),
         (lambda: NodeSpec(availability=7), "NodeSpec.availability must be one of active, pause"),
         (lambda: Mount("/a", type="cloud"), 'invalid MountType: "cloud"'),

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from pyswarm._core.docker_api.container_view import NO_CONTAINER
 from pyswarm._core.docker_api.host_info import HostInfo
 from pyswarm._core.docker_api.local import Container, UsageSample
 from pyswarm._core.docker_api.rendering import ZERO_TIME, format_time, nanoseconds
@@ -28,7 +27,7 @@ def show_usage(
     values are zero."""
     spec = container.task.spec
     limit = spec.resources.limits.memory_bytes or facts.memory
-    pids = spec.resources.limits.pids or (spec.container or NO_CONTAINER).pids_limit
+    pids = spec.resources.limits.pids or container.spec.pids_limit
     processes = (
         {} if now is None else {"current": now.processes, **({"limit": pids} if pids else {})}
     )

@@ -22,7 +22,6 @@ Paths: TypeAlias = Mapping[str, str]  # the directories of this node's volumes, 
 
 LABELS = "com.docker.swarm."
 SHM_BYTES = 64 * 1024 * 1024  # the size of /dev/shm in Docker
-NO_CONTAINER = ContainerSpec(image="")
 
 
 def state_of(container: Container) -> str:
@@ -35,7 +34,7 @@ def state_of(container: Container) -> str:
 
 def labels_of(container: Container) -> dict[str, str]:
     """Return the container's labels, and the labels by which Docker identifies its task."""
-    task, spec = container.task, container.task.spec.container or NO_CONTAINER
+    task, spec = container.task, container.spec
     swarm_labels = {
         "node.id": container.node_id,
         "service.id": task.service_id,
@@ -66,12 +65,19 @@ def endpoint_id(*parts: str) -> str:
     return hashlib.sha256(" ".join(parts).encode()).hexdigest()
 
 
+def mac_address(address: str) -> str:
+    """Return the MAC address that Docker derives from an IPv4 address; "" for any other."""
+    octets = address.partition("/")[0].split(".")
+    is_v4 = len(octets) == 4
+    return ":".join(["02", "42", *(f"{int(octet):02x}" for octet in octets)]) if is_v4 else ""
+
+
 # -- listing
 
 
 def container_row(container: Container, networks: Names, now: float) -> dict[str, Any]:
     """Return a row of ``docker ps``."""
-    task, spec = container.task, container.task.spec.container or NO_CONTAINER
+    task, spec = container.task, container.spec
     return {
         "Id": container.id,
         "Names": ["/" + task.name],
@@ -153,7 +159,7 @@ def _pluralize(count: int, unit: str) -> str:
 
 def container_details(container: Container, networks: Names, volumes: Paths) -> dict[str, Any]:
     """Return the answer for ``docker inspect``."""
-    task, spec = container.task, container.task.spec.container or NO_CONTAINER
+    task, spec = container.task, container.spec
     argv = _argv(container, spec) or ("",)
     return {
         "Id": container.id,
@@ -349,8 +355,6 @@ def show_endpoint(attached: NetworkAttachment, task_id: str, container_id: str) 
     """Return a container's endpoint on one of the swarm's networks."""
     address, _, length = next((a for a in attached.addresses if ":" not in a), "").partition("/")
     address6, _, length6 = next((a for a in attached.addresses if ":" in a), "").partition("/")
-    octets = address.split(".")
-    mac = ":".join(["02", "42", *(f"{int(o):02x}" for o in octets)]) if len(octets) == 4 else ""
     return {
         "IPAMConfig": {"IPv4Address": address, **omitempty(IPv6Address=address6)},
         "Links": None,
@@ -363,6 +367,6 @@ def show_endpoint(attached: NetworkAttachment, task_id: str, container_id: str) 
         "IPv6Gateway": "",
         "GlobalIPv6Address": address6,
         "GlobalIPv6PrefixLen": int(length6 or 0),
-        "MacAddress": mac,
+        "MacAddress": mac_address(address),
         "DriverOpts": None,
     }

@@ -9,7 +9,8 @@ discarded.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 from pyswarm._core.docker_api.container_stats import show_usage
@@ -27,6 +28,7 @@ from pyswarm._core.docker_api.filters import (
     filters_of,
     has_labels,
     is_true,
+    matches_all,
     matches_pattern,
     strict_bool,
 )
@@ -39,7 +41,13 @@ from pyswarm._core.docker_api.local import (
     ProcessListing,
     UsageSample,
 )
-from pyswarm._core.docker_api.logs import attach_response, check_streams, log_options, log_response
+from pyswarm._core.docker_api.logs import (
+    attached_stream,
+    check_streams,
+    encode_line,
+    log_options,
+    log_response,
+)
 from pyswarm._core.docker_api.messages import Conversation, HttpRequest, Response, Route, Streamed
 from pyswarm._core.docker_api.operations import (
     HostOperation,
@@ -54,7 +62,6 @@ from pyswarm._core.docker_api.rendering import document, json_response
 from pyswarm._core.docker_api.versions import is_legacy_version
 from pyswarm._core.store import Reader
 from pyswarm.errors import InvalidArgument, SwarmError
-from pyswarm.model import Protocol
 from pyswarm.model.engine import Volume
 from pyswarm.model.host_ports import published_on_host
 from pyswarm.model.objects import NO_READING
@@ -163,13 +170,16 @@ _INTEGER = re.compile(r"[+-]?[0-9]{1,18}")
 _PORTS = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/([a-z]+))?")
 
 
-def _has_port(ports: Iterable[tuple[int, Protocol]], wanted: str) -> bool:
-    """Whether one of the ports is in ``first[-last][/protocol]``."""
+def _has_port(container: Container, wanted: str, *, is_published: bool) -> bool:
+    """Whether one of the published or target ports is in ``first[-last][/protocol]``."""
     match = _PORTS.fullmatch(wanted)
     assert match is not None  # the filter was validated before
-    first, last = int(match[1]), int(match[2] or match[1])
-    protocol = match[3] or str(Protocol.TCP)
-    return any(first <= number <= last and str(kind) == protocol for number, kind in ports)
+    numbers = range(int(match[1]), int(match[2] or match[1]) + 1)
+    return any(
+        (port.published_port if is_published else port.target_port) in numbers
+        for port in published_on_host(container.task.port_status)
+        if str(port.protocol) == (match[3] or "tcp")
+    )
 
 
 def _filter_by_position(containers: Sequence[Container], filters: Filters) -> Sequence[Container]:
@@ -197,49 +207,26 @@ _FILTER_PREDICATES: Mapping[str, Callable[[Container, str], bool]] = {
     ),
     "health": lambda container, value: value == (container.health or "none"),
     "ancestor": lambda container, value: (
-        value in (_image(container), _image(container).rpartition(":")[0])
+        value in (image_of(container.spec), image_of(container.spec).rpartition(":")[0])
     ),
     "volume": lambda container, value: any(
-        value in (mount.source, mount.target) for mount in _mounts(container)
+        value in (mount.source, mount.target) for mount in container.spec.mounts
     ),
     "is-task": lambda container, value: is_true(value),
-    "publish": lambda container, value: _has_port(
-        [
-            (port.published_port, port.protocol)
-            for port in published_on_host(container.task.port_status)
-        ],
-        value,
-    ),
-    "expose": lambda container, value: _has_port(
-        [
-            (port.target_port, port.protocol)
-            for port in published_on_host(container.task.port_status)
-        ],
-        value,
-    ),
+    "publish": partial(_has_port, is_published=True),
+    "expose": partial(_has_port, is_published=False),
 }
 
 
 def _matches_filters(container: Container, filters: Filters, networks: Names) -> bool:
-    for name, test in _FILTER_PREDICATES.items():
-        if name in filters and not any(test(container, value) for value in filters[name]):
-            return False
+    if not matches_all(container, filters, _FILTER_PREDICATES):
+        return False
     attached = [network.network_id for network in container.task.networks]
     attached += [networks[id] for id in attached if id in networks]
     wanted = filters.get("network", ())
     if wanted and not any(value in attached for value in wanted):
         return False
     return has_labels(labels_of(container), filters.get("label", ()))
-
-
-def _image(container: Container) -> str:
-    spec = container.task.spec.container
-    return image_of(spec) if spec is not None else ""
-
-
-def _mounts(container: Container) -> Sequence[Any]:
-    spec = container.task.spec.container
-    return spec.mounts if spec is not None else ()
 
 
 def inspect(request: HttpRequest, reference: str) -> Conversation:
@@ -255,9 +242,8 @@ def read_logs(request: HttpRequest, reference: str) -> Conversation:
     check_streams(request)
     container = yield from find_container(reference)
     _check_log(container)
-    spec = container.task.spec.container
     source = ReadLocalLogs(container.task.id, log_options(request))
-    return log_response(request, source, tty=spec is not None and spec.tty)
+    return log_response(request, source, tty=container.spec.tty)
 
 
 def _check_log(container: Container) -> None:
@@ -276,9 +262,8 @@ def attach(request: HttpRequest, reference: str) -> Conversation:
         follow=is_true(request.param("stream")),
         tail=None if is_true(request.param("logs")) else 0,
     )
-    spec = container.task.spec.container
-    tty = spec is not None and spec.tty
-    return attach_response(request, ReadLocalLogs(container.task.id, options), tty=tty)
+    source, tty = ReadLocalLogs(container.task.id, options), container.spec.tty
+    return attached_stream(request, source, partial(encode_line, tty=tty), tty=tty)
 
 
 def top(request: HttpRequest, reference: str) -> Conversation:

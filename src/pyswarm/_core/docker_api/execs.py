@@ -15,8 +15,8 @@ from pyswarm._core.docker_api.bodies import BOOL, INT, STRING, List, Struct, dec
 from pyswarm._core.docker_api.containers import check_running, find_container
 from pyswarm._core.docker_api.errors import Refused
 from pyswarm._core.docker_api.local import Containers, Exec, ExecOutput
-from pyswarm._core.docker_api.logs import MULTIPLEXED, MULTIPLEXED_SINCE, RAW, STDERR, STDOUT
-from pyswarm._core.docker_api.messages import Conversation, HttpRequest, Response, Route, Streamed
+from pyswarm._core.docker_api.logs import attached_stream, framed
+from pyswarm._core.docker_api.messages import Conversation, HttpRequest, Response, Route
 from pyswarm._core.docker_api.operations import LocalOperation, RunExec
 from pyswarm._core.docker_api.rendering import json_response
 from pyswarm.model.engine import Command
@@ -81,13 +81,11 @@ def start(request: HttpRequest, id: str) -> Conversation:
         yield LocalOperation("start_exec", (execution.id,))
         return Response(200)
     tty = body.get("Tty", False)
-    framed = not tty and request.version >= MULTIPLEXED_SINCE
-    return Streamed(
-        RunExec(execution.id, _size(body)),
-        _encode_raw if tty else _encode_frame,
-        content_type=MULTIPLEXED if framed else RAW,
-        takes_over=True,
-    )
+
+    def encode(output: ExecOutput) -> bytes:
+        return framed(output.stream, output.data, tty=tty)
+
+    return attached_stream(request, RunExec(execution.id, _size(body)), encode, tty=tty)
 
 
 def inspect(request: HttpRequest, id: str) -> Conversation:
@@ -159,15 +157,6 @@ def _parse_dimension(request: HttpRequest, name: str) -> int:
     if not (text.isascii() and text.isdigit() and len(text) < 9 and int(text) <= TERMINAL_SIZE_MAX):
         raise Refused(400, f'strconv.ParseUint: parsing "{text}": invalid syntax')
     return int(text)
-
-
-def _encode_raw(output: ExecOutput) -> bytes:
-    return output.data
-
-
-def _encode_frame(output: ExecOutput) -> bytes:
-    head = STDERR if output.stream == "stderr" else STDOUT
-    return head + len(output.data).to_bytes(4, "big") + output.data
 
 
 ROUTES: tuple[Route, ...] = (

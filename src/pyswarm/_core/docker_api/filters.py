@@ -7,15 +7,16 @@ must match at least one value of every filter, and all values of the ``label`` f
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, TypeAlias
+from typing import Any, TypeAlias, TypeVar
 
 from pyswarm._core.docker_api import gojson
 from pyswarm._core.docker_api.errors import Refused
 from pyswarm._core.docker_api.messages import HttpRequest
 from pyswarm._core.docker_api.versions import is_legacy_version
 
+T = TypeVar("T")
 Filters: TypeAlias = Mapping[str, tuple[str, ...]]
 
 
@@ -81,6 +82,17 @@ def _flag_map_error(value: Any) -> str:
 
 def _type_error(go_name: str, value: Any) -> str:
     return f"{gojson.kind_of(value)} into Go value of type {go_name}"
+
+
+def matches_all(
+    obj: T, filters: Filters, predicates: Mapping[str, Callable[[T, str], bool]]
+) -> bool:
+    """Whether an object matches a value of each filter that has a predicate and any values."""
+    return all(
+        any(predicates[name](obj, value) for value in values)
+        for name, values in filters.items()
+        if values and name in predicates
+    )
 
 
 def has_labels(labels: Mapping[str, str], wanted: Sequence[str]) -> bool:

@@ -45,7 +45,6 @@ LOCKED = (
 )
 EXPIRED = "Swarm certificates have expired. This node is waiting to renew them."
 ALREADY_IN_SWARM: str = AlreadyInSwarm().message.replace('"pyswarm swarm', '"docker swarm')
-NOT_IN_SWARM: str = NotInSwarm().message
 JOIN_TIMEOUT: str = JoinContinues().message.replace('"pyswarm status"', '"docker info"')
 LEAVING_LOCKED = (
     "Swarm is encrypted and locked. Please unlock it first or use `--force` to ignore this message."

@@ -11,10 +11,11 @@ import hashlib
 
 import attrs
 
-from pyswarm.model import Network, Node, Task
+from pyswarm.model import ContainerSpec, Network, Node, Task
 from pyswarm.model.engine import Command
 
 ID_DIGITS = 64
+NO_CONTAINER = ContainerSpec(image="")
 
 
 def container_id(task_id: str, known: str = "") -> str:
@@ -46,6 +47,10 @@ class Container:
     @property
     def id(self) -> str:
         return container_id(self.task.id, self.task.container_id)
+
+    @property
+    def spec(self) -> ContainerSpec:
+        return self.task.spec.container or NO_CONTAINER
 
 
 @attrs.frozen

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from decimal import Decimal, InvalidOperation
+from functools import partial
 from typing import Any
 from urllib.parse import quote_plus
 
@@ -31,7 +32,8 @@ from pyswarm.model import Task, TaskSpec
 MULTIPLEXED = "application/vnd.docker.multiplexed-stream"
 RAW = "application/vnd.docker.raw-stream"
 MULTIPLEXED_SINCE: ApiVersion = (1, 42)  # older versions call every stream raw
-STDOUT, STDERR, SYSTEM = b"\1\0\0\0", b"\2\0\0\0", b"\3\0\0\0"
+STDOUT = b"\1\0\0\0"
+FRAME_HEADS = {"stdout": STDOUT, "stderr": b"\2\0\0\0", "system": b"\3\0\0\0"}
 TAIL = 'tail value must be a positive integer or "all"'
 NEGATIVE_TAIL = "negative tail values not supported"
 
@@ -95,57 +97,38 @@ def _parse_time(request: HttpRequest, name: str) -> float:
 
 def log_response(request: HttpRequest, source: Any, *, tty: bool) -> Streamed:
     """Stream the lines of ``source``: in frames, or raw if they come from a terminal."""
-    stamped = is_true(request.param("timestamps"))
-    details = _source_details if is_true(request.param("details")) else None
-    framed = not tty and request.version >= MULTIPLEXED_SINCE
-    return Streamed(
-        source,
-        encoder(timestamps=stamped, details=details, framed=not tty),
-        content_type=MULTIPLEXED if framed else RAW,
-    )
+    timestamps, details = is_true(request.param("timestamps")), is_true(request.param("details"))
+    encode = partial(encode_line, tty=tty, timestamps=timestamps, details=details)
+    return Streamed(source, encode, content_type=_content_type(request, tty))
 
 
-def attach_response(request: HttpRequest, source: Any, *, tty: bool) -> Streamed:
-    """Stream the lines to an attached client, for which the connection itself is the stream."""
-    framed = not tty and request.version >= MULTIPLEXED_SINCE
-    return Streamed(
-        source,
-        encoder(timestamps=False, details=None, framed=not tty),
-        content_type=MULTIPLEXED if framed else RAW,
-        takes_over=True,
-    )
+def attached_stream(
+    request: HttpRequest, source: Any, encode: Callable[[Any], bytes], *, tty: bool
+) -> Streamed:
+    """Stream output to an attached client, for which the connection itself is the stream."""
+    return Streamed(source, encode, content_type=_content_type(request, tty), takes_over=True)
 
 
-def encoder(
-    *, timestamps: bool, details: Callable[[Any], str] | None, framed: bool
-) -> Callable[[Any], bytes]:
-    """Return a function that encodes a line. ``details`` describes the source of a line."""
-
-    def encode(line: Any) -> bytes:
-        if isinstance(line, LogsMissing):
-            return (
-                _frame(SYSTEM, _missing_lines_message(line))
-                if framed
-                else _missing_lines_message(line)
-            )
-        text: bytes = line.data + b"\n"
-        if details is not None:
-            text = details(line).encode() + b" " + text
-        if timestamps:
-            text = format_log_time(line.time).encode() + b" " + text
-        if not framed:
-            return text
-        return _frame(STDERR if line.stream == "stderr" else STDOUT, text)
-
-    return encode
+def _content_type(request: HttpRequest, tty: bool) -> str:
+    return MULTIPLEXED if not tty and request.version >= MULTIPLEXED_SINCE else RAW
 
 
-def _frame(header: bytes, data: bytes) -> bytes:
-    return header + len(data).to_bytes(4, "big") + data
+def encode_line(line: Any, *, tty: bool, timestamps: bool = False, details: bool = False) -> bytes:
+    """Encode a line, which begins with its time and the details of its source if they are set."""
+    if isinstance(line, LogsMissing):
+        message = f"Error grabbing logs: rpc error: code = Unknown desc = {line.reason}\n"
+        return framed("system", message.encode(), tty=tty)
+    text: bytes = line.data + b"\n"
+    if details:
+        text = _source_details(line).encode() + b" " + text
+    if timestamps:
+        text = format_log_time(line.time).encode() + b" " + text
+    return framed(line.stream, text, tty=tty)
 
 
-def _missing_lines_message(end: LogsMissing) -> bytes:
-    return f"Error grabbing logs: rpc error: code = Unknown desc = {end.reason}\n".encode()
+def framed(stream: str, data: bytes, *, tty: bool) -> bytes:
+    """Return output as a frame of its stream, or unchanged if it comes from a terminal."""
+    return data if tty else FRAME_HEADS.get(stream, STDOUT) + len(data).to_bytes(4, "big") + data
 
 
 def _source_details(line: Any) -> str:

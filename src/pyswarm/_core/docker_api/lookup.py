@@ -14,6 +14,7 @@ from pyswarm._core.docker_api.filters import Filters, strict_bool
 from pyswarm._core.docker_api.messages import HttpRequest
 from pyswarm._core.docker_api.operations import LiveState
 from pyswarm._core.store import Reader
+from pyswarm.model.labels import has_label
 
 CASE_INSENSITIVE_KINDS = ("secret", "config")
 """Kinds whose names ignore case, as in Docker; other names must match exactly."""
@@ -63,11 +64,7 @@ def matches_prefix(values: Sequence[str], text: str) -> bool:
 
 def labels_match(values: Sequence[str], labels: Mapping[str, str]) -> bool:
     """Whether the labels match every filter: ``key``, ``key=`` (any value) or ``key=value``."""
-    for label in values:
-        key, _, value = label.partition("=")
-        if key not in labels or (value and labels[key] != value):
-            return False
-    return True
+    return not values or all(has_label(labels, wanted) for wanted in values)
 
 
 def matches_common_filters(filters: Filters, id: str, name: str, labels: Mapping[str, str]) -> bool:

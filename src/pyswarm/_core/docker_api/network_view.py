@@ -7,10 +7,10 @@ in the list. A worker only knows its own networks and tasks, so it shows no peer
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Iterable
 from typing import Any
 
+from pyswarm._core.docker_api.container_view import endpoint_id, mac_address
 from pyswarm._core.docker_api.convert import show_network
 from pyswarm._core.docker_api.convert.parts import host_of
 from pyswarm._core.docker_api.local import container_id
@@ -33,7 +33,7 @@ def show_network_on_manager(
         return show_network(network, version)
     document = show_network_on_worker(network, node, reader.tasks_of_node(node.id), version)
     document["Peers"] = [
-        {"Name": _digest(node.id)[:PEER_DIGITS], "IP": _ip_of(node)}
+        {"Name": endpoint_id(node.id)[:PEER_DIGITS], "IP": _ip_of(node)}
         for node in reader.nodes()
         if is_attached(network, node)
     ]
@@ -46,10 +46,8 @@ def show_network_on_worker(
     network: Network, node: Node, tasks: Iterable[Task], version: ApiVersion
 ) -> dict[str, Any]:
     """Return a network in Engine JSON, with this worker's own ``tasks``."""
-    document = show_network(network, version)
-    document["Containers"] = _containers(network, node, tasks)
-    document["Labels"] = dict(network.spec.labels)
-    return document
+    row = show_attached_network_row(network, version)
+    return {**row, "Containers": _containers(network, node, tasks)}
 
 
 def show_attached_network_row(network: Network, version: ApiVersion) -> dict[str, Any]:
@@ -78,20 +76,14 @@ def _ip_of(node: Node) -> str:
     return host if is_ip_address(host) else ""
 
 
-def _digest(*words: str) -> str:
-    return hashlib.sha256(" ".join(words).encode()).hexdigest()
-
-
 def _endpoint(name: str, owner: str, network_id: str, address: str) -> dict[str, Any]:
-    octets = address.partition("/")[0].split(".")
-    is_v4 = len(octets) == 4
-    mac = ":".join(["02", "42", *(f"{int(octet):02x}" for octet in octets)]) if is_v4 else ""
+    mac = mac_address(address)
     return {
         "Name": name,
-        "EndpointID": _digest(owner, network_id),
+        "EndpointID": endpoint_id(owner, network_id),
         "MacAddress": mac,
-        "IPv4Address": address if is_v4 else "",
-        "IPv6Address": "" if is_v4 else address,
+        "IPv4Address": address if mac else "",
+        "IPv6Address": "" if mac else address,
     }
 
 
@@ -148,7 +140,7 @@ def _service(
         "Tasks": [
             {
                 "Name": task.name,
-                "EndpointID": _digest(task.id, network.id),
+                "EndpointID": endpoint_id(task.id, network.id),
                 "EndpointIP": address.partition("/")[0],
                 "Info": {"Host IP": _node_host(reader, task.node_id)},
             }

@@ -9,9 +9,10 @@ inspection work in every state of the node.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Generator
+from collections.abc import Callable, Generator, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
+from functools import partial
 from ipaddress import ip_network
 from math import inf
 from typing import Any
@@ -20,10 +21,10 @@ import attrs
 
 from pyswarm._core.docker_api.bodies import decode
 from pyswarm._core.docker_api.convert import GoStruct, network_spec_of, show_network
-from pyswarm._core.docker_api.convert.networks import PREDEFINED_LABEL, SCOPE, network_resource
+from pyswarm._core.docker_api.convert.networks import PREDEFINED_LABEL, SCOPE
 from pyswarm._core.docker_api.convert.shapes import NETWORK_CONNECT, NETWORK_CREATE
 from pyswarm._core.docker_api.errors import Refused
-from pyswarm._core.docker_api.filters import Filters, filters_of, strict_bool
+from pyswarm._core.docker_api.filters import Filters, filters_of, matches_all, strict_bool
 from pyswarm._core.docker_api.host_info import HostInfo
 from pyswarm._core.docker_api.host_operations import NEVER_JOINED, HostState, HostStatus
 from pyswarm._core.docker_api.local import AttachedNetworks, Containers
@@ -50,7 +51,7 @@ from pyswarm._core.docker_api.operations import (
     Read,
     Submit,
 )
-from pyswarm._core.docker_api.rendering import ZERO_TIME, array, fragment, json_response
+from pyswarm._core.docker_api.rendering import array, fragment, json_response
 from pyswarm._core.docker_api.versions import is_legacy_version
 from pyswarm._core.store import Reader
 from pyswarm.errors import FailedPrecondition, HostRefusal, InvalidArgument, SwarmError, Unavailable
@@ -84,7 +85,7 @@ class ListedNetwork:
     name: str
     driver: str
     scope: str
-    labels: tuple[tuple[str, str], ...]
+    labels: Mapping[str, str]
     is_used: bool
     json: bytes = attrs.field(repr=False)
 
@@ -183,8 +184,7 @@ def _swarm_networks(version: ApiVersion, predefined: bool, *, only_attached: boo
 
 def _listed_swarm_network(network: Network, *, is_used: bool, json: bytes) -> ListedNetwork:
     spec = network.spec
-    labels = tuple(spec.labels.items())
-    return ListedNetwork(network.id, spec.name, spec.driver, SCOPE, labels, is_used, json)
+    return ListedNetwork(network.id, spec.name, spec.driver, SCOPE, spec.labels, is_used, json)
 
 
 def _local_networks(status: HostStatus, version: ApiVersion) -> list[ListedNetwork]:
@@ -200,19 +200,15 @@ def _listed_local_network(
     name: str, driver: str, node_id: str, version: ApiVersion
 ) -> ListedNetwork:
     id = hashlib.sha256(f"{node_id} {name}".encode()).hexdigest()
-    document = network_resource(
-        version,
-        Name=name,
-        Id=id,
-        Created=ZERO_TIME,
-        Scope="local",
-        Driver=driver,
-        IPAM={"Driver": "default", "Options": None, "Config": []},
-        Containers={},
-        Options={},
-        Labels={},
-    )
-    return ListedNetwork(id, name, driver, "local", (), True, fragment(document))
+    document = {
+        **show_network(Network(id, NetworkSpec(name, driver=driver)), version),
+        "Scope": "local",
+        "IPAM": {"Driver": "default", "Options": None, "Config": []},
+        "Containers": {},
+        "Options": {},
+        "Labels": {},
+    }
+    return ListedNetwork(id, name, driver, "local", {}, True, fragment(document))
 
 
 def _check_filters(filters: Filters, is_legacy: bool) -> None:
@@ -231,32 +227,23 @@ def _check_filters(filters: Filters, is_legacy: bool) -> None:
             raise Refused(400, BAD_DANGLING if is_legacy else f"invalid filter 'dangling=[{word}]'")
 
 
+_FILTER_PREDICATES: Mapping[str, Callable[[ListedNetwork, str], bool]] = {
+    "driver": lambda network, value: value == network.driver,
+    "scope": lambda network, value: value == network.scope,
+    "type": lambda network, value: (value == "builtin") == (network.name in PREDEFINED),
+    "id": lambda network, value: _matches_anchored(value, network.id),
+    "name": lambda network, value: _matches_anchored(value, network.name),
+    "dangling": lambda network, value: strict_bool(value) != network.is_used,
+}
+
+
 def _matches_filters(network: ListedNetwork, filters: Filters) -> bool:
-    dangling = [strict_bool(word) for word in filters.get("dangling", ())]
-    kind = "builtin" if network.name in PREDEFINED else "custom"
-    return (
-        _matches(filters, "driver", network.driver)
-        and _matches(filters, "scope", network.scope)
-        and _matches(filters, "type", kind)
-        and _matches_substring(filters, "id", network.id)
-        and _matches_substring(filters, "name", network.name)
-        and labels_match(filters.get("label", ()), dict(network.labels))
-        and (not dangling or any(is_dangling != network.is_used for is_dangling in dangling))
-    )
-
-
-def _matches(filters: Filters, name: str, text: str) -> bool:
-    words = filters.get(name, ())
-    return not words or text in words
-
-
-def _matches_substring(filters: Filters, name: str, text: str) -> bool:
-    """Whether a filter matches part of the text; ``^`` and ``$`` anchor it."""
-    values = filters.get(name, ())
-    return not values or any(_matches_anchored(value, text) for value in values)
+    has_labels = labels_match(filters.get("label", ()), network.labels)
+    return has_labels and matches_all(network, filters, _FILTER_PREDICATES)
 
 
 def _matches_anchored(value: str, text: str) -> bool:
+    """Whether a filter matches part of the text; ``^`` and ``$`` anchor it."""
     wanted = value.removeprefix("^").removesuffix("$")
     at_start, at_end = value.startswith("^"), value.endswith("$")
     if at_start and at_end:
@@ -439,21 +426,12 @@ def _is_prunable(network: Network, filters: Filters) -> bool:
 # -- containers
 
 
-def connect(request: HttpRequest, reference: str) -> Conversation:
-    """Refuse: this node's containers are tasks, whose networks are set in their service."""
-    return (yield from _refuse_container(request, reference, 501, NO_CONNECT))
-
-
-def disconnect(request: HttpRequest, reference: str) -> Conversation:
-    """Refuse, for the same reason as :func:`connect`."""
-    return (yield from _refuse_container(request, reference, 403, NO_DISCONNECT))
-
-
 NO_CONNECT = "this node's containers are tasks: their networks are set in their service"
 NO_DISCONNECT = "operation is not permitted on swarm scoped networks"
 
 
-def _refuse_container(request: HttpRequest, reference: str, status: int, text: str) -> Conversation:
+def _refuse_container(status: int, text: str, request: HttpRequest, reference: str) -> Conversation:
+    """Refuse: this node's containers are tasks, whose networks are set in their service."""
     container_reference = GoStruct(decode(request, NETWORK_CONNECT)).text("Container")
     if not container_reference and is_legacy_version(request.version):
         raise Refused(400, 'invalid name or ID supplied: ""')
@@ -477,6 +455,6 @@ ROUTES: tuple[Route, ...] = (
     Route("POST", "/networks/prune", prune),
     Route("GET", "/networks/{id}", inspect),
     Route("DELETE", "/networks/{id}", remove),
-    Route("POST", "/networks/{id}/connect", connect),
-    Route("POST", "/networks/{id}/disconnect", disconnect),
+    Route("POST", "/networks/{id}/connect", partial(_refuse_container, 501, NO_CONNECT)),
+    Route("POST", "/networks/{id}/disconnect", partial(_refuse_container, 403, NO_DISCONNECT)),
 )

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from base64 import b64encode
 from typing import Any
 
 from pyswarm._core.docker_api.bodies import BOOL, STRING, UINT32, List, Struct, decode
+from pyswarm._core.docker_api.convert.nodes import show_tls
+from pyswarm._core.docker_api.convert.parts import common_fields
 from pyswarm._core.docker_api.errors import Refused
 from pyswarm._core.docker_api.filters import is_true, strict_bool, version_of
 from pyswarm._core.docker_api.host_operations import (
@@ -24,11 +25,11 @@ from pyswarm._core.docker_api.operations import (
     Read,
     ShowUnlockKey,
 )
-from pyswarm._core.docker_api.rendering import format_time, json_response
+from pyswarm._core.docker_api.rendering import json_response
 from pyswarm._core.docker_api.swarm_spec import SPEC, given_settings, spec_from, spec_json
 from pyswarm._core.store import Reader
 from pyswarm.errors import AlreadyInSwarm, InvalidArgument
-from pyswarm.model import Swarm, SwarmSpec, TLSInfo
+from pyswarm.model import Swarm, SwarmSpec
 from pyswarm.model.validate import validate_swarm_spec
 
 DEFAULT_POOLS = ("10.0.0.0/8",)
@@ -193,25 +194,13 @@ def _with_tokens(swarm: Swarm) -> dict[str, Any]:
 def swarm_json(swarm: Swarm) -> dict[str, Any]:
     """Return the swarm as ``info`` shows it, without tokens."""
     return {
-        "ID": swarm.id,
-        "Version": {"Index": swarm.version},
-        "CreatedAt": format_time(swarm.created_at),
-        "UpdatedAt": format_time(swarm.updated_at),
+        **common_fields(swarm),
         "Spec": spec_json(swarm.spec),
-        "TLSInfo": tls_info_json(swarm.root_ca.tls),
+        "TLSInfo": show_tls(swarm.root_ca.tls),
         "RootRotationInProgress": swarm.root_ca.rotation is not None,
         "DefaultAddrPool": list(swarm.default_addr_pools),
         "SubnetSize": swarm.subnet_size,
         "DataPathPort": swarm.data_path_port,
-    }
-
-
-def tls_info_json(info: TLSInfo) -> dict[str, Any]:
-    """Return the trusted root certificate, and the issuer of node certificates."""
-    return {
-        "TrustRoot": info.trust_root.decode("ascii", "replace"),
-        "CertIssuerSubject": b64encode(info.issuer_subject).decode(),
-        "CertIssuerPublicKey": b64encode(info.issuer_public_key).decode(),
     }
 
 

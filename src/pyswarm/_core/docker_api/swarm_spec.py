@@ -18,7 +18,9 @@ from pyswarm._core.docker_api.bodies import (
     Map,
     Struct,
 )
-from pyswarm._core.docker_api.convert.parts import omitempty
+from pyswarm._core.docker_api.convert.parts import nonnull, omitempty
+from pyswarm._core.docker_api.convert.shapes import DRIVER
+from pyswarm._core.docker_api.convert.tasks import show_log_driver
 from pyswarm._core.docker_api.errors import Refused
 from pyswarm._core.docker_api.rendering import nanoseconds
 from pyswarm.model import CAConfig, ExternalCA, LogDriver, RaftSettings, SwarmSpec
@@ -51,9 +53,7 @@ SPEC = Struct(
         SigningCAKey=STRING,
         ForceRotate=UINT64,
     ),
-    TaskDefaults=Struct(
-        "swarm.TaskDefaults", LogDriver=Struct("swarm.Driver", Name=STRING, Options=Map(STRING))
-    ),
+    TaskDefaults=Struct("swarm.TaskDefaults", LogDriver=DRIVER),
     EncryptionConfig=Struct("swarm.EncryptionConfig", AutoLockManagers=BOOL),
 )
 
@@ -156,7 +156,7 @@ def spec_json(spec: SwarmSpec) -> dict[str, Any]:
         },
         "Dispatcher": {"HeartbeatPeriod": nanoseconds(spec.heartbeat_period)},
         "CAConfig": _ca_json(spec.ca),
-        "TaskDefaults": _defaults_json(spec.default_log_driver),
+        "TaskDefaults": nonnull(LogDriver=show_log_driver(spec.default_log_driver)),
         "EncryptionConfig": {"AutoLockManagers": spec.autolock},
     }
 
@@ -176,10 +176,3 @@ def _ca_json(ca: CAConfig) -> dict[str, Any]:
     if ca.force_rotate:
         document["ForceRotate"] = ca.force_rotate
     return document
-
-
-def _defaults_json(driver: LogDriver | None) -> dict[str, Any]:
-    if driver is None:
-        return {}
-    options = {"Options": dict(driver.options)} if driver.options else {}
-    return {"LogDriver": {"Name": driver.name, **options}}

@@ -12,6 +12,7 @@ from pyswarm._core.docker_api.filters import (
     filters_of,
     has_labels,
     is_true,
+    matches_all,
     matches_pattern,
     strict_bool,
 )
@@ -70,10 +71,8 @@ _FILTER_PREDICATES: Mapping[str, Callable[[Volume, str], bool]] = {
 
 
 def _matches_filters(volume: Volume, filters: Filters) -> bool:
-    for name, test in _FILTER_PREDICATES.items():
-        if name in filters and not any(test(volume, value) for value in filters[name]):
-            return False
-    return has_labels(volume.labels, filters.get("label", ()))
+    is_match = matches_all(volume, filters, _FILTER_PREDICATES)
+    return is_match and has_labels(volume.labels, filters.get("label", ()))
 
 
 def inspect(request: HttpRequest, name: str) -> Conversation:

@@ -152,6 +152,7 @@ def test_container_list_shows_a_task_as_a_row(node: Node) -> None:
         (filters(name=["web.1"]), ["t1"]),
         (filters(name=["^web"]), ["t1"]),
         (filters(name=["^eb"]), []),
+        (filters(name=[]), ["t1"]),
         (filters(id=[RUNNING.id[:12]]), ["t1"]),
         (filters(label=["con=lab"]), ["t1"]),
         (filters(label=["com.docker.swarm.service.name=web"]), ["t1"]),

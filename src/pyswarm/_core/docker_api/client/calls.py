@@ -9,6 +9,7 @@ from __future__ import annotations
 import base64
 import re
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any
 
 import attrs
@@ -75,9 +76,14 @@ def call_for(request: Any, mirror: Mirror) -> Call:
     and ``OutOfSequence`` if the object is known to have changed."""
     make = _CALLS.get(type(request))
     if make is None:
-        action, hint = _UNSUPPORTED.get(type(request), (f"take {type(request).__name__}", ""))
-        raise Unimplemented(f"a Docker swarm cannot {action}", hint=hint)
+        text, hint = _UNSUPPORTED.get(type(request), (f"cannot take {type(request).__name__}", ""))
+        raise Unimplemented(f"a Docker swarm {text}", hint=hint)
     return make(request, mirror)
+
+
+def _update_call(kind: str, id: str, version: int, spec: Json, **query: str) -> Call:
+    """Return the call that replaces the spec of an object at this version."""
+    return Call("POST", f"/{kind}s/{id}/update", kind, id, {"version": version, **query}, spec)
 
 
 # -- services
@@ -95,8 +101,7 @@ def _create_service(request: requests.CreateService, mirror: Mirror) -> Call:
 
 def _update_service(request: requests.UpdateService, mirror: Mirror) -> Call:
     document = _current_json(mirror, "service", request.service_id, request.version)
-    path = f"/services/{request.service_id}/update"
-    query: dict[str, Any] = {"version": request.version}
+    call = partial(_update_call, "service", request.service_id, request.version)
     if request.resume:
         raise Unimplemented(
             "a Docker swarm does not resume a paused update",
@@ -108,11 +113,7 @@ def _update_service(request: requests.UpdateService, mirror: Mirror) -> Call:
             hint="scale without remove, or run a service for each replica",
         )
     if request.rollback:
-        return Call(
-            *("POST", path, "service", request.service_id),
-            query={**query, "rollback": "previous"},
-            body=document["Spec"],
-        )
+        return call(document["Spec"], rollback="previous")
     service = mirror.store.service(request.service_id)
     assert service is not None and request.spec is not None
     update = service.update_status
@@ -124,12 +125,8 @@ def _update_service(request: requests.UpdateService, mirror: Mirror) -> Call:
     old, new = show_service_spec(service.spec), show_service_spec(request.spec)
     if request.reason:  # a request of its own would replace the spec that a rollback restores
         new["Labels"] = {**new["Labels"], AUTOSCALED_LABEL: "true"}
-    return Call(
-        *("POST", path, "service", request.service_id),
-        query=query,
-        body=merge_change(document["Spec"], old, new),
-        headers=_auth_header(request.spec),
-    )
+    merged = merge_change(document["Spec"], old, new)
+    return attrs.evolve(call(merged), headers=_auth_header(request.spec))
 
 
 def _check_settings(spec: ServiceSpec, current_labels: Labels = no_labels) -> None:
@@ -183,8 +180,7 @@ def job_stopping_call(job: Service, mirror: Mirror) -> Call:
     else:
         nowhere = {"Constraints": ["node.id==none"]}
         spec = {**spec, "TaskTemplate": {**spec["TaskTemplate"], "Placement": nowhere}}
-    path = f"/services/{job.id}/update"
-    return Call("POST", path, "service", job.id, {"version": job.version}, spec)
+    return _update_call("service", job.id, job.version, spec)
 
 
 def _auth_header(spec: ServiceSpec) -> dict[str, str]:
@@ -258,11 +254,8 @@ def comparison_call(secret: Secret, payload: bytes, mirror: Mirror) -> Call:
     ``InvalidArgument`` if the secret has another payload."""
     document = _current_json(mirror, "secret", secret.id, secret.version)["Spec"]
     labels = _labels_with_digest(mirror, secret.spec.name, document.get("Labels") or {}, payload)
-    return Call(
-        *("POST", f"/secrets/{secret.id}/update", "secret", secret.id),
-        query={"version": secret.version},
-        body={**document, "Labels": labels, "Data": base64.b64encode(payload).decode()},
-    )
+    spec = {**document, "Labels": labels, "Data": base64.b64encode(payload).decode()}
+    return _update_call("secret", secret.id, secret.version, spec)
 
 
 def _update_labels(request: requests.UpdateSecret | requests.UpdateConfig_, mirror: Mirror) -> Call:
@@ -270,11 +263,8 @@ def _update_labels(request: requests.UpdateSecret | requests.UpdateConfig_, mirr
     document = _current_json(mirror, kind, request.id, request.version)
     current_labels = document["Spec"].get("Labels") or {}
     hidden = {name: value for name, value in current_labels.items() if name in HIDDEN_LABELS}
-    return Call(
-        *("POST", f"/{kind}s/{request.id}/update", kind, request.id),
-        query={"version": request.version},
-        body={**document["Spec"], "Labels": {**request.labels, **hidden}},
-    )
+    spec = {**document["Spec"], "Labels": {**request.labels, **hidden}}
+    return _update_call(kind, request.id, request.version, spec)
 
 
 # -- nodes and the swarm
@@ -298,11 +288,8 @@ def _update_node(request: requests.UpdateNode, mirror: Mirror) -> Call:
             )
         if name.startswith((DRAIN_ORDER, DRAIN_PACE, MAINTENANCE)):
             raise Unimplemented(f"a Docker swarm does not have the setting {name}")
-    return Call(
-        *("POST", f"/nodes/{request.node_id}/update", "node", request.node_id),
-        query={"version": request.version},
-        body=merge_change(document["Spec"], show_node_spec(node.spec), show_node_spec(spec)),
-    )
+    merged = merge_change(document["Spec"], show_node_spec(node.spec), show_node_spec(spec))
+    return _update_call("node", request.node_id, request.version, merged)
 
 
 def _remove_node(request: requests.RemoveNode, mirror: Mirror) -> Call:
@@ -350,18 +337,15 @@ def _removal_factory(kind: str, field: str) -> Callable[[Any, Mirror], Call]:
     return make
 
 
-def _remove_task(request: requests.RemoveTask, mirror: Mirror) -> Call:
-    raise Unimplemented(
-        "a Docker swarm removes tasks itself",
-        hint="scale the service, or update it with force=True for new tasks",
-    )
-
-
 _UNSUPPORTED = {
     requests.MoveTasks: (
-        "move single tasks",
+        "cannot move single tasks",
         "`docker service update --force` reschedules all tasks of a service",
-    )
+    ),
+    requests.RemoveTask: (
+        "removes tasks itself",
+        "scale the service, or update it with force=True for new tasks",
+    ),
 }
 _CALLS: dict[type, Callable[[Any, Mirror], Call]] = {
     requests.CreateService: _create_service,
@@ -378,5 +362,4 @@ _CALLS: dict[type, Callable[[Any, Mirror], Call]] = {
     requests.UpdateNode: _update_node,
     requests.RemoveNode: _remove_node,
     requests.UpdateSwarm: _update_swarm,
-    requests.RemoveTask: _remove_task,
 }

@@ -74,6 +74,7 @@ DNS = StructMapping(DNSConfig, Nameservers="nameservers", Search="search", Optio
 SELINUX = StructMapping(
     SELinuxContext, Disable="disable", User="user", Role="role", Type="type", Level="level"
 )
+CREDENTIALS = StructMapping(CredentialSpec, Config="config", File="file", Registry="registry")
 ULIMIT = StructMapping(Ulimit, Name="name", Hard="hard", Soft="soft")
 
 
@@ -228,7 +229,7 @@ def _credentials_of(data: GoStruct | None) -> CredentialSpec | None:
         refusal = 'cannot specify both "config", "file", and "registry" credential specs'
     if refusal:
         raise InvalidArgument(f"invalid CredentialSpec: {refusal}")
-    return CredentialSpec(data.text("File"), data.text("Registry"), data.text("Config"))
+    return CREDENTIALS.from_struct(data)
 
 
 def _show_privileges(privileges: Privileges | None) -> dict[str, Any] | None:
@@ -239,13 +240,7 @@ def _show_privileges(privileges: Privileges | None) -> dict[str, Any] | None:
         Mode=privileges.seccomp_mode, Profile=base64.b64encode(privileges.seccomp_profile).decode()
     )
     return {
-        "CredentialSpec": None
-        if credentials is None
-        else {
-            "Config": credentials.config,
-            "File": credentials.file,
-            "Registry": credentials.registry,
-        },
+        "CredentialSpec": None if credentials is None else CREDENTIALS.show_all_fields(credentials),
         "SELinuxContext": None if selinux is None else SELINUX.show_all_fields(selinux),
         **omitempty(
             Seccomp=seccomp,

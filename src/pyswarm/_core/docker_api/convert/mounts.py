@@ -12,7 +12,6 @@ from pyswarm._core.docker_api.convert.parts import (
     GoStruct,
     StructMapping,
     driver,
-    go_quote,
     nonnull,
     omitempty,
 )
@@ -20,6 +19,7 @@ from pyswarm.errors import InvalidArgument
 from pyswarm.model import BindOptions, Mount, MountType, TmpfsOptions, VolumeOptions
 from pyswarm.model.parse import tmpfs_options
 from pyswarm.model.specs import EMPTY_DRIVER, PROPAGATIONS
+from pyswarm.model.strings import go_quote
 
 BIND = StructMapping(
     BindOptions,

@@ -80,48 +80,27 @@ def show_network(network: Network, version: ApiVersion) -> dict[str, Any]:
     """Convert a network to JSON for a list, without what runs on this node."""
     spec = network.spec
     is_allocated = bool(network.ipam)
-    return network_resource(
-        version,
-        Name=spec.name,
-        Id=network.id,
-        Created=format_time(network.created_at),
-        Scope=SCOPE,
-        Driver=spec.driver,
-        EnableIPv6=spec.ipv6,
-        IPAM={
+    return {
+        "Name": spec.name,
+        "Id": network.id,
+        "Created": format_time(network.created_at),
+        "Scope": SCOPE,
+        "Driver": spec.driver,
+        **omitempty(EnableIPv4=version >= WITH_IPV4),
+        "EnableIPv6": spec.ipv6,
+        "IPAM": {
             "Driver": (spec.ipam.driver or IPAM_DRIVER) if is_allocated else "",
             "Options": (dict(spec.ipam.options) or None) if is_allocated else None,
             "Config": [RANGE.show(config) for config in network.ipam],
         },
-        Internal=spec.internal,
-        Attachable=spec.attachable,
-        Ingress=spec.ingress,
-        ConfigFrom={"Network": spec.config_from},
-        Options=_options(network) or None,
-        Labels=dict(spec.labels) or None,
-    )
-
-
-def network_resource(version: ApiVersion, **raw: Any) -> dict[str, Any]:
-    """Return all fields of a network, in Docker's order; missing ones have Go's zero values."""
-    ipv4 = {"EnableIPv4": True} if version >= WITH_IPV4 else {}
-    return {
-        "Name": raw["Name"],
-        "Id": raw["Id"],
-        "Created": raw["Created"],
-        "Scope": raw["Scope"],
-        "Driver": raw["Driver"],
-        **ipv4,
-        "EnableIPv6": raw.get("EnableIPv6", False),
-        "IPAM": raw["IPAM"],
-        "Internal": raw.get("Internal", False),
-        "Attachable": raw.get("Attachable", False),
-        "Ingress": raw.get("Ingress", False),
-        "ConfigFrom": raw.get("ConfigFrom", {"Network": ""}),
+        "Internal": spec.internal,
+        "Attachable": spec.attachable,
+        "Ingress": spec.ingress,
+        "ConfigFrom": {"Network": spec.config_from},
         "ConfigOnly": False,
-        "Containers": raw.get("Containers"),
-        "Options": raw["Options"],
-        "Labels": raw["Labels"],
+        "Containers": None,
+        "Options": _options(network) or None,
+        "Labels": dict(spec.labels) or None,
     }
 
 

@@ -3,27 +3,23 @@
 from __future__ import annotations
 
 import base64
-from enum import Enum
-from typing import Any, TypeVar
+from typing import Any
 
 from pyswarm._core.docker_api.convert.parts import (
     GoStruct,
     common_fields,
-    go_quote,
     host_of,
     name_and_labels,
     nonnull,
     omitempty,
 )
 from pyswarm._core.docker_api.convert.tasks import show_platform, show_resources
-from pyswarm.errors import InvalidArgument
 from pyswarm.model import Availability, Membership, Node, NodeDescription, NodeSpec, Role, TLSInfo
 from pyswarm.model.faults import FAULT_LABEL_PREFIX
 from pyswarm.model.formats import FORMAT_LABEL, VERSION_LABEL
 from pyswarm.model.objects import OUTAGE_LABEL, PROBLEM_LABEL
 from pyswarm.model.session import NO_OVERLAY_LABEL, OVERLAY_LABEL, TUNNEL_LABEL
-
-E = TypeVar("E", bound=Enum)
+from pyswarm.model.value import converted
 
 INTERNAL_LABELS = (
     FORMAT_LABEL,
@@ -45,22 +41,10 @@ def node_spec_of(data: GoStruct, membership: Membership) -> NodeSpec:
     return NodeSpec(
         name=data.text("Name"),
         labels=data.map("Labels"),
-        desired_role=_parse_enum(Role, "Role", data.text("Role")),
+        desired_role=converted(data.text("Role"), Role),
         membership=membership,
-        availability=availability_of(data.text("Availability")),
+        availability=converted(data.text("Availability"), Availability),
     )
-
-
-def availability_of(word: str) -> Availability:
-    """Parse an availability, ignoring case."""
-    return _parse_enum(Availability, "Availability", word)
-
-
-def _parse_enum(kind: type[E], field_name: str, word: str) -> E:
-    for member in kind:
-        if str(member) == word.lower():
-            return member
-    raise InvalidArgument(f"invalid {field_name}: {go_quote(word)}")
 
 
 def show_node_spec(spec: NodeSpec) -> dict[str, Any]:

@@ -25,7 +25,7 @@ from pyswarm._core.docker_api.convert.nodes import node_spec_of
 from pyswarm._core.docker_api.convert.parts import GoStruct, enum_member
 from pyswarm._core.docker_api.convert.payloads import config_spec_of, secret_spec_of, unsealed
 from pyswarm._core.docker_api.convert.services import endpoint_spec_of, port_of, service_spec_of
-from pyswarm._core.docker_api.convert.tasks import generic_of
+from pyswarm._core.docker_api.convert.tasks import amounts_of
 from pyswarm._core.docker_api.rendering import ZERO_TIME
 from pyswarm._core.docker_api.swarm_spec import SPEC as SWARM_SPEC, spec_from as swarm_spec_of
 from pyswarm.errors import InvalidArgument
@@ -41,7 +41,6 @@ from pyswarm.model import (
     NodeState,
     Platform,
     Plugin,
-    Resources,
     Role,
     RootCAState,
     Secret,
@@ -123,11 +122,7 @@ def _description_of(data: Json) -> NodeDescription:
     return NodeDescription(
         hostname=data.get("Hostname", ""),
         platform=Platform(platform.get("OS", ""), platform.get("Architecture", "")),
-        resources=Resources(
-            offered.number("NanoCPUs"),
-            offered.number("MemoryBytes"),
-            generic_of(offered.each("GenericResources")),
-        ),
+        resources=amounts_of(offered),
         engine_version=engine.get("EngineVersion", ""),
         engine_labels=engine.get("Labels") or {},
         plugins=tuple(

@@ -59,11 +59,6 @@ def json_number(amount: float) -> float:
     return int(amount) if amount == int(amount) else amount
 
 
-def go_quote(text: str) -> str:
-    """Quote a string like Go's ``%q``."""
-    return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
-
-
 def enum_member(kind: type[E], word: str, default: E) -> E:
     """Return the enum's member that ``word`` names, ignoring case; ``default`` if there is none."""
     lowered = word.lower()

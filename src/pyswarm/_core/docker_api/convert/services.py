@@ -12,7 +12,6 @@ from pyswarm._core.docker_api.convert.parts import (
     common_fields,
     duration,
     enum_member,
-    go_quote,
     json_number,
     name_and_labels,
     nonnull,
@@ -53,9 +52,10 @@ from pyswarm.model import (
     UpdateOrder,
     UpdateStatus,
 )
-from pyswarm.model.defaults import RESTART, ROLLBACK, STOP_GRACE_PERIOD, UPDATE
+from pyswarm.model.defaults import RESTART, ROLLBACK, UPDATE, stop_grace_period
 from pyswarm.model.label_settings import fields_as_labels, fields_from_labels
-from pyswarm.model.specs import PLACEMENT, RESOURCES
+from pyswarm.model.specs import PLACEMENT, RESOURCES, total_completions
+from pyswarm.model.value import converted
 
 
 def service_spec_of(data: GoStruct) -> ServiceSpec:
@@ -146,11 +146,6 @@ def show_service_status(
     return {"RunningTasks": running, "DesiredTasks": desired, "CompletedTasks": completed}
 
 
-def total_completions(job: ReplicatedJob) -> int:
-    """Return the number of completions that a job needs."""
-    return job.max_concurrent if job.total_completions is None else job.total_completions
-
-
 # -- modes
 
 
@@ -194,19 +189,14 @@ def _show_mode(mode: ServiceMode) -> dict[str, Any]:
 def _update_of(data: GoStruct | None) -> UpdateConfig | None:
     if data is None:
         return None
-    action, order = data.text("FailureAction"), data.text("Order")
-    if action and action not in map(str, FailureAction):
-        raise InvalidArgument(f"unrecognized update failure action {action}")
-    if order and order not in map(str, UpdateOrder):
-        raise InvalidArgument(f"unrecognized update order {order}")
     monitor = data.number("Monitor")
     return UpdateConfig(
         parallelism=data.number("Parallelism"),
         delay=seconds(data.number("Delay")),
-        failure_action=enum_member(FailureAction, action, FailureAction.PAUSE),
+        failure_action=converted(data.text("FailureAction") or "pause", FailureAction),
         monitor=seconds(monitor) if monitor else None,
         max_failure_ratio=float(data.number("MaxFailureRatio")),
-        order=enum_member(UpdateOrder, order, UpdateOrder.STOP_FIRST),
+        order=converted(data.text("Order") or "stop-first", UpdateOrder),
     )
 
 
@@ -255,11 +245,8 @@ def endpoint_spec_of(data: GoStruct | None) -> EndpointSpec | None:
     """Convert a service's requested or allocated endpoint spec."""
     if data is None:
         return None
-    mode = data.text("Mode")
-    if mode not in ("", "vip", "dnsrr"):
-        raise InvalidArgument(f"invalid resolution mode: {go_quote(mode)}")
     return EndpointSpec(
-        enum_member(EndpointMode, mode, EndpointMode.VIP),
+        converted(data.text("Mode") or "vip", EndpointMode),
         tuple(port_of(port) for port in data.each("Ports")),
     )
 
@@ -312,10 +299,9 @@ def _with_defaults(spec: ServiceSpec) -> ServiceSpec:
 def _task_with_defaults(task: TaskSpec) -> TaskSpec:
     container = task.container
     if container is not None:
-        grace = container.stop_grace_period
         container = attrs.evolve(
             container,
-            stop_grace_period=STOP_GRACE_PERIOD if grace is None else grace,
+            stop_grace_period=stop_grace_period(container.stop_grace_period),
             dns=container.dns or DNSConfig(),
         )
     restart: RestartPolicy = task.restart or RESTART

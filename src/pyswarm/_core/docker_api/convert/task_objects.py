@@ -27,7 +27,7 @@ from pyswarm.model import (
     TaskSpec,
     TaskState,
 )
-from pyswarm.model.defaults import RESTART
+from pyswarm.model.defaults import restart_delay
 from pyswarm.model.labels import no_labels
 from pyswarm.model.objects import Endpoint
 
@@ -53,6 +53,8 @@ class TaskConverter:
         created_at, status_at = time_of(data.get("CreatedAt")), time_of(status.get("Timestamp"))
         state = STATES.get(status.get("State", ""), TaskState.NEW)
         desired = STATES.get(data.get("DesiredState", ""), TaskState.RUNNING)
+        # A replacement is created when its predecessor ends, so its delay begins then.
+        delay_ends_at = created_at + restart_delay(spec.restart)
         iteration = data.get("JobIteration")
         return Task(
             id=data["ID"],
@@ -75,7 +77,7 @@ class TaskConverter:
             exit_code=container.get("ExitCode", 0),
             port_status=_ports_of(status.get("PortStatus") or {}),
             running_at=status_at if state is TaskState.RUNNING else 0.0,
-            start_after=_start_after(spec, created_at) if desired is TaskState.READY else 0.0,
+            start_after=delay_ends_at if desired is TaskState.READY else 0.0,
             service_name="" if service is None else service.spec.name,
             service_labels=no_labels if service is None else service.spec.labels,
             networks=tuple(map(_attachment_of, data.get("NetworksAttachments") or ())),
@@ -121,14 +123,6 @@ def _spec_version(spec: TaskSpec, service: Service | None) -> int:
     if previous is not None and previous.task == spec:
         return service.previous_spec_version
     return 0
-
-
-def _start_after(spec: TaskSpec, created_at: float) -> float:
-    """Return when a waiting task may start: after the restart delay, counted from its creation,
-    which is when its predecessor ended."""
-    policy = spec.restart or RESTART
-    delay = RESTART.delay if policy.delay is None else policy.delay
-    return created_at + (delay or 0.0)
 
 
 def _endpoint_of(created_at: float, service: Service | None) -> Endpoint | None:

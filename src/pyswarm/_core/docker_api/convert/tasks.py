@@ -20,7 +20,6 @@ from pyswarm._core.docker_api.convert.parts import (
     driver,
     duration,
     duration_or_none,
-    go_quote,
     nonnull,
     omitempty,
     seconds,
@@ -53,6 +52,7 @@ from pyswarm.model.host_ports import published_on_host
 from pyswarm.model.specs import LIMITS, PLACEMENT, RESERVATIONS, RESOURCES, WINDOW
 from pyswarm.model.step_notes import split_note
 from pyswarm.model.validate import is_ip_address
+from pyswarm.model.value import converted
 
 PLUGIN = "plugin"
 PLUGIN_PAYLOAD = "types.docker.com/RuntimePlugin"
@@ -184,7 +184,7 @@ def _resources_of(data: GoStruct) -> ResourceRequirements:
         raise InvalidArgument("memory swap provided, but no memory-limit was set")
     return ResourceRequirements(
         limits=_limits_of(limits) if limits is not None else NO_RESOURCES.limits,
-        reservations=_reservations_of(reservations)
+        reservations=amounts_of(reservations)
         if reservations is not None
         else NO_RESOURCES.reservations,
         swap_bytes=swap,
@@ -196,7 +196,8 @@ def _limits_of(data: GoStruct) -> Limits:
     return Limits(data.number("NanoCPUs"), data.number("MemoryBytes"), data.number("Pids"))
 
 
-def _reservations_of(data: GoStruct) -> Resources:
+def amounts_of(data: GoStruct) -> Resources:
+    """Convert the resources that a node has or a task reserves."""
     return Resources(
         data.number("NanoCPUs"),
         data.number("MemoryBytes"),
@@ -270,12 +271,8 @@ def show_generic(resources: tuple[GenericResource, ...]) -> list[dict[str, Any]]
 def _restart_of(data: GoStruct | None) -> RestartPolicy | None:
     if data is None:
         return None
-    word = data.text("Condition") or "any"
-    condition = next((condition for condition in RestartCondition if str(condition) == word), None)
-    if condition is None:
-        raise InvalidArgument(f"invalid RestartCondition: {go_quote(word)}")
     return RestartPolicy(
-        condition=condition,
+        condition=converted(data.text("Condition") or "any", RestartCondition),
         delay=seconds_or_none(data.given("Delay")),
         max_attempts=data.number("MaxAttempts"),
         window=seconds(data.number("Window")),
