@@ -31,7 +31,7 @@ from pyswarm.model.images import ImageReference
 from pyswarm.model.label_settings import fields_as_labels
 from pyswarm.model.labels import FrozenDict
 from pyswarm.model.objects import Config, Network, Node, Service
-from pyswarm.model.references import reference_parts, with_id_and_name, with_networks
+from pyswarm.model.references import comparable, reference_parts, with_networks
 from pyswarm.model.resources import NANO
 from pyswarm.model.specs import (
     ContainerSpec,
@@ -403,18 +403,8 @@ def comparable_spec(spec: ServiceSpec, key: str = "") -> ServiceSpec:
 def _by_name(references: Iterable[Any]) -> tuple[Any, ...]:
     """Return references to secrets or configs without their ids, each with its file name as its
     target, sorted by target."""
-    normalized = [
-        attrs.evolve(
-            with_id_and_name(reference, "", reference_parts(reference).name),
-            target=reference_parts(reference).file,
-        )
-        for reference in references
-    ]
-    return tuple(
-        sorted(
-            normalized, key=lambda reference: (reference.target, reference_parts(reference).name)
-        )
-    )
+    normalized = map(comparable, references)
+    return tuple(sorted(normalized, key=lambda ref: (ref.target, reference_parts(ref).name)))
 
 
 def _plain_mount(mount: Mount) -> Mount:

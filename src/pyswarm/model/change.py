@@ -64,7 +64,7 @@ from pyswarm.model.parse import (
     parse_ports,
     parse_preference,
 )
-from pyswarm.model.references import reference_parts, with_id_and_name
+from pyswarm.model.references import Reference, comparable
 from pyswarm.model.resources import GenericResource
 from pyswarm.model.shares import SHARE_PREFIX
 from pyswarm.model.spec_paths import value_at, with_values, without_empty_part
@@ -448,7 +448,7 @@ def _check_added(
         if item in seen or (option.replaces and key in map(option.key, seen)):
             raise InvalidArgument(f"{option.what} {describe_key(key)} is added twice")
         if key in removed_keys and (
-            option.is_value or item in removed or _is_same_reference(item, key, removed)
+            option.is_value or item in removed or _is_same_reference(item, removed)
         ):
             raise InvalidArgument(
                 f"{option.what} {describe_key(key)} is both removed and added",
@@ -459,18 +459,9 @@ def _check_added(
         seen.append(item)
 
 
-def _is_same_reference(item: Any, key: Any, entries: Iterable[Any]) -> bool:
+def _is_same_reference(item: Any, entries: Iterable[Any]) -> bool:
     """Return whether a reference by name equals an existing reference, which also has an id."""
-    return isinstance(item, (SecretReference, ConfigReference)) and _normalized_reference(
-        item, key
-    ) in [_normalized_reference(entry, key) for entry in entries]
-
-
-def _normalized_reference(ref: Any, name: str) -> Any:
-    """Return a reference without its id, and with its default target filled in."""
-    return attrs.evolve(
-        with_id_and_name(ref, "", reference_parts(ref).name), target=ref.target or name
-    )
+    return isinstance(item, Reference) and comparable(item) in map(comparable, entries)
 
 
 def _current_entries(spec: ServiceSpec, option: ListOption) -> list[Any]:

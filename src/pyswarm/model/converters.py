@@ -322,13 +322,16 @@ class _Collection:
 
     def read(self, data: Any) -> Any:
         tag, data = untag(data)
+        items = self._read_items(data)
+        value = _class_named(class_name(tag), _COLLECTIONS, self._cls)(items)
+        return with_detail(value, tag) if tag else value
+
+    def _read_items(self, data: Any) -> list[Any]:
         _expect(data, list, self._cls.__name__)
-        items = [
+        return [
             call_at_step(f"[{i}]", converter.read, item)
             for i, (converter, item) in self._paired(data)
         ]
-        value = _class_named(class_name(tag), _COLLECTIONS, self._cls)(items)
-        return with_detail(value, tag) if tag else value
 
 
 class _NamedTuple(_Collection):
@@ -342,14 +345,7 @@ class _NamedTuple(_Collection):
         return [_converter(hints.get(name, Any), self._format) for name in self._cls._fields]
 
     def read(self, data: Any) -> Any:
-        data = untag(data)[1]
-        _expect(data, list, self._cls.__name__)
-        return self._cls(
-            *[
-                call_at_step(f"[{i}]", converter.read, item)
-                for i, (converter, item) in self._paired(data)
-            ]
-        )
+        return self._cls(*self._read_items(untag(data)[1]))
 
 
 _ORDER_TAG = "OrderedDict "

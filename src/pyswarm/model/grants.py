@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, cast
 from urllib.parse import unquote
 
 import attrs
 
+from pyswarm._base.arguments import as_tuple
 from pyswarm._base.machine import Caller
 from pyswarm.errors import InvalidArgument, shown
 from pyswarm.model.kinds import check_kind, kind_of_class
@@ -30,9 +31,13 @@ def _kinds(
 ) -> tuple[str, ...]:
     pairs: list[tuple[object, object]]
     if isinstance(given, Mapping):
-        pairs = [(kind, pattern) for kind, some in given.items() for pattern in _listed(some)]
+        pairs = [
+            (kind, pattern)
+            for kind, some in given.items()
+            for pattern in as_tuple(some, str | type)
+        ]
     else:
-        pairs = [_split(entry) for entry in _listed(given)]
+        pairs = [_split(entry) for entry in as_tuple(given, str | type)]
     entries = []
     for kind, pattern in pairs:
         name = kind_of_class(kind).name if isinstance(kind, type) else cast("str", kind)
@@ -42,7 +47,7 @@ def _kinds(
 
 
 def _locks(given: Sequence[str]) -> tuple[str, ...]:
-    return _canonical([_pattern(pattern) for pattern in _listed(given)])
+    return _canonical([_pattern(pattern) for pattern in as_tuple(given, str | type)])
 
 
 def _split(entry: object) -> tuple[object, object]:
@@ -50,12 +55,6 @@ def _split(entry: object) -> tuple[object, object]:
         kind, _, pattern = entry.partition(":")
         return kind, pattern
     return entry, "*"
-
-
-def _listed(given: object) -> list[object]:
-    return (
-        [*given] if isinstance(given, Iterable) and not isinstance(given, str | type) else [given]
-    )
 
 
 def _pattern(text: object) -> str:

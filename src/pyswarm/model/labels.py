@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, NoReturn, TypeAlias, TypeVar
 
+from pyswarm._base.arguments import as_tuple
 from pyswarm.errors import InvalidArgument, shown
 
 K = TypeVar("K")
@@ -84,8 +85,7 @@ def label_matcher(wanted: LabelFilter) -> Callable[[Labels], bool]:
     if isinstance(wanted, Mapping) and wanted:
         required = {str(key): str(value) for key, value in wanted.items()}.items()
         return lambda labels: all(labels.get(key) == value for key, value in required)
-    is_list = isinstance(wanted, Iterable) and not isinstance(wanted, str)
-    alternatives: list[Any] = [*wanted] if is_list else [wanted]
+    alternatives = as_tuple(wanted)
     if not all(isinstance(alternative, str) for alternative in alternatives):
         raise InvalidArgument(
             f"label must be a string, a list of strings or a mapping, not {shown(wanted)}",

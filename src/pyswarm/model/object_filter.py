@@ -6,12 +6,13 @@ it again, because a manager of an earlier release sends the whole kind.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from functools import cached_property
-from typing import Any, cast
+from typing import Any
 
 import attrs
 
+from pyswarm._base.arguments import as_tuple
 from pyswarm.errors import InvalidArgument, shown
 from pyswarm.model.labels import FrozenDict, LabelFilter, Labels, label_matcher, no_labels
 from pyswarm.model.objects import Resource
@@ -57,8 +58,7 @@ class ObjectFilter:
         """Return the filter for the arguments of a method. Raises ``InvalidArgument``."""
         if isinstance(label, Mapping):
             return cls(all_labels=label, **fields)
-        is_list = isinstance(label, Iterable) and not isinstance(label, str)
-        return cls(any_label=(*label,) if is_list else (cast("str", label),), **fields)
+        return cls(any_label=as_tuple(label), **fields)
 
     @property
     def is_paged(self) -> bool:

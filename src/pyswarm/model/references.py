@@ -56,6 +56,13 @@ def with_id_and_name(reference: Any, id: str, name: str) -> Any:
     return attrs.evolve(reference, target=target, **{f"{kind}_id": id, f"{kind}_name": name})
 
 
+def comparable(reference: Reference) -> Reference:
+    """Return ``reference`` without its id, and with its default target filled in."""
+    _, _, name, file = reference_parts(reference)
+    named: Reference = with_id_and_name(reference, "", name)
+    return attrs.evolve(named, target=file)
+
+
 def references(spec: TaskSpec) -> tuple[Reference, ...]:
     """Return the references to secrets, followed by the references to configs."""
     container = spec.container

@@ -353,7 +353,7 @@ def _decode_plain(hint: Any, name: str, trusted: bool) -> Function | None:
     if origin is tuple:
         return _decode_tuple(arguments, trusted)
     if origin is not None:
-        return _decode_labels if arguments == (str, str) else _decode_mapping
+        return _decode_labels if arguments == (str, str) else FrozenDict
     if issubclass(hint, Enum):
         return {member.value: member for member in hint}.__getitem__
     key = hint, trusted, ()  # the nested decoder is generated on first use
@@ -383,7 +383,3 @@ def _decode_plain_tuple(length: int, content: Any) -> tuple[Any, ...]:
 
 def _decode_labels(content: Any) -> Any:
     return FrozenDict(content) if content else no_labels
-
-
-def _decode_mapping(content: Any) -> Any:
-    return FrozenDict(content)

@@ -9,6 +9,7 @@ constraints.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 import attrs
@@ -275,10 +276,7 @@ class Plan:
 
     def pending_counts(self) -> list[tuple[str, int, str]]:
         """Return the pending tasks as (service, number, reason)."""
-        numbers: dict[tuple[str, str], int] = {}
-        for task in self.pending:
-            key = (task.service, task.reason)
-            numbers[key] = numbers.get(key, 0) + 1
+        numbers = Counter((task.service, task.reason) for task in self.pending)
         return [(service, number, reason) for (service, reason), number in numbers.items()]
 
     def lost_counts(self) -> list[tuple[str, str, int, str]]:
@@ -315,9 +313,7 @@ class Plan:
 def node_names(nodes: Iterable[Node]) -> dict[str, str]:
     """Return a name for each node id: the host name, or the id if the host name is not unique."""
     listed = list(nodes)
-    counts: dict[str, int] = {}
-    for node in listed:
-        counts[node.hostname] = counts.get(node.hostname, 0) + 1
+    counts = Counter(node.hostname for node in listed)
     return {
         node.id: node.hostname if node.hostname and counts[node.hostname] == 1 else node.id
         for node in listed
