@@ -162,13 +162,13 @@ class Entry(Place):
         """Warn about this entry's value; ``instead`` says what to do."""
         self.notes.warn(self.refuse(problem, instead), problem, severity)
 
-    def attempt(self, read: Callable[[Entry], T], default: T | None = None) -> T | None:
-        """Return the value as ``read`` parses it, or ``default`` after a mistake."""
+    def attempt(self, read: Callable[[Entry], T]) -> T | None:
+        """Return the value as ``read`` parses it, or None after a mistake."""
         try:
             return read(self)
         except InvalidArgument as error:
             self.note(error)
-            return default
+            return None
 
     @contextmanager
     def collecting_errors(self) -> Iterator[None]:
@@ -184,10 +184,12 @@ class Entry(Place):
         has_place = "file" in error.details and "at" in error.details
         self.notes.mistake(error if has_place else self.refuse(error.message, error.hint))
 
-    def fields(self, readers: Mapping[str, Callable[[Any], Any]]) -> dict[str, Any]:
+    def fields(
+        self, readers: Mapping[str, Callable[[Any], Any]], required: str = ""
+    ) -> dict[str, Any]:
         """Parse each value of this mapping with the reader for its key, and return the results by
         key. Unknown keys are collected as mistakes, except for users' extension keys, which begin
-        with ``x-``."""
+        with ``x-``. If the key ``required`` has no value, an error is raised."""
         if self.value.__class__ is not MappingNode:
             raise self.wrong("a mapping")
         values = {}
@@ -203,6 +205,8 @@ class Entry(Place):
                 raw = entry.attempt(read)
                 if raw is not None:
                     values[str(name)] = raw
+        if required and required not in values:
+            raise self.refuse(f"{required!r} is missing")
         return values
 
     def nearest(self, name: str, known: Iterable[str]) -> str:
@@ -229,6 +233,11 @@ class Entry(Place):
         if self.value.__class__ is not SequenceNode:
             raise self.wrong("a list")
         return [self._child(f"[{index}]", value) for index, value in enumerate(self.value)]
+
+    def each(self, read: Callable[[Entry], T]) -> tuple[T, ...]:
+        """Parse the elements of this entry's list, and leave out those with a mistake."""
+        results = (item.attempt(read) for item in self.entries())
+        return tuple(result for result in results if result is not None)
 
     def named(self) -> dict[str, Entry]:
         """Return the values of this entry's mapping, whose keys are names that the user chose."""

@@ -41,9 +41,9 @@ def env_files(entry: Entry) -> tuple[EnvFile, ...]:
         if item.value.__class__ is ScalarNode:
             files.append(EnvFile(name(item), item))
             continue
-        raw = item.fields({"path": name, "required": flag, "format": one_of("raw")})
-        if "path" not in raw:
-            raise item.refuse("'path' is missing")
+        raw = item.fields(
+            {"path": name, "required": flag, "format": one_of("raw")}, required="path"
+        )
         files.append(EnvFile(raw["path"], item, raw.get("required", True), "format" in raw))
     return tuple(files)
 

@@ -15,7 +15,7 @@ from typing import Any
 import attrs
 
 from pyswarm.compose.entry import Diagnostics
-from pyswarm.compose.files import ProjectFiles
+from pyswarm.compose.files import SECTIONS, ProjectFiles
 from pyswarm.compose.loader import load_stack
 from pyswarm.compose.mounts import BaseDirectories, VolumeUse
 from pyswarm.compose.security import options_of
@@ -85,9 +85,7 @@ class _Export:
         self._networks = {network.id: network.spec for network in networks}
         self._configs = {config.spec.name: config.spec for config in configs}
         self._contents = contents
-        self._raw: dict[str, dict[str, Any]] = {
-            kind: {} for kind in ("services", "networks", "volumes", "secrets", "configs")
-        }
+        self._raw: dict[str, dict[str, Any]] = {kind: {} for kind in SECTIONS}
         self._owners: set[str] = set()  # the services' stacks, whose objects the file defines
         self._files: dict[str, bytes] = {}
         self._notes: dict[str, None] = {}
@@ -214,7 +212,6 @@ class _Export:
         if spec is None or spec.labels.get(NAMESPACE, self._stack) not in self._owners:
             self._note(f"network {name} must already exist: it belongs to another stack")
             return {"name": name, "external": True}
-        named = {} if name == f"{self._stack}_{key}" else {"name": name}
         ipam = {
             "driver": spec.ipam.driver,
             "config": spec.ipam.configs,
@@ -222,7 +219,7 @@ class _Export:
         }
         return _without_empty(
             {
-                **named,
+                "name": "" if name == f"{self._stack}_{key}" else name,
                 "driver": spec.driver,
                 "driver_opts": spec.driver_options,
                 "labels": _without(spec.labels, NAMESPACE),
@@ -260,9 +257,8 @@ class _Export:
         if options.labels.get(NAMESPACE) not in self._owners:
             self._raw["volumes"][key] = {"name": name, "external": True}
             return key
-        named = {} if name == f"{self._stack}_{key}" else {"name": name}
         raw = {
-            **named,
+            "name": "" if name == f"{self._stack}_{key}" else name,
             "driver": options.driver,
             "driver_opts": options.driver_options,
             "labels": _without(options.labels, NAMESPACE),
@@ -305,9 +301,8 @@ class _Export:
                 "config from each of these files, with the file's name, just before you deploy"
             )
             return key
-        named = {} if name == f"{self._stack}_{key}" else {"name": name}
         raw = {
-            **named,
+            "name": "" if name == f"{self._stack}_{key}" else name,
             "labels": _without(spec.labels, NAMESPACE),
             "template_driver": spec.templating,
         }

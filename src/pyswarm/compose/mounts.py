@@ -127,8 +127,7 @@ class VolumeUse:
 
 def volume_uses(entry: Entry) -> tuple[VolumeUse, ...]:
     """Read the list under ``volumes`` of a service."""
-    uses = [item.attempt(_parse_use) for item in entry.entries()]
-    return tuple(use for use in uses if use is not None)
+    return entry.each(_parse_use)
 
 
 def tmpfs_uses(entry: Entry) -> tuple[VolumeUse, ...]:
@@ -164,9 +163,7 @@ def merge_uses(old: tuple[VolumeUse, ...], new: tuple[VolumeUse, ...]) -> tuple[
 def _parse_use(entry: Entry) -> VolumeUse:
     if entry.value.__class__ is ScalarNode:
         return VolumeUse(_parse_short_syntax(entry), entry)
-    raw = entry.fields(LONG_SYNTAX)
-    if "target" not in raw:
-        raise entry.refuse("'target' is missing")
+    raw = entry.fields(LONG_SYNTAX, required="target")
     return VolumeUse({"type": "volume", **raw}, entry)
 
 

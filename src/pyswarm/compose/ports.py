@@ -64,9 +64,7 @@ def _identity(port: PortConfig) -> tuple[Any, ...]:
 def _parse_port(entry: Entry) -> tuple[PortConfig, ...]:
     if entry.value.__class__ is ScalarNode:
         return _parse_short_syntax(entry)
-    raw = entry.fields(LONG_SYNTAX)
-    if "target" not in raw:
-        raise entry.refuse("'target' is missing")
+    raw = entry.fields(LONG_SYNTAX, required="target")
     if "host_ip" in raw:
         _warn_of_address(entry, raw["host_ip"])
     return (

@@ -27,11 +27,6 @@ def _external(entry: Entry) -> Any:
     return entry.fields({"name": name}).get("name", True)
 
 
-def _addresses(entry: Entry) -> tuple[IPAMConfig, ...]:
-    configs = [item.attempt(_address) for item in entry.entries()]
-    return tuple(config for config in configs if config is not None)
-
-
 def _address(entry: Entry) -> IPAMConfig:
     raw = entry.fields(IPAM_CONFIG)
     return IPAMConfig(
@@ -65,7 +60,7 @@ NETWORK: Keys = {
         "address management settings",
         {
             "driver": Key(text, "the IPAM driver"),
-            "config": Key(_addresses, "the subnets"),
+            "config": Key(lambda entry: entry.each(_address), "the subnets"),
             "options": Key(labels, "driver options", merge_by_name),
         },
     ),
@@ -131,20 +126,16 @@ def resource_section(keys: Keys, kind: str) -> Key:
         return {key: raw or {"entry": entry.at(key)} for key, raw in resources.items()}
 
     def merge(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
-        result = dict(old)
+        result, stored_keys = dict(old), {**keys, "entry": IgnoredKey()}
         for key, raw in new.items():
             before = old.get(key)
             is_replaced = before is None or bool(raw.get("external")) != bool(
                 before.get("external")
             )
-            result[key] = raw if is_replaced else _merge_resource(keys, before, raw)
+            result[key] = raw if is_replaced else merge_values(stored_keys, old[key], raw)
         return result
 
     return Key(read, f"the {kind}s that services can refer to", merge, keys)
-
-
-def _merge_resource(keys: Keys, old: Any, new: dict[str, Any]) -> dict[str, Any]:
-    return merge_values({**keys, "entry": IgnoredKey()}, old, new)
 
 
 def resolve_resources(raw: Mapping[str, dict[str, Any]], stack: str) -> dict[str, SharedResource]:

@@ -185,15 +185,18 @@ FILE_USE: Keys = {
 }
 
 
-def _networks(entry: Entry) -> dict[str, ObjectUse]:
+def _named_uses(entry: Entry, read: Callable[[Entry], dict[str, Any]]) -> dict[str, ObjectUse]:
+    """Read a list of names, or a mapping from names to the options that ``read`` parses."""
     if entry.value.__class__ is MappingNode:
         return {
-            key: ObjectUse(
-                key, {} if child.is_null else child.attempt(_network_use, {}) or {}, child
-            )
+            key: ObjectUse(key, {} if child.is_null else read(child), child)
             for key, child in entry.named().items()
         }
     return {text(item): ObjectUse(text(item), {}, item) for item in entry.entries()}
+
+
+def _networks(entry: Entry) -> dict[str, ObjectUse]:
+    return _named_uses(entry, lambda child: child.attempt(_network_use) or {})
 
 
 def _network_use(entry: Entry) -> dict[str, Any]:
@@ -201,20 +204,13 @@ def _network_use(entry: Entry) -> dict[str, Any]:
 
 
 def _file_uses(entry: Entry) -> tuple[ObjectUse, ...]:
-    uses = []
-    for item in entry.entries():
-        is_name = item.value.__class__ is ScalarNode
-        raw = {"source": text(item)} if is_name else item.attempt(_file_use)
-        if raw is not None:
-            uses.append(ObjectUse(raw["source"], raw, item))
-    return tuple(uses)
+    return entry.each(_file_use)
 
 
-def _file_use(entry: Entry) -> dict[str, Any]:
-    raw = entry.fields(FILE_USE)
-    if "source" not in raw:
-        raise entry.refuse("'source' is missing")
-    return raw
+def _file_use(entry: Entry) -> ObjectUse:
+    is_name = entry.value.__class__ is ScalarNode
+    raw = {"source": text(entry)} if is_name else entry.fields(FILE_USE, required="source")
+    return ObjectUse(raw["source"], raw, entry)
 
 
 def _merge_file_uses(
@@ -236,12 +232,7 @@ DEPENDENCY: dict[str, Callable[[Any], Any]] = {
 
 def depends_on(entry: Entry) -> dict[str, ObjectUse]:
     """Read the services to wait for, each with its condition."""
-    if entry.value.__class__ is MappingNode:
-        return {
-            key: ObjectUse(key, {} if child.is_null else child.fields(DEPENDENCY), child)
-            for key, child in entry.named().items()
-        }
-    return {text(item): ObjectUse(text(item), {}, item) for item in entry.entries()}
+    return _named_uses(entry, lambda child: child.fields(DEPENDENCY))
 
 
 # -- the keys
@@ -282,9 +273,7 @@ EXTENDS: Keys = {
 
 def _extends(entry: Entry) -> ObjectUse:
     is_name = entry.value.__class__ is ScalarNode
-    raw = {"service": name(entry)} if is_name else entry.fields(EXTENDS)
-    if "service" not in raw:
-        raise entry.refuse("'service' is missing")
+    raw = {"service": name(entry)} if is_name else entry.fields(EXTENDS, required="service")
     return ObjectUse(raw["service"], raw, entry)
 
 

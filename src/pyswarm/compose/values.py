@@ -14,6 +14,7 @@ from pyswarm._base.document import MappingNode, ScalarNode
 from pyswarm.compose.entry import Entry
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.parse import parse_bytes, parse_cpus, parse_duration
+from pyswarm.model.strings import show_float
 from pyswarm.model.value import INT_MAX
 
 _part = re.compile(
@@ -61,7 +62,6 @@ def split_words(text: str) -> tuple[str, ...]:
 
 _digits = re.compile(r"\+?[0-9]{1,18}")
 INTEGER_MAX = (1 << 64) - 1  # Go reads larger integers as floats
-EXPONENT_FROM = 6  # digits before the point from which Go writes a float with an exponent
 
 
 def text(entry: Entry) -> str:
@@ -97,29 +97,8 @@ def go_string(entry: Entry) -> str | None:
     if isinstance(value, bool):
         return str(value).lower()
     if isinstance(value, float) or abs(value) > INTEGER_MAX:
-        return go_float(float(value))
+        return show_float(float(value))
     return str(value)
-
-
-def go_float(value: float) -> str:
-    """Format a float like Go's ``%v``: with an exponent below 1e-4 and from 1e6 on."""
-    digits, _, exponent = f"{value!r}".partition("e")
-    sign = "-" if digits.startswith("-") else ""
-    integer_digits, _, part = digits.lstrip("-").partition(".")
-    part = "" if part == "0" else part
-    shift = len(integer_digits) + int(exponent or 0)  # where the point is, from the first digit
-    digits = (integer_digits + part).lstrip("0")
-    shift -= len(integer_digits + part) - len(digits)
-    digits = digits.rstrip("0")
-    if not digits:
-        return f"{sign}0"
-    if -4 < shift <= EXPONENT_FROM:
-        if shift <= 0:
-            return f"{sign}0.{'0' * -shift}{digits}"
-        rest = digits[shift:]
-        return sign + digits[:shift].ljust(shift, "0") + (f".{rest}" if rest else "")
-    rest = f".{digits[1:]}" if digits[1:] else ""
-    return f"{sign}{digits[0]}{rest}e{'-' if shift < 1 else '+'}{abs(shift - 1):02}"
 
 
 def pairs(entry: Entry) -> dict[str, str | None]:

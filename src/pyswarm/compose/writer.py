@@ -13,7 +13,7 @@ from typing import Any
 
 from pyswarm.compose.deploy import memory
 from pyswarm.compose.entry import OWN_PREFIX
-from pyswarm.compose.files import FILE, ProjectFiles
+from pyswarm.compose.files import FILE, SECTIONS, ProjectFiles
 from pyswarm.compose.keys import Key, Keys
 from pyswarm.compose.mounts import LONG_SYNTAX, VolumeUse, tmpfs_mode
 from pyswarm.compose.security import SecurityOption
@@ -23,13 +23,11 @@ from pyswarm.model.resources import GenericResource
 from pyswarm.model.specs import IPAMConfig, PortConfig, Preference, RestartPolicy, Ulimit
 from pyswarm.model.states import RestartCondition
 
-RESOURCE_SECTIONS = ("networks", "volumes", "secrets", "configs")
-
 
 def merged_document(project: ProjectFiles) -> dict[str, Any]:
     """Return the merged files as plain data."""
     written: dict[str, Any] = {}
-    for kind in ("services", *RESOURCE_SECTIONS):
+    for kind in SECTIONS:
         keys = SERVICE if kind == "services" else FILE[kind].keys  # type: ignore[union-attr]
         resources = project.raw.get(kind, {})
         if resources:

@@ -54,3 +54,13 @@ def printable_document(text: str) -> str:
 def go_quote(text: str) -> str:
     """Quote a word for one of Docker's messages, like Go's ``%q``."""
     return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
+
+
+def show_float(value: float) -> str:
+    """Format a float as Go does: shortest form, with an exponent below 1e-4 and from 1e6 on."""
+    if value != value or abs(value) == float("inf"):
+        return {"inf": "+Inf", "-inf": "-Inf"}.get(repr(value), "NaN")
+    if value == 0 or 1e-4 <= abs(value) < 1e6:
+        return repr(value).removesuffix(".0")
+    digits = repr(abs(value)).partition("e")[0].replace(".", "").strip("0")
+    return f"{value:.{len(digits) - 1}e}"

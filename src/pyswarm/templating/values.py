@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from pyswarm.errors import TemplateFailure
+from pyswarm.model.strings import show_float
 from pyswarm.templating.lexer import go_quote
 
 
@@ -96,13 +97,3 @@ def show_nested(value: object) -> str:
         case Sequence():
             return "[" + " ".join(map(show_nested, value)) + "]"
     raise TemplateFailure(f"can't print a value of type {type(value).__name__}")
-
-
-def show_float(value: float) -> str:
-    """Format a float as Go does: shortest form, with an exponent below 1e-4 and from 1e6 on."""
-    if value != value or abs(value) == float("inf"):
-        return {"inf": "+Inf", "-inf": "-Inf"}.get(repr(value), "NaN")
-    if value == 0 or 1e-4 <= abs(value) < 1e6:
-        return repr(value).removesuffix(".0")
-    digits = repr(abs(value)).partition("e")[0].replace(".", "").strip("0")
-    return f"{value:.{len(digits) - 1}e}"
