@@ -19,8 +19,8 @@ do not sleep: they wait for lines that a task prints.
 from __future__ import annotations
 
 import os
-from collections.abc import Awaitable, Callable, Iterable
-from contextlib import aclosing
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import aclosing, contextmanager, suppress
 
 import attrs
 import trio
@@ -84,6 +84,14 @@ CHECK_SECONDS_MAX = 120.0
 
 MakeExecutor = Callable[[], Executor]
 """A function that returns a new executor for one check."""
+
+
+@contextmanager
+def expecting(expected: type[Exception], failure: str) -> Iterator[None]:
+    """Fail with the message ``failure`` unless the block raises ``expected``."""
+    with suppress(expected):
+        yield
+        raise AssertionError(failure)
 
 
 @attrs.define
@@ -158,11 +166,8 @@ class Bench:
 
     async def gone(self, id: str) -> None:
         """Check that the executor has forgotten the task."""
-        try:
+        with expecting(TaskGone, f"task {id} should be unknown: expected TaskGone"):
             await self.executor.wait(id)
-        except TaskGone:
-            return
-        raise AssertionError(f"task {id} should be unknown: expected TaskGone")
 
 
 Check = Callable[[Bench], Awaitable[None]]
@@ -213,22 +218,16 @@ async def refuses_what_it_cannot_give(bench: Bench) -> None:
         Mount("/mnt", "/no/such/directory", type=MountType.BIND),
     ):
         container = attrs.evolve(bench.behaviours.exits(0), mounts=(mount,))
-        try:
+        with expecting(TaskRejected, f"expected TaskRejected for {mount}"):
             await bench.executor.prepare(bench.task(container))
-        except TaskRejected:
-            continue
-        raise AssertionError(f"expected TaskRejected for {mount}")
 
 
 async def knows_what_it_does_not_have(bench: Bench) -> None:
     """Check that an unknown task raises ``TaskGone``, except in ``remove``."""
     executor = bench.executor
     for operation in (executor.start, executor.wait, executor.shutdown, executor.terminate):
-        try:
+        with expecting(TaskGone, f"{operation.__name__} of an unknown task: expected TaskGone"):
             await operation("nosuchtask")
-        except TaskGone:
-            continue
-        raise AssertionError(f"{operation.__name__} of an unknown task: expected TaskGone")
     await executor.remove("nosuchtask")
 
 
@@ -351,11 +350,8 @@ async def removes_everything(bench: Bench) -> None:
     for _ in range(2):
         await bench.executor.remove(id)
     await bench.gone(id)
-    try:
+    with expecting(TaskGone, "the log of a removed task: expected TaskGone"):
         [line async for line in bench.executor.logs(id)]
-    except TaskGone:
-        return
-    raise AssertionError("the log of a removed task: expected TaskGone")
 
 
 async def hands_over_the_environment(bench: Bench) -> None:

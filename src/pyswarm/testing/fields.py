@@ -42,14 +42,9 @@ def _bind(*, read_only: bool = False, **options: object) -> dict[str, object]:
     return {"mounts": (mount,)}
 
 
-def _volume(**options: object) -> dict[str, object]:
+def _volume(name: str = "vol", **options: object) -> dict[str, object]:
     mount_options = VolumeOptions(**options)  # type: ignore[arg-type]
-    return {"mounts": (Mount("/mnt", "vol", volume=mount_options),)}
-
-
-def _volume_with_driver_options() -> dict[str, object]:
-    options = VolumeOptions(driver_options={"type": "tmpfs", "device": "tmpfs"})
-    return {"mounts": (Mount("/mnt", "mounted", volume=options),)}
+    return {"mounts": (Mount("/mnt", name, volume=mount_options),)}
 
 
 def _tmpfs(**options: object) -> dict[str, object]:
@@ -105,7 +100,9 @@ SAMPLES: Mapping[str, dict[str, object]] = {
     "mounts.volume.no_copy": _volume(no_copy=True),
     "mounts.volume.labels": _volume(labels={"a": "b"}),
     "mounts.volume.driver": _volume(driver="local"),
-    "mounts.volume.driver_options": _volume_with_driver_options(),
+    "mounts.volume.driver_options": _volume(
+        "mounted", driver_options={"type": "tmpfs", "device": "tmpfs"}
+    ),
     "mounts.volume.subpath": _volume(subpath="."),
     "mounts.tmpfs.size_bytes": _tmpfs(size_bytes=4096),
     "mounts.tmpfs.mode": _tmpfs(mode=0o700),

@@ -31,7 +31,7 @@ from pyswarm.model.engine import Command
 from pyswarm.model.resources import GenericResource
 from pyswarm.model.specs import ContainerSpec, Mount, Ulimit, VolumeOptions
 from pyswarm.model.states import MountType
-from pyswarm.testing.executors import Bench, Check, ShellBehaviours
+from pyswarm.testing.executors import Bench, Check, ShellBehaviours, expecting
 from pyswarm.testing.fields import treats_fields_as_declared
 
 __all__ = [
@@ -220,11 +220,8 @@ async def takes_signals(bench: Bench) -> None:
     await bench.line(id, "ready")
     executor.signal(id, "SIGUSR1")
     await bench.line(id, "heard")
-    try:
+    with expecting(TaskRejected, "sent an unknown signal: expected TaskRejected"):
         executor.signal(id, "SIGNONE")
-    except TaskRejected:
-        return
-    raise AssertionError("sent an unknown signal: expected TaskRejected")
 
 
 async def manages_volumes(bench: Bench) -> None:
@@ -238,18 +235,12 @@ async def manages_volumes(bench: Bench) -> None:
     assert created.labels == {"for": "kit"}
     id = await bench.start(_shell(bench, "sleep 1000", mounts=(Mount("/data", "kit-managed"),)))
     assert "kit-managed" in executor.volumes_in_use
-    try:
+    with expecting(FailedPrecondition, "removed a volume in use: expected FailedPrecondition"):
         await executor.remove_volume("kit-managed")
-    except FailedPrecondition:
-        await executor.remove(id)
-    else:
-        raise AssertionError("removed a volume in use: expected FailedPrecondition")
+    await executor.remove(id)
     await executor.remove_volume("kit-managed")
-    try:
+    with expecting(NotFound, "removed a volume twice: expected NotFound"):
         await executor.remove_volume("kit-managed")
-    except NotFound:
-        return
-    raise AssertionError("removed a volume twice: expected NotFound")
 
 
 async def attaches_to_what_runs(bench: Bench) -> None:
@@ -271,11 +262,8 @@ async def attaches_to_what_runs(bench: Bench) -> None:
         await _read(streams)
         assert await streams.wait() == 3
         streams.close()
-        try:
+        with expecting(TaskFailed, "attached to a task that has ended: expected TaskFailed"):
             await executor.attach(id)
-        except TaskFailed:
-            continue
-        raise AssertionError("attached to a task that has ended: expected TaskFailed")
 
 
 async def _read(streams: Execution, until: bytes = b"") -> bytes:
@@ -313,11 +301,8 @@ async def copies_files(bench: Bench) -> None:
             anext(executor.copy_out(id, missing)),
             executor.copy_in(id, missing, received),
         ):
-            try:
+            with expecting(NotFound, f"{missing} does not exist: expected NotFound"):
                 await copied
-            except NotFound:
-                continue
-            raise AssertionError(f"{missing} does not exist: expected NotFound")
     await executor.terminate(id)
 
 

@@ -12,9 +12,8 @@ import trio
 
 from pyswarm._base.env import Clock
 from pyswarm._core.docker_api.host_info import HostInfo
-from pyswarm.model import NodeDescription
+from pyswarm.model import NANO, NodeDescription
 
-NANO = 1_000_000_000
 UNIFIED_CGROUPS = Path("/sys/fs/cgroup/cgroup.controllers")  # only cgroups v2 have this file
 
 

@@ -28,6 +28,7 @@ from pyswarm._api.docker_server.engine_events import engine_events
 from pyswarm._api.docker_server.translation import VersionTranslator
 from pyswarm._core.docker_api.errors import answer_to, failure
 from pyswarm._core.docker_api.messages import Response
+from pyswarm._core.docker_api.rendering import json_response
 from pyswarm._core.docker_api.versions import MAX_VERSION, MIN_VERSION, format_version
 from pyswarm._io.docker_client.engine import EngineClient, EngineRefusal, fields, items
 from pyswarm._io.ioutil.errorgroups import run_alongside
@@ -164,9 +165,9 @@ class EngineRelay:
             if isinstance(swarm_answer, Streaming):
                 return swarm_answer if parts != ["events"] else self._events(swarm_answer, target)
             if (method, parts, swarm_answer.status) == ("GET", ["info"], 200):
-                return _json(await self._info(json.loads(swarm_answer.body)))
+                return json_response(await self._info(json.loads(swarm_answer.body)))
             if (method, parts) == ("GET", ["version"]):
-                return _json(_with_own_versions(await self._client.ask("GET", "/version")))
+                return json_response(_with_own_versions(await self._client.ask("GET", "/version")))
             return swarm_answer
         except SwarmError as error:
             return _error_response(error)
@@ -314,10 +315,6 @@ def _error_response(error: SwarmError) -> Response:
     if isinstance(error, EngineRefusal):
         return failure(error.status, error.message)
     return answer_to(error)
-
-
-def _json(value: Any) -> Response:
-    return Response(200, json.dumps(value).encode())
 
 
 def _with_own_versions(engine: dict[str, Any]) -> dict[str, Any]:

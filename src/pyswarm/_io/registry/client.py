@@ -18,6 +18,7 @@ import ssl
 from base64 import b64encode, urlsafe_b64decode
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from http import HTTPStatus
 from ipaddress import ip_address, ip_network
 from re import compile as pattern
@@ -210,15 +211,12 @@ class RegistryClient:
         credentials = Credentials.parse(auth)
         host = HUB_ADDRESS if server in HUB_NAMES else server
         is_insecure = self._is_insecure(host)
-
-        async def ask(url: str) -> str:
-            return await self._login(url, credentials, is_insecure)
-
+        ask = partial(self._login, credentials, is_insecure)
         with trio.move_on_after(self._timeout_s):
             return await _over_tls_first(ask, f"{host}/v2/", is_insecure)
         raise Unavailable(f'Get "https://{host}/v2/": context deadline exceeded')
 
-    async def _login(self, url: str, credentials: Credentials, is_insecure: bool) -> str:
+    async def _login(self, credentials: Credentials, is_insecure: bool, url: str) -> str:
         request = _RegistryRequest(
             credentials, self._context(url, is_insecure), is_insecure, offline=True
         )
@@ -272,6 +270,7 @@ class _RegistryRequest:
         self._credentials = credentials
         self._tls = tls
         self._is_insecure = is_insecure
+        self._fetch = partial(fetch, tls=tls, may_be_plain=is_insecure)
         self._scope = scope
         self._offline = offline
 
@@ -294,10 +293,7 @@ class _RegistryRequest:
         credentials = self._credentials
         if credentials.registry_token:
             headers["Authorization"] = f"Bearer {credentials.registry_token}"
-        tls, may_be_plain = self._tls, self._is_insecure
-        answer = await fetch(
-            url, method=method, headers=headers, tls=tls, may_be_plain=may_be_plain
-        )
+        answer = await self._fetch(url, method=method, headers=headers)
         if answer.status != 401 or answer.foreign_url or "Authorization" in headers:
             return answer
         scheme, _, rest = answer.headers.get("www-authenticate", "").partition(" ")
@@ -310,7 +306,7 @@ class _RegistryRequest:
             headers["Authorization"] = f"Bearer {token}"
         else:
             return answer
-        return await fetch(url, method=method, headers=headers, tls=tls, may_be_plain=may_be_plain)
+        return await self._fetch(url, method=method, headers=headers)
 
     async def _token(self, challenge: dict[str, str]) -> str:
         answer = await self._request_token(challenge)
@@ -334,20 +330,18 @@ class _RegistryRequest:
         if credentials.identity_token:
             form = {**query, "grant_type": "refresh_token", "client_id": "pyswarm"}
             form["refresh_token"] = credentials.identity_token
-            return await fetch(
+            return await self._fetch(
                 realm,
                 method="POST",
                 headers={"Content-Type": "application/x-www-form-urlencoded"},
                 body=urlencode(form).encode(),
-                tls=self._tls,
-                may_be_plain=self._is_insecure,
             )
         if self._offline:
             query |= {"offline_token": "true", "client_id": LOGIN_CLIENT}
             query["account"] = credentials.username
         url = f"{realm}{'&' if '?' in realm else '?'}{urlencode(query)}"
         basic = {"Authorization": credentials.basic} if credentials.basic else {}
-        return await fetch(url, headers=basic, tls=self._tls, may_be_plain=self._is_insecure)
+        return await self._fetch(url, headers=basic)
 
 
 def _reason(status: int) -> str:

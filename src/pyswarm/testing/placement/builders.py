@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import TypedDict, Unpack
 
+from pyswarm._base.arguments import as_tuple
 from pyswarm.errors import InvalidArgument, NotFound
 from pyswarm.model import Node, ServiceSpec
 from pyswarm.scheduler import NodeKeys as NodeKeys, parse_plan, ready_node
@@ -66,7 +67,7 @@ def select(among: Collection[Node], where: Where) -> list[Node]:
     node."""
     if not isinstance(where, Mapping):
         by_id: dict[str, Node] = {}
-        for name in [where] if isinstance(where, str) else where:
+        for name in as_tuple(where):
             named = {node.id: node for node in among if name in (node.hostname, node.id)}
             if not named:
                 known = (node.hostname or node.id for node in among)
@@ -76,7 +77,7 @@ def select(among: Collection[Node], where: Where) -> list[Node]:
     selected = list(among)
     for label, wanted in where.items():
         values = label_values(among, label)
-        strings = [*map(_text, wanted if _is_several(wanted) else [wanted])]  # type: ignore[arg-type]
+        strings = [*map(_text, as_tuple(wanted))]
         if not strings:
             raise InvalidArgument(f"the list of values for the label {label!r} is empty")
         for text in strings:
@@ -93,10 +94,6 @@ def describe(where: Where) -> str:
     if isinstance(where, Mapping):
         return ", ".join(f"{key}={value}" for key, value in where.items())
     return where if isinstance(where, str) else ", ".join(where)
-
-
-def _is_several(value: object) -> bool:
-    return isinstance(value, Iterable) and not isinstance(value, str)
 
 
 def _text(value: object) -> str:

@@ -10,6 +10,7 @@ from typing import Unpack
 
 import attrs
 
+from pyswarm._base.arguments import as_tuple
 from pyswarm._base.document import read_document
 from pyswarm._base.document.composer import refusal
 from pyswarm._base.document.reader import SIZE_MAX, decode, refuse_comments
@@ -77,9 +78,7 @@ def load(
 
 
 def _paths(files: File | Sequence[File]) -> list[str]:
-    return [
-        os.fspath(path) for path in ([files] if isinstance(files, str | os.PathLike) else files)
-    ]
+    return [os.fspath(path) for path in as_tuple(files, str | os.PathLike)]
 
 
 def _contents(path: File) -> bytes:

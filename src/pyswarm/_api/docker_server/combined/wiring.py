@@ -78,10 +78,9 @@ class Wiring:
         known = list(manager.store.networks() if manager else node.machine.agent.networks)
         known = [network for network in known if PREDEFINED_LABEL not in network.spec.labels]
         named = [network for network in known if network.spec.name == reference]
-        return next(
-            iter(named or [network for network in known if _matches_reference(network, reference)]),
-            None,
-        )
+        is_prefix = len(reference) >= ID_PREFIX_MIN
+        by_id = [network for network in known if is_prefix and network.id.startswith(reference)]
+        return next(iter(named or by_id), None)
 
     async def resolve(self, reference: str) -> tuple[str, bool]:
         """Return a network's name, and whether it is an overlay network. A worker knows only the
@@ -252,11 +251,6 @@ class Wiring:
 
 def _endpoints(details: Mapping[str, Any] | None) -> Mapping[str, Any]:
     return fields(details, "NetworkSettings", "Networks")
-
-
-def _matches_reference(network: Network, reference: str) -> bool:
-    is_prefix = len(reference) >= ID_PREFIX_MIN and network.id.startswith(reference)
-    return is_prefix or network.spec.name == reference
 
 
 def _attached_networks(
