@@ -5,7 +5,7 @@ A token, key, address or name from a file or from command output often ends with
 environments and paths stay as they are, since white space can be part of them.
 
 Specs, task errors and logs may contain any character. :func:`printable` is applied wherever they
-become a line for a terminal or a log file.
+become a line for a terminal or a log file. Docker's messages and templates show values as Go does.
 """
 
 from __future__ import annotations
@@ -51,9 +51,28 @@ def printable_document(text: str) -> str:
     )
 
 
+# -- values as Go formats them
+
+_ESCAPES = {"\n": "\\n", "\t": "\\t", "\r": "\\r", '"': '\\"', "\\": "\\\\"}
+_ESCAPES |= {"\a": "\\a", "\b": "\\b", "\f": "\\f", "\v": "\\v"}
+
+
 def go_quote(text: str) -> str:
-    """Quote a word for one of Docker's messages, like Go's ``%q``."""
-    return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
+    """Quote a string like Go's ``%q``."""
+    return '"' + "".join(map(_quoted, text)) + '"'
+
+
+def _quoted(character: str) -> str:
+    if character in _ESCAPES:
+        return _ESCAPES[character]
+    number = ord(character)
+    if 0xDC80 <= number <= 0xDCFF:  # a byte that was not valid UTF-8
+        return f"\\x{number - 0xDC00:02x}"
+    if character.isprintable():
+        return character
+    if number < 0x80:
+        return f"\\x{number:02x}"
+    return f"\\u{number:04x}" if number < 0x10000 else f"\\U{number:08x}"
 
 
 def show_float(value: float) -> str:

@@ -84,6 +84,11 @@ def _count(place: Place) -> int:
     return place.number(COUNT_MAX)
 
 
+def _parsed(place: Place, parse: Callable[[Any], T]) -> T:
+    """Convert a value by a parser of the model, which rejects values of other types itself."""
+    return place.parse(parse)
+
+
 def _amount(parse: Callable[[Any], int]) -> Callable[[Place], int]:
     def read(place: Place) -> int:
         amount = place.parse(parse)
@@ -152,7 +157,7 @@ def _constraint(place: Place) -> str:
 
 
 def _preference(place: Place) -> Preference:
-    preference = place.parse(parse_preference)
+    preference = _parsed(place, parse_preference)
     if level_of(preference) is None:
         raise place.wrong("spread=node.labels.KEY or spread=engine.labels.KEY")
     return preference
@@ -179,7 +184,7 @@ TASK_KEYS: dict[str, Callable[[Place], Any]] = {
     "reserve_cpu": _checked(_amount(parse_cpus)),
     "reserve_memory": _checked(_amount(parse_bytes)),
     "generic": _reservation,
-    "ports": lambda place: [port for item in place.items() for port in item.parse(parse_ports)],
+    "ports": lambda place: [port for item in place.items() for port in _parsed(item, parse_ports)],
 }
 EXISTING_KEYS: dict[str, Callable[[Place], Any]] = {
     "service": Place.text,
@@ -194,7 +199,7 @@ SERVICE_KEYS: dict[str, Callable[[Place], Any]] = {
     "constraints": _each(_constraint),
     "preferences": _each(_preference),
     "max_replicas_per_node": _count,
-    "platforms": _each(lambda place: place.parse(parse_platform)),
+    "platforms": _each(lambda place: _parsed(place, parse_platform)),
     "log_driver": Place.text,
     "volume_drivers": Place.texts,
     "network_drivers": Place.texts,
@@ -225,7 +230,7 @@ NODE_KEYS: dict[str, Callable[[Place], Any]] = {
     "arch": Place.text,
     "addr": _address,
     "plugins": _each(_plugin),
-    "taints": _each(lambda place: TAINT_PREFIX + place.parse(taint_name)),
+    "taints": _each(lambda place: TAINT_PREFIX + _parsed(place, taint_name)),
     "generic": _offer,
 }
 TOP_KEYS: dict[str, Callable[[Place], Any]] = {

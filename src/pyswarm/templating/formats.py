@@ -11,7 +11,8 @@ import re
 from collections.abc import Callable, Sequence
 
 from pyswarm.errors import TemplateFailure
-from pyswarm.templating.lexer import go_quote, unicode_name
+from pyswarm.model.strings import go_quote
+from pyswarm.templating.lexer import unicode_name
 from pyswarm.templating.values import show_nested, type_of
 
 WIDTH_MAX = 10_000  # Go allows a million; host names and variables need far less

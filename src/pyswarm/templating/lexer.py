@@ -15,6 +15,7 @@ from collections.abc import Generator, Iterator
 import attrs
 
 from pyswarm.errors import TemplateError
+from pyswarm.model.strings import go_quote
 from pyswarm.templating.errors import line_and_column
 
 SPACES = " \t\r\n"
@@ -44,28 +45,6 @@ class Token:
             return f"<{self.text}>"
         shown = self.text if len(self.text) <= 10 else self.text[:10]
         return go_quote(shown) + ("..." if len(self.text) > 10 else "")
-
-
-_ESCAPES = {"\n": "\\n", "\t": "\\t", "\r": "\\r", '"': '\\"', "\\": "\\\\"}
-_ESCAPES |= {"\a": "\\a", "\b": "\\b", "\f": "\\f", "\v": "\\v"}
-
-
-def go_quote(text: str) -> str:
-    """Quote a string like Go's ``%q``."""
-    return '"' + "".join(map(_quoted, text)) + '"'
-
-
-def _quoted(character: str) -> str:
-    if character in _ESCAPES:
-        return _ESCAPES[character]
-    number = ord(character)
-    if 0xDC80 <= number <= 0xDCFF:  # a byte that was not valid UTF-8
-        return f"\\x{number - 0xDC00:02x}"
-    if character.isprintable():
-        return character
-    if number < 0x80:
-        return f"\\x{number:02x}"
-    return f"\\u{number:04x}" if number < 0x10000 else f"\\U{number:08x}"
 
 
 class Lexer:

@@ -11,8 +11,9 @@ import re
 from collections.abc import Callable, Collection
 
 from pyswarm.errors import TemplateError
+from pyswarm.model.strings import go_quote
 from pyswarm.templating import syntax
-from pyswarm.templating.lexer import UNSUPPORTED, Lexer, Token, go_quote
+from pyswarm.templating.lexer import UNSUPPORTED, Lexer, Token
 
 BLOCKS_MAX = 16  # the maximum nesting of blocks; Python allows 20 nested loops
 BRANCHES_MAX = 64  # the most `else if` branches of a block; each is nested in the previous branch

@@ -21,8 +21,8 @@ from pyswarm.errors import TemplateError, TemplateFailure
 from pyswarm.model import ContainerSpec, Mount, Task, replace
 from pyswarm.model.labels import Labels
 from pyswarm.model.objects import NodeDescription
+from pyswarm.model.strings import go_quote
 from pyswarm.templating.engine import Lookup, check, expand
-from pyswarm.templating.lexer import go_quote
 from pyswarm.templating.values import Struct
 
 DRIVER = "golang"

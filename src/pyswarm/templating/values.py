@@ -10,8 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from pyswarm.errors import TemplateFailure
-from pyswarm.model.strings import show_float
-from pyswarm.templating.lexer import go_quote
+from pyswarm.model.strings import go_quote, show_float
 
 
 class Struct:

@@ -18,9 +18,8 @@ from pyswarm._core.docker_api.bodies import (
     Map,
     Struct,
 )
-from pyswarm._core.docker_api.convert.parts import nonnull, omitempty
+from pyswarm._core.docker_api.convert.parts import omitempty
 from pyswarm._core.docker_api.convert.shapes import DRIVER
-from pyswarm._core.docker_api.convert.tasks import show_log_driver
 from pyswarm._core.docker_api.errors import Refused
 from pyswarm._core.docker_api.rendering import nanoseconds
 from pyswarm.model import CAConfig, ExternalCA, LogDriver, RaftSettings, SwarmSpec
@@ -156,7 +155,7 @@ def spec_json(spec: SwarmSpec) -> dict[str, Any]:
         },
         "Dispatcher": {"HeartbeatPeriod": nanoseconds(spec.heartbeat_period)},
         "CAConfig": _ca_json(spec.ca),
-        "TaskDefaults": nonnull(LogDriver=show_log_driver(spec.default_log_driver)),
+        "TaskDefaults": _defaults_json(spec.default_log_driver),
         "EncryptionConfig": {"AutoLockManagers": spec.autolock},
     }
 
@@ -176,3 +175,10 @@ def _ca_json(ca: CAConfig) -> dict[str, Any]:
     if ca.force_rotate:
         document["ForceRotate"] = ca.force_rotate
     return document
+
+
+def _defaults_json(driver: LogDriver | None) -> dict[str, Any]:
+    if driver is None:
+        return {}
+    options = {"Options": dict(driver.options)} if driver.options else {}
+    return {"LogDriver": {"Name": driver.name, **options}}
