@@ -19,8 +19,8 @@ do not sleep: they wait for lines that a task prints.
 from __future__ import annotations
 
 import os
-from collections.abc import Awaitable, Callable, Iterable, Iterator
-from contextlib import aclosing, contextmanager, suppress
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import aclosing
 
 import attrs
 import trio
@@ -41,6 +41,7 @@ from pyswarm.model.objects import Task
 from pyswarm.model.specs import ContainerSpec, Mount, TaskSpec, VolumeOptions
 from pyswarm.model.states import MountType, TaskState
 from pyswarm.testing.behaviours import Behaviours, CallableBehaviours, ShellBehaviours
+from pyswarm.testing.expected_errors import expecting
 
 __all__ = [
     "CHECK_SECONDS_MAX",
@@ -84,14 +85,6 @@ CHECK_SECONDS_MAX = 120.0
 
 MakeExecutor = Callable[[], Executor]
 """A function that returns a new executor for one check."""
-
-
-@contextmanager
-def expecting(expected: type[Exception], failure: str) -> Iterator[None]:
-    """Fail with the message ``failure`` unless the block raises ``expected``."""
-    with suppress(expected):
-        yield
-        raise AssertionError(failure)
 
 
 @attrs.define

@@ -31,7 +31,8 @@ from pyswarm.model.engine import Command
 from pyswarm.model.resources import GenericResource
 from pyswarm.model.specs import ContainerSpec, Mount, Ulimit, VolumeOptions
 from pyswarm.model.states import MountType
-from pyswarm.testing.executors import Bench, Check, ShellBehaviours, expecting
+from pyswarm.testing.executors import Bench, Check, ShellBehaviours
+from pyswarm.testing.expected_errors import expecting
 from pyswarm.testing.fields import treats_fields_as_declared
 
 __all__ = [
