@@ -62,7 +62,7 @@ class Agent:
         self.node_id = node_id
         self._reporter = Reporter()
         self._session = AgentSession(description, rng.child("session"))
-        self._worker = Worker(description, saved or {}, self._reporter.add)
+        self._worker = Worker(description, saved or {}, self._reporter)
         self._stopping = False
         self._stopped = False
 

@@ -51,12 +51,6 @@ class Dependencies:
     def keys(self) -> tuple[tuple[str, str], ...]:
         return tuple(self._by_key)
 
-    def clear(self) -> None:
-        self._by_key.clear()
-
-    def __len__(self) -> int:
-        return len(self._by_key)
-
     def files_of(self, task: Task) -> tuple[FileSource, ...]:
         """Return the files that ``task`` needs. Raises :class:`TaskRejected` if one is missing."""
         files = [

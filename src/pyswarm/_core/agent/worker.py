@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Iterator, Mapping
-from typing import Protocol
 
 import attrs
 
@@ -45,6 +44,7 @@ from pyswarm._core.agent.progress import (
     with_progress,
     with_temporary_error,
 )
+from pyswarm._core.agent.reporter import Reporter
 from pyswarm.errors import SwarmError, TaskFailed, TaskGone, TaskRejected, TemporaryFailure
 from pyswarm.model.backoff import NODE_RESTARTED
 from pyswarm.model.limits import KEEP_OUTPUT
@@ -60,12 +60,6 @@ FILES_TIMEOUT_SECONDS = 20.0
 
 LONG_OPERATIONS = (Operation.PREPARE, Operation.START)
 """Operations that can take long, and so report their progress."""
-
-
-class Report(Protocol):
-    """Called with a task's new status, or with None when the task is no longer reported."""
-
-    def __call__(self, task_id: str, status: TaskStatus | None, is_brief: bool = False) -> None: ...
 
 
 @attrs.define(eq=False)
@@ -94,14 +88,14 @@ class LocalTask:
 
 
 class Worker:
-    """All tasks of this node. ``report`` is called with each status that the leader should get."""
+    """All tasks of this node. ``reporter`` gets each status that the leader should get."""
 
     def __init__(
-        self, description: NodeDescription, saved: Mapping[str, SavedTask], report: Report
+        self, description: NodeDescription, saved: Mapping[str, SavedTask], reporter: Reporter
     ) -> None:
         self.description = description
         self.dependencies: Dependencies = Dependencies()
-        self._report = report
+        self._reporter = reporter
         self._tasks = {
             id: LocalTask(kept.task, kept.status, resumed=True) for id, kept in saved.items()
         }
@@ -110,7 +104,7 @@ class Worker:
         for id, local in self._tasks.items():
             self._by_service.setdefault(local.task.service_id, {})[id] = local
             local.retry_at = 0.0
-            report(id, local.status)
+            reporter.add(id, local.status)
         self._stopping = False
         self._unfinished = 0  # the operations that must end before a stop is complete
         self._sessions = 0  # the number of full assignments received; each session sends one
@@ -219,7 +213,7 @@ class Worker:
         local = self._tasks.get(task_id)
         if local is not None and not local.removing and local.operation in LONG_OPERATIONS:
             local.status = with_progress(local.status, message)
-            self._report(task_id, local.status)
+            self._reporter.add(task_id, local.status)
 
     def on_listening(self, task_id: str, ports: tuple[PortConfig, ...]) -> list[Effect]:
         """Report the ports at which a running task listens, in addition to those that it
@@ -387,7 +381,7 @@ class Worker:
             self._retry_after(now, local, RETRY_SECONDS)
             if operation is not Operation.WAIT:  # a task that runs has no error
                 local.status = with_temporary_error(before, error)
-                self._report(local.task.id, local.status)
+                self._reporter.add(local.task.id, local.status)
             return
         never_ran = isinstance(error, TaskGone) and error.details.get("started") is False
         if never_ran and operation is Operation.START and local.resumed and not local.prepared:
@@ -432,7 +426,7 @@ class Worker:
             out.append(SaveTask(local.task.id, local.task, local.status))
             is_running = local.status.state is TaskState.RUNNING
             is_brief = is_running and KEEP_OUTPUT in local.task.service_labels
-            self._report(local.task.id, local.status, is_brief)
+            self._reporter.add(local.task.id, local.status, is_brief)
 
     # -- removal
 
@@ -444,7 +438,7 @@ class Worker:
             return
         local.removing = True
         local.retry_at = None
-        self._report(task_id, None)
+        self._reporter.add(task_id, None)
         # The task stays saved until its removal is done: a node that stops meanwhile removes it
         # after its restart.
         local.task = attrs.evolve(local.task, desired_state=TaskState.REMOVE)

@@ -113,9 +113,6 @@ class Reconcilers:
     def __iter__(self) -> Iterator[TurnReconciler]:
         return iter([member.reconciler for member in self._members])
 
-    def __len__(self) -> int:
-        return len(self._members)
-
     def wake_at(self) -> float | None:
         """Return the cluster time of the first deadline; 0.0 if work is left that did not fit into
         a turn."""

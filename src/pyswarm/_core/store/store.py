@@ -83,14 +83,9 @@ class Store(Reader):
     def fork(self, now: float) -> Transaction:
         """Open a trial transaction that is never installed. It is valid only until the store
         changes."""
-        return Transaction(
-            self._tables,
-            based_on=self.version,
-            version=self.version + 1,
-            now=float(now),
-            is_fork=True,
-            format=FORMAT if self._swarm is None else self._swarm.format,
-        )
+        tx = self.begin(self.version + 1, now)
+        tx.is_fork = True
+        return tx
 
     def install(self, tx: Transaction) -> Commit:
         """Install a committed transaction, which must have begun on this very state."""
