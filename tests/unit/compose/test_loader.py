@@ -217,3 +217,14 @@ def test_later_file_can_reset_the_restart_policy() -> None:
     stack = load_stack("shop", [*files], env={}, read=read)
     assert stack.services["shop_web"].task.restart is None
     assert merge_files([*files], env={}, read=read)["services"]["web"]["restart"] == "no"
+
+
+@pytest.mark.parametrize(
+    ("number", "text"),
+    [("1.50", "1.5"), ("1000000.0", "1e+06"), ("0.00001", "1e-05")],
+)
+def test_a_float_in_the_environment_is_written_as_in_go(number: str, text: str) -> None:
+    stack = read(f"services: {{web: {{image: nginx, environment: {{LIMIT: {number}}}}}}}")
+    container = stack.services["shop_web"].task.container
+    assert container is not None
+    assert container.env == (f"LIMIT={text}",)
