@@ -8,7 +8,7 @@ crashes, so a node can be started again from it.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
@@ -23,7 +23,6 @@ from pyswarm._core.agent import SavedTask
 from pyswarm._core.node import NodeRecord, RecoveredLog
 from pyswarm._core.node.record import RECORD, is_init_unfinished
 from pyswarm._core.store.entry import stated_format
-from pyswarm._io.ioutil.waiter import Waiter
 from pyswarm._runtime.tls.keyfiles import CertificateStore, certificate_store
 from pyswarm.errors import InvalidArgument, NewerFormat
 from pyswarm.model import Identity, Task, TaskStatus
@@ -42,15 +41,13 @@ from pyswarm.storage import (
 )
 from pyswarm.storage.filestorage import FileStorage
 from pyswarm.storage.keyvalue import KeyValueDirectory, Storage, set_aside_values
-from pyswarm.storage.protocol import FORMAT_RECORD, SyncTimes
+from pyswarm.storage.protocol import FORMAT_RECORD, Done, SyncTimes
+from pyswarm.storage.writer import until_done
 
 TASK_PREFIX = "task/"  # names of the agent's records
 LOG = "log"
 """The name of the marker record that shows that the log has been written to. A member whose log is
 missing has lost its votes, and must not be mistaken for a member that never voted."""
-
-Done = Callable[[BaseException | None], None]
-"""Called on the node's loop with None once the data is on disk, or with the error."""
 
 
 @attrs.frozen
@@ -212,10 +209,8 @@ class Disk:
         snapshot: Snapshot | None = None,
     ) -> None:
         """Write to the log of a node that is not running. Raises the disk's errors."""
-        written = Waiter()
         ready = Ready(0, hard_state, entries, snapshot=snapshot)
-        self.persist(ready, lambda error: written.answer(None, error))
-        await written.wait()
+        await until_done(partial(self.persist, ready))
 
     async def install(self, record: NodeRecord, log: RecoveredLog) -> None:
         """Write a restored manager to an empty disk. An interrupted write leaves a disk that

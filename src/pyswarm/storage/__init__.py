@@ -8,9 +8,11 @@ The format of the files is in :mod:`pyswarm.raft.records`.
 
 from pyswarm._base.exports import export_classes
 from pyswarm.errors import (
+    DamagedRecords,
     DirectoryInUse,
     DiskFull,
     MissingFile,
+    NewerFormat,
     OtherNode,
     ReadFailed,
     StorageLocked,
@@ -19,7 +21,6 @@ from pyswarm.errors import (
     WrongUnlockKey,
 )
 from pyswarm.storage.directory import FileDirectory, StateDirectory
-from pyswarm.storage.errors import DamagedRecords, NewerFormat
 from pyswarm.storage.files import Files
 from pyswarm.storage.filestorage import FileStorage
 from pyswarm.storage.keys import KeyRing

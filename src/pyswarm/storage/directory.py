@@ -19,11 +19,10 @@ import os
 import stat
 from collections.abc import Callable, Collection
 from contextlib import ExitStack
+from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import Protocol
-
-import trio
 
 from pyswarm._base.env import Entropy, system_entropy
 from pyswarm._io.ioutil import fork
@@ -38,7 +37,7 @@ from pyswarm.storage.keys import KeyRing
 from pyswarm.storage.protocol import BlobStorage, Done, Identity, LogStorage
 from pyswarm.storage.statefile import StateFile
 from pyswarm.storage.wal import DROPPED, MANIFEST, SEGMENT_BYTES
-from pyswarm.storage.writer import Deliver, DiskThread
+from pyswarm.storage.writer import Deliver, DiskThread, until_done
 
 logger: logging.Logger = logging.getLogger("pyswarm.storage")
 
@@ -311,12 +310,7 @@ class FileDirectory:
 
     async def _run(self, job: Callable[[], None]) -> None:
         """Run ``job`` on the disk's thread and raise what it raises."""
-        ended = trio.Event()
-        errors: list[BaseException] = []
-        self.disk.run(job, error_collector(ended, errors))
-        await ended.wait()
-        if errors:
-            raise errors[0]
+        await until_done(partial(self.disk.run, job))
 
     async def aclose(self) -> None:
         """See :class:`StateDirectory`."""
@@ -360,17 +354,6 @@ def _set_aside(path: Path, files: Files) -> Path:
 def unused_aside_name(names: Collection[str]) -> str:
     """Return the first of ``set-aside-1``, ``set-aside-2`` … that is not among ``names``."""
     return next(name for number in count(1) if (name := f"{SET_ASIDE}{number}") not in names)
-
-
-def error_collector(ended: trio.Event, errors: list[BaseException]) -> Done:
-    """Return a ``done`` that stores the error and sets ``ended``."""
-
-    def done(error: BaseException | None) -> None:
-        if error is not None:
-            errors.append(error)
-        ended.set()
-
-    return done
 
 
 def lock_file(path: Path) -> int:

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Protocol
 
 from pyswarm._io.ioutil import fork
-from pyswarm._io.ioutil.paths import checked_path as checked_path, make_directory as make_directory
+from pyswarm._io.ioutil.paths import make_directory
 from pyswarm.raft.records import TRAILER_BYTES
 from pyswarm.storage.errors import disk_errors
 

@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from pathlib import Path
 
+import trio
+
 from pyswarm._base.env import system_entropy
 from pyswarm._io.ioutil.paths import checked_path
 from pyswarm.errors import SwarmError, WriteFailed
@@ -164,8 +166,6 @@ class FileStorage:
 
     async def aclose(self) -> None:
         """Finish the queued writes and close the log's files. The disk's thread keeps running."""
-        import trio
-
         closed = trio.Event()
         self.disk.run(self._wal.close, lambda error: closed.set())
         with trio.CancelScope(shield=True):

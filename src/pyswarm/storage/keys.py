@@ -33,13 +33,14 @@ from pyswarm._io.ioutil.paths import checked_path
 from pyswarm.errors import (
     FailedPrecondition,
     MissingFile,
+    NewerFormat,
     StorageLocked,
     WrongDataKey,
     WrongUnlockKey,
 )
 from pyswarm.raft.records import KEY_CHECK_BYTES, SALT_BYTES, FileHeader, RecordCodec, damaged
 from pyswarm.secretstore import UnlockKey
-from pyswarm.storage.errors import NewerFormat, disk_errors
+from pyswarm.storage.errors import disk_errors
 from pyswarm.storage.files import Files, replace_file
 
 MAGIC = b"PYSWMKEY"

@@ -20,21 +20,27 @@ from functools import partial
 from typing import Any, Protocol
 
 import msgpack
-import trio
 
 from pyswarm._base.env import system_entropy
-from pyswarm.errors import MissingFile, ReadFailed, StorageLocked, WriteFailed, WrongUnlockKey
+from pyswarm.errors import (
+    DamagedRecords,
+    MissingFile,
+    NewerFormat,
+    ReadFailed,
+    StorageLocked,
+    WriteFailed,
+    WrongUnlockKey,
+)
 from pyswarm.raft.configuration import decode_configuration, encode_configuration
 from pyswarm.raft.entry import Entry, EntryKind, HardState
 from pyswarm.raft.records import MARKED_FORMAT, SALT_BYTES, decode_hard_state, encode_hard_state
 from pyswarm.raft.snapshot import Snapshot
 from pyswarm.secretstore import UnlockKey
-from pyswarm.storage.directory import SET_ASIDE, error_collector, unused_aside_name
-from pyswarm.storage.errors import DamagedRecords, NewerFormat
+from pyswarm.storage.directory import SET_ASIDE, unused_aside_name
 from pyswarm.storage.keys import KEY_BYTES, NONCE_BYTES, FileSeal
 from pyswarm.storage.memory import apply_changes
 from pyswarm.storage.protocol import FORMAT_RECORD, Batch, Done, Identity, Recovered
-from pyswarm.storage.writer import DiskThread
+from pyswarm.storage.writer import DiskThread, until_done
 
 FORMAT = 1
 KEY, STATE, LOG = "key", "state/", "log/"
@@ -234,25 +240,13 @@ class KeyValueDirectory:
         self, unlock_key: UnlockKey | None, version: int, *, keys_version: int = 0
     ) -> bool:
         """Wrap the data key with ``unlock_key``. No old key remains, so the result is False."""
-        await _run_and_wait(
-            partial(
-                self._thread.run, lambda: self._sealed.rewrap(unlock_key, version, keys_version)
-            )
-        )
+        rewrap = partial(self._sealed.rewrap, unlock_key, version, keys_version)
+        await until_done(partial(self._thread.run, rewrap))
         return False
 
     async def aclose(self) -> None:
         """Finish all queued writes."""
         await self._thread.aclose()
-
-
-async def _run_and_wait(start: Callable[[Done], None]) -> None:
-    ended = trio.Event()
-    errors: list[BaseException] = []
-    start(error_collector(ended, errors))
-    await ended.wait()
-    if errors:
-        raise errors[0]
 
 
 class _State:
@@ -278,7 +272,7 @@ class _State:
         self.save(name, None, done)
 
     async def flush(self) -> None:
-        await _run_and_wait(partial(self._submit, {}))
+        await until_done(partial(self._submit, {}))
 
 
 class _Log:
@@ -341,7 +335,7 @@ class _Log:
         self._submit({}, done)  # it is written with the batch that installs it
 
     async def aclose(self) -> None:
-        await _run_and_wait(partial(self._submit, {}))
+        await until_done(partial(self._submit, {}))
 
 
 def _entry_key(index: int) -> str:

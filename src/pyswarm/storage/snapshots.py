@@ -67,15 +67,6 @@ class SnapshotFiles:
             raise damaged(name, HEADER_BYTES, "it is another snapshot")
         return snapshot, header.key_id
 
-    def save(self, snapshot: Snapshot) -> int:
-        """Write ``snapshot`` at once; return the id of its data key."""
-        slices = self.save_in_slices(snapshot)
-        while True:
-            try:
-                next(slices)
-            except StopIteration as end:
-                return int(end.value)
-
     def save_in_slices(self, snapshot: Snapshot) -> Generator[None, None, int]:
         """Write ``snapshot``, one slice for each ``next``; returns the id of its data key.
 
@@ -128,9 +119,6 @@ class SnapshotFiles:
         self.files.write(fd, data, offset, sync=False)
         self.files.sync(fd)
         return offset + len(data)
-
-    def exists(self, index: int, term: int) -> bool:
-        return snapshot_name(index, term) in self.files.list(self.directory)
 
     def before(self, index: int) -> list[tuple[int, int]]:
         """Return (index, term) of the snapshots before ``index``, in order."""

@@ -18,7 +18,6 @@ from pathlib import Path
 from typing import Any
 
 import msgpack
-import trio
 
 from pyswarm._io.ioutil.paths import checked_path
 from pyswarm.errors import SwarmError, WriteFailed
@@ -39,7 +38,7 @@ from pyswarm.storage.errors import disk_errors
 from pyswarm.storage.files import Files, SystemFiles, close_trimmed, sync_file
 from pyswarm.storage.keys import KeyRing, codec_of, new_codec
 from pyswarm.storage.protocol import FORMAT_RECORD, Done
-from pyswarm.storage.writer import DiskThread
+from pyswarm.storage.writer import DiskThread, until_done
 
 COMPACT_FACTOR = 4
 COMPACT_SLACK_BYTES = 1024 * 1024
@@ -156,18 +155,7 @@ class StateFile:
 
     async def flush(self) -> None:
         """See :class:`~.protocol.BlobStorage`."""
-        answered = trio.Event()
-        errors: list[BaseException] = []
-
-        def done(error: BaseException | None) -> None:
-            if error is not None:
-                errors.append(error)
-            answered.set()
-
-        self.disk.submit(self, {}, done)
-        await answered.wait()
-        if errors:
-            raise errors[0]
+        await until_done(partial(self.disk.submit, self, {}))
 
     def close_blocking(self) -> None:
         """Close the file, once the disk's thread has ended."""

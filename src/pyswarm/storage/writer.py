@@ -20,6 +20,7 @@ import os
 import threading
 from collections import deque
 from collections.abc import Callable, Generator
+from functools import partial
 from logging import getLogger
 from math import inf
 from queue import Empty, SimpleQueue
@@ -29,6 +30,7 @@ import trio
 
 from pyswarm._io.ioutil.clock import perf_counter
 from pyswarm._io.ioutil.loops import run_under_trio
+from pyswarm._io.ioutil.waiter import Waiter
 from pyswarm.errors import Cancelled
 from pyswarm.storage.protocol import Done, SyncTimes
 
@@ -330,6 +332,13 @@ class DiskThread:
             return
         with contextlib.suppress(trio.RunFinishedError):  # nobody waits any more
             self._deliver(self.poll)
+
+
+async def until_done(start: Callable[[Done], object]) -> None:
+    """Call ``start(done)``, wait until ``done`` has been called, and raise its error."""
+    waiter = Waiter()
+    start(partial(waiter.answer, None))
+    await waiter.wait()
 
 
 class _Jobs:

@@ -25,6 +25,7 @@ from pyswarm._runtime.tls.keyfiles import (
 )
 from pyswarm.ca import Identity, RootCA, create_csr, create_key
 from pyswarm.errors import (
+    DamagedRecords,
     ForeignCertificate,
     InvalidCertificate,
     MissingFile,
@@ -34,7 +35,6 @@ from pyswarm.errors import (
 from pyswarm.model import Role
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import FileDirectory, MemoryDirectory
-from pyswarm.storage.errors import DamagedRecords
 
 NOW = 1_795_370_897.0
 ROOT_CA = RootCA.create(NOW, entropy=Rng("root").bytes)
