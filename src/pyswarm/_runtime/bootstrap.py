@@ -33,7 +33,12 @@ from pyswarm._core.node.record import RECORD, NodeRecord
 from pyswarm._io.dataplane.overlay import has_overlay_networking
 from pyswarm._io.dataplane.overlay.keys import key_pair, lacks_wireguard
 from pyswarm._io.dataplane.rootless import obstacle
-from pyswarm._io.ioutil.addresses import advertise_address, is_local_address, listen_address
+from pyswarm._io.ioutil.addresses import (
+    advertise_address,
+    data_path_address,
+    is_local_address,
+    listen_address,
+)
 from pyswarm._io.ioutil.clock import SystemClock, loop_entropy
 from pyswarm._io.ioutil.interpreter import checked_python
 from pyswarm._io.ioutil.observe import Observer, SafeObserver, log_event
@@ -47,7 +52,6 @@ from pyswarm._runtime.location import (
     Location,
     check_addresses,
     check_not_moved,
-    data_path_address,
     first_credentials,
     former_addresses,
     join_by_certificate,
@@ -161,8 +165,7 @@ class Settings:
         if self.advertise_addr is not None and not self.advertise_addr:
             raise InvalidArgument("the advertised address must not be empty")
         check_addresses(self.network, self.listen_addr, self.advertise_addr)
-        if self.data_path_addr is not None:
-            data_path_address(self.data_path_addr)
+        data_path_address(self.data_path_addr or "")
         NodeDescription(hostname=self.name or "", engine_labels=self.labels)
         if self.python is not None and (self.executor is not None or sys.platform != "linux"):
             raise InvalidArgument(
@@ -337,13 +340,6 @@ def with_listener(settings: Settings) -> Settings:
     return settings
 
 
-def _reserve_address(settings: Settings, preferred: str | None = None) -> Location:
-    """Reserve the node's address in the network: the requested address, or else a free address."""
-    return reserve_address(
-        settings.network, settings.listen_addr, settings.advertise_addr, preferred
-    )
-
-
 def _new_seed() -> int:
     return int.from_bytes(loop_entropy(SEED_BYTES), "big")
 
@@ -367,7 +363,7 @@ def init_swarm(settings: Settings, swarm: Swarm, *, is_claimed: bool = False) ->
             description = describe_node(settings, executor)
             initial_swarm = with_fips_mode(swarm, description)
             identity = Identity(new_id(Rng(_new_seed())), Role.MANAGER, swarm.id)
-            location = closing.location = _reserve_address(settings)
+            location = closing.reserve_address(settings)
             credentials = await first_credentials(location, swarm, identity)
             if settings.backup is not None and not is_claimed:
                 await claim_location(settings.backup, swarm, settings.observe, may_restore=False)
@@ -393,7 +389,7 @@ async def restore_swarm(
             await disk.forget()
         else:
             _check_new(recovered)
-        location = closing.location = _reserve_address(settings)
+        location = closing.reserve_address(settings)
         record, log = restored.as_sole_manager(
             location.addr,
             Rng(_new_seed()),
@@ -493,6 +489,12 @@ class _CloseOnError:
         self._disk = disk
         self.location: Location | None = None
 
+    def reserve_address(self, settings: Settings, preferred: str | None = None) -> Location:
+        """Reserve the node's address: the requested one, or else a free one."""
+        listen, advertise = settings.listen_addr, settings.advertise_addr
+        self.location = reserve_address(settings.network, listen, advertise, preferred)
+        return self.location
+
     async def __aenter__(self) -> _CloseOnError:
         return self
 
@@ -554,7 +556,7 @@ def join(settings: Settings, remotes: Sequence[str], token: str) -> Prepare:
                 closing.location = location
                 location.use_credentials(disk, credentials)
             else:
-                location = _reserve_address(settings)
+                location = closing.reserve_address(settings)
                 request = attrs.evolve(request, addr=location.addr)
                 reply = await ask_to_join(settings.network, location.addr, remotes, request)
             # A future manager is a worker until it is a member of the Raft group.
@@ -625,21 +627,11 @@ def reopen(settings: Settings, how: ReopenOptions) -> Prepare:
         if isinstance(settings.state_dir, (str, os.PathLike)):
             check_has_node(settings.state_dir, not FileDirectory.is_blank(settings.state_dir))
         disk, recovered = await reopen_disk(settings.state, how)
-        async with _CloseOnError(disk) as closing:
+        async with _CloseOnError(disk):
             check_has_node(settings.state_dir or "the storage", recovered.record is not None)
-            assert recovered.record is not None
             if recovered.is_init_unfinished:
                 raise NoNodeHere(INIT_UNFINISHED, hint="create the swarm again with Cluster.init")
-            restored = _with_former_addresses(
-                settings, disk, recovered.record, may_move=how.force_new_cluster
-            )
-            location = closing.location = _reserve_address(
-                restored, _preferred_address(restored, recovered.record)
-            )
-            await location.load_credentials(disk, recovered.record, recovered.log)
-            if how.force_new_cluster:
-                recovered = await make_new_cluster(disk, recovered, location.addr)
-            return await _rebuild_node(restored, disk, recovered, location)
+        return await resume(settings, disk, recovered, force_new_cluster=how.force_new_cluster)
 
     return prepare
 
@@ -691,15 +683,18 @@ def reopen_or_found(settings: Settings, swarm: Swarm, how: ReopenOptions) -> Pre
     return prepare
 
 
-async def resume(settings: Settings, disk: Disk, recovered: RecoveredState) -> PreparedNode:
+async def resume(
+    settings: Settings, disk: Disk, recovered: RecoveredState, *, force_new_cluster: bool = False
+) -> PreparedNode:
     """Restart the node of an open disk. The disk is closed if that fails."""
-    assert recovered.record is not None
+    record = recovered.record
+    assert record is not None
     async with _CloseOnError(disk) as closing:
-        restored = _with_former_addresses(settings, disk, recovered.record)
-        location = closing.location = _reserve_address(
-            restored, _preferred_address(restored, recovered.record)
-        )
-        await location.load_credentials(disk, recovered.record, recovered.log)
+        restored = _with_former_addresses(settings, disk, record, may_move=force_new_cluster)
+        location = closing.reserve_address(restored, _preferred_address(restored, record))
+        await location.load_credentials(disk, record, recovered.log)
+        if force_new_cluster:
+            recovered = await make_new_cluster(disk, recovered, location.addr)
         return await _rebuild_node(restored, disk, recovered, location)
 
 

@@ -16,7 +16,6 @@ import trio
 from pyswarm._base.arguments import check_function
 from pyswarm._base.backoff import backoffs
 from pyswarm._core.orchestrator.address_usage import DEFAULT_IPAM, awaits_subnets
-from pyswarm._io.ioutil.observe import log_event
 from pyswarm._io.ioutil.user_calls import call_driver
 from pyswarm._runtime.node import RunningNode
 from pyswarm.errors import DeadlineExceeded, InvalidArgument, NotFound, SwarmError
@@ -98,9 +97,7 @@ class IpamDrivers:
                     await (self._release if is_removed else self._allocate)(network_id, name)
                 except SwarmError as error:
                     fields = {"driver": name, "network": network_id, "error": error.message}
-                    hostname = node.machine.config.description.hostname
-                    log_event(hostname, "ipam.failed", "warning", fields)
-                    node.observer.event("ipam.failed", fields)
+                    node.observe("ipam.failed", "warning", fields)
                     await self._pause(next(pauses), network_id, is_removed)
         finally:
             self._busy.discard(network_id)

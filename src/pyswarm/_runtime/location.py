@@ -152,12 +152,6 @@ def check_addresses(network: Network, listen: str | None, advertise: str | None)
         )
 
 
-def data_path_address(text: str) -> str:
-    """Return the IP address for the node's overlay traffic, or "" for an empty string. Raises
-    ``InvalidArgument``."""
-    return addresses.data_path_address(text) if text else ""
-
-
 MOVED_HINT = (
     "let it advertise {} again; or demote it, let it leave and join it again; if it is the "
     "only manager, restart it with force_new_cluster, which keeps its state"
@@ -229,14 +223,7 @@ async def issue_credentials(
 ) -> Credentials:
     """Return a new key, with a certificate from the swarm's certificate authority."""
     key, csr = joining.new_key_and_csr()
-    chain = await issue(
-        swarm.root_ca,
-        csr,
-        identity,
-        now=SystemClock().realtime(),
-        expiry_s=swarm.spec.ca.node_cert_expiry,
-        external=external,
-    )
+    chain = await issue(swarm, csr, identity, now=SystemClock().realtime(), external=external)
     return Credentials(key, chain, swarm.root_ca.cert)
 
 

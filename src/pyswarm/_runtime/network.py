@@ -170,14 +170,9 @@ class MemoryEndpoint:
         receive: Receive,
     ) -> None:
         self._network = network
-        self._addr = addr
+        self.addr = addr
         self.identity = identity
         self.receive = receive
-
-    @property
-    def addr(self) -> str:
-        """The address at which others reach this node."""
-        return self._addr
 
     def send(self, addr: str, message: object, node_id: str = "") -> bool:
         """Deliver ``message``; return False if no node listens at ``addr``."""

@@ -38,6 +38,7 @@ from pyswarm._base.ids import new_id
 from pyswarm._base.machine import Effect
 from pyswarm._core.agent import AgentStopped, NetworksChanged, Perform, SaveTask, TrafficChanged
 from pyswarm._core.agent.abilities import OutlivesNodes, RestoresTasks
+from pyswarm._core.agent.executor import STOP_GRACE_SECONDS
 from pyswarm._core.network import NetworksView
 from pyswarm._core.node import (
     Barrier,
@@ -170,7 +171,7 @@ class RunningNode:
             ticks * config.tick_s / 2, lambda fields: self.observe("loop.late", "warning", fields)
         )
         self._rng = Rng(int.from_bytes(entropy(16), "big"))
-        self._disk = disk
+        self.disk = disk
         self._loop = trio_loop()
         self._waiters: dict[int, Waiter | DirectCall] = {}
         """The calls that have no answer yet, by token. Only the node's loop changes it."""
@@ -217,7 +218,7 @@ class RunningNode:
 
     def _create_data_plane(self, network: Network) -> None:
         self.networks: NetworksView = NetworksView()  # this node's view of its tasks' networks
-        self.names: TaskNames = TaskNames(self.networks, self._disk.path)
+        self.names: TaskNames = TaskNames(self.networks, self.disk.path)
         self.overlay: NodeNetworks = NodeNetworks(self.machine.agent, self.networks, self.observe)
         self.attachments: NetworkAttachments = NetworkAttachments(self.overlay, self.names)
         # Real sockets cannot be served while a test's clock jumps.
@@ -495,14 +496,9 @@ class RunningNode:
         return self.endpoint.send(addr, message, node_id)
 
     @property
-    def disk(self) -> Disk:
-        """This node's state."""
-        return self._disk
-
-    @property
     def sync_times(self) -> SyncTimes | None:
         """Durations of the disk's writes; None in memory."""
-        return self._disk.sync_times
+        return self.disk.sync_times
 
     @property
     def bridge(self) -> ExecutorBridge:
@@ -575,15 +571,15 @@ class RunningNode:
                 if effect.full:
                     self.bridge.assigned(dict(self.machine.agent.tasks()))
             case SaveTask():
-                self._disk.save_task(effect.task_id, effect.task, effect.status)
+                self.disk.save_task(effect.task_id, effect.task, effect.status)
             case SaveBlob(name, data):
-                self._disk.save(name, data)
+                self.disk.save(name, data)
             case SaveSnapshot(snapshot, member_id, keep_old):
                 self._save_snapshot(snapshot, member_id, keep_old)
             case WrapKeys():
                 self.keys.request_wrap(effect)
             case DropLog():
-                self._disk.drop_log()
+                self.disk.drop_log()
                 self._listeners.wake_all()  # a demoted manager installs no further commit
             case Observed(event, fields, level):
                 log_event(self.machine.config.description.hostname, event, level, fields)
@@ -639,7 +635,7 @@ class RunningNode:
                 result = Persisted(ready.number, member_id, str(error), is_final)
             self.driver.act(result)
 
-        self._disk.persist(ready, done)
+        self.disk.persist(ready, done)
 
     def _save_snapshot(self, snapshot: Snapshot, member_id: int, keep_old: int) -> None:
         manager, started = self.machine.manager, self.clock.monotonic()
@@ -650,7 +646,7 @@ class RunningNode:
             message = None if error is None else str(error)
             self.driver.post(SnapshotSaved(snapshot.index, member_id, message))
 
-        self._disk.save_snapshot(snapshot, keep_old, done)
+        self.disk.save_snapshot(snapshot, keep_old, done)
 
     def _note_lag(self, late: float) -> None:
         self.lag_s = max(late, self.lag_s * 0.9)
@@ -698,7 +694,7 @@ class RunningNode:
         """Drive the machine until it halts. This method is shielded from cancellation, so that a
         cancelled node can stop cleanly while its executor still runs. Only :meth:`end` ends it
         immediately."""
-        path = self._disk.path
+        path = self.disk.path
         if path and isinstance(executor, RestoresTasks) and not has_temporary_directory():
             executor.use_state_dir(str(path / "tasks"))  # nothing else may be writable
         try:
@@ -724,9 +720,9 @@ class RunningNode:
                         bridge.make_way, bridge.open_ports = self.mesh.make_way, self.mesh.open_for
                         bridge.publish, bridge.withdraw = self.mesh.publish, self.mesh.withdraw
                         bridge.health.expected_address = self.mesh.expected_address
-                    await self._hand_over_tasks(executor, is_lasting=self._disk.is_persistent)
+                    await self._hand_over_tasks(executor, is_lasting=self.disk.is_persistent)
                     bridge.adopt()
-                    for note in self._disk.notes:
+                    for note in self.disk.notes:
                         self._perform(Observed("disk.repaired", {"what": note}, "warning"))
                     self.began.set()
                     task_status.started()
@@ -767,7 +763,7 @@ class RunningNode:
             container = task.spec.container if task is not None else None
             if container is not None:
                 grace = container.stop_grace_period
-                longest = max(longest, 10.0 if grace is None else grace)
+                longest = max(longest, STOP_GRACE_SECONDS if grace is None else grace)
         return (longest if math.isfinite(longest) else 60.0) + STOP_SLACK_S
 
 

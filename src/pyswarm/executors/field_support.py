@@ -149,8 +149,6 @@ WITHOUT_LINUX = _table(
 )
 """The differences for processes on other systems than Linux."""
 
-EXECUTORS = {"ProcessExecutor": PROCESSES, "CallableExecutor": FUNCTIONS}
-
 HARMLESS: Mapping[str, tuple[object, ...]] = {
     "privileges.seccomp_mode": ("default", "unconfined"),
     "mounts.bind.propagation": ("private", "rprivate"),
@@ -196,9 +194,9 @@ def reject_unsupported(
         if entry.startswith("="):
             raise TaskRejected(f"invalid environment variable: {entry}")
     for name, support in table.items():
-        if support is Support.REJECTED and _is_requested(container, name):
+        if support is Support.REJECTED and is_requested(container, name):
             raise TaskRejected(f"{name} is not supported by this node's executor")
-        if support is Support.AS_ROOT and not confined and _is_requested(container, name):
+        if support is Support.AS_ROOT and not confined and is_requested(container, name):
             raise TaskRejected(f"{name} is asked for: {NEEDS_ROOT}")
 
 
@@ -214,11 +212,11 @@ def field_warnings(spec: ServiceSpec, executor: object) -> Iterator[str]:
     rejected = [name for name in table if table[name] == Support.REJECTED.value]
     ignored = [name for name in table if table[name] == Support.IGNORED.value]
     prefix, who = f"service {spec.name}:", f"this node's {type(executor).__name__}"
-    if requested := [name for name in rejected if _is_requested(container, name)]:
+    if requested := [name for name in rejected if is_requested(container, name)]:
         yield f"{prefix} {who} rejects tasks that set {', '.join(requested)}; {SEE_TABLE}"
     for name in ignored:
         owner = spec.task if name.startswith("resources.") else container
-        if name.startswith(("resources.", "privileges.")) and _is_requested(owner, name):
+        if name.startswith(("resources.", "privileges.")) and is_requested(owner, name):
             yield f"{prefix} {name} is not enforced by {who}; {SEE_TABLE}"
     if declared in _UNPRIVILEGED_PROCESSES:
         yield from (f"{prefix} {who} {text}" for text in _lacks_without_root(container, spec.task))
@@ -240,7 +238,8 @@ def _lacks_without_root(container: ContainerSpec, task: TaskSpec) -> Iterator[st
         yield "does not run as root, so it rejects tasks of another user or group"
 
 
-def _is_requested(owner: ContainerSpec | TaskSpec, name: str) -> bool:
+def is_requested(owner: ContainerSpec | TaskSpec, name: str) -> bool:
+    """Return whether the field with this dotted name has a value that would have an effect."""
     if name.startswith("resources.") and isinstance(owner, ContainerSpec):
         return False
     harmless = HARMLESS.get(name, ())

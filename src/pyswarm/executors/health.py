@@ -127,11 +127,8 @@ class HealthWatch:
             return None
         if container.healthcheck is None and self._images is not None:
             image_check = self._images.image_healthcheck(container.image)
-            container = (
-                container
-                if image_check is None
-                else attrs.evolve(container, healthcheck=image_check)
-            )
+            if image_check is not None:
+                container = attrs.evolve(container, healthcheck=image_check)
         return healthcheck_of(container)
 
     def _track(self, task: Task, *, healthy: bool) -> Health | None:

@@ -49,7 +49,7 @@ def node_of(cluster):
 
 
 def data_keys(cluster):
-    return set(node_of(cluster)._disk.directory.ring._keys.values())
+    return set(node_of(cluster).disk.directory.ring._keys.values())
 
 
 async def joined(stack, first, role, **options):

@@ -6,8 +6,8 @@ from pathlib import Path
 
 from pyswarm._core.agent.executor import STOP_GRACE_SECONDS
 from pyswarm.executors.function import LOG_LINES_MAX
-from pyswarm.executors.process.executor import INHERITED
 from pyswarm.executors.process.logfiles import LOG_FILES_MAX, LOG_SIZE_BYTES_MAX
+from pyswarm.executors.process.preparation import INHERITED
 
 PAGE = Path(__file__).parents[3] / "docs" / "reference" / "executors.md"
 TEXT = PAGE.read_text(encoding="utf-8")

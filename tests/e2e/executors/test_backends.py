@@ -19,7 +19,7 @@ import attrs
 import pytest
 
 from pyswarm._core.docker_api.client.versions import FIELDS_SINCE
-from pyswarm.executors.container.field_support import RELEASES, SINCE, honours
+from pyswarm.executors.container.field_support import SINCE, honours
 from pyswarm.executors.field_support import (
     FUNCTIONS,
     PROCESSES,
@@ -37,6 +37,7 @@ SECTION = PAGE.partition("## Differences between backends")[2].partition("\n## "
 
 BACKENDS = ("root", "unprivileged", "docker", "podman", "swarm")  # the table's columns
 RELEASE = [pytest.mark.long, pytest.mark.release]
+RELEASES = {(1, 42): "23.0", (1, 44): "25.0", (1, 45): "26.0", (1, 46): "27.0"}  # by API version
 DOCKER_RELEASES = {**RELEASES, (1, 52): "29.0"}
 ALIKE = {
     "isolation": Support.IGNORED,

@@ -6,12 +6,14 @@ import pytest
 
 from pyswarm._core.agent import Executor, TaskRejected, task_context
 from pyswarm.executors import CallableExecutor, Image, ProcessExecutor
-from pyswarm.executors.field_support import EXECUTORS, PROCESSES, Support, as_ordinary_user, names
+from pyswarm.executors.field_support import FUNCTIONS, PROCESSES, Support, as_ordinary_user, names
 from pyswarm.model import ContainerSpec, Task, TaskSpec
 from pyswarm.model.objects import NodeDescription
 from pyswarm.model.resources import Limits, ResourceRequirements
 from pyswarm.model.specs import GenericSpec
 from pyswarm.testing.fields import SAMPLES
+
+EXECUTORS = {"ProcessExecutor": PROCESSES, "CallableExecutor": FUNCTIONS}
 
 
 async def work(task: object) -> None:

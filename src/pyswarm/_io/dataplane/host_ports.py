@@ -165,16 +165,6 @@ def in_namespace(task: TaskContext) -> TaskContext:
     )
 
 
-def find_address_in_namespace(
-    pids: Iterable[int], task: TaskContext, wanted: tuple[int, str], address: str
-) -> tuple[str, int] | None:
-    """Like :func:`find_address`, for a task with a network namespace of its own, which its host
-    reaches at ``address``. A program that chooses to listen only at the loopback address cannot be
-    reached there."""
-    listen_address = find_address(pids, task, wanted)
-    return (address, listen_address[1]) if listen_address is not None else None
-
-
 def find_address(
     pids: Iterable[int], task: TaskContext, wanted: tuple[int, str], *, is_alone: bool = True
 ) -> tuple[str, int] | None:

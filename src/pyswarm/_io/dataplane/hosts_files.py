@@ -31,6 +31,8 @@ from typing import TYPE_CHECKING
 import attrs
 import trio
 
+from pyswarm._io.ioutil.waiter import RepeatingEvent
+
 if TYPE_CHECKING:
     from pyswarm._io.dataplane.dns import Forwarder, NameServer
     from pyswarm._io.dataplane.dns.forwarder import OpenSocket
@@ -255,7 +257,7 @@ class TaskNames:
         self._hosts = HostsFiles(self.names, state_dir)
         self._ports = PortWatcher()
         self._nursery: trio.Nursery | None = None
-        self._changed = trio.Event()
+        self._changed = RepeatingEvent()
 
     def update(self, touched: Iterable[Subject]) -> None:
         """Update the names after the subjects ``touched`` have changed in the view."""
@@ -430,7 +432,6 @@ class TaskNames:
         """Rewrite the hosts files when names have changed."""
         while True:
             await self._changed.wait()
-            self._changed = trio.Event()
             await self._hosts.write()
             await trio.sleep(WRITE_INTERVAL_S)
 

@@ -185,7 +185,10 @@ def moved_address(text: str) -> str:
 
 
 def data_path_address(text: str) -> str:
-    """Return the address for the traffic of a node's networks. Raises ``InvalidArgument``."""
+    """Return the address for the traffic of a node's networks, or "" for an empty string. Raises
+    ``InvalidArgument``."""
+    if not text:
+        return ""
     check_type("data_path_addr", text, str, 'a string such as "192.0.2.1"')
     host = _resolve(text, BAD_DATA_PATH)
     if ipaddress.ip_address(host).is_unspecified:

@@ -48,10 +48,7 @@ class ListenAddress:
     port: int = 0
 
     def __str__(self) -> str:
-        if self.path:
-            return f"unix://{self.path}"
-        host = f"[{self.host}]" if ":" in self.host else self.host
-        return f"tcp://{host}:{self.port}"
+        return f"unix://{self.path}" if self.path else f"tcp://{HostPort(self.host, self.port)}"
 
 
 def parse_address(text: str, *, tls: bool = False) -> ListenAddress:
@@ -216,9 +213,8 @@ async def listening(addresses: Sequence[ListenAddress]) -> AsyncIterator[list[so
 
 
 def _open(address: ListenAddress) -> socket.socket:
-    if address.path:
-        return _open_unix(address.path)
-    sock = bind_tcp(HostPort(address.host, address.port))
+    path = address.path
+    sock = _bind_unix(path) if path else bind_tcp(HostPort(address.host, address.port))
     try:
         sock.listen(BACKLOG)
     except OSError:
@@ -228,7 +224,7 @@ def _open(address: ListenAddress) -> socket.socket:
     return sock
 
 
-def _open_unix(path: str) -> socket.socket:
+def _bind_unix(path: str) -> socket.socket:
     """Create a private unix socket, replacing a stale one."""
     _remove_stale(path)
     sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
@@ -238,8 +234,6 @@ def _open_unix(path: str) -> socket.socket:
     except OSError:
         sock.close()
         raise
-    sock.listen(BACKLOG)
-    sock.setblocking(False)
     return sock
 
 

@@ -41,7 +41,7 @@ def descendants(pid: int) -> list[int]:
 
 def is_alive(pid: int) -> bool:
     """Return whether a process of this id runs; a zombie does not."""
-    words = _stat(pid)
+    words = stat_fields(pid)
     return bool(words) and words[0] not in _ENDED
 
 
@@ -53,7 +53,7 @@ def task_processes(session: int, mark: str) -> list[int]:
 
 
 def _belongs(pid: int, session: int, mark: bytes) -> bool:
-    words = _stat(pid)
+    words = stat_fields(pid)
     if not words or words[0] in _ENDED:
         return False
     if int(words[3]) == session:
@@ -65,7 +65,7 @@ def _belongs(pid: int, session: int, mark: bytes) -> bool:
         return False  # it ended, or is another user's
 
 
-def _stat(pid: int) -> list[bytes]:
+def stat_fields(pid: int) -> list[bytes]:
     """Return the fields after a process's name, from its state on; none if it has gone."""
     try:
         with open(f"/proc/{pid}/stat", "rb") as file:
@@ -86,7 +86,7 @@ def usage_below(pid: int) -> Usage:
     """Return CPU time (of ended children too), resident memory and number of the descendants."""
     ticks = pages = count = 0
     for process in descendants(pid):
-        if words := _stat(process):
+        if words := stat_fields(process):
             ticks += sum(map(int, words[11:15]))
             pages += int(words[21])
             count += 1

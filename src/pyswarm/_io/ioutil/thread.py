@@ -13,6 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Generic, ParamSpec, TypeVar
 
+import outcome
 import trio
 
 P = ParamSpec("P")
@@ -22,27 +23,17 @@ T = TypeVar("T")
 class _Call(Generic[T]):
     """One call to the thread, and its outcome."""
 
-    __slots__ = ("done", "error", "function", "result", "token")
+    __slots__ = ("done", "function", "result", "token")
 
     def __init__(self, function: Callable[[], T]) -> None:
         self.function = function
         self.token = trio.lowlevel.current_trio_token()
         self.done = trio.Event()
-        self.result: list[T] = []
-        self.error: BaseException | None = None
 
     def run(self) -> None:
-        try:
-            self.result.append(self.function())
-        except BaseException as error:
-            self.error = error
+        self.result: outcome.Outcome[T] = outcome.capture(self.function)
         with suppress(trio.RunFinishedError):  # the caller's loop has ended
             self.token.run_sync_soon(self.done.set)
-
-    def answer(self) -> T:
-        if self.error is not None:
-            raise self.error
-        return self.result[0]
 
 
 class DedicatedThread:
@@ -65,7 +56,7 @@ class DedicatedThread:
         call = self._submit(lambda: function(*args, **kwargs))
         with trio.CancelScope(shield=True):
             await call.done.wait()
-        return call.answer()
+        return call.result.unwrap()
 
     async def run_abandonable(
         self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs
@@ -73,7 +64,7 @@ class DedicatedThread:
         """Like :meth:`run`, but abandon the call on cancellation and drop its result."""
         call = self._submit(lambda: function(*args, **kwargs))
         await call.done.wait()
-        return call.answer()
+        return call.result.unwrap()
 
     def stop(self) -> None:
         """End the thread after its pending calls. This blocks, so await them first."""

@@ -121,6 +121,8 @@ class TlsEndpoint:
     def __init__(
         self, listener: socket.socket, addr: str, credentials: Credentials, receive: Receive
     ) -> None:
+        self.addr = addr
+        """The node's address for other nodes."""
         self.host: str = listener.getsockname()[0]
         """The host address at which the node was told to listen."""
         self.refused: Counter[str] = Counter()  # counts of refusals, by reason
@@ -145,7 +147,6 @@ class TlsEndpoint:
         self.has_more: bool = False
         """Whether further messages have arrived with the request that is being received."""
         self._listener = listener
-        self._addr = addr
         self._receive = receive
         self._on_broken: OnBroken = lambda broken: None
         self._by_node: dict[str, PeerLink] = {}
@@ -160,11 +161,6 @@ class TlsEndpoint:
         self.use(credentials)
 
     # -- the interface for the node
-
-    @property
-    def addr(self) -> str:
-        """The node's address for other nodes."""
-        return self._addr
 
     @property
     def port(self) -> int:
@@ -417,7 +413,7 @@ class TlsEndpoint:
             connection = PeerConnection(Channel(tcp, context or self._client), dialed=True)
             connection.root_pem = self.credentials.root_pem
             try:
-                hello = Hello(self._addr, self.identity.node_id)
+                hello = Hello(self.addr, self.identity.node_id)
                 await connection.handshake(hello, now=wall_time())
                 self._check_peer(connection)
             except BaseException:
@@ -532,9 +528,7 @@ class TlsEndpoint:
         is_established = False
         try:
             with scope:
-                await connection.handshake(
-                    Hello(self._addr, self.identity.node_id), now=wall_time()
-                )
+                await connection.handshake(Hello(self.addr, self.identity.node_id), now=wall_time())
                 if is_client := connection.channel.protocol == CONTROL_PROTOCOL:
                     if self.on_client is None:
                         raise PeerRefused("this node serves no clients")

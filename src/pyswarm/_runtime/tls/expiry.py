@@ -57,17 +57,8 @@ async def renew_from_store(
     if node is None or role_for(node) is not Role.MANAGER:
         raise Unavailable("this node's log does not list it as a manager")
     swarm, (key, csr) = store.swarm, new_key_and_csr()
-    identity, expiry_s = Identity(node_id, Role.MANAGER, swarm.id), swarm.spec.ca.node_cert_expiry
-    start = earliest_start(swarm, node_id)
-    chain = await issue(
-        swarm.root_ca,
-        csr,
-        identity,
-        now=now,
-        expiry_s=expiry_s,
-        external=external,
-        not_before=start,
-    )
+    identity, start = Identity(node_id, Role.MANAGER, swarm.id), earliest_start(swarm, node_id)
+    chain = await issue(swarm, csr, identity, now=now, external=external, not_before=start)
     renewed = attrs.evolve(current, key_pem=key, chain_pem=chain)
     renewed.check(now)
     return renewed

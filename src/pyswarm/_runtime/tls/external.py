@@ -25,7 +25,7 @@ from pyswarm.errors import (
     SwarmError,
     Unavailable,
 )
-from pyswarm.model import Identity, Role, RootCAState
+from pyswarm.model import Identity, Role, Swarm
 
 SIGN_TIMEOUT_S = 5.0  # the timeout of an external CA, the same as Docker Swarm's
 NO_SIGNER = "the swarm does not hold its root key, and this manager has no external CA to sign with"
@@ -60,21 +60,20 @@ ExternalCA = SigningFunction  # the released name, which `pyswarm.model` also us
 
 
 async def issue(
-    state: RootCAState,
+    swarm: Swarm,
     csr: bytes,
     identity: Identity,
     *,
     now: float,
-    expiry_s: float,
     external: SigningFunction | None,
     not_before: float = 0.0,
 ) -> bytes:
-    """Return a certificate from the current authority, with its chain. It is not backdated beyond
+    """Return a certificate from the swarm's authority, with its chain. It is not backdated beyond
     ``not_before``, unless an external CA does so.
 
     Raises ``InvalidCertificate``, and ``Unavailable`` if another manager may succeed.
     """
-    root = signer(state)
+    root, expiry_s = signer(swarm.root_ca), swarm.spec.ca.node_cert_expiry
     if root.key_pem is not None:
         return root.sign(csr, identity, now, expiry_s, not_before=not_before)
     if external is None:

@@ -88,7 +88,7 @@ class Registrar:
         if identity is not None:
             return  # the reply would go to whatever address this member claims
         if self._node.machine.manager is None:
-            self._refuse(addr, request.request_id, Unavailable(NOT_A_MANAGER))
+            self._endpoint.send(addr, _join_refusal(request, Unavailable(NOT_A_MANAGER)))
             return
         while len(self._joining) >= CONCURRENT_REQUESTS_MAX:
             del self._joining[next(iter(self._joining))]  # the oldest request was never answered
@@ -101,69 +101,45 @@ class Registrar:
         """Send the machine's reply to a join, with a certificate if the join succeeded."""
         request = self._joining.pop(reply.request_id, None)
         if request is None or reply.error is not None:
-            self._endpoint.send(addr, reply, "")
-        elif self._is_full:
-            self._refuse(addr, reply.request_id, Unavailable(TOO_MANY))
+            self._endpoint.send(addr, reply)
         else:
-            self._pending_requests += 1
-            self._nursery.start_soon(self._certify, addr, request, reply)
-
-    async def _certify(self, addr: str, request: JoinRequest, reply: JoinReply) -> None:
-        try:
-            reply = await self._add_certificate(request, reply)
-        except SwarmError as error:
-            self._refuse(addr, reply.request_id, error)
-        else:
-            self._endpoint.send(addr, reply, "")
-        finally:
-            self._pending_requests -= 1
-
-    def _refuse(self, addr: str, request_id: str, error: SwarmError) -> None:
-        self._endpoint.send(addr, JoinReply(request_id, error=error), "")
-
-    @property
-    def _is_full(self) -> bool:
-        return (
-            self._pending_requests >= CONCURRENT_REQUESTS_MAX
-            or self._nursery.cancel_scope.cancel_called
-        )
+            work = partial(self._add_certificate, request, reply)
+            self._answer(addr, "", work, partial(_join_refusal, request))
 
     def _on_renewal_request(
         self, identity: Identity | None, addr: str, request: CertificateRequest
     ) -> None:
         assert identity is not None, "the endpoint accepts this request only from members"
-        self._answer(
-            addr, identity.node_id, request.number, partial(self._renew, identity, request)
-        )
+        work = partial(self._renew, identity, request)
+        self._answer(addr, identity.node_id, work, partial(_renewal_refusal, request.number))
 
     def _on_expired_request(
         self, identity: Identity | None, addr: str, request: ExpiredCertificateRequest
     ) -> None:
         node_id = "" if identity is None else identity.node_id
-        self._answer(addr, node_id, 0, partial(self._replace_expired, request))
+        work = partial(self._replace_expired, request)
+        self._answer(addr, node_id, work, partial(_renewal_refusal, 0))
 
     def _answer(
         self,
         addr: str,
         node_id: str,
-        number: int,
-        work: Callable[[], Awaitable[CertificateResponse]],
+        work: Callable[[], Awaitable[object]],
+        refusal: Callable[[SwarmError], object],
     ) -> None:
-        """Send the result of ``work``, or its error."""
-
-        def refuse(error: SwarmError) -> None:
-            self._endpoint.send(addr, CertificateResponse(number, error=pack_error(error)), node_id)
+        """Send the result of ``work``, or the ``refusal`` for its error."""
 
         async def run() -> None:
             try:
                 self._endpoint.send(addr, await work(), node_id)
             except SwarmError as error:
-                refuse(error)
+                self._endpoint.send(addr, refusal(error), node_id)
             finally:
                 self._pending_requests -= 1
 
-        if self._is_full:
-            refuse(Unavailable(TOO_MANY))
+        is_full = self._pending_requests >= CONCURRENT_REQUESTS_MAX
+        if is_full or self._nursery.cancel_scope.cancel_called:
+            self._endpoint.send(addr, refusal(Unavailable(TOO_MANY)), node_id)
         else:
             self._pending_requests += 1
             self._nursery.start_soon(run)
@@ -221,12 +197,14 @@ class Registrar:
         return CertificateResponse(wanted.number, chain, root, coming=coming, as_of=store.as_of)
 
     async def _sign(self, swarm: Swarm, csr: bytes, identity: Identity) -> bytes:
-        return await issue(
-            swarm.root_ca,
-            csr,
-            identity,
-            now=self._node.clock.realtime(),
-            expiry_s=swarm.spec.ca.node_cert_expiry,
-            external=self._endpoint.external_ca,
-            not_before=earliest_start(swarm, identity.node_id),
-        )
+        now, external = self._node.clock.realtime(), self._endpoint.external_ca
+        start = earliest_start(swarm, identity.node_id)
+        return await issue(swarm, csr, identity, now=now, external=external, not_before=start)
+
+
+def _join_refusal(request: JoinRequest, error: SwarmError) -> JoinReply:
+    return JoinReply(request.request_id, error=error)
+
+
+def _renewal_refusal(number: int, error: SwarmError) -> CertificateResponse:
+    return CertificateResponse(number, error=pack_error(error))

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import attrs
@@ -21,7 +22,6 @@ from pyswarm._core.agent import DescriptionChanged
 from pyswarm._core.node import FromExecutor, FromPeer
 from pyswarm._core.node.certificate_policy import needs_new_certificate, own_node, rejection_reason
 from pyswarm._core.node.rights import earliest_start
-from pyswarm._io.ioutil.observe import log_event
 from pyswarm._runtime.network import Network
 from pyswarm._runtime.node import RunningNode
 from pyswarm._runtime.node_disk import Disk
@@ -196,7 +196,8 @@ class Renewer:
         """Renew key and certificate. Raises a ``SwarmError``, and then keeps the old pair."""
         key, csr = new_key_and_csr()
         current = self._endpoint.credentials
-        if self._node.machine.manager is not None and self._may_sign_own_certificate():
+        # A manager may sign its own certificate only if the current one has the manager role.
+        if self._node.machine.manager is not None and self._endpoint.identity.is_manager:
             store = await self._node.barrier(timeout_s=RENEW_ANSWER_S)
             request = CertificateRequest(self._number, csr)
             response = await self._registrar.issue_for_member(
@@ -214,11 +215,6 @@ class Renewer:
             raise Unavailable(problem)
         await self._adopt(credentials)
         self._schedule_renewal()
-
-    def _may_sign_own_certificate(self) -> bool:
-        """Return whether this manager may sign its own certificate, which requires that its current
-        certificate has the manager role."""
-        return self._endpoint.identity.is_manager
 
     async def _request_certificate(self, csr: bytes) -> CertificateResponse:
         last_error: SwarmError = Unavailable("no manager is known")
@@ -270,14 +266,8 @@ def start_certificates(
     endpoint = network.endpoint
     assert endpoint is not None
 
-    def report(event: str, level: str, fields: dict[str, Any]) -> None:
-        log_event(node.machine.config.description.hostname, event, level, fields)
-        node.observer.event(event, fields)
-
-    def on_renewal_late(fields: dict[str, Any]) -> None:
-        report("certificate.late", "warning", fields)
-
-    endpoint.on_refused = refusal_logger(report)
+    on_renewal_late = partial(node.observe, "certificate.late", "warning")
+    endpoint.on_refused = refusal_logger(node.observe)
     registrar = Registrar(node, endpoint, nursery)
     node.message_handlers[OpenSession] = Readmission(node, network.secret_keys, nursery).on_request
     nursery.start_soon(Renewer(node, endpoint, registrar, disk.certificates, on_renewal_late).run)

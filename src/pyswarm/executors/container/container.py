@@ -204,4 +204,4 @@ class TaskContainer:
                 except Unavailable:
                     pause = RETRY_DELAY_S
                 with trio.move_on_after(pause):
-                    await notifier.wait_notified()
+                    await notifier.wait()

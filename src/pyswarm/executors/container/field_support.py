@@ -13,7 +13,7 @@ import attrs
 
 from pyswarm._core.agent import TaskRejected
 from pyswarm._io.docker_client.engine import fields
-from pyswarm.executors.field_support import Support, names, reject_unsupported
+from pyswarm.executors.field_support import Support, is_requested, names, reject_unsupported
 from pyswarm.model.probes import is_probe
 from pyswarm.model.specs import ContainerSpec
 
@@ -26,9 +26,6 @@ SINCE: Mapping[str, tuple[int, int]] = {
     "healthcheck.start_interval": (1, 44),
 }
 """The API version that introduced a field; an older engine silently drops the field."""
-
-RELEASES = {(1, 42): "23.0", (1, 44): "25.0", (1, 45): "26.0", (1, 46): "27.0"}
-"""Docker's release for each API version."""
 
 KNOWN_TO_PODMAN = ("mounts.bind.create_mountpoint",)
 """Which of these fields Podman supports. Its API version says nothing about that."""
@@ -87,7 +84,7 @@ def check(container: ContainerSpec, api: Sequence[int], *, is_podman: bool = Fal
     if is_probe(container.healthcheck):  # the node runs it, and the engine never sees it
         container = attrs.evolve(container, healthcheck=None)
     for name in _dropped(api, is_podman):
-        if _has(container, name.split(".")):
+        if is_requested(container, name):
             has, needs = (".".join(map(str, version)) for version in (api, SINCE[name]))
             reason = f": its API is {has}, and the field was added in {needs}"
             raise TaskRejected(
@@ -100,11 +97,3 @@ def _dropped(api: Sequence[int], is_podman: bool) -> list[str]:
     if is_podman:
         return [name for name in SINCE if name not in KNOWN_TO_PODMAN]
     return [name for name, since in SINCE.items() if tuple(api) < since]
-
-
-def _has(value: Any, path: Sequence[str]) -> bool:
-    if isinstance(value, tuple):
-        return any(_has(item, path) for item in value)
-    if value is None or not path:
-        return bool(value)
-    return _has(getattr(value, path[0]), path[1:])

@@ -16,10 +16,8 @@ restarted node recreates them (:meth:`TaskNamespaces.complete`).
 
 from __future__ import annotations
 
-import io
 import os
 import struct
-import tarfile
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -36,6 +34,7 @@ from pyswarm._core.agent.executor import Attachment
 from pyswarm._io.dataplane.host_ports import in_namespace
 from pyswarm._io.dataplane.hosts_files import HOSTS, NAMESPACE_DNS_ADDRESS, hosts_file
 from pyswarm._io.docker_client.engine import EngineClient, EngineRefusal, NoSuchObject, fields
+from pyswarm._io.ioutil.code_archive import Entry, write_archive
 from pyswarm.executors.container.mutations import create, delete, shield_request
 from pyswarm.executors.container.networks import (
     Endpoints,
@@ -115,7 +114,8 @@ class Holders:
             except NoSuchObject:
                 query = {"fromSrc": "-", "repo": REPOSITORY, "tag": "latest"}
                 query["changes"] = f"LABEL {HOLDER_LABEL}=image"  # marks the image's events
-                await self._client.ask("POST", "/images/create", query, holder_image(machine()))
+                image = write_archive({PROGRAM: Entry(holder_program(machine()))})
+                await self._client.ask("POST", "/images/create", query, image)
                 await create(self._client, name, body, HOLDER_LABEL)
         await connect(self._client, name, remaining_endpoints(endpoints))
 
@@ -331,16 +331,6 @@ def holder_program(name: str) -> bytes:
         + struct.pack("<II6Q", 1, 5, 0, start, start, size, size, 0x10000)  # one readable segment
         + code
     )
-
-
-def holder_image(name: str) -> bytes:
-    """Return the holder image's file system as a tar archive."""
-    data, out = holder_program(name), io.BytesIO()
-    with tarfile.open(fileobj=out, mode="w") as tar:
-        file = tarfile.TarInfo(PROGRAM)
-        file.mode, file.size = 0o755, len(data)
-        tar.addfile(file, io.BytesIO(data))
-    return out.getvalue()
 
 
 def _runs_program(pid: int, name: str) -> bool:

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from pyswarm._io.docker_client.engine import fields
+from pyswarm._io.ioutil.procfs import stat_fields
 
 TASK_LABEL, NODE_LABEL = "org.pyswarm.task", "org.pyswarm.node"
 """The labels by which a node recognises its containers."""
@@ -39,11 +40,8 @@ def _host_identity() -> str:
 
 def _start_time(pid: int) -> str:
     """Return when a process began, in the kernel's ticks; "" if it does not exist."""
-    try:
-        stat = Path(f"/proc/{pid}/stat").read_text(errors="replace")
-    except OSError:
-        return ""
-    return stat.rpartition(")")[2].split()[19]
+    words = stat_fields(pid)
+    return words[19].decode() if words else ""
 
 
 def this_process() -> str:

@@ -8,13 +8,13 @@ the engine forwards to the container.
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Mapping, Sequence
 from typing import Any
 
 from pyswarm._core.agent import TaskContext, parse_environment
 from pyswarm._io.dataplane.host_ports import port_name
 from pyswarm._io.docker_client.engine import fields, items
+from pyswarm._io.ioutil.addresses import is_local_address
 from pyswarm.model.specs import PortConfig
 from pyswarm.model.states import Protocol, PublishMode
 
@@ -76,21 +76,10 @@ def address_of_port(details: Mapping[str, Any], port: int, protocol: str) -> tup
         return LOOPBACK, int(named) if named.isdecimal() else port
     for network in fields(details, "NetworkSettings", "Networks").values():
         address, gateway = fields(network).get("IPAddress"), fields(network).get("Gateway")
-        if address and gateway and _is_host_address(gateway):
+        if address and gateway and is_local_address(gateway):
             return address, port
     published: Sequence[Any] = items(
         fields(details, "NetworkSettings", "Ports").get(f"{port}/{protocol}")
     )
     numbers = [int(binding["HostPort"]) for binding in published if binding.get("HostPort")]
     return (LOOPBACK, numbers[0]) if numbers else None
-
-
-def _is_host_address(address: str) -> bool:
-    """Return whether the address belongs to an interface of this host."""
-    family = socket.AF_INET6 if ":" in address else socket.AF_INET
-    with socket.socket(family, socket.SOCK_DGRAM) as probe:
-        try:
-            probe.bind((address, 0))
-        except OSError:
-            return False
-    return True

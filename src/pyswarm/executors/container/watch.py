@@ -17,6 +17,7 @@ import trio
 from pyswarm._base.backoff import backoffs
 from pyswarm._io.docker_client.engine import EngineClient, fields
 from pyswarm._io.ioutil.errorgroups import run_alongside
+from pyswarm._io.ioutil.waiter import RepeatingEvent
 from pyswarm.errors import SwarmError
 from pyswarm.executors.container.leftovers import Leftovers
 
@@ -43,21 +44,6 @@ LIVE_RESTORE_HINT = (
 )
 
 
-class Notifier:
-    """Wakes one waiting task when there is an event for its container or the engine."""
-
-    def __init__(self) -> None:
-        self._event = trio.Event()
-
-    def notify(self) -> None:
-        self._event.set()
-
-    async def wait_notified(self) -> None:
-        """Wait for a notification, unless there has been one since the last wait."""
-        await self._event.wait()
-        self._event = trio.Event()
-
-
 class EngineWatch:
     """The stream of events. The first waiting task opens it, and :meth:`close` ends it. New
     containers are reported to ``leftovers``. ``refresh`` reads the engine's version, resources and
@@ -71,7 +57,7 @@ class EngineWatch:
         self._refresh = refresh
         self._client = client
         self._leftovers = leftovers
-        self._notifiers: dict[str, list[Notifier]] = {}
+        self._notifiers: dict[str, list[RepeatingEvent]] = {}
         self._scope: trio.CancelScope | None = None
         self._is_open = trio.Event()
 
@@ -81,9 +67,9 @@ class EngineWatch:
         return not self._client.is_podman and "LiveRestoreEnabled" in self._client.lacks
 
     @contextmanager
-    def of(self, container_id: str) -> Iterator[Notifier]:
-        """Return a notifier for the duration of the block."""
-        notifier = Notifier()
+    def of(self, container_id: str) -> Iterator[RepeatingEvent]:
+        """Yield an event that is set for each event of the container, or of the engine."""
+        notifier = RepeatingEvent()
         notifiers = self._notifiers.setdefault(container_id, [])
         notifiers.append(notifier)
         try:
@@ -111,12 +97,12 @@ class EngineWatch:
     def notify(self, container_id: str) -> None:
         """Wake tasks for a change that no event reports."""
         for notifier in self._notifiers.get(container_id, ()):
-            notifier.notify()
+            notifier.set()
 
     def _notify_all(self) -> None:
         for notifiers in self._notifiers.values():
             for notifier in notifiers:
-                notifier.notify()
+                notifier.set()
 
     async def _run(self, scope: trio.CancelScope) -> None:
         pauses = backoffs(RETRY_FIRST_S, RETRY_MAX_S)

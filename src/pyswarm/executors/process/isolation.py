@@ -24,24 +24,15 @@ from pyswarm._io.ioutil.capabilities import effective as effective_capabilities
 from pyswarm._io.ioutil.interpreter import KEYWORD_HINT, Interpreter
 from pyswarm._io.ioutil.programs import source
 from pyswarm.errors import TaskFailed
+from pyswarm.executors.process.sandbox import is_inside
+from pyswarm.executors.process.sandbox_plan import EMPTY_PLAN
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
 # the most entries that stay visible in one state directory; each needs a mount
 USER_FILES_MAX = 256
 
-NO_MOUNTS: dict[str, object] = {
-    "hostname": "",
-    "ipc": False,
-    "sysctls": {},
-    "network": -1,
-    "drop": (),
-    "mounts": (),
-    "read_only": False,
-    "writable": (),
-    "staging": "",
-    "follows_host": True,
-}
+NO_MOUNTS: dict[str, object] = {**EMPTY_PLAN, "follows_host": True}
 """The plan for a task that needs no sandbox features. Later mounts on the host still propagate to
 it."""
 
@@ -126,15 +117,15 @@ def with_isolation(
     for path in private_paths.registered():
         hide.add(path)
         visible += _user_files(path)
-    hide = {path for path in hide if not any(_is_inside(path, top) for top in mounted)}
+    hide = {path for path in hide if not any(is_inside(path, top) for top in mounted)}
     visible = [
-        path for path in visible if path not in hide and any(_is_inside(path, x) for x in hide)
+        path for path in visible if path not in hide and any(is_inside(path, x) for x in hide)
     ]
     if method is Method.LANDLOCK:  # its rules cannot deny anything below an allowed directory
         visible = [
             path
             for path in visible
-            if not any(_is_inside(hidden_path, path) for hidden_path in hide)
+            if not any(is_inside(hidden_path, path) for hidden_path in hide)
         ]
     isolation = {"isolation": method, "hide": sorted(hide), "keep": visible, "may_trace": may_trace}
     return json.dumps({**(json.loads(plan) if plan else NO_MOUNTS), **isolation})
@@ -144,7 +135,7 @@ def is_above_private_path(directory: str) -> bool:
     """Return whether ``directory`` contains a node's private path, at any depth. Landlock then
     keeps a task from reading files that are created directly in ``directory``."""
     real = os.path.realpath(directory)
-    return any(_is_inside(path, real) for path in private_paths.registered())
+    return any(is_inside(path, real) for path in private_paths.registered())
 
 
 def _user_files(state_dir: str) -> list[str]:
@@ -157,7 +148,3 @@ def _is_user_file(entry: os.DirEntry[str]) -> bool:
     # A directory with a key ring is a node's state under the user's name, such as a backup.
     has_key_ring = all(os.path.isfile(os.path.join(entry, name)) for name in ("keys", "state"))
     return not (private_paths.is_node_entry(entry.name) or has_key_ring)
-
-
-def _is_inside(path: str, top: str) -> bool:
-    return path == top or path.startswith(top.rstrip("/") + "/")

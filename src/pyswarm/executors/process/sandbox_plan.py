@@ -47,6 +47,18 @@ MOUNTED_MAX = 200
 """How many volumes of one task may need a file system mounted. Each takes a thread and a
 descriptor."""
 
+EMPTY_PLAN: dict[str, object] = {
+    "hostname": "",
+    "ipc": False,
+    "sysctls": {},
+    "network": -1,
+    "drop": (),
+    "mounts": (),
+    "read_only": False,
+    "writable": (),
+    "staging": "",
+}
+
 PlannedMount: TypeAlias = dict[str, str | bool | int]
 """One mount of a plan, as the sandbox reads it."""
 
@@ -107,11 +119,12 @@ def plan_sandbox(task: TaskContext, directories: TaskDirectories, *, confined: b
     drop = capabilities_to_drop(container.capability_add, container.capability_drop)
     has_network = task.attach is not None
     namespaced = IPC_SYSCTLS + (NET_SYSCTLS if has_network else ())
-    sysctls = {
-        name: value
-        for name, value in container.sysctls.items()
-        if _check_namespaced(name, namespaced)
-    }
+    sysctls = dict(container.sysctls)
+    for name in sysctls:
+        if not name.startswith(namespaced):
+            raise TaskRejected(
+                f"sysctl {name} is not in a namespace of its own, so it would change the whole host"
+            )
     mounts += _plan_etc_files(task, directories)
     files = sorted((target, str(path)) for target, path in directories.files.items())
     mounts += [_bind(source, target, read_only=True) for target, source in files]
@@ -120,10 +133,7 @@ def plan_sandbox(task: TaskContext, directories: TaskDirectories, *, confined: b
     env = {
         f"PYSWARM_MOUNT_{number}": mount.target for number, mount in enumerate(container.mounts, 1)
     }
-    requirements: tuple[object, ...] = (
-        *(mounts, container.hostname, container.read_only, sysctls, drop, has_network),
-    )
-    if not any(requirements):
+    if not (mounts or container.hostname or container.read_only or sysctls or drop or has_network):
         return SandboxPlan()
     staging = directories.directory / "stage"
     make_directory(staging)
@@ -144,19 +154,9 @@ def plan_sandbox(task: TaskContext, directories: TaskDirectories, *, confined: b
 def _plan_unprivileged(files: list[PlannedMount], directories: TaskDirectories) -> str:
     """Return the plan for a task of an ordinary user: its network, and the files that describe
     it."""
-    plan = {
-        "hostname": "",
-        "ipc": False,
-        "sysctls": {},
-        "network": 0,
-        "user": 1,
-        "drop": (),
-        "read_only": False,
-        "writable": (),
-        "staging": str(directories.directory),
-        "mounts": [file for file in files if os.path.exists(str(file["target"]))],
-    }
-    return json.dumps(plan)
+    mounts = [file for file in files if os.path.exists(str(file["target"]))]
+    plan = {"network": 0, "user": 1, "staging": str(directories.directory), "mounts": mounts}
+    return json.dumps({**EMPTY_PLAN, **plan})
 
 
 def _volume_mounts(mounts: list[PlannedMount], volumes: Volumes) -> tuple[VolumeMount, ...]:
@@ -294,14 +294,6 @@ def _tmpfs(mount: Mount) -> str:
             raise TaskRejected(f"{_error_prefix(mount)}: invalid option: {option}")
     parts = [f"mode={options.mode or 0o1777:o}", "exec" if "exec" in words else "noexec"]
     return ",".join(parts + ([f"size={options.size_bytes}"] if options.size_bytes else []))
-
-
-def _check_namespaced(name: str, namespaced: tuple[str, ...]) -> bool:
-    if not name.startswith(namespaced):
-        raise TaskRejected(
-            f"sysctl {name} is not in a namespace of its own, so it would change the whole host"
-        )
-    return True
 
 
 # -- name resolution

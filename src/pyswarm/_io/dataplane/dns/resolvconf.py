@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from ipaddress import ip_address
 from pathlib import Path
 
 import attrs
+
+from pyswarm._io.ioutil.addresses import is_ip
 
 PATH = "/etc/resolv.conf"
 
@@ -39,7 +40,7 @@ class ResolvConf:
             words = line.split("#")[0].split(";")[0].split()
             if len(words) < 2:
                 continue
-            if words[0] == "nameserver" and is_address(words[1]):
+            if words[0] == "nameserver" and is_ip(words[1]):
                 servers[words[1], PORT] = None
             elif words[0] in ("search", "domain"):
                 search = tuple(words[1:])  # the last such line counts
@@ -54,15 +55,6 @@ class ResolvConf:
             "use-vc" in options,
             tuple(options),
         )
-
-
-def is_address(text: str) -> bool:
-    """Return whether ``text`` is an address, perhaps with an interface (``fe80::1%eth0``)."""
-    try:
-        ip_address(text)
-    except ValueError:
-        return False
-    return True
 
 
 def _number(options: Iterable[str], name: str, default: int, maximum: int) -> int:

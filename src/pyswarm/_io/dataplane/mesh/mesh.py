@@ -46,6 +46,7 @@ from pyswarm._io.dataplane.mesh.tcp_proxy import TcpProxy
 from pyswarm._io.dataplane.mesh.tunnel import Answered, StreamRequest
 from pyswarm._io.dataplane.mesh.tunnels import TunnelPool
 from pyswarm._io.dataplane.mesh.udp_proxy import UdpProxy
+from pyswarm._io.dataplane.overlay.task_networks import Observe
 from pyswarm._io.dataplane.port_discovery import WILDCARD_ADDRESSES, could_not_bind
 from pyswarm._io.dataplane.rootless import NodeNetworks, obstacle
 from pyswarm._io.dataplane.rootless.node_networks import ROUTER_ZONE
@@ -58,8 +59,6 @@ from pyswarm.model.session import Traffic
 from pyswarm.model.states import Protocol as Transport
 
 logger: logging.Logger = logging.getLogger("pyswarm.mesh")
-
-Observe = Callable[[str, str, dict[str, Any]], None]  # ``observe(event, level, fields)``
 
 START_RETRY_S = 1.0  # the interval between attempts to start the loop without free file descriptors
 DIALS_MAX = 8  # tunnels that a node opens at once

@@ -107,11 +107,6 @@ class Proxy(ABC):
         # whether a task may bind the port although its target port differs
         self._task_may_bind = False
 
-    @property
-    def is_open(self) -> bool:
-        """Whether clients are accepted here."""
-        return bool(self._listeners)
-
     def use(self, forward: Forward, *, expects_task: bool = False) -> None:
         """Forward new clients by this rule. ``expects_task``: a task of the service is about to
         start on this node."""

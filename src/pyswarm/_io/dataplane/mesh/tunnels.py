@@ -14,6 +14,7 @@ from typing import Protocol
 
 from pyswarm._core.network import Target
 from pyswarm._io.dataplane.mesh.loop import PollLoop
+from pyswarm._io.dataplane.mesh.proxy import Found
 from pyswarm._io.dataplane.mesh.relay import SWEEP_S, Relay, RelayEnd
 from pyswarm._io.dataplane.mesh.sockets import SocketAddress, connect
 from pyswarm._io.dataplane.mesh.tunnel import (
@@ -27,8 +28,6 @@ from pyswarm._io.dataplane.mesh.udp_proxy import connect_datagrams
 from pyswarm._io.ioutil.channel import Channel
 
 IDLE_TUNNEL_S = 300.0  # how long a tunnel without clients is kept
-
-Found = Callable[[SocketAddress | None], None]
 
 
 class TunnelCallbacks(Protocol):

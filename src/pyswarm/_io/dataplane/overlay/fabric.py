@@ -92,7 +92,8 @@ class Fabric:
         self.namespace: int = namespaces.current()
         namespaces.set_sysctls(SETTINGS)
         self.links: Any = IPRoute()
-        self._on_host = self._links_in(self.host)
+        with namespaces.inside(self.host):
+            self._on_host = IPRoute()
         self.links.link("set", index=1, state="up")
         filters.apply(filters.OVERLAY_TABLE)
         self.pings: Pings = Pings()
@@ -313,10 +314,6 @@ class Fabric:
 
     def _index(self, name: str) -> int:
         return int(self.links.link_lookup(ifname=name)[0])
-
-    def _links_in(self, namespace: int) -> IPRoute:
-        with namespaces.inside(namespace):
-            return IPRoute()
 
 
 def dump_consistently(ask: Callable[[], Iterable[Any]]) -> list[Any]:

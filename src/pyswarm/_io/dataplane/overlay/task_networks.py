@@ -100,7 +100,8 @@ class TaskNetworks:
     def __init__(self, agent: Agent, view: NetworksView, observe: Observe) -> None:
         configured_pools(os.environ)  # an invalid setting stops the node at its start
         self.is_on: bool = False
-        self._view = view
+        self.view = view
+        """The networks that the leader has sent to this node."""
         self.rules: dict[Subject, tuple[Rule, ...]] = {}  # the rules in force
         self._leaving: frozenset[str] = frozenset()
         """The networks that are being removed; a task that needs such a network waits until it has
@@ -126,7 +127,7 @@ class TaskNetworks:
 
     def learn(self, said: NetworksChanged) -> None:
         """Apply the leader's update to the view."""
-        self._touch(self._view.learn(said.news, full=said.full))
+        self._touch(self.view.learn(said.news, full=said.full))
         if said.full:
             self._leader_sends_networks = said.is_told
             self._leader_responded.set()
@@ -160,7 +161,7 @@ class TaskNetworks:
     def problems(self) -> list[str]:
         """Describe what keeps the tasks of this node from reaching those of other nodes."""
         problems = [f"its networks cannot be set up: {self._refusal}"] if self._refusal else []
-        for network in self._view.networks.values():
+        for network in self.view.networks.values():
             for id in network.lost & network.nodes.keys():
                 if any(
                     member.takes_traffic
@@ -284,13 +285,13 @@ class TaskNetworks:
 
     async def _follow(self) -> None:
         unconfirmed: dict[Subject, tuple[Rule, ...]] = {}
-        self._is_following, self._touched = True, dict.fromkeys(self._view.subjects())
+        self._is_following, self._touched = True, dict.fromkeys(self.view.subjects())
         while True:
             await self._changed.wait()
             self._changed = trio.Event()
             touched, self._touched = self._touched, {}
             wanted = overlay_rules(
-                self._view, self._agent.node_id, touched, encrypts=bool(self._key)
+                self.view, self._agent.node_id, touched, encrypts=bool(self._key)
             )
             gone, new = difference(self.rules, wanted, unconfirmed)
             if gone or new:
@@ -338,7 +339,7 @@ class TaskNetworks:
             replies = kernel.pings.take_replies()
             # Between the nodes of one host, the kernel delivers the tasks' traffic but no pings.
             nodes = {
-                id: node for id, node in self._view.nodes().items() if not is_loopback(node.host)
+                id: node for id, node in self.view.nodes().items() if not is_loopback(node.host)
             }
             nodes.pop(self._agent.node_id, None)
             lost_before = tracker.lost
@@ -349,7 +350,7 @@ class TaskNetworks:
             kernel.pings.send(pinged.values())
             if tracker.lost != lost_before:
                 self._observe("networks.reach", "warning", {"lost": sorted(tracker.lost)})
-                self._touch(self._view.lose(tracker.lost))
+                self._touch(self.view.lose(tracker.lost))
 
     async def _ensure_kernel(self) -> Kernel:
         """Return the :class:`Kernel`, which the first network or task creates."""
@@ -367,12 +368,12 @@ class TaskNetworks:
     def _peers(self) -> list[str]:
         """Return the hosts of the managers, and of the nodes that share a network with this one."""
         managers = [manager.addr.rpartition(":")[0] for manager in self._agent.managers]
-        return [*managers, *(node.host for node in self._view.nodes().values())]
+        return [*managers, *(node.host for node in self.view.nodes().values())]
 
     async def wait_known(self, task: Task) -> None:
         """Wait until all networks of a task are set up in this node's kernel."""
         for network in task.networks:
-            view = self._view.networks.get(network.network_id)
+            view = self.view.networks.get(network.network_id)
             if view is not None and view.network.is_encrypted and not self._key:
                 name = view.network.spec.name
                 raise TaskRejected(
@@ -386,7 +387,7 @@ class TaskNetworks:
                 if not self._is_ready(attachment)
             ]:
                 if self._refusal:
-                    view = self._view.networks.get(pending_ids[0])
+                    view = self.view.networks.get(pending_ids[0])
                     name = pending_ids[0] if view is None else view.network.spec.name
                     raise TemporaryFailure(
                         f"network {name} cannot be set up on this node: {self._refusal}"
@@ -411,7 +412,7 @@ class TaskNetworks:
         networks: list[Network] = []
         ingress_addresses: list[str] = []
         for network in task.networks:
-            view = self._view.networks.get(network.network_id)
+            view = self.view.networks.get(network.network_id)
             if view is None:  # ingress, whose traffic arrives through the gateway
                 ingress_addresses += [
                     f"{address.partition('/')[0]}/32" for address in network.addresses

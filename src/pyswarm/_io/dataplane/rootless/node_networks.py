@@ -150,7 +150,7 @@ class NodeNetworks(overlay.TaskNetworks):
     async def open_inside(self, task: Task, address: str, kind: int) -> socket.socket:
         """Open a socket in a task's namespace, to reach an address on one of its networks. Raises
         ``OSError`` for any other address, and if the task has ended."""
-        views = [self._view.networks.get(network.network_id) for network in task.networks]
+        views = [self.view.networks.get(network.network_id) for network in task.networks]
         subnets = [ip_network(ipam.subnet) for view in views if view for ipam in view.network.ipam]
         if ":" in address or not any(ip_address(address) in subnet for subnet in subnets):
             raise OSError(f"{address} is on none of the task's networks")
@@ -172,19 +172,12 @@ class NodeNetworks(overlay.TaskNetworks):
             raise OSError("this node's tasks have no router namespace")
         return self.space.open_socket(kind)
 
-    @property
-    def view(self) -> NetworksView:
-        """The networks that the leader has sent to this node."""
-        return self._view
-
     # -- helpers
 
     def _is_unknown_network(self, attachment: NetworkAttachment) -> bool:
         id = attachment.network_id
         return (
-            bool(attachment.addresses)
-            and id not in self._view.networks
-            and not self._is_ingress(id)
+            bool(attachment.addresses) and id not in self.view.networks and not self._is_ingress(id)
         )
 
     def _plug(self, kernel: Kernel, task: Task, namespace: int | None) -> _TaskAttachment:
@@ -195,13 +188,13 @@ class NodeNetworks(overlay.TaskNetworks):
     def _plug_in(self, space: UserNamespace, task: Task, namespace: int | None) -> tuple[int, str]:
         """Make a task's interface, and its namespace unless it has one. Runs in the thread. IPv4
         only, as between nodes."""
-        for id in [id for id in self._subnets if id not in self._view.networks]:
+        for id in [id for id in self._subnets if id not in self.view.networks]:
             for subnet in self._subnets.pop(id):
                 space.forget(subnet)
         networks: list[tuple[str, str]] = []
         has_default_route = not task.networks
         for network in task.networks:
-            view = self._view.networks.get(network.network_id)
+            view = self.view.networks.get(network.network_id)
             has_default_route = has_default_route or view is None or not view.network.spec.internal
             subnets = [ip_network(ipam.subnet) for ipam in view.network.ipam] if view else []
             for text in network.addresses:
