@@ -63,6 +63,7 @@ MODULES = {
     "docker.registry": "_io.registry",
     "docker.server": "_api.docker_server",
     "docker.swarm": "_api.sdk.backends.docker",
+    "docker.swarm.member": "_api.sdk.backends.docker.backend",
     "document": "_base.document",
     "durations": "_base.durations",
     "env": "_base.env",
@@ -133,13 +134,18 @@ MODULES = {
     "runtime.containers.taskfiles": "executors.container.task_files",
     "runtime.custom_parts": "_runtime.bootstrap",
     "runtime.daemon": "_api.daemon",
+    "runtime.daemon.frames": "_api.control.frames",
     "runtime.daemon.life": "_api.daemon.node_runner",
+    "runtime.daemon.listener": "_io.ioutil.listener",
     "runtime.daemon.memory": "_api.daemon.saved_addresses",
+    "runtime.daemon.remote": "_api.control.client",
     "runtime.daemon.verbs": "_api.daemon.rpc_methods",
+    "runtime.daemon.wire": "_api.control.codec",
     "runtime.disk": "_runtime.node_disk",
     "runtime.dns": "_io.dataplane.dns",
     "runtime.docker": "_api.sdk.backends.docker",
     "runtime.docker.counterparts": "_api.sdk.backends.docker.adapters",
+    "runtime.docker.member": "_api.sdk.backends.docker.backend",
     "runtime.docker.news": "_api.sdk.backends.docker.watch",
     "runtime.docker.verbs": "_api.sdk.backends.docker.backend",
     "runtime.drive": "_runtime.driver",
@@ -183,6 +189,7 @@ MODULES = {
     "runtime.front": "_api.sdk",
     "runtime.front.backup": "_api.sdk.backends.local.backup",
     "runtime.front.bootstrap": "_runtime.bootstrap",
+    "runtime.front.departure": "_api.sdk.backends.local.departure",
     "runtime.front.describing": "_api.sdk.backends.local.startup",
     "runtime.front.entering": "_api.sdk.backends.local.startup",
     "runtime.front.fips": "_runtime.fips",
@@ -202,6 +209,8 @@ MODULES = {
     "runtime.front.raftstatus": "_api.sdk.raft_status",
     "runtime.front.recovery": "_runtime.recovery",
     "runtime.front.replacing": "_api.sdk.swarm",
+    "runtime.front.startup": "_api.sdk.backends.local.startup",
+    "runtime.front.traces": "_api.sdk.backends.local.traces",
     "runtime.front.updatestatus": "_api.sdk.update_status",
     "runtime.front.updating": "_api.sdk.update_status",
     "runtime.front.usage": "_runtime.usage",
@@ -287,7 +296,7 @@ MODULES = {
     "web": "_api.web",
 }
 """Maps each old module path to its current path. A package's row also covers the modules below
-it."""
+it. Only one row is applied, so a module that moves again needs a row for each of its old paths."""
 
 NAMES = {
     "api.asks.Host": "_core.docker_api.operations.HostOperation",
@@ -424,6 +433,11 @@ class _Forwarder(ModuleType):
         renamed = [name for module, _, name in paths if module == self.__name__]
         return sorted({*dir(current), *getattr(current, "__all__", ()), *renamed})
 
+    @property
+    def __dict__(self) -> dict[str, object]:  # type: ignore[override]
+        # ``mock.patch`` looks here to decide whether to restore a name or to delete it.
+        return vars(self._current())
+
     def _current(self) -> ModuleType:
         return import_module(current_path(self.__name__) or self.__name__)
 
@@ -445,7 +459,7 @@ class MovedModules:
 
     def exec_module(self, module: _Forwarder) -> None:
         """Import the current module now, so that its errors surface at the ``import``."""
-        module._current()
+        module.__doc__ = module._current().__doc__
 
     def get_code(self, fullname: str) -> CodeType:
         """Return the code that ``python -m`` runs for an old path."""

@@ -26,6 +26,25 @@ def test_every_old_module_has_the_objects_of_its_successor() -> None:
         assert all(getattr(then, name) is getattr(now, name) for name in own), old
 
 
+def test_a_module_that_moved_twice_keeps_its_first_path() -> None:
+    """A row is applied once, so the row of an old package does not lead through a later row."""
+    paths = {
+        "docker.swarm.member": "sdk.backends.docker.member",
+        "runtime.docker.member": "sdk.backends.docker.member",
+        **{f"runtime.daemon.{n}": f"daemon.{n}" for n in ("frames", "listener", "remote", "wire")},
+        **{f"runtime.front.{n}": f"sdk.{n}" for n in ("departure", "startup", "traces")},
+    }
+    for first, second in paths.items():
+        one, other = import_module(f"pyswarm.{first}"), import_module(f"pyswarm.{second}")
+        assert one.__file__ == other.__file__
+
+
+def test_an_old_module_can_be_inspected() -> None:
+    then, now = import_module("pyswarm.env"), import_module("pyswarm._base.env")
+    assert then.__doc__ == now.__doc__
+    assert vars(then)["Rng"] is now.Rng
+
+
 def test_every_old_name_is_its_successor() -> None:
     def resolve(path: str) -> object:
         module, _, name = f"pyswarm.{path}".rpartition(".")
@@ -62,10 +81,11 @@ def test_an_old_path_runs_as_a_command() -> None:
     assert "usage" in python("-m", "pyswarm.testing.raft_sim", "--help")
 
 
-def test_a_patch_through_an_old_path_reaches_the_code() -> None:
+@pytest.mark.parametrize("create", [False, True])
+def test_a_patch_through_an_old_path_reaches_the_code(create: bool) -> None:
     node = import_module("pyswarm.raftnode.node")
     before = node.PROPOSE_SECONDS
-    with mock.patch("pyswarm.runtime.raftnode.node.PROPOSE_SECONDS", -1):
+    with mock.patch("pyswarm.runtime.raftnode.node.PROPOSE_SECONDS", -1, create=create):
         assert node.PROPOSE_SECONDS == -1
     assert before == node.PROPOSE_SECONDS
 
