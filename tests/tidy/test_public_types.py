@@ -29,7 +29,7 @@ def test_every_class_is_in_the_public_module_that_it_names() -> None:
         if cls.__module__ not in PUBLIC_MODULES
         or getattr(import_module(cls.__module__), cls.__name__, None) is not cls
     ]
-    assert not wrong, "export these classes, as _util/exports.py describes:\n" + "\n".join(wrong)
+    assert not wrong, "export these classes, as _base/exports.py describes:\n" + "\n".join(wrong)
 
 
 def test_no_public_signature_has_any() -> None:

@@ -17,15 +17,18 @@ from tidy.source import ROOT
 
 pytestmark = pytest.mark.long
 
-PACKAGES = ("runtime.", "daemon.", "storage.", "control.", "docker.server.", "sdk.backends.")
+PACKAGES = (
+    *("_runtime.", "storage."),
+    *("_api.daemon.", "_api.control.", "_api.docker_server.", "_api.sdk.backends."),
+)
 
 OTHER_DIRECTORIES = {
-    "runtime.backup": "state_dir / 'raft'",
-    "runtime.cloud_credentials": "folder",
-    "runtime.object_store": "self._path, location",
-    "runtime.tls.keyfiles": "self.path",
-    "sdk.backends.child.supervisor": "temporary.ensure()",
-    "sdk.backends.local.task_credentials": "root, root / task.id",
+    "_runtime.backup": "state_dir / 'raft'",
+    "_runtime.cloud_credentials": "folder",
+    "_runtime.object_store": "self._path, location",
+    "_runtime.tls.keyfiles": "self.path",
+    "_api.sdk.backends.child.supervisor": "temporary.ensure()",
+    "_api.sdk.backends.local.task_credentials": "root, root / task.id",
     "storage.directory": "raft",
     "storage.filestorage": "self.directory",
     "storage.staging": "path, target",
@@ -73,6 +76,7 @@ def visible_names(module, source):
 
 def test_the_node_gives_its_files_only_names_that_tasks_do_not_see():
     found, package = [], ROOT / "src" / "pyswarm"
+    assert all(package.joinpath(*name.split(".")).is_dir() for name in PACKAGES)
     for path in package.rglob("*.py"):
         module = ".".join(path.relative_to(package).with_suffix("").parts)
         source = path.read_text(encoding="utf-8")
@@ -84,11 +88,11 @@ def test_the_node_gives_its_files_only_names_that_tasks_do_not_see():
 @pytest.mark.parametrize(
     ("module", "source", "names"),
     [
-        ("runtime.node", "disk.path / 'tokens'", ["tokens"]),
-        ("runtime.node", "os.path.join(place, f'audit-{number}')", ["audit-1"]),
-        ("runtime.node_disk", "Path(place, TASK_PREFIX)", ["task/"]),
-        ("web.server", "config.state_dir.joinpath('sessions')", ["sessions"]),
-        ("runtime.node", "disk.path / 'state.tokens'", []),
+        ("_runtime.node", "disk.path / 'tokens'", ["tokens"]),
+        ("_runtime.node", "os.path.join(place, f'audit-{number}')", ["audit-1"]),
+        ("_runtime.node_disk", "Path(place, TASK_PREFIX)", ["task/"]),
+        ("_api.web.server", "config.state_dir.joinpath('sessions')", ["sessions"]),
+        ("_runtime.node", "disk.path / 'state.tokens'", []),
     ],
 )
 def test_a_new_file_with_another_name_is_found(module, source, names):

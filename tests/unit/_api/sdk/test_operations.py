@@ -76,4 +76,4 @@ def test_the_results_of_remote_methods_can_be_sent() -> None:
             classes_in(function.__annotations__["return"], function.__globals__, found)
     assert Status in found
     missing = [cls.__name__ for cls in found if cls not in NAMES and cls not in SENT_IN_PARTS]
-    assert not missing, "add them to pyswarm/control/wire_classes.py"
+    assert not missing, "add them to pyswarm/_api/control/wire_classes.py"

@@ -84,10 +84,9 @@ def test_every_reason_is_in_the_table_and_every_entry_is_used() -> None:
     folder = Path(pyswarm._core.orchestrator.__file__).parent
     paths = [
         *sorted(folder.glob("*.py")),
-        folder.parent / "docker" / "api" / "client" / "mirror.py",
+        folder.parent / "docker_api" / "client" / "mirror.py",
     ]
     paths += sorted((folder.parent / "node").glob("*.py"))
-    paths.append(folder.parent / "node" / "locks.py")
     text = "".join(path.read_text() for path in paths if path.name != "reasons.py")
     quoted = set(re.findall(r'"([a-z]+(?:-[a-z]+)*)"', text))
     assert [code for code in CODES if code not in quoted] == []
