@@ -64,9 +64,7 @@ def _time(ctx: click.Context, param: click.Parameter, text: str | None) -> datet
 @SECRET_FILE
 @UNLOCK_KEY
 @JSON
-def backups(
-    location: str, verify: bool, secret_file: str | None, unlock_key: str | None, as_json: bool
-) -> None:
+def backups(location: str, verify: bool, secret_file: str | None, unlock_key: str | None) -> None:
     """Show the times that can be restored from a continuous backup.
 
     LOCATION is a URL such as s3://company/app, or a directory. The endpoint and the credentials

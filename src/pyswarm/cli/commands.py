@@ -28,7 +28,15 @@ from pyswarm.cli.names import HAS_FAILED
 from pyswarm.cli.networks import network
 from pyswarm.cli.nodes import node
 from pyswarm.cli.objects import object_group, objects
-from pyswarm.cli.output import AS_JSON, JSON, print_failure, print_json, print_line, print_report
+from pyswarm.cli.output import (
+    AS_JSON,
+    JSON,
+    print_failure,
+    print_json,
+    print_report,
+    print_result,
+    wants_json,
+)
 from pyswarm.cli.payloads import config, secret
 from pyswarm.cli.queries import COMMANDS as QUERIES
 from pyswarm.cli.services import run, service
@@ -44,6 +52,7 @@ if TYPE_CHECKING:
     from pyswarm._runtime.backup import Backup
 
 EXIT_REFUSED = 1
+FILE = click.Path(dir_okay=False, path_type=Path)
 
 
 class SwarmGroup(click.Group):
@@ -138,17 +147,11 @@ def demo() -> None:
 )
 @click.option(
     "--tlscacert",
-    type=click.Path(dir_okay=False, path_type=Path),
+    type=FILE,
     help="Trust only client certificates that this CA signed (a PEM file).",
 )
-@click.option(
-    "--tlscert",
-    type=click.Path(dir_okay=False, path_type=Path),
-    help="The API's TLS certificate, a PEM file.",
-)
-@click.option(
-    "--tlskey", type=click.Path(dir_okay=False, path_type=Path), help="The key of --tlscert."
-)
+@click.option("--tlscert", type=FILE, help="The API's TLS certificate, a PEM file.")
+@click.option("--tlskey", type=FILE, help="The key of --tlscert.")
 @click.option(
     "--state-dir",
     type=click.Path(file_okay=False, path_type=Path),
@@ -157,7 +160,7 @@ def demo() -> None:
 )
 @click.option(
     "--control",
-    type=click.Path(dir_okay=False, path_type=Path),
+    type=FILE,
     help="The control socket, for Cluster.connect (default: control.sock in the state directory).",
 )
 @click.option("--hostname", help="The node's host name (default: that of this system).")
@@ -199,12 +202,10 @@ def demo() -> None:
 )
 @click.option(
     "--web-cert",
-    type=click.Path(dir_okay=False, path_type=Path),
+    type=FILE,
     help="The dashboard's TLS certificate, a PEM file (default: a self-signed one).",
 )
-@click.option(
-    "--web-key", type=click.Path(dir_okay=False, path_type=Path), help="The certificate's key."
-)
+@click.option("--web-key", type=FILE, help="The certificate's key.")
 @click.option(
     "--plugins",
     metavar="MODULE",
@@ -241,7 +242,7 @@ def daemon(**options: Any) -> None:
 @pyswarm.command()
 @click.argument("file", type=click.Path(exists=True, dir_okay=False, allow_dash=True))
 @JSON
-def plan(file: str, as_json: bool) -> None:
+def plan(file: str) -> None:
     """Place the services of a plan file on its nodes, without a swarm.
 
     FILE is JSON or YAML with the lists `nodes`, `services` and, optionally, `existing`; `-` reads
@@ -272,7 +273,7 @@ def plan(file: str, as_json: bool) -> None:
         result, drains = fleet.plan, dict(fleet.unfinished_drains)
     else:
         result = parsed.run()
-    if as_json:
+    if wants_json():
         print_json(plan_to_dict(result) | ({} if drains is None else {"unfinished_drains": drains}))
         return
     print_report(result)
@@ -293,7 +294,7 @@ def _backup_source(ctx: click.Context, param: click.Parameter, value: str) -> st
 @click.argument("target", type=click.Path(path_type=Path))
 @STALE
 @JSON
-def backup(source: str, target: Path, stale: bool, as_json: bool) -> None:
+def backup(source: str, target: Path, stale: bool) -> None:
     """Back up a manager into the new directory TARGET.
 
     STATE_DIR is the state directory of a stopped manager or a running daemon; SOCKET is a daemon's
@@ -306,13 +307,11 @@ def backup(source: str, target: Path, stale: bool, as_json: bool) -> None:
             written = cluster.backup(target, stale=stale)
     else:
         written = _back_up(Path(source), target, stale)
-    if as_json:
-        result = {"path": str(written.path), "files": len(written.files), "bytes": written.size}
-        print_json({**result, "locked": written.locked})
-        return
-    print_line(f"{written.path}: {len(written.files)} files, {written.size} bytes")
+    result = {"path": str(written.path), "files": len(written.files), "bytes": written.size}
+    lines = [f"{written.path}: {len(written.files)} files, {written.size} bytes"]
     if written.locked:
-        print_line("It is locked: keep the swarm's unlock key too, in another place.")
+        lines.append("It is locked: keep the swarm's unlock key too, in another place.")
+    print_result({**result, "locked": written.locked}, *lines)
 
 
 def _back_up(source: Path, target: Path, stale: bool) -> Backup:

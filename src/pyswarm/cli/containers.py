@@ -218,7 +218,7 @@ async def _relay(execution: Execution, command: Command) -> int:
 @INSPECT_FORMAT
 @CONTROL
 @JSON
-def inspect(reference: str, control: str, as_json: bool) -> None:
+def inspect(reference: str, control: str) -> None:
     """Print everything about the container or process of a task on this node, as JSON."""
 
     async def read(client: EngineClient) -> Any:
@@ -244,7 +244,7 @@ def volume() -> None:
 @FORMAT
 @CONTROL
 @JSON
-def ls(quiet: bool, control: str, as_json: bool) -> None:
+def ls(quiet: bool, control: str) -> None:
     """List the volumes."""
     volumes = _with_engine(control, lambda client: client.ask("GET", "/volumes"))["Volumes"] or ()
     rows = [
@@ -263,7 +263,7 @@ def ls(quiet: bool, control: str, as_json: bool) -> None:
 @click.argument("names", metavar="VOLUME...", nargs=-1, required=True)
 @CONTROL
 @JSON
-def rm(names: tuple[str, ...], control: str, as_json: bool) -> None:
+def rm(names: tuple[str, ...], control: str) -> None:
     """Remove volumes that no task uses, with their data."""
 
     def remove(name: str) -> None:

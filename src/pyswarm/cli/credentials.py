@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import click
 
-from pyswarm.cli.address import CONTROL, ON, STALE, connected
+from pyswarm.cli.address import CONTROL, ON, connected
 from pyswarm.cli.completion import names_of
-from pyswarm.cli.formatting import FORMAT
-from pyswarm.cli.options import AliasGroup
+from pyswarm.cli.options import READING, AliasGroup
 from pyswarm.cli.output import JSON, print_result, print_rows
 from pyswarm.cli.payloads import created
 from pyswarm.model import Grants
@@ -38,7 +37,6 @@ def create(
     lock: tuple[str, ...],
     monitor: bool,
     control: str,
-    as_json: bool,
 ) -> None:
     """Create a credential, and print its secret, which cannot be shown again.
 
@@ -53,11 +51,8 @@ def create(
 
 
 @credential.command()
-@FORMAT
-@STALE
-@CONTROL
-@JSON
-def ls(stale: bool, control: str, as_json: bool) -> None:
+@READING
+def ls(stale: bool, control: str) -> None:
     """List the credentials with their grants."""
     with connected(control) as cluster:
         listed = cluster.credentials.list(stale=stale)
@@ -69,7 +64,7 @@ def ls(stale: bool, control: str, as_json: bool) -> None:
 @click.argument("name", shell_complete=names_of("credentials"))
 @CONTROL
 @JSON
-def rm(name: str, control: str, as_json: bool) -> None:
+def rm(name: str, control: str) -> None:
     """Remove a credential. Its connections end, and its locks pass on when their TTL ends."""
     with connected(control, write=True) as cluster:
         cluster.credentials.remove(name)

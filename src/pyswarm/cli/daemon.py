@@ -121,7 +121,6 @@ def tls_files(options: Mapping[str, Any]) -> TlsFiles | None:
 
 
 def executor_maker(
-    kind: str,
     state_dir: Path,
     generic: tuple[GenericResource, ...],
     images: Mapping[str, Image],
@@ -129,7 +128,6 @@ def executor_maker(
     live_restore: bool = False,
 ) -> Callable[[], Executor]:
     """Return a function that creates the executor of each of the daemon's nodes."""
-    assert kind == "process"
     if engine and live_restore:
         raise click.UsageError(
             "--live-restore applies only to process tasks, so it cannot be used with --engine"
@@ -168,9 +166,7 @@ def run(options: dict[str, Any]) -> None:
     engine, named_images = options["engine"] or "", images(options["image"])
     host = HostConfig(
         state_dir=state_dir,
-        executor=executor_maker(
-            options["executor"], state_dir, generic, named_images, engine, options["live_restore"]
-        ),
+        executor=executor_maker(state_dir, generic, named_images, engine, options["live_restore"]),
         name=name,
         labels=pairs(options["label"], "--label"),
         tune_gc=True,

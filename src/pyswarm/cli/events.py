@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from pyswarm.cli.address import CONTROL, connected
-from pyswarm.cli.output import format_time, json_option, print_json, print_line
+from pyswarm.cli.output import format_time, json_option, print_json, print_line, wants_json
 from pyswarm.cli.waiting import waiting_for
 
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ FILTERS = ("type", "event", "service", "node")
 )
 @CONTROL
 @json_option("Print every change, as one JSON object a line.")
-def events(filters: tuple[str, ...], after: str | None, control: str, as_json: bool) -> None:
+def events(filters: tuple[str, ...], after: str | None, control: str) -> None:
     """Print changes in the swarm as they happen, until Ctrl-C."""
     wanted: dict[str, list[Any]] = {}
     for key, _, value in (text.partition("=") for text in filters):
@@ -48,7 +48,7 @@ def events(filters: tuple[str, ...], after: str | None, control: str, as_json: b
             fields = _filter_values(event, nodes)
             if not all(fields.get(key) in values for key, values in wanted.items()):
                 continue
-            if as_json:
+            if wants_json():
                 print_json(event.to_dict())
             elif line := _describe_event(event, nodes):
                 print_line(f"{format_time(event.time)}  {line}")

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from pyswarm.cli.address import CONTROL, ON, STALE, connected
+from pyswarm.cli.address import CONTROL, ON, connected
 from pyswarm.cli.completion import names_of
-from pyswarm.cli.formatting import FORMAT
+from pyswarm.cli.options import READING
 from pyswarm.cli.output import JSON, print_failure, print_result, print_rows, wants_json
 from pyswarm.cli.payloads import created
 from pyswarm.cli.waiting import waiting_for
@@ -30,11 +30,8 @@ def lock() -> None:
 
 @lock.command()
 @click.argument("name", required=False, shell_complete=names_of("locks"))
-@FORMAT
-@STALE
-@CONTROL
-@JSON
-def ls(name: str | None, stale: bool, control: str, as_json: bool) -> None:
+@READING
+def ls(name: str | None, stale: bool, control: str) -> None:
     """List the holders and waiters of all locks, or of the lock NAME.
 
     Singletons, partitions and controllers get further rows: `failed` for a recent exception, and
@@ -84,7 +81,7 @@ def ttl(row: dict[str, Any]) -> str:
 @click.argument("name", shell_complete=names_of("locks"))
 @CONTROL
 @JSON
-def release(name: str, control: str, as_json: bool) -> None:
+def release(name: str, control: str) -> None:
     """Take the lock NAME from its holders, and grant it to the next in its queue.
 
     The swarm refuses the former holders' fenced writes at once. They get LeaseLost when they next

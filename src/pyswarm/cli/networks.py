@@ -7,19 +7,19 @@ from typing import Any
 
 import click
 
-from pyswarm.cli.address import CONTROL, ON, STALE, connected
+from pyswarm.cli.address import CONTROL, ON, connected
 from pyswarm.cli.completion import names_of
-from pyswarm.cli.formatting import FORMAT, INSPECT_FORMAT
 from pyswarm.cli.names import for_each_name, remove_named
-from pyswarm.cli.options import QUIET_LIST, AliasGroup, filter_option, list_matching, pairs
-from pyswarm.cli.output import (
-    JSON,
-    PRETTY,
-    print_inspected,
-    print_result,
-    print_rows,
-    print_warning,
+from pyswarm.cli.options import (
+    INSPECTING,
+    QUIET_LIST,
+    READING,
+    AliasGroup,
+    filter_option,
+    list_matching,
+    pairs,
 )
+from pyswarm.cli.output import JSON, print_inspected, print_result, print_rows, print_warning
 from pyswarm.model import IPAMConfig, IPAMOptions, Network
 
 NAMES = click.argument(
@@ -59,7 +59,6 @@ def create(
     opt: tuple[str, ...],
     label: tuple[str, ...],
     control: str,
-    as_json: bool,
     **options: Any,
 ) -> None:
     """Create a network. Without --subnet, it gets one from the swarm's pools."""
@@ -97,11 +96,8 @@ def _by_subnet(subnets: tuple[str, ...], values: tuple[str, ...], flag: str) -> 
 @network.command()
 @filter_option()
 @QUIET_LIST
-@FORMAT
-@STALE
-@CONTROL
-@JSON
-def ls(filters: dict[str, Any], quiet: bool, stale: bool, control: str, as_json: bool) -> None:
+@READING
+def ls(filters: dict[str, Any], quiet: bool, stale: bool, control: str) -> None:
     """List the networks."""
     with connected(control) as cluster:
         networks = sorted(
@@ -123,12 +119,8 @@ def ls(filters: dict[str, Any], quiet: bool, stale: bool, control: str, as_json:
 
 @network.command()
 @NAMES
-@PRETTY
-@INSPECT_FORMAT
-@STALE
-@CONTROL
-@JSON
-def inspect(names: tuple[str, ...], pretty: bool, stale: bool, control: str, as_json: bool) -> None:
+@INSPECTING
+def inspect(names: tuple[str, ...], pretty: bool, stale: bool, control: str) -> None:
     """Print everything about networks, as JSON."""
 
     def to_engine_api(network: Network) -> dict[str, Any]:
@@ -146,6 +138,6 @@ def inspect(names: tuple[str, ...], pretty: bool, stale: bool, control: str, as_
 @NAMES
 @CONTROL
 @JSON
-def rm(names: tuple[str, ...], control: str, as_json: bool) -> None:
+def rm(names: tuple[str, ...], control: str) -> None:
     """Remove networks that no service uses."""
     remove_named(control, "networks", names)

@@ -7,12 +7,13 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from pyswarm.cli.address import CONTROL, ON, STALE, connected
+from pyswarm.cli.address import CONTROL, ON, connected
 from pyswarm.cli.completion import NODES
-from pyswarm.cli.formatting import FORMAT, INSPECT_FORMAT
 from pyswarm.cli.names import for_each_name
 from pyswarm.cli.options import (
+    INSPECTING,
     QUIET_LIST,
+    READING,
     WAITING,
     AliasGroup,
     check_detach,
@@ -20,7 +21,7 @@ from pyswarm.cli.options import (
     list_matching,
     pairs,
 )
-from pyswarm.cli.output import JSON, PRETTY, print_inspected, print_result, print_rows
+from pyswarm.cli.output import JSON, print_inspected, print_result, print_rows
 from pyswarm.cli.status import TASK_OPTIONS, list_tasks
 from pyswarm.errors import InvalidArgument, NotFound
 from pyswarm.model import Node
@@ -64,11 +65,8 @@ def _change(
 @node.command()
 @filter_option("node.label", "role", "membership")
 @QUIET_LIST
-@FORMAT
-@STALE
-@CONTROL
-@JSON
-def ls(filters: dict[str, Any], quiet: bool, stale: bool, control: str, as_json: bool) -> None:
+@READING
+def ls(filters: dict[str, Any], quiet: bool, stale: bool, control: str) -> None:
     """List the nodes."""
     with connected(control) as cluster:
         nodes = sorted(
@@ -118,12 +116,8 @@ def ps(names: tuple[str, ...], **options: Any) -> None:
 
 @node.command()
 @NAMES
-@PRETTY
-@INSPECT_FORMAT
-@STALE
-@CONTROL
-@JSON
-def inspect(names: tuple[str, ...], pretty: bool, stale: bool, control: str, as_json: bool) -> None:
+@INSPECTING
+def inspect(names: tuple[str, ...], pretty: bool, stale: bool, control: str) -> None:
     """Print everything about nodes, as JSON."""
     with connected(control) as cluster:
         nodes = for_each_name(names, lambda name: _get(cluster, name, stale=stale).value)
@@ -159,7 +153,6 @@ def update(
     label_add: tuple[str, ...],
     label_rm: tuple[str, ...],
     control: str,
-    as_json: bool,
 ) -> None:
     """Change a node's availability, role or labels."""
     options = {"availability": availability, "desired_role": role}
@@ -205,7 +198,6 @@ def drain(
     quiet: bool,
     timeout: float | None,
     control: str,
-    as_json: bool,
 ) -> None:
     """Move the tasks of nodes elsewhere, and give the nodes no new ones.
 
@@ -239,7 +231,7 @@ def drain(
 @NAMES
 @CONTROL
 @JSON
-def activate(names: tuple[str, ...], control: str, as_json: bool) -> None:
+def activate(names: tuple[str, ...], control: str) -> None:
     """Let nodes take tasks again.
 
     Running tasks move back only with `pyswarm rebalance`.
@@ -251,7 +243,7 @@ def activate(names: tuple[str, ...], control: str, as_json: bool) -> None:
 @NAMES
 @CONTROL
 @JSON
-def pause(names: tuple[str, ...], control: str, as_json: bool) -> None:
+def pause(names: tuple[str, ...], control: str) -> None:
     """Give nodes no new tasks, and keep those that they have."""
     _change(control, names, "paused", lambda node: node.pause())
 
@@ -262,9 +254,7 @@ def pause(names: tuple[str, ...], control: str, as_json: bool) -> None:
 @click.option("--rm", "removed", multiple=True, metavar="KEY", help="Remove a label (repeatable).")
 @CONTROL
 @JSON
-def label(
-    name: str, labels: tuple[str, ...], removed: tuple[str, ...], control: str, as_json: bool
-) -> None:
+def label(name: str, labels: tuple[str, ...], removed: tuple[str, ...], control: str) -> None:
     """Set or remove labels, which constraints see as node.labels.KEY."""
     added = pairs(labels, "KEY=VALUE")
     if not added and not removed:
@@ -298,7 +288,7 @@ def _label_changes(
 @NAMES
 @CONTROL
 @JSON
-def promote(names: tuple[str, ...], control: str, as_json: bool) -> None:
+def promote(names: tuple[str, ...], control: str) -> None:
     """Promote workers to managers."""
     _change(control, names, "promoted", lambda node: node.promote())
 
@@ -307,7 +297,7 @@ def promote(names: tuple[str, ...], control: str, as_json: bool) -> None:
 @NAMES
 @CONTROL
 @JSON
-def demote(names: tuple[str, ...], control: str, as_json: bool) -> None:
+def demote(names: tuple[str, ...], control: str) -> None:
     """Demote managers to workers."""
     _change(control, names, "demoted", lambda node: node.demote())
 
@@ -317,6 +307,6 @@ def demote(names: tuple[str, ...], control: str, as_json: bool) -> None:
 @click.option("-f", "--force", is_flag=True, help="Remove a worker even if it is not down.")
 @CONTROL
 @JSON
-def rm(names: tuple[str, ...], force: bool, control: str, as_json: bool) -> None:
+def rm(names: tuple[str, ...], force: bool, control: str) -> None:
     """Remove workers that have left or are down."""
     _change(control, names, "removed", lambda node: node.remove(force=force))

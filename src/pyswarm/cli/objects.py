@@ -10,9 +10,10 @@ import attrs
 import click
 
 from pyswarm._base.machine import Caller
-from pyswarm.cli.address import CONTROL, ON, STALE, connected
-from pyswarm.cli.formatting import FORMAT, chosen_template, go_fields
+from pyswarm.cli.address import CONTROL, ON, connected
+from pyswarm.cli.formatting import chosen_template, go_fields
 from pyswarm.cli.names import remove_each
+from pyswarm.cli.options import READING
 from pyswarm.cli.output import (
     JSON,
     PRETTY,
@@ -34,13 +35,8 @@ class _AnySpec:
 @click.argument("kind", required=False)
 @click.argument("name", required=False)
 @PRETTY
-@FORMAT
-@STALE
-@CONTROL
-@JSON
-def objects(
-    kind: str | None, name: str | None, pretty: bool, stale: bool, control: str, as_json: bool
-) -> None:
+@READING
+def objects(kind: str | None, name: str | None, pretty: bool, stale: bool, control: str) -> None:
     """List the objects that applications have stored, or print one.
 
     Without KIND, the objects of all kinds are listed. `pyswarm object` can also change them.
@@ -64,8 +60,7 @@ def _print_all(
     control: str, kind: str | None, *columns: Any, pretty: bool, stale: bool, **where: Any
 ) -> None:
     with connected(control) as cluster:
-        stale_option = {"stale": True} if stale else {}  # older daemons do not know the keyword
-        kinds = [kind] if kind else cluster.object_kinds(**stale_option)
+        kinds = [kind] if kind else cluster.object_kinds(stale=stale)
         rows = [
             obj.to_dict()
             for each_kind in kinds
@@ -106,11 +101,8 @@ def object_group() -> None:
 @click.option("--prefix", default="", help="List only the names that begin with this.")
 @click.option("--limit", type=click.IntRange(1), help="List at most this many, in order of names.")
 @click.option("--after", metavar="NAME", help="List the names that follow this one, in order.")
-@FORMAT
-@STALE
-@CONTROL
-@JSON
-def ls(kind: str | None, stale: bool, control: str, as_json: bool, **where: Any) -> None:
+@READING
+def ls(kind: str | None, stale: bool, control: str, **where: Any) -> None:
     """List the objects of KIND, or of all kinds."""
     if not kind and (where["limit"] or where["after"] is not None):
         raise click.UsageError("--limit and --after need a KIND, because each kind has its pages.")
@@ -129,11 +121,8 @@ def ls(kind: str | None, stale: bool, control: str, as_json: bool, **where: Any)
 @click.argument("kind")
 @click.argument("name")
 @PRETTY
-@FORMAT
-@STALE
-@CONTROL
-@JSON
-def get(kind: str, name: str, pretty: bool, stale: bool, control: str, as_json: bool) -> None:
+@READING
+def get(kind: str, name: str, pretty: bool, stale: bool, control: str) -> None:
     """Print an object, in the form that `apply` reads."""
     _print_one(control, kind, name, pretty=pretty, stale=stale)
 
@@ -150,7 +139,7 @@ def get(kind: str, name: str, pretty: bool, stale: bool, control: str, as_json: 
 )
 @CONTROL
 @JSON
-def apply(files: tuple[BinaryIO, ...], control: str, as_json: bool) -> None:
+def apply(files: tuple[BinaryIO, ...], control: str) -> None:
     """Create or replace the objects of a file, all or none.
 
     Each object has `kind`, `name` and `spec`, and optionally `labels`, `class_version` and `ttl`,
@@ -182,7 +171,7 @@ def apply(files: tuple[BinaryIO, ...], control: str, as_json: bool) -> None:
 @click.option("--force", is_flag=True, help="Do not wait for the controller's finalizer.")
 @CONTROL
 @JSON
-def rm(kind: str, names: tuple[str, ...], force: bool, control: str, as_json: bool) -> None:
+def rm(kind: str, names: tuple[str, ...], force: bool, control: str) -> None:
     """Remove objects, and everything that they own.
 
     If their controller has a finalizer, they stay listed as being removed until it has succeeded.

@@ -7,6 +7,10 @@ from typing import Any, TypeVar
 
 import click
 
+from pyswarm.cli.address import CONTROL, STALE
+from pyswarm.cli.formatting import FORMAT, INSPECT_FORMAT
+from pyswarm.cli.output import JSON, PRETTY
+
 F = TypeVar("F", bound=Callable[..., Any])
 
 TIMEOUT = click.option(
@@ -86,6 +90,12 @@ def with_options(*options: Callable[[F], F]) -> Callable[[F], F]:
 
 WAITING: Callable[[Any], Any] = with_options(DETACH, QUIET_PROGRESS, TIMEOUT)
 """The options of a command that waits for its change to take effect."""
+
+READING: Callable[[Any], Any] = with_options(FORMAT, STALE, CONTROL, JSON)
+"""The options of a command that prints what it has read from the swarm, such as ``ls``."""
+
+INSPECTING: Callable[[Any], Any] = with_options(PRETTY, INSPECT_FORMAT, STALE, CONTROL, JSON)
+"""The same for ``inspect``, whose ``-f`` is short for ``--format``."""
 
 
 def check_detach(detach: bool, *waiting: object) -> None:

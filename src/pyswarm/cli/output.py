@@ -46,13 +46,13 @@ Column = str | Callable[[dict[str, Any]], str]
 
 
 def json_option(text: str) -> Callable[[Any], Any]:
-    """Return the option ``--json``, which also applies to errors and warnings."""
+    """Return the option ``--json``, which also applies to errors and warnings. A command
+    reads it with :func:`wants_json`."""
 
-    def remember(ctx: click.Context, param: click.Parameter, value: bool) -> bool:
+    def remember(ctx: click.Context, param: click.Parameter, value: bool) -> None:
         ctx.meta[AS_JSON] = value
-        return value
 
-    return click.option("--json", "as_json", is_flag=True, callback=remember, help=text)
+    return click.option("--json", is_flag=True, callback=remember, expose_value=False, help=text)
 
 
 JSON = json_option("Print the result, or the error, as JSON.")
@@ -284,7 +284,6 @@ def table(heads: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
 def print_tasks(
     tasks: Iterable[Task],
     nodes: Mapping[str, str],
-    as_json: bool,
     failures: Mapping[str, str] = MappingProxyType({}),
     *,
     quiet: bool = False,
@@ -300,7 +299,7 @@ def print_tasks(
 
     def error(task: Task) -> str:
         retry = retry_note(task, now)
-        if as_json:
+        if wants_json():
             return task.err or retry
         problem, earlier_failure = (
             describe_problem(task),

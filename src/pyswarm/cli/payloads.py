@@ -6,12 +6,19 @@ from typing import Any
 
 import click
 
-from pyswarm.cli.address import CONTROL, ON, STALE, connected
+from pyswarm.cli.address import CONTROL, ON, connected
 from pyswarm.cli.completion import names_of
-from pyswarm.cli.formatting import FORMAT, INSPECT_FORMAT
 from pyswarm.cli.names import for_each_name, remove_named
-from pyswarm.cli.options import QUIET_LIST, AliasGroup, filter_option, list_matching, pairs
-from pyswarm.cli.output import JSON, PRETTY, format_time, print_inspected, print_result, print_rows
+from pyswarm.cli.options import (
+    INSPECTING,
+    QUIET_LIST,
+    READING,
+    AliasGroup,
+    filter_option,
+    list_matching,
+    pairs,
+)
+from pyswarm.cli.output import JSON, format_time, print_inspected, print_result, print_rows
 from pyswarm.cli.waiting import waiting_for
 from pyswarm.model.serializable import to_json
 
@@ -46,7 +53,6 @@ def _group(kind: str, summary: str) -> click.Group:
         label: tuple[str, ...],
         template_driver: str | None,
         control: str,
-        as_json: bool,
     ) -> None:
         options = {"labels": pairs(label, "--label"), "templating": template_driver or ""}
         with click.open_file(file, "rb") as data, connected(control, write=True) as cluster:
@@ -58,11 +64,8 @@ def _group(kind: str, summary: str) -> click.Group:
     @group.command(help=f"List the {collection}.")
     @filter_option()
     @QUIET_LIST
-    @FORMAT
-    @STALE
-    @CONTROL
-    @JSON
-    def ls(filters: dict[str, Any], quiet: bool, stale: bool, control: str, as_json: bool) -> None:
+    @READING
+    def ls(filters: dict[str, Any], quiet: bool, stale: bool, control: str) -> None:
         with connected(control) as cluster:
             handles = list_matching(getattr(cluster, collection), filters, stale=stale)
         rows = [
@@ -78,14 +81,8 @@ def _group(kind: str, summary: str) -> click.Group:
 
     @group.command(help=f"Print {collection} as JSON. Only a config includes its content.")
     @names_argument
-    @PRETTY
-    @INSPECT_FORMAT
-    @STALE
-    @CONTROL
-    @JSON
-    def inspect(
-        names: tuple[str, ...], pretty: bool, stale: bool, control: str, as_json: bool
-    ) -> None:
+    @INSPECTING
+    def inspect(names: tuple[str, ...], pretty: bool, stale: bool, control: str) -> None:
         from pyswarm._core.docker_api.convert.payloads import show_config, show_secret
 
         engine_api_json: dict[str, object] = {}
@@ -96,10 +93,7 @@ def _group(kind: str, summary: str) -> click.Group:
             if kind == "secret":
                 engine_api_json[handle.id] = show_secret(handle.value)
                 return row
-            # A daemon of an older release does not know the keyword.
-            data = (
-                b"" if handle.spec.driver else handle.data(stale=True) if stale else handle.data()
-            )
+            data = b"" if handle.spec.driver else handle.data(stale=stale)
             engine_api_json[handle.id] = show_config(handle.value, data)
             return row | {"data": data.decode(errors="replace") if pretty else to_json(data)}
 
@@ -111,7 +105,7 @@ def _group(kind: str, summary: str) -> click.Group:
     @names_argument
     @CONTROL
     @JSON
-    def rm(names: tuple[str, ...], control: str, as_json: bool) -> None:
+    def rm(names: tuple[str, ...], control: str) -> None:
         remove_named(control, collection, names)
 
     return group

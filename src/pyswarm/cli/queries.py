@@ -15,7 +15,16 @@ import click
 from pyswarm.cli.address import CONTROL, connected
 from pyswarm.cli.completion import NODES, SERVICES
 from pyswarm.cli.options import QUIET_PROGRESS, TIMEOUT, counts
-from pyswarm.cli.output import JSON, print_json, print_line, print_report, write_files, yaml_of
+from pyswarm.cli.output import (
+    JSON,
+    print_json,
+    print_line,
+    print_report,
+    print_result,
+    wants_json,
+    write_files,
+    yaml_of,
+)
 from pyswarm.cli.status import service_or_task
 from pyswarm.model import Service, Task
 
@@ -33,7 +42,7 @@ NAMES_SHOWN = 5  # the most tasks that are named for one shared explanation
 @click.option("--rank", is_flag=True, help="Also show how the nodes rank for each task.")
 @CONTROL
 @JSON
-def explain(reference: str, rank: bool, control: str, as_json: bool) -> None:
+def explain(reference: str, rank: bool, control: str) -> None:
     """Explain why a service is not running, or why its tasks are where they are."""
     from pyswarm._core.orchestrator.event_messages import short_task_name
 
@@ -44,7 +53,7 @@ def explain(reference: str, rank: bool, control: str, as_json: bool) -> None:
             tasks = {task.id: task.value for task in cluster.tasks.list(service=subject.id)}
         else:
             explanations, tasks = (cluster.explain(subject),), {subject.id: subject}
-        if as_json:
+        if wants_json():
             names = {id: task.name for id, task in tasks.items()}
             print_json(
                 [
@@ -174,7 +183,6 @@ def whatif(
     scale: tuple[str, ...],
     remove: tuple[str, ...],
     control: str,
-    as_json: bool,
 ) -> None:
     """Predict which tasks a change would stop and start. Nothing is changed."""
     if not (drain or lose or scale or remove):
@@ -194,7 +202,7 @@ def whatif(
     with connected(control) as cluster:
         plan: WhatIf = cluster.plan(**changes)
         nodes = {node.id: node.hostname for node in cluster.nodes.list()}
-    if as_json:
+    if wants_json():
         print_json(plan_to_dict(plan, nodes))
         return
     print_report(plan)
@@ -235,24 +243,16 @@ def plan_to_dict(plan: WhatIf, nodes: Mapping[str, str]) -> dict[str, Any]:
 @click.command()
 @CONTROL
 @JSON
-def check(control: str, as_json: bool) -> None:
+def check(control: str) -> None:
     """Check the swarm's internal invariants.
 
     They cover addresses, ports, reservations and references. Exits 1 if one is violated.
     """
     with connected(control) as cluster:
         violations = cluster.check()
-    if as_json:
-        print_json(
-            [
-                {"invariant": violation.invariant, "message": violation.message}
-                for violation in violations
-            ]
-        )
-    else:
-        for violation in violations:
-            print_line(str(violation))
-        print_line(f"{len(violations) or 'no'} violation{'' if len(violations) == 1 else 's'}")
+    rows = [{"invariant": one.invariant, "message": one.message} for one in violations]
+    summary = f"{len(violations) or 'no'} violation{'' if len(violations) == 1 else 's'}"
+    print_result(rows, *map(str, violations), summary)
     if violations:
         raise click.exceptions.Exit(EXIT_FAILED)
 
@@ -262,7 +262,7 @@ def check(control: str, as_json: bool) -> None:
 @click.option("--name", default="swarm", show_default=True, help="The name of the stack.")
 @CONTROL
 @JSON
-def export(folder: Path, name: str, control: str, as_json: bool) -> None:
+def export(folder: Path, name: str, control: str) -> None:
     """Write all services into FOLDER, as a compose file.
 
     The file includes their networks and configs, and the nodes' labels. Any swarm can deploy it,
@@ -275,7 +275,7 @@ def export(folder: Path, name: str, control: str, as_json: bool) -> None:
     files = {f"{name}.yml": yaml_of(exported.data).encode(), **exported.files}
     files["BY-HAND.txt"] = by_hand.encode()
     write_files(folder, files)
-    if as_json:
+    if wants_json():
         print_json({"files": list(files), "by_hand": list(exported.by_hand)})
         return
     print_line(f"{folder}: {', '.join(files)}")
@@ -298,7 +298,6 @@ def rebalance(
     quiet: bool,
     timeout: float | None,
     control: str,
-    as_json: bool,
 ) -> None:
     """Move tasks to where they would be placed now.
 
@@ -313,7 +312,7 @@ def rebalance(
             tasks = cluster.tasks.list(id=[move.task_id for move in result.moves])
             with show_progress(MoveProgress(cluster, [task.value for task in tasks]), quiet=quiet):
                 result = cluster.rebalance(services or None, max_moves=max_moves, timeout=timeout)
-    if as_json:
+    if wants_json():
         made = dict.fromkeys(result.made)
         moves = [
             {

@@ -10,20 +10,19 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from pyswarm.cli.address import CONTROL, ON, STALE, connected
+from pyswarm.cli.address import CONTROL, ON, connected
 from pyswarm.cli.completion import SERVICES
-from pyswarm.cli.formatting import INSPECT_FORMAT
 from pyswarm.cli.names import for_each_name, remove_named
-from pyswarm.cli.options import TIMEOUT, WAITING, AliasGroup, check_detach, counts
+from pyswarm.cli.options import INSPECTING, TIMEOUT, WAITING, AliasGroup, check_detach, counts
 from pyswarm.cli.output import (
     JSON,
-    PRETTY,
     print_inspected,
     print_json,
     print_line,
     print_output,
     print_result,
     print_warning,
+    wants_json,
 )
 from pyswarm.cli.status import logs, ls, ps
 from pyswarm.cli.waiting import waiting_for
@@ -106,9 +105,7 @@ def _wait_and_report(
 
 
 def _pop_waiting_options(values: dict[str, Any]) -> dict[str, Any]:
-    """Remove the shared options from ``values``, and return the options that control the
-    waiting."""
-    del values["as_json"]
+    """Remove the options that control the waiting from ``values``, and return them."""
     waiting = {name: values.pop(name) for name in ("detach", "quiet", "timeout")}
     check_detach(waiting["detach"], waiting["timeout"])
     return waiting
@@ -257,12 +254,8 @@ def resume(name: str, control: str, **values: Any) -> None:
 
 @service.command()
 @NAMES
-@PRETTY
-@INSPECT_FORMAT
-@STALE
-@CONTROL
-@JSON
-def inspect(names: tuple[str, ...], pretty: bool, stale: bool, control: str, as_json: bool) -> None:
+@INSPECTING
+def inspect(names: tuple[str, ...], pretty: bool, stale: bool, control: str) -> None:
     """Print everything about services, as JSON."""
     from pyswarm._core.docker_api.convert.services import show_service
 
@@ -275,7 +268,7 @@ def inspect(names: tuple[str, ...], pretty: bool, stale: bool, control: str, as_
 @NAMES
 @CONTROL
 @JSON
-def rm(names: tuple[str, ...], control: str, as_json: bool) -> None:
+def rm(names: tuple[str, ...], control: str) -> None:
     """Remove services, and stop their tasks."""
     remove_named(control, "services", names)
 
@@ -307,7 +300,6 @@ def run(
     with_registry_auth: bool,
     timeout: float | None,
     control: str,
-    as_json: bool,
     **values: Any,
 ) -> None:
     """Run a command once on some node.
@@ -331,7 +323,7 @@ def run(
         result = cluster.run(
             [program, *arguments], timeout=timeout, retries=retries or 0, **options
         )
-    if as_json:
+    if wants_json():
         print_json(result.to_dict())
     else:
         print_output(result.stdout)

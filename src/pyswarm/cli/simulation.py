@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 import attrs
 import click
 
-from pyswarm.cli.output import JSON
+from pyswarm.cli.output import JSON, wants_json
 from pyswarm.errors import InvalidArgument
 
 if TYPE_CHECKING:
@@ -96,7 +96,6 @@ def simulate(
     shrink: bool,
     only: str | None,
     trace: bool,
-    as_json: bool,
 ) -> None:
     """Simulate a swarm under faults, and check its invariants.
 
@@ -130,7 +129,7 @@ def simulate(
     summary["wall_s"] = round(time.monotonic() - started, 3)
     for violation in summary["violations"]:
         violation["replay"] = replay_command(plan, violation["seed"], files)
-    click.echo(json.dumps(summary)) if as_json else print_summary(summary)
+    click.echo(json.dumps(summary)) if wants_json() else print_summary(summary)
     if summary["violations"]:
         if shrink:
             print_shrunk(plan, summary["violations"][0]["seed"], files)

@@ -90,7 +90,6 @@ def config(
     dialect: Dialect,
     profiles: tuple[str, ...],
     requests: bool,
-    as_json: bool,
     name: str,
 ) -> None:
     """Print the files of the stack NAME as one, with all variables replaced.
@@ -105,7 +104,7 @@ def config(
     loaded = _load(name, {**sources, "require_contents": requests})
     if requests:
         print_document(json.dumps(requests_of(loaded), ensure_ascii=False))
-    elif as_json:
+    elif wants_json():
         print_document(json.dumps(merge_files(**sources), ensure_ascii=False))
     else:
         print_document(yaml_of(merge_files(**sources)))

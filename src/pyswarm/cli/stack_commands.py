@@ -12,11 +12,18 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from pyswarm.cli.address import CONTROL, STALE, connected
+from pyswarm.cli.address import CONTROL, connected
 from pyswarm.cli.completion import STACKS
-from pyswarm.cli.formatting import FORMAT
 from pyswarm.cli.names import remove_each
-from pyswarm.cli.options import NO_TRUNC, QUIET_LIST, TIMEOUT, WAITING, check_detach, with_options
+from pyswarm.cli.options import (
+    NO_TRUNC,
+    QUIET_LIST,
+    READING,
+    TIMEOUT,
+    WAITING,
+    check_detach,
+    with_options,
+)
 from pyswarm.cli.output import (
     JSON,
     print_document,
@@ -83,7 +90,6 @@ def diff(
     dialect: Dialect,
     profiles: tuple[str, ...],
     control: str,
-    as_json: bool,
     **options: Any,
 ) -> None:
     """Show what `deploy` would change in the stack NAME, and which tasks would stop and start.
@@ -95,7 +101,7 @@ def diff(
         changes: StackDiff = cluster.stacks.diff(name, loaded, **options)
     for warning in changes.warnings[len(loaded.warnings) :]:
         print_warning(warning)
-    if as_json:
+    if wants_json():
         print_json(diff_to_dict(changes))
     else:
         print_report(changes)
@@ -128,7 +134,6 @@ def deploy(
     dialect: Dialect,
     profiles: tuple[str, ...],
     control: str,
-    as_json: bool,
     timeout: float | None,
     detach: bool,
     quiet: bool,
@@ -162,9 +167,7 @@ def deploy(
 @WAITING
 @CONTROL
 @JSON
-def rollback(
-    name: str, detach: bool, quiet: bool, timeout: float | None, control: str, as_json: bool
-) -> None:
+def rollback(name: str, detach: bool, quiet: bool, timeout: float | None, control: str) -> None:
     """Return the stack NAME to its state before the last deployment.
 
     Waits until every service has converged, and exits 1 if one has not. A second rollback undoes
@@ -267,11 +270,8 @@ def export(name: str, everything: bool, output: Path | None, control: str) -> No
 
 
 @stack.command()
-@FORMAT
-@STALE
-@CONTROL
-@JSON
-def ls(stale: bool, control: str, as_json: bool) -> None:
+@READING
+def ls(stale: bool, control: str) -> None:
     """List the stacks, including those that the docker CLI deployed."""
     with connected(control) as cluster:
         stacks = cluster.stacks.list(stale=stale)
@@ -282,11 +282,8 @@ def ls(stale: bool, control: str, as_json: bool) -> None:
 @stack.command()
 @NAME
 @QUIET_LIST
-@FORMAT
-@STALE
-@CONTROL
-@JSON
-def services(name: str, quiet: bool, stale: bool, control: str, as_json: bool) -> None:
+@READING
+def services(name: str, quiet: bool, stale: bool, control: str) -> None:
     """List the services of the stack NAME."""
     with connected(control) as cluster:
         ids = {service.id for service in cluster.stacks.get(name, stale=stale).value.services}
@@ -297,17 +294,14 @@ def services(name: str, quiet: bool, stale: bool, control: str, as_json: bool) -
 @NAME
 @NO_TRUNC
 @QUIET_LIST
-@FORMAT
-@STALE
-@CONTROL
-@JSON
-def ps(name: str, quiet: bool, stale: bool, control: str, as_json: bool) -> None:
+@READING
+def ps(name: str, quiet: bool, stale: bool, control: str) -> None:
     """List the tasks of the stack NAME."""
     with connected(control) as cluster:
         nodes = {node.id: node.hostname for node in cluster.nodes.list(stale=stale)}
         ids = [service.id for service in cluster.stacks.get(name, stale=stale).value.services]
         tasks = [task.value for task in cluster.tasks.list(service=ids, stale=stale)] if ids else []
-    print_tasks(tasks, nodes, as_json, quiet=quiet)
+    print_tasks(tasks, nodes, quiet=quiet)
 
 
 @stack.command()
@@ -315,7 +309,7 @@ def ps(name: str, quiet: bool, stale: bool, control: str, as_json: bool) -> None
 @CONTROL
 @JSON
 @TIMEOUT
-def rm(names: tuple[str, ...], control: str, as_json: bool, timeout: float | None) -> None:
+def rm(names: tuple[str, ...], control: str, timeout: float | None) -> None:
     """Remove stacks, and wait until their tasks, networks, secrets and configs are gone.
 
     Volumes stay, with their data.

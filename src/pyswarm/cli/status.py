@@ -9,11 +9,17 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from pyswarm.cli.address import CONTROL, STALE, connected
+from pyswarm.cli.address import CONTROL, connected
 from pyswarm.cli.completion import SERVICES
-from pyswarm.cli.formatting import FORMAT
 from pyswarm.cli.names import for_each_name
-from pyswarm.cli.options import NO_TRUNC, QUIET_LIST, filter_option, list_matching, with_options
+from pyswarm.cli.options import (
+    NO_TRUNC,
+    QUIET_LIST,
+    READING,
+    filter_option,
+    list_matching,
+    with_options,
+)
 from pyswarm.cli.output import (
     JSON,
     format_names,
@@ -24,6 +30,7 @@ from pyswarm.cli.output import (
     print_result,
     print_rows,
     print_tasks,
+    wants_json,
 )
 from pyswarm.cli.waiting import waiting_for
 from pyswarm.errors import NotFound, SwarmError, Unavailable
@@ -112,7 +119,7 @@ def _ports(service: Service) -> list[str]:
 )
 @CONTROL
 @JSON
-def status(check: bool, control: str, as_json: bool) -> None:
+def status(check: bool, control: str) -> None:
     """Show the state of the swarm, and what is wrong with it."""
     with connected(control) as cluster:
         try:
@@ -228,11 +235,8 @@ def _format_counts(counts: Mapping[str, int]) -> str:
 @click.command()
 @filter_option("mode")
 @QUIET_LIST
-@FORMAT
-@STALE
-@CONTROL
-@JSON
-def ls(filters: dict[str, Any], quiet: bool, stale: bool, control: str, as_json: bool) -> None:
+@READING
+def ls(filters: dict[str, Any], quiet: bool, stale: bool, control: str) -> None:
     """List the services, with their running and wanted tasks."""
     with connected(control) as cluster:
         only = (
@@ -281,10 +285,7 @@ TASK_OPTIONS: Callable[[Any], Any] = with_options(
     filter_option("desired-state", "node"),
     NO_TRUNC,
     QUIET_LIST,
-    FORMAT,
-    STALE,
-    CONTROL,
-    JSON,
+    READING,
 )
 """The options of the commands that list tasks, which are the keywords of :func:`list_tasks`."""
 
@@ -306,7 +307,6 @@ def list_tasks(
     quiet: bool,
     stale: bool,
     control: str,
-    as_json: bool,
 ) -> None:
     """Print the tasks that match ``filters`` and belong to one of the named services or nodes,
     depending on ``kind``. Without names, the tasks of all of them are printed."""
@@ -334,7 +334,7 @@ def list_tasks(
         for task in live
         if task.state < TaskState.RUNNING
     }
-    print_tasks(live, nodes, as_json, failure_by_task, quiet=quiet)
+    print_tasks(live, nodes, failure_by_task, quiet=quiet)
 
 
 @click.command()
@@ -356,7 +356,6 @@ def logs(
     since: str | None,
     timestamps: bool,
     control: str,
-    as_json: bool,
 ) -> None:
     """Print the logs of a service or a task."""
     with connected(control) as cluster:
@@ -367,7 +366,7 @@ def logs(
         with handle.logs(**options) as lines:
             waiting_for("" if follow else "the logs from the nodes")
             for line in lines:
-                if as_json:
+                if wants_json():
                     fields = {"task": line.task_name, "stream": line.stream, "time": line.time}
                     print_json({**fields, "text": line.text})
                 else:

@@ -15,7 +15,14 @@ import click
 
 from pyswarm.cli.address import CONTROL, ON, connected, connected_daemon
 from pyswarm.cli.options import WAITING, check_detach, with_options
-from pyswarm.cli.output import JSON, format_names, print_line, print_result, print_warning
+from pyswarm.cli.output import (
+    JSON,
+    format_names,
+    print_line,
+    print_result,
+    print_warning,
+    wants_json,
+)
 from pyswarm.cli.waiting import waiting_for
 from pyswarm.errors import AlreadyExists, DeadlineExceeded, FailedPrecondition, InvalidArgument
 
@@ -136,7 +143,6 @@ def _unlock_instructions(key: str) -> list[str]:
 @JSON
 def init(control: str, **options: Any) -> None:
     """Create a swarm, with this daemon as its first manager."""
-    del options["as_json"]
     with connected_daemon(control) as daemon, _address_hints():
         node_id = daemon.init(**_without_unset(options))
         cluster = daemon.cluster
@@ -156,9 +162,7 @@ def init(control: str, **options: Any) -> None:
 @NODE_OPTIONS
 @CONTROL
 @JSON
-def join(
-    managers: tuple[str, ...], token: str, control: str, as_json: bool, **options: Any
-) -> None:
+def join(managers: tuple[str, ...], token: str, control: str, **options: Any) -> None:
     """Join a swarm; the token decides whether as a worker or a manager.
 
     Several nodes on one host each need their own state directory, name and port:
@@ -182,7 +186,7 @@ def join(
 @QUIET
 @CONTROL
 @JSON
-def join_token(role: str, rotate: bool, quiet: bool, control: str, as_json: bool) -> None:
+def join_token(role: str, rotate: bool, quiet: bool, control: str) -> None:
     """Print the command with which a node joins this swarm."""
     with connected(control, write=rotate) as cluster:
         token = cluster.rotate_join_token(role) if rotate else cluster.join_token(role)
@@ -194,7 +198,7 @@ def join_token(role: str, rotate: bool, quiet: bool, control: str, as_json: bool
 @click.option("-f", "--force", is_flag=True, help="Leave even if this node is a manager.")
 @CONTROL
 @JSON
-def leave(force: bool, control: str, as_json: bool) -> None:
+def leave(force: bool, control: str) -> None:
     """Leave the swarm, and delete this node's state."""
     with connected_daemon(control) as daemon:
         waiting_for("this node's tasks to stop")
@@ -205,7 +209,7 @@ def leave(force: bool, control: str, as_json: bool) -> None:
 @swarm.command()
 @CONTROL
 @JSON
-def unlock(control: str, as_json: bool) -> None:
+def unlock(control: str) -> None:
     """Unlock a restarted manager.
 
     The key is read from the terminal, or from standard input.
@@ -228,7 +232,7 @@ def unlock(control: str, as_json: bool) -> None:
 @click.option("--dry-run", is_flag=True, help="Only show the survivor, and what may be lost.")
 @CONTROL
 @JSON
-def recover(dry_run: bool, control: str, as_json: bool) -> None:
+def recover(dry_run: bool, control: str) -> None:
     """End a lost quorum among the replicas of an application.
 
     The running replica with the most recent state becomes the only voter, and the others join it.
@@ -255,7 +259,7 @@ def recover(dry_run: bool, control: str, as_json: bool) -> None:
 @QUIET
 @CONTROL
 @JSON
-def unlock_key(rotate: bool, quiet: bool, control: str, as_json: bool) -> None:
+def unlock_key(rotate: bool, quiet: bool, control: str) -> None:
     """Print the key that unlocks a restarted manager."""
     with connected(control, write=rotate) as cluster:
         key = cluster.rotate_unlock_key() if rotate else cluster.unlock_key()
@@ -331,7 +335,7 @@ CERT_EXPIRY = click.option(
 )
 @CONTROL
 @JSON
-def update(control: str, as_json: bool, **options: Any) -> None:
+def update(control: str, **options: Any) -> None:
     """Change the swarm's settings."""
     settings = _without_unset(options)
     if not settings:
@@ -367,7 +371,6 @@ def ca(
     quiet: bool,
     timeout: float | None,
     control: str,
-    as_json: bool,
 ) -> None:
     """Print the swarm's root certificate, or rotate it.
 
@@ -410,7 +413,6 @@ def rotate_keys(
     quiet: bool,
     timeout: float | None,
     control: str,
-    as_json: bool,
 ) -> None:
     """Replace the swarm's keys, as after a compromise.
 
@@ -425,7 +427,7 @@ def rotate_keys(
         rotation = cluster.rotate_keys(wait=False, cert=cert, key=key, cross_signed=signed)
         if not detach:
             waiting_for("")
-            _follow_rotation(cluster, rotation, timeout, is_silent=quiet or as_json)
+            _follow_rotation(cluster, rotation, timeout, is_silent=quiet or wants_json())
     message = "The rotation has begun." if detach else "The keys were replaced."
     print_result({"done": not detach, "certificate": rotation.cert.decode()}, message)
 

@@ -35,7 +35,7 @@ def test_malformed_generic_resources_are_rejected(given: tuple[str, ...]) -> Non
 
 
 def test_executor_reports_the_configured_generic_resources(tmp_path: Path) -> None:
-    executor = executor_maker("process", tmp_path, resources(("gpu=2",)), {})()
+    executor = executor_maker(tmp_path, resources(("gpu=2",)), {})()
     assert executor.describe().resources.generic == (GenericResource("gpu", count=2),)
 
 

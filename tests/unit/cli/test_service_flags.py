@@ -22,7 +22,6 @@ OWN = (
     "quiet",
     "timeout",
     "control",
-    "as_json",
     "with_registry_auth",
 )
 

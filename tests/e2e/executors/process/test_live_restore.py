@@ -254,7 +254,7 @@ async def test_a_node_without_live_restore_replaces_the_survivors(
 
 
 async def test_a_locked_daemon_stops_the_survivors_when_it_leaves(tmp_path: Path) -> None:
-    make = executor_maker("process", tmp_path, (), {}, live_restore=True)
+    make = executor_maker(tmp_path, (), {}, live_restore=True)
     config = HostConfig(state_dir=tmp_path, executor=make)
     with trio.fail_after(WAIT_S):
         async with open_host(config) as host:
@@ -270,7 +270,7 @@ async def test_a_locked_daemon_stops_the_survivors_when_it_leaves(tmp_path: Path
 
 def test_a_daemon_with_an_engine_refuses_the_option(tmp_path: Path) -> None:
     with pytest.raises(click.UsageError, match="cannot be used with --engine"):
-        executor_maker("process", tmp_path, (), {}, f"unix://{tmp_path}/e.sock", live_restore=True)
+        executor_maker(tmp_path, (), {}, f"unix://{tmp_path}/e.sock", live_restore=True)
 
 
 # -- applications
