@@ -152,6 +152,7 @@ STDLIB_EXCEPTIONS = {
     ("blocking", "pyswarm"): "the public classes, of which it makes blocking versions",
     ("node", "pyswarm"): "for an annotation that must not load the scheduler in a client",
     ("sdk", "pyswarm.Cluster"): "for annotations only: a lease gives access to a cluster",
+    ("web", "pyswarm.Cluster"): "for annotations only: the dashboard shows a cluster",
     ("_base", "importlib.import_module"): "names that are imported when first used",
     ("node", "inspect"): "whether an admission function is a coroutine function",
     ("scheduler", "inspect"): "whether a plug-in is a coroutine function",

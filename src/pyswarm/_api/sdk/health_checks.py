@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property, partial
-from typing import Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, NamedTuple
 
 import attrs
 
-from pyswarm._api.sdk.backends.protocols import Backend, StoreBackend, has_node, supports
+from pyswarm._api.sdk.backends.protocols import StoreBackend, has_node, supports
 from pyswarm._api.sdk.health import Health, Problem
 from pyswarm._api.sdk.locks import Locks
 from pyswarm._api.sdk.object_requests import object_problems, stuck_objects
@@ -35,6 +35,9 @@ from pyswarm.model import Node, NodeState, Role, Service, Task
 from pyswarm.model.faults import BACKUP_DIFFERS, OUTAGE_CODE, REJOINING, reported_faults
 from pyswarm.model.replicas import has_stopped, replica_policy
 from pyswarm.model.work import WORK_FORMAT
+
+if TYPE_CHECKING:
+    from pyswarm import Cluster
 
 ADVICE: Mapping[str, str] = {
     "no-leader": "an election is in progress; if it lasts, check the links between the managers",
@@ -108,21 +111,6 @@ class Contents:
         return reports
 
 
-class Source(Protocol):
-    """The part of :class:`pyswarm.Cluster` from which the contents can be listed."""
-
-    _backend: Backend
-
-    @property
-    def nodes(self) -> Any: ...
-
-    @property
-    def services(self) -> Any: ...
-
-    @property
-    def tasks(self) -> Any: ...
-
-
 async def stored_health(backend: StoreBackend) -> Health:
     """Return the health according to this process's store. On a node, this is the readiness probe,
     so it reads only the suspects (:mod:`pyswarm._core.node.suspects`)."""
@@ -163,20 +151,25 @@ def stored_contents(backend: StoreBackend, suspects: Suspects | None = None) -> 
     return Contents(list(store.nodes()), services, tasks, now, stuck_objects(objects, now), work)
 
 
-async def listed_contents(cluster: Source, status: Status) -> Contents | None:
+async def listed_contents(cluster: Cluster, status: Status) -> Contents | None:
     """Fetch the contents with ``list`` calls, which every kind of connection supports. Return None
     on a worker."""
     if not status.managers:
         return None
-    nodes, services, tasks = [
-        [handle.value for handle in await collection.list(stale=True)]
-        for collection in (cluster.nodes, cluster.services, cluster.tasks)
-    ]
+    contents = await listed_objects(cluster)
     backend = cluster._backend
     stuck = await object_problems(backend, stale=True)
     has_records = supports(backend, "locks") and backend.peer_format >= WORK_FORMAT
     work = await Locks(backend)._problems() if has_records else []
-    return Contents(nodes, services, tasks, backend.cluster_time(), stuck, work)
+    return attrs.evolve(contents, stuck_objects=stuck, work_problems=work)
+
+
+async def listed_objects(cluster: Cluster) -> Contents:
+    """Fetch the part of the contents that a caller with limited rights can list."""
+    nodes = [node.value for node in await cluster.nodes.list(stale=True)]
+    services = [service.value for service in await cluster.services.list(stale=True)]
+    tasks = [task.value for task in await cluster.tasks.list(stale=True)]
+    return Contents(nodes, services, tasks, cluster._backend.cluster_time())
 
 
 def assess(status: Status, contents: Contents | None) -> Health:

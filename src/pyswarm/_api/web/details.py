@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
 from pyswarm._api.sdk.backends.protocols import Backend, supports
 from pyswarm._api.sdk.events import Event
 from pyswarm._api.sdk.object_requests import ObjectRequests
-from pyswarm._api.web.feed import DashboardSource
 from pyswarm._api.web.overview import is_current
 from pyswarm._core.node.whatif import Drain, Hypothesis, Lose, Scale
 from pyswarm._core.orchestrator.diagnosis import (
@@ -36,12 +35,15 @@ from pyswarm.model.specs import MODE_WORDS
 from pyswarm.scheduler.explain import Candidate, Explanation, together
 from pyswarm.scheduler.filters import show_bytes, show_cpus
 
+if TYPE_CHECKING:
+    from pyswarm import Cluster
+
 EVENTS_MAX = 100
 TASKS_MAX = 50  # the most tasks that are listed for a service; tasks with a problem come first
 
 
 async def task_details(
-    cluster: DashboardSource, id: str, history: Iterable[Event], *, stale: bool = False
+    cluster: Cluster, id: str, history: Iterable[Event], *, stale: bool = False
 ) -> dict[str, Any]:
     """Describe a task: why it is on its node, the earlier tasks in its slot, and its events.
 
@@ -59,7 +61,7 @@ async def task_details(
     ]
     earlier.sort(key=lambda task: task.created_at, reverse=True)
     task_with_error = task if task.err or task.state >= TaskState.RUNNING else _last_failed(earlier)
-    explanation = None if stale else await cluster.explain(task.id)
+    explanation = None if stale else cast("Explanation", await cluster.explain(task.id))
     error = _error(task_with_error)
     if explanation is not None and explanation.rejections:
         error = {"error": specific_reason(explanation), "original": task.err}
@@ -79,7 +81,7 @@ async def task_details(
 
 
 async def service_details(
-    cluster: DashboardSource, id: str, history: Iterable[Event], *, stale: bool = False
+    cluster: Cluster, id: str, history: Iterable[Event], *, stale: bool = False
 ) -> dict[str, Any]:
     """Describe a service: its settings, what its pending tasks lack, its tasks and its events."""
     node_names, stale_nodes = await _nodes(cluster, stale)
@@ -89,7 +91,7 @@ async def service_details(
     ]
     explanations: Sequence[Explanation] = ()
     if not stale and any(map(is_unplaced, tasks)):
-        explanations = await cluster.explain(id)
+        explanations = cast("Sequence[Explanation]", await cluster.explain(id))
     # Keep one explanation for each reason.
     waiting = {
         explanation.reason: explanation for explanation in explanations if explanation.reason
@@ -167,7 +169,7 @@ def _enforced_settings(service: Service, backend: Backend) -> Iterator[tuple[str
         )
 
 
-async def _owner(cluster: DashboardSource, id: str) -> str:
+async def _owner(cluster: Cluster, id: str) -> str:
     """Return the name of a service's owner, or its id if the viewer may not see it."""
     for lock in await cluster.locks.list(stale=True):
         if lock.id == id:
@@ -181,7 +183,7 @@ def _cpus_and_memory(amounts: Limits | Resources) -> list[str]:
     return cpus + ([f"{show_bytes(amounts.memory_bytes)} memory"] if amounts.memory_bytes else [])
 
 
-async def _nodes(cluster: DashboardSource, stale: bool) -> tuple[dict[str, str], set[str]]:
+async def _nodes(cluster: Cluster, stale: bool) -> tuple[dict[str, str], set[str]]:
     """Return the host names by id, and the ids of the nodes whose tasks' states may be outdated."""
     nodes: list[Node] = [handle.value for handle in await cluster.nodes.list(stale=stale)]
     absent = {node.id for node in nodes if stale or node.state is not NodeState.READY}
@@ -263,7 +265,7 @@ def _task_count_text(number: int, other: str = "") -> str:
     return f"{number or 'no'} {other}task{'s' if number > 1 else ''}"
 
 
-async def what_if(cluster: DashboardSource, query: Mapping[str, Sequence[str]]) -> dict[str, Any]:
+async def what_if(cluster: Cluster, query: Mapping[str, Sequence[str]]) -> dict[str, Any]:
     """Return the tasks that would move if nodes were drained or lost, or services scaled.
 
     ``query`` has ids of nodes under ``drain`` and ``lose``, and ``NAME=REPLICAS`` under ``scale``.

@@ -15,19 +15,17 @@ import json
 import logging
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Collection, Sequence
+from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, cast
 
 import trio
 
-from pyswarm._api.sdk.backends.protocols import Backend
-from pyswarm._api.sdk.events import After, Event, EventKind
+from pyswarm._api.sdk.events import Event
 from pyswarm._api.sdk.health import Health
 from pyswarm._api.sdk.status import Status
 from pyswarm._api.web.overview import KINDS, Overview
 from pyswarm._core.docker_api.errors import BUG
-from pyswarm._core.node.whatif import Hypothesis, WhatIf
 from pyswarm._core.orchestrator.diagnosis import specific_reason
 from pyswarm._core.store import Change
 from pyswarm._core.store.sizes import retained_size
@@ -36,51 +34,14 @@ from pyswarm._io.ioutil.errorgroups import leaves
 from pyswarm.errors import Compacted, SwarmError
 from pyswarm.model import Node, Service, Task
 
+if TYPE_CHECKING:
+    from pyswarm import Cluster
+    from pyswarm.scheduler import Explanation
+
 logger: logging.Logger = logging.getLogger("pyswarm.api")
 
 
-class DashboardSource(Protocol):
-    """The part of :class:`pyswarm.Cluster` that the dashboard needs."""
-
-    _backend: Backend
-    _controllers: list[Any]
-
-    @property
-    def nodes(self) -> Any: ...
-
-    @property
-    def services(self) -> Any: ...
-
-    @property
-    def tasks(self) -> Any: ...
-
-    @property
-    def networks(self) -> Any: ...
-
-    @property
-    def secrets(self) -> Any: ...
-
-    @property
-    def configs(self) -> Any: ...
-
-    @property
-    def locks(self) -> Any: ...
-
-    @property
-    def credentials(self) -> Any: ...
-
-    async def status(self) -> Status: ...
-
-    async def health(self) -> Health: ...
-
-    def events(self, after: After = None, *, kinds: Collection[EventKind] | None = None) -> Any: ...
-
-    async def explain(self, what: Any) -> Any: ...
-
-    async def plan(self, change: Sequence[Hypothesis]) -> WhatIf: ...
-
-
-FindCluster = Callable[[], DashboardSource]
+FindCluster = Callable[[], "Cluster"]
 """A function that returns the cluster to show, or raises an error that says why there is none."""
 
 
@@ -224,7 +185,7 @@ class Feed:
         self._is_loaded = False
         scope.cancel()
 
-    async def _follow(self, cluster: DashboardSource) -> None:
+    async def _follow(self, cluster: Cluster) -> None:
         status = await cluster.status()
         if not status.leader_id:  # a stream of events cannot be opened without a leader
             await self._load(cluster, stale=True)
@@ -243,7 +204,7 @@ class Feed:
                     self._handle_event(event, is_new=event.version > status.version)
                 nursery.cancel_scope.cancel()
 
-    async def _load(self, cluster: DashboardSource, *, stale: bool) -> None:
+    async def _load(self, cluster: Cluster, *, stale: bool) -> None:
         """List the objects and send all rows."""
         handles: list[Any] = [
             *await cluster.nodes.list(stale=stale),
@@ -287,7 +248,7 @@ class Feed:
             self._overview.summarize(self._status["stale_since"] or self._clock.realtime())
             await trio.sleep(max(FLUSH_INTERVAL_S, SLEEP_FACTOR * (time.thread_time() - began)))
 
-    async def _explain_loop(self, cluster: DashboardSource) -> None:
+    async def _explain_loop(self, cluster: Cluster) -> None:
         """Keep the reasons of pending tasks up to date, starting with the task whose reason is
         oldest."""
         due: dict[str, float] = {}
@@ -300,19 +261,20 @@ class Feed:
                 continue
             due[id] = began + EXPLAIN_S
             with suppress(SwarmError):  # the task was removed, or there is no leader
-                self._overview.set_reason(id, specific_reason(await cluster.explain(pending[id])))
+                explanation = cast("Explanation", await cluster.explain(pending[id]))
+                self._overview.set_reason(id, specific_reason(explanation))
             await trio.sleep(min(SLEEP_FACTOR * (trio.current_time() - began), EXPLAIN_S))
 
-    async def _poll_loop(self, cluster: DashboardSource) -> None:
+    async def _poll_loop(self, cluster: Cluster) -> None:
         while True:
             await self._poll_status(cluster)
 
-    async def _poll_status(self, cluster: DashboardSource) -> None:
+    async def _poll_status(self, cluster: Cluster) -> None:
         await trio.sleep(STATUS_S)
         await self._read_status(cluster)
         self._send(message("status", self._status))
 
-    async def _read_status(self, cluster: DashboardSource) -> None:
+    async def _read_status(self, cluster: Cluster) -> None:
         status = await cluster.status()
         began = time.monotonic()
         if began >= self._health_due or status.leader_id != self._status["leader"]:
@@ -321,7 +283,7 @@ class Feed:
         self._status = status_row(status, self._health, self._clock.realtime())
 
 
-async def _oldest_version(cluster: DashboardSource) -> int:
+async def _oldest_version(cluster: Cluster) -> int:
     """Return the version at which the history of events begins."""
     try:
         async with cluster.events(0, kinds=KINDS) as events:

@@ -8,16 +8,18 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from pyswarm._api.sdk.backends.protocols import supports
 from pyswarm._api.sdk.object_requests import ObjectRequests
-from pyswarm._api.web.feed import DashboardSource
 from pyswarm._core.node.objects import object_name
 from pyswarm._core.node.work_report import LockRow
 from pyswarm.errors import NotFound, PermissionDenied
 from pyswarm.model import Resource, TaskSpec
 from pyswarm.model.references import reference_parts, references
+
+if TYPE_CHECKING:
+    from pyswarm import Cluster
 
 ROWS_MAX = 500  # more rows would slow the browser down; a search finds the rest
 USERS_MAX = 10  # the most services that a row lists as users of its object
@@ -26,7 +28,7 @@ Row = list[str | float]
 """The cells of a row. A number is a time, in seconds since the epoch."""
 
 
-async def table(cluster: DashboardSource, kind: str, search: str, *, stale: bool) -> dict[str, Any]:
+async def table(cluster: Cluster, kind: str, search: str, *, stale: bool) -> dict[str, Any]:
     """Return the rows of a table that contain every word of ``search``. With ``stale``, the swarm
     has no leader, so the rows may be outdated. Raises ``NotFound``."""
     if kind not in TABLES:
@@ -42,13 +44,13 @@ async def table(cluster: DashboardSource, kind: str, search: str, *, stale: bool
     return {"columns": columns, "rows": rows[:ROWS_MAX], "total": len(rows)}
 
 
-async def _list(cluster: DashboardSource, collection: Any) -> Any:
+async def _list(cluster: Cluster, collection: Any) -> Any:
     """List from the manager's own copy of the state, so that a request never waits for a leader.
     The mirror of a Docker swarm is refreshed only by reads that are not stale."""
     return await collection.list(stale=supports(cluster._backend, "own_store"))
 
 
-async def _networks(cluster: DashboardSource, stale: bool) -> list[Row]:
+async def _networks(cluster: Cluster, stale: bool) -> list[Row]:
     users = await _users(cluster, lambda spec: (network.target for network in spec.networks))
     rows: list[Row] = []
     for handle in await _list(cluster, cluster.networks):
@@ -65,24 +67,22 @@ async def _networks(cluster: DashboardSource, stale: bool) -> list[Row]:
     return rows
 
 
-async def _secrets(cluster: DashboardSource, stale: bool) -> list[Row]:
+async def _secrets(cluster: Cluster, stale: bool) -> list[Row]:
     return await _payload_rows(cluster, await _list(cluster, cluster.secrets))
 
 
-async def _configs(cluster: DashboardSource, stale: bool) -> list[Row]:
+async def _configs(cluster: Cluster, stale: bool) -> list[Row]:
     return await _payload_rows(cluster, await _list(cluster, cluster.configs))
 
 
-async def _payload_rows(cluster: DashboardSource, handles: Iterable[Any]) -> list[Row]:
+async def _payload_rows(cluster: Cluster, handles: Iterable[Any]) -> list[Row]:
     users = await _users(
         cluster, lambda spec: (reference_parts(reference).id for reference in references(spec))
     )
     return [[handle.name, users.get(handle.id, ""), handle.created_at] for handle in handles]
 
 
-async def _users(
-    cluster: DashboardSource, uses: Callable[[TaskSpec], Iterable[str]]
-) -> dict[str, str]:
+async def _users(cluster: Cluster, uses: Callable[[TaskSpec], Iterable[str]]) -> dict[str, str]:
     """Return the names of the services that use each object, by the object's id."""
     users: dict[str, list[str]] = {}
     for service in await _list(cluster, cluster.services):
@@ -95,7 +95,7 @@ async def _users(
     }
 
 
-async def _objects(cluster: DashboardSource, stale: bool) -> list[Row]:
+async def _objects(cluster: Cluster, stale: bool) -> list[Row]:
     return [
         [
             object_name(resource) or resource.spec.name,
@@ -120,7 +120,7 @@ def _object_state(resource: Resource) -> str:
     return ", ".join(states)
 
 
-async def _locks(cluster: DashboardSource, stale: bool) -> list[Row]:
+async def _locks(cluster: Cluster, stale: bool) -> list[Row]:
     rows: list[LockRow] = await cluster.locks._rows(None, stale=True)
     hostnames = {}
     with suppress(PermissionDenied):  # a credential may be granted locks, but not monitoring
@@ -138,16 +138,14 @@ def _lock_row(row: LockRow, hostname: str | None, stale: bool) -> Row:
     return [lock.name, state, row.partitions, process, lease, lock.created_at, row.problem]
 
 
-async def _credentials(cluster: DashboardSource, stale: bool) -> list[Row]:
+async def _credentials(cluster: Cluster, stale: bool) -> list[Row]:
     return [
         [credential.name, str(credential.grants) or "none", credential.created_at]
         for credential in await _list(cluster, cluster.credentials)
     ]
 
 
-TABLES: dict[
-    str, tuple[tuple[str, ...], Callable[[DashboardSource, bool], Awaitable[list[Row]]]]
-] = {
+TABLES: dict[str, tuple[tuple[str, ...], Callable[[Cluster, bool], Awaitable[list[Row]]]]] = {
     "networks": (("Name", "Driver", "Subnets", "Used by"), _networks),
     "secrets": (("Name", "Used by", "Created"), _secrets),
     "configs": (("Name", "Used by", "Created"), _configs),

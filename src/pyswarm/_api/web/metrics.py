@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import attrs
 from prometheus_client import CollectorRegistry, generate_latest
@@ -23,14 +23,22 @@ from prometheus_client.registry import Collector
 
 from pyswarm._api.sdk.backends.protocols import has_node, require, with_timeout
 from pyswarm._api.sdk.controllers import Controller, ControllerMetrics
-from pyswarm._api.sdk.health_checks import Contents, assess, listed_contents, stored_contents
+from pyswarm._api.sdk.health_checks import (
+    Contents,
+    assess,
+    listed_contents,
+    listed_objects,
+    stored_contents,
+)
 from pyswarm._api.sdk.raft_status import LogStatus
 from pyswarm._api.sdk.status import Status
-from pyswarm._api.web.feed import DashboardSource
 from pyswarm._base.durations import Durations, Histogram
 from pyswarm._core.orchestrator.diagnosis import UNHEALTHY_STATES
 from pyswarm._io.ioutil.loops import ASK_TIMEOUT_S
 from pyswarm.model import NodeState, Role, TaskState
+
+if TYPE_CHECKING:
+    from pyswarm import Cluster
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 
@@ -87,7 +95,7 @@ def _blank(cls: Any, **fields: object) -> Any:
     return cls(**{**dict.fromkeys(required, 0), **fields})
 
 
-def collector(cluster: DashboardSource) -> StatusCollector:
+def collector(cluster: Cluster) -> StatusCollector:
     """See ``cluster.collector``."""
     backend, controllers = cluster._backend, cluster._controllers
     require(backend, "collector")
@@ -106,20 +114,17 @@ def collector(cluster: DashboardSource) -> StatusCollector:
     )
 
 
-async def fetch_contents(cluster: DashboardSource, status: Status) -> Contents | None:
+async def fetch_contents(cluster: Cluster, status: Status) -> Contents | None:
     """Return the contents for the metrics over any kind of connection; None on a worker."""
     if not cluster._backend.is_limited:
         return await listed_contents(cluster, status)
-    nodes, services, tasks = [
-        [handle.value for handle in await collection.list(stale=True)]
-        for collection in (cluster.nodes, cluster.services, cluster.tasks)
-    ]
+    contents = await listed_objects(cluster)
     # Only health() tells a credential about all objects and locks. It hides their names, so a
     # number keeps the problems apart.
     codes = [problem.code for problem in (await cluster.health()).problems]
     stuck = [str(number) for number in range(codes.count("object-stuck"))]
     work = [(code, str(number)) for number, code in enumerate(codes) if code.startswith("work-")]
-    return Contents(nodes, services, tasks, cluster._backend.cluster_time(), stuck, work)
+    return attrs.evolve(contents, stuck_objects=stuck, work_problems=work)
 
 
 def exposition(

@@ -27,6 +27,7 @@ import trio
 
 from pyswarm._api.sdk.dashboard import Dashboard as Dashboard
 from pyswarm._api.sdk.logs import TaskLine
+from pyswarm._api.sdk.services import ServiceHandle
 from pyswarm._api.web.certificate import server_context
 from pyswarm._api.web.details import service_details, task_details, what_if
 from pyswarm._api.web.feed import Feed, FindCluster, message
@@ -165,7 +166,7 @@ class WebServer:
         try:
             cluster, tail = self._find_cluster(), LOG_LINES
             handle = await (cluster.services if of_service else cluster.tasks).get(id)
-            if of_service:
+            if isinstance(handle, ServiceHandle):
                 tail = max(LOG_LINES // (len(await handle.tasks()) or 1), LOG_LINES_MIN)
             async with handle.logs(follow=True, tail=tail) as lines:
                 while (batch := await lines.take(LOG_LINES)) is not None:
