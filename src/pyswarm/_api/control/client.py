@@ -105,12 +105,14 @@ class Connection:
         self._limits = CallLimits(inf, inf)
         self._queues: dict[Group, OrderedDict[int, _PendingCall]] = defaultdict(OrderedDict)
         self._needs_socket = trio.Event()
-        self._is_closed = False
-        self._denial: SwarmError | None = None  # set once the client's credential has ended
         self._greeting: list[Any] = [MAGIC, VERSION, FORMAT]
         if repeats_calls:
             self._greeting.append(loop_entropy(16).hex())  # the daemon derives request ids from it
         self.established: trio.Event = trio.Event()
+        self.is_closed: bool = False
+        """Whether the connection has ended, so that no further call can succeed."""
+        self.denial: SwarmError | None = None
+        """Why the client's credential has ended, once it has."""
         self.node_info: list[Any] | None = None
         """The node as the server last described it; None outside a swarm."""
         self.peer_format: int = FORMAT
@@ -118,11 +120,6 @@ class Connection:
         """How many times in a row the server has reported that it has no leader."""
         self.managers: list[str] = []
         """The addresses of the managers, as a server last reported them."""
-
-    @property
-    def is_closed(self) -> bool:
-        """Whether the connection has ended, so that no further call can succeed."""
-        return self._is_closed
 
     def cluster_time(self) -> float:
         """Return the swarm's time, continued on this host's clock since the server reported it."""
@@ -138,9 +135,9 @@ class Connection:
 
         Raises ``InvalidArgument`` for a call that cannot be sent; the connection stays usable.
         """
-        if self._denial is not None:
-            raise PermissionDenied(self._denial.message, details=self._denial.details)
-        if self._is_closed:
+        if self.denial is not None:
+            raise PermissionDenied(self.denial.message, details=self.denial.details)
+        if self.is_closed:
             raise Unavailable(self._lost, hint="connect again")
         if op == Op.TAKE and number not in self._streams:
             raise Unavailable(self._lost, hint="open the stream again")
@@ -230,13 +227,13 @@ class Connection:
         self._pending.pop(number, None)
         if pending.answer is None:
             outcome: WriteOutcome = "not_applied" if pending.sent_at is None else "unknown"
-            if (denial := self._denial) is not None:
+            if (denial := self.denial) is not None:
                 if pending.is_write and outcome == "unknown":  # it may have been applied before
                     raise Unavailable(denial.message, outcome=outcome)
                 raise PermissionDenied(denial.message, details=denial.details)
             if (reason := pending.failure) is not None:
                 raise Unavailable(reason.message, outcome=outcome, hint=reason.hint)
-            hint = "connect again" if self._is_closed else "retry when the node runs again"
+            hint = "connect again" if self.is_closed else "retry when the node runs again"
             raise Unavailable(self._lost, outcome=outcome, hint=hint)
         op, _, *content = pending.answer
         if op == Op.FAIL:
@@ -376,17 +373,12 @@ class Connection:
 
     def close(self) -> None:
         """End the connection permanently."""
-        self._is_closed = True
+        self.is_closed = True
         self.fail_calls()
-
-    @property
-    def denial(self) -> SwarmError | None:
-        """Why the client's credential has ended, once it has."""
-        return self._denial
 
     def end(self, denial: SwarmError) -> None:
         """End the connection permanently, because its credential has ended."""
-        self._denial = denial
+        self.denial = denial
         self.close()
 
     def _handle_frame(self, frame: list[Any]) -> None:

@@ -35,7 +35,6 @@ from pyswarm._api.sdk.events import EVENT_KINDS
 from pyswarm._api.sdk.handles import Handle
 from pyswarm._api.sdk.operations import ApiObject, has_state, remote_methods, target_class
 from pyswarm._api.sdk.streams import Stream
-from pyswarm._api.sdk.swarm import own_node
 from pyswarm._base.machine import Caller
 from pyswarm._io.ioutil.clock import boot_time
 from pyswarm._io.ioutil.errorgroups import leaves
@@ -150,16 +149,7 @@ class ControlServer:
         """Serve one connection of an authenticated caller to its end. Without a ``guard``, the
         caller has full rights."""
         callers.client.set(caller)
-        client = _ClientSession(
-            self._host,
-            self._make_cluster,
-            self._host_methods,
-            self._manager,
-            frames,
-            self._limit_factor,
-            guard,
-            self._batches,
-        )
+        client = _ClientSession(self, frames, guard)
         self._sessions[client] = None
         try:
             await client.run(only_if_known=not self.accepts_new_clients)
@@ -200,26 +190,16 @@ class _BatchEncoder:
 class _ClientSession:
     """One connection."""
 
-    def __init__(
-        self,
-        host: NodeSource,
-        make_cluster: MakeCluster,
-        host_methods: ApiObject | None,
-        manager: ServingManager | None,
-        frames: Frames,
-        limit_factor: int,
-        guard: Guard | None,
-        batches: _BatchEncoder,
-    ) -> None:
+    def __init__(self, server: ControlServer, frames: Frames, guard: Guard | None) -> None:
+        self._server = server
         self._guard = guard
-        self._batches = batches
-        self._limits = CallLimits(CALLS_MAX * limit_factor, REQUESTS_BYTES_MAX * limit_factor)
-        self._manager = manager
-        self._host = host
-        self._host_methods = host_methods
+        factor = server._limit_factor
+        self._limits = CallLimits(CALLS_MAX * factor, REQUESTS_BYTES_MAX * factor)
+        self._manager = server._manager
+        self._host = server._host
+        self._host_methods = server._host_methods
         self._client_id = ""  # set only by a client that repeats its calls on the next connection
         self._ages: dict[int, float] = {}  # the age of each write that it repeats, by call number
-        self._make_cluster = make_cluster
         self._frames = frames
         self._writing = trio.Lock()
         self._wire = (Wire if guard is None else guard.wire_class)(self._handle, trusted=False)
@@ -504,7 +484,7 @@ class _ClientSession:
             nonlocal frames, size
             if not frames or len(items) > ITEMS_MAX or self._writing.locked():
                 return False
-            data = start + self._batches.packed(self._wire, items)
+            data = start + self._server._batches.packed(self._wire, items)
             frames, size = frames - 1, size - len(data)
             if size >= 0 and not buffered.send_nowait(HEAD.pack(len(data)) + data):
                 assert self._nursery is not None
@@ -540,7 +520,7 @@ class _ClientSession:
         else:
             member = (self._host.node() if operation.on_workers else None) or self._host.member()
             member = member if scope is None else member.scoped(scope)
-            api_object = self._make_cluster(member) if target == "cluster" else cls(member)
+            api_object = self._server._make_cluster(member) if target == "cluster" else cls(member)
         return api_object, getattr(api_object, name)
 
     def _handle(self, target: str, state: Any, scope: RequestScope | None = None) -> Any:
@@ -580,7 +560,7 @@ class _ClientSession:
         member = self._host.node()
         if member is None:
             return None
-        node: Node = own_node(member).value
+        node = member.own_node
         if self._guard is not None and not self._guard.access.grants.monitor:
             node = Node(node.id)
         return [

@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 
 import trio
@@ -16,6 +17,7 @@ import trio
 from pyswarm._api.control.server import ControlServer, MakeCluster
 from pyswarm._api.daemon.host import Host
 from pyswarm._api.daemon.rpc_methods import HostMethods
+from pyswarm._io.ioutil.errorgroups import run_alongside
 from pyswarm._io.ioutil.listener import ListenAddress, accept_all, listening
 
 CONNECTIONS_MAX = 32  # further connections wait for a free slot; the clients are people and scripts
@@ -31,12 +33,7 @@ async def serving(host: Host, path: Path, make_cluster: MakeCluster) -> AsyncIte
     control = ControlServer(host, make_cluster, HostMethods(host))
     limiter = trio.CapacityLimiter(CONNECTIONS_MAX)
     async with (
-        listening([ListenAddress(path=os.fspath(path))]) as sockets,
-        trio.open_nursery() as nursery,
+        listening([ListenAddress(path=os.fspath(path))]) as (sock,),
+        run_alongside(partial(accept_all, sock, control.serve, limiter)),
     ):
-        for sock in sockets:
-            nursery.start_soon(accept_all, sock, control.serve, limiter)
-        try:
-            yield
-        finally:
-            nursery.cancel_scope.cancel()
+        yield

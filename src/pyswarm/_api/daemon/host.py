@@ -140,7 +140,7 @@ class Host:
 
     def state(self) -> HostStatus:
         """Return the host's current state, without waiting."""
-        member = self._runner.member if self._runner is not None else None
+        member = self.node()
         if member is None:
             host, _, _ = self._addresses.node.rpartition(":")
             shown_host = host if self._state is not HostState.INACTIVE else ""
@@ -173,7 +173,7 @@ class Host:
 
     def _manager(self) -> sdk.Member:
         """Return the node as a manager, even if it does not know its swarm yet."""
-        member = self._runner.member if self._runner is not None else None
+        member = self.node()
         if member is None:
             if self._state is HostState.LOCKED:
                 raise SwarmLocked
@@ -293,11 +293,8 @@ class Host:
                 self.member()
                 raise NotLocked
             reopen_options = ReopenOptions(UnlockKey.parse(key))
-            settings = self._settings(self._addresses)
             try:
-                await self._start_node(
-                    settings, sdk.reopen(settings, reopen_options), self._addresses
-                )
+                await self._reopen(self._addresses, reopen_options)
             except SwarmError as error:
                 self._set_state(HostState.LOCKED, SwarmLocked())
                 if isinstance(error, WrongUnlockKey):
@@ -341,8 +338,7 @@ class Host:
             if FileDirectory.is_locked(self.config.state_dir):
                 self._set_state(HostState.LOCKED, SwarmLocked())
                 return
-            settings = self._settings(self._addresses)
-            await self._start_node(settings, sdk.reopen(settings, ReopenOptions()), self._addresses)
+            await self._reopen(self._addresses, ReopenOptions())
         except NoNodeHere:
             self._set_state(HostState.INACTIVE)
         except DirectoryInUse:
@@ -387,6 +383,11 @@ class Host:
         self._nursery.start_soon(self._runner.run)
         return await self._runner.wait_started()
 
+    async def _reopen(self, node_addresses: SavedAddresses, options: ReopenOptions) -> None:
+        """Start the node that the state directory holds."""
+        settings = self._settings(node_addresses)
+        await self._start_node(settings, sdk.reopen(settings, options), node_addresses)
+
     async def _force_new_cluster(self, request: InitSwarm) -> str:
         """Restart a manager that lost its quorum as the only one, with all its state.
 
@@ -413,13 +414,7 @@ class Host:
                     settings, sdk.reopen(settings, reopen_options), node_addresses
                 )
             except SwarmError:
-                previous_settings = self._settings(previous_addresses)
-                previous_options = ReopenOptions(reopen_options.unlock_key)
-                await self._start_node(
-                    previous_settings,
-                    sdk.reopen(previous_settings, previous_options),
-                    previous_addresses,
-                )
+                await self._reopen(previous_addresses, ReopenOptions(reopen_options.unlock_key))
                 raise
         await sdk.until_ready(member)
         await _apply_settings(member, request)
