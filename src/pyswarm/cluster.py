@@ -625,8 +625,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         Once a service has been autoscaled, ``services.apply`` and stack deployments keep its number
         of replicas unless they specify one.
         """
-        options = sdk.scaling.ScalingOptions(rule, min, max, cooldown, every)
-        block = sdk.scaling.autoscale(self.services, service, options)
+        block = sdk.scaling.autoscale(self.services, service, rule, min, max, cooldown, every)
         return limited_block(self._backend, "Autoscaler", block)
 
     @checks_keywords
@@ -913,7 +912,7 @@ def _start_node(constructor: str, parameters: Mapping[str, Any]) -> Startable[Cl
         if shared:
             from pyswarm._api.daemon.shared import SharedNode
 
-            node = SharedNode(plan.settings, plan.first, plan.takeover, cls)
+            node = SharedNode(plan, cls)
             block = node.connected(arguments.get("timeout"))
         else:
             block = sdk.running(plan.settings, *plan.first)

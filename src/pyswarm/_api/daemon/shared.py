@@ -26,6 +26,7 @@ from pyswarm._api import sdk
 from pyswarm._api.control import meeting
 from pyswarm._api.control.client import Connection
 from pyswarm._api.control.server import ControlServer, MakeCluster
+from pyswarm._api.sdk.backends.local.constructors import StartPlan
 from pyswarm._api.sdk.backends.remote import RemoteBackend
 from pyswarm._base.backoff import backoffs
 from pyswarm._io.ioutil.errorgroups import plain_errors, run_alongside
@@ -48,18 +49,13 @@ RELEASE_S = 2.0  # a dying process does not release its locks and ports all at o
 class SharedNode:
     """The steps to start the node, in whichever process holds the lock."""
 
-    settings: sdk.Settings
-    first: tuple[sdk.Prepare, sdk.Wait]
-    """The steps for a process that is still entering its ``with`` block."""
-    takeover: tuple[sdk.Prepare, sdk.Wait]
-    """The steps for a process that takes over the node while it is inside its ``with`` block. They
-    must not time out."""
+    plan: StartPlan
     make_cluster: MakeCluster
     directory: Path = attrs.field(init=False)
 
     @directory.default
     def _directory(self) -> Path:
-        return meeting.directory_of(self.settings.state_dir)
+        return meeting.directory_of(self.plan.settings.state_dir)
 
     @asynccontextmanager
     async def connected(self, timeout: float | None = None) -> AsyncIterator[RemoteBackend]:
@@ -115,7 +111,7 @@ class SharedNode:
 
     @property
     def _name(self) -> str:
-        return self.settings.name or "shared"
+        return self.plan.settings.name or "shared"
 
     def _try_lock(self) -> ExitStack | None:
         """Take the lock file and return what releases it, or None if another process has it."""
@@ -131,8 +127,8 @@ class SharedNode:
     async def _serve(self, path: str, is_takeover: bool) -> None:
         fields = {"pid": os.getpid(), "takeover": is_takeover}
         log_event(self._name, "shared.serving", "info", fields)
-        steps = self.takeover if is_takeover else self.first
-        await serve_node(path, self.settings, steps, self.make_cluster)
+        steps = self.plan.takeover if is_takeover else self.plan.first
+        await serve_node(path, self.plan.settings, steps, self.make_cluster)
 
 
 async def serve_node(

@@ -48,7 +48,6 @@ if TYPE_CHECKING:
     )
     from pyswarm._api.sdk.backends.child.supervisor import ProcessSupervisor as ProcessSupervisor
     from pyswarm._api.sdk.backends.local import constructors as constructors
-    from pyswarm._api.sdk.backends.local.forming import ReplicaStartup as ReplicaStartup
     from pyswarm._api.sdk.backends.local.member import Member as Member
     from pyswarm._api.sdk.backends.local.startup import (
         Wait as Wait,
@@ -115,9 +114,7 @@ if TYPE_CHECKING:
         transaction as transaction,
     )
     from pyswarm._core.agent import Executor as Executor
-    from pyswarm._core.backups.policy import BackupPolicy as BackupPolicy
     from pyswarm._core.invariants.state import Violation as Violation
-    from pyswarm._core.node.admission import AdmissionFunction as AdmissionFunction
     from pyswarm._core.node.convergence_results import (
         Blocked as Blocked,
         Converged as Converged,
@@ -156,10 +153,7 @@ if TYPE_CHECKING:
     )
     from pyswarm._runtime.network import Network as Network
     from pyswarm._runtime.recovery import resuming as resuming
-    from pyswarm._runtime.tls import TlsNetwork as TlsNetwork
-    from pyswarm.ipam import IpamDriver as IpamDriver
     from pyswarm.model import (
-        Availability as Availability,
         Role as Role,
         Service as Service,
         ServiceOptions as ServiceOptions,
@@ -167,13 +161,7 @@ if TYPE_CHECKING:
         Task as Task,
     )
     from pyswarm.raft import RaftConfig as RaftConfig
-    from pyswarm.scheduler import (
-        Explanation as Explanation,
-        Filter as Filter,
-        FilterFunction as FilterFunction,
-        Strategy as Strategy,
-    )
-    from pyswarm.storage import Storage as Storage
+    from pyswarm.scheduler import Explanation as Explanation
 else:
     __getattr__ = on_first_use(
         __name__,
@@ -182,9 +170,7 @@ else:
             "pyswarm._core.invariants.state": "Violation",
             "pyswarm._io.ioutil.asyncio_host": "run_in_asyncio",
             "pyswarm._io.ioutil.observe": "Observer",
-            "pyswarm.ipam": "IpamDriver",
-            "pyswarm.model": "Availability Role Service ServiceOptions Swarm Task",
-            "pyswarm._core.node.admission": "AdmissionFunction",
+            "pyswarm.model": "Role Service ServiceOptions Swarm Task",
             "pyswarm._core.node.convergence_results": "Blocked Converged Failed Outcome Progress",
             "pyswarm._core.node.whatif": """
                 AddService ChangeService Drain Hypothesis Lose Rebalance Remove Scale WhatIf
@@ -192,7 +178,6 @@ else:
             """,
             "pyswarm._core.orchestrator.autoscale": "Rule",
             "pyswarm.raft": "RaftConfig",
-            "pyswarm._core.backups.policy": "BackupPolicy",
             "pyswarm._runtime.backup_info": "Backup",
             "pyswarm._runtime.bootstrap": """
                 Prepare Settings StateDir checked_token init_swarm join new_swarm remotes reopen
@@ -200,8 +185,7 @@ else:
             """,
             "pyswarm._runtime.network": "Network",
             "pyswarm._runtime.recovery": "resuming",
-            "pyswarm._runtime.tls": "TlsNetwork",
-            "pyswarm.scheduler": "Explanation Filter FilterFunction Strategy",
+            "pyswarm.scheduler": "Explanation",
             "pyswarm._api.sdk": """
                 authority controllers events health_checks holds jobs locks partitions resolution
                 scaling singletons swarm
@@ -210,7 +194,6 @@ else:
             "pyswarm._api.sdk.autolock": "rotate_unlock_key unlock_key",
             "pyswarm._api.sdk.backends.child.supervisor": "ProcessSupervisor",
             "pyswarm._api.sdk.backends.local": "constructors",
-            "pyswarm._api.sdk.backends.local.forming": "ReplicaStartup",
             "pyswarm._api.sdk.backends.local.member": "Member",
             "pyswarm._api.sdk.backends.local.startup": """
                 Wait at_once entered running until_joined until_ready
@@ -244,6 +227,5 @@ else:
             """,
             "pyswarm._api.sdk.tasks": "TaskHandle Tasks",
             "pyswarm._api.sdk.transactions": "ClusterTransaction transaction",
-            "pyswarm.storage": "Storage",
         },
     )

@@ -44,9 +44,8 @@ async def address(
                 f"task {task.name} does not listen on port {port}/{protocol}",
                 hint=f'with ready="tcp:{port}", wait_converged() waits until it does',
             )
-        if not reached[0].endswith(
-            core.ROUTER_ZONE
-        ):  # only the node can connect to such an address
+        # Only the node can connect to an address in the router's zone.
+        if not reached[0].endswith(core.ROUTER_ZONE):
             return reached
     if direct is not None:
         return LOOPBACK, direct.published_port  # nodes without a network share one process

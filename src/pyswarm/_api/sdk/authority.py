@@ -127,9 +127,6 @@ class Rotation(ApiObject, target="rotation"):
             raise FailedPrecondition("another rotation has replaced this one")
         return progress
 
-    def __repr__(self) -> str:
-        return "<Rotation>"
-
 
 def progress_of(store: Store) -> RotationProgress:
     """Return the rotation's progress; ``is_done`` is true if no rotation is in progress."""

@@ -16,6 +16,7 @@ from weakref import WeakValueDictionary
 import trio
 
 from pyswarm._api.sdk.backends.protocols import Backend, require
+from pyswarm._api.sdk.object_requests import require_current_daemon
 from pyswarm._api.sdk.operations import ApiObject, writes
 from pyswarm._api.sdk.payloads import ConfigHandle, Configs
 from pyswarm._io.ioutil.user_calls import call_user
@@ -28,7 +29,6 @@ from pyswarm.errors import (
     shown,
 )
 from pyswarm.model.code import CODE_FORMAT, KEEP_S, is_part_name
-from pyswarm.model.formats import needs_newer_release
 from pyswarm.model.requests import UpdateConfig_
 
 RENEWED = "pyswarm.renewed"
@@ -48,8 +48,7 @@ async def with_uploaded_code(backend: Backend, options: Mapping[str, Any]) -> An
     if all(map(is_part_name, code)):  # there is none, or a client has already uploaded it
         return options
     require(backend, "code")
-    if backend.peer_format < CODE_FORMAT:
-        raise needs_newer_release("code=", CODE_FORMAT, "server")
+    require_current_daemon(backend, "code=", CODE_FORMAT)
 
     async def store() -> list[str]:
         async with _turns.setdefault((id(backend.loop), backend.node_id, repr(code)), trio.Lock()):
@@ -60,9 +59,6 @@ async def with_uploaded_code(backend: Backend, options: Mapping[str, Any]) -> An
 
 class CodeParts(ApiObject, target="code"):
     """The configs that hold code."""
-
-    def __init__(self, backend: Backend) -> None:
-        self._backend = backend
 
     async def _store(self, code: Sequence[object]) -> list[str]:
         """Make sure that the swarm has this code, and return the names of its parts."""

@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     )
     from pyswarm._core.network.answers import TASKS as TASKS
     from pyswarm._core.network.loopback import loopback_of as loopback_of
-    from pyswarm._core.node import stack_rules as stack_rules
     from pyswarm._core.node.access import Access as Access, find_access as find_access
     from pyswarm._core.node.admission import (
         Admission as Admission,
@@ -102,10 +101,6 @@ if TYPE_CHECKING:
         with_current_versions as with_current_versions,
     )
     from pyswarm._core.node.stack_diff import StackDiff as StackDiff, changes_of as changes_of
-    from pyswarm._core.node.stack_undo import (
-        remaining_network_removals as remaining_network_removals,
-        rollback_request as rollback_request,
-    )
     from pyswarm._core.node.stacks import (
         DeployedStack as DeployedStack,
         Payload as Payload,
@@ -113,7 +108,6 @@ if TYPE_CHECKING:
         deployed_stacks as deployed_stacks,
         next_name as next_name,
         stack_name as stack_name,
-        versions as versions,
         with_autoscaled_replicas as with_autoscaled_replicas,
         with_force_count as with_force_count,
     )
@@ -201,24 +195,15 @@ if TYPE_CHECKING:
     from pyswarm.ca import JoinToken as JoinToken, RootCA as RootCA
     from pyswarm.ca.authority import apply_rotation_request as apply_rotation_request
     from pyswarm.ca.rotation import check_desired_root as check_desired_root
-    from pyswarm.compose import (
-        Dialect as Dialect,
-        ExportedStack as ExportedStack,
-        Stack as Stack,
-        normalize as normalize,
-    )
     from pyswarm.ipam import IpamDriver as IpamDriver
     from pyswarm.model import Availability as Availability, Node as Node
     from pyswarm.model.formats import FORMAT as FORMAT
     from pyswarm.model.requests import (
         CreateNetwork as CreateNetwork,
-        CreateService as CreateService,
         RemoveNetwork as RemoveNetwork,
         RemoveNode as RemoveNode,
-        RemoveService as RemoveService,
         RemoveTask as RemoveTask,
         UpdateNode as UpdateNode,
-        UpdateService as UpdateService,
     )
     from pyswarm.model.strings import trimmed as trimmed
     from pyswarm.raft import RaftConfig as RaftConfig
@@ -258,7 +243,6 @@ else:
             "pyswarm.ca": "JoinToken RootCA",
             "pyswarm.ca.authority": "apply_rotation_request",
             "pyswarm.ca.rotation": "check_desired_root",
-            "pyswarm.compose": "Dialect ExportedStack Stack normalize",
             "pyswarm._io.dataplane.mesh": "Mesh",
             "pyswarm._io.dataplane.rootless.node_networks": "ROUTER_ZONE",
             "pyswarm._core.dispatch.network_table": "service_on task_on",
@@ -270,14 +254,12 @@ else:
             "pyswarm.model": "Availability Node",
             "pyswarm.model.formats": "FORMAT",
             "pyswarm.model.requests": """
-                CreateNetwork CreateService RemoveNetwork RemoveNode RemoveService RemoveTask
-                UpdateNode UpdateService
+                CreateNetwork RemoveNetwork RemoveNode RemoveTask UpdateNode
             """,
             "pyswarm.model.strings": "trimmed",
             "pyswarm._core.network": "Asker Names NetworksView answer",
             "pyswarm._core.network.answers": "TASKS",
             "pyswarm._core.network.loopback": "loopback_of",
-            "pyswarm._core.node": "stack_rules",
             "pyswarm._core.node.admission": "Admission AdmissionFunction",
             "pyswarm._core.node.convergence": """
                 ConvergenceWatcher blocked_by_dependencies monitor_time_left repeated_failure
@@ -309,9 +291,8 @@ else:
                 similarly_named with_current_removals with_current_versions
             """,
             "pyswarm._core.node.stack_diff": "StackDiff changes_of",
-            "pyswarm._core.node.stack_undo": "remaining_network_removals rollback_request",
             "pyswarm._core.node.stacks": """
-                DeployedStack Payload deployed_stack deployed_stacks next_name stack_name versions
+                DeployedStack Payload deployed_stack deployed_stacks next_name stack_name
                 with_autoscaled_replicas with_force_count
             """,
             "pyswarm._core.node.waiting": "lasting_obstacles",

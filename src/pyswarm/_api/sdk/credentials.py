@@ -7,7 +7,7 @@ import builtins
 import attrs
 
 from pyswarm._api.sdk import core
-from pyswarm._api.sdk.backends.protocols import Backend, require
+from pyswarm._api.sdk.backends.protocols import require
 from pyswarm._api.sdk.object_requests import check_not_worker, require_current_daemon
 from pyswarm._api.sdk.operations import ApiObject, local, reads, writes
 from pyswarm._base.arguments import check_type
@@ -39,9 +39,6 @@ class Credential(Serializable):
 class Credentials(ApiObject, target="credentials"):
     """``cluster.credentials``: secrets for ``Cluster.connect`` that have limited rights. See
     docs/how-to/credentials.md."""
-
-    def __init__(self, member: Backend) -> None:
-        self._backend = member
 
     @local(in_any_loop=True, may_write=True)
     async def create(self, name: str, grants: Grants) -> str:
@@ -81,9 +78,6 @@ class Credentials(ApiObject, target="credentials"):
         check_not_worker(self._store_backend, "credentials")
         core.check_credential_name(name := trimmed(name))
         await self._store_backend.request(RemoveCredential(name))
-
-    def __repr__(self) -> str:
-        return "<Credentials>"
 
 
 def _described(resource: Resource) -> Credential:

@@ -23,6 +23,7 @@ from pyswarm._api.sdk.backends.protocols import ComparesSecrets, StoreBackend, s
 from pyswarm._api.sdk.pinning import pin_image
 from pyswarm._base.arguments import check_type
 from pyswarm._base.document.reader import SIZE_MAX
+from pyswarm._core.node import stack_rules
 from pyswarm._core.node.batch import PAYLOADS_BYTES_MAX
 from pyswarm._core.node.control import payload_size
 from pyswarm._core.node.rotations import by_name, current_version
@@ -47,6 +48,7 @@ from pyswarm._io.ioutil.errorgroups import first_error
 from pyswarm._io.registry.dockerconfig import docker_credentials
 from pyswarm._io.registry.resolver import keep_pinned
 from pyswarm.compose import Stack
+from pyswarm.compose.normalize import DROPPED_BY_DOCKER
 from pyswarm.compose.variables import USE_COMPOSE, Dialect
 from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.model import ServiceSpec
@@ -80,7 +82,7 @@ async def read_stack(
                 "the stack has been read already, so dialect and profiles cannot be applied",
                 hint="pass them to load_stack",
             )
-        compose.check_stack(files, core.stack_rules.RULES)
+        compose.check_stack(files, stack_rules.RULES)
         return files
     is_many = isinstance(files, Iterable) and not isinstance(files, ONE_FILE)
     listed: list[Any] = list(cast("Iterable[Any]", files)) if is_many else [files]
@@ -111,7 +113,7 @@ def _load(
         env=env,
         read=read,
         folder=folder,
-        rules=core.stack_rules.RULES,
+        rules=stack_rules.RULES,
         dialect=dialect,
         profiles=profiles,
     )
@@ -295,7 +297,7 @@ def _keep_docker_deployed_services(
             services[name] = spec
             warnings.append(
                 f"{name} stays as docker stack deploy created it, without the keys that it drops "
-                f"({', '.join(core.normalize.DROPPED_BY_DOCKER)}); to apply them now, {USE_COMPOSE}"
+                f"({', '.join(DROPPED_BY_DOCKER)}); to apply them now, {USE_COMPOSE}"
             )
     return attrs.evolve(stack, services=services, warnings=tuple(warnings))
 
@@ -362,7 +364,7 @@ async def _choose_version(
 ) -> ChosenVersion:
     """Return the latest version with the same payload, the version to which that payload was
     rotated, or a new version."""
-    core.stack_rules.check_content(kind, spec, payload)
+    stack_rules.check_content(kind, spec, payload)
     existing = await backend.read(lambda view: versions(view, kind, spec.name, taken, stack))
     rotated, same = await _rotated_from(backend, existing, payload), None
     for version in existing:

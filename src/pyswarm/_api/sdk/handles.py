@@ -152,9 +152,6 @@ class Collection(ApiObject, Generic[H]):
 
     handle: ClassVar[type[Handle[Any]]]
 
-    def __init__(self, member: Backend) -> None:
-        self._backend = member
-
     def _wrap(self, value: Any) -> H:
         return self.handle(self._backend, value)  # type: ignore[return-value]
 
@@ -186,6 +183,3 @@ class Collection(ApiObject, Generic[H]):
         """Return the objects that match every filter. A filter with several values matches any of
         them."""
         return await self._list(filters, stale)
-
-    def __repr__(self) -> str:
-        return f"<{type(self).__name__}>"

@@ -23,7 +23,7 @@ import attrs
 import trio
 
 from pyswarm._api.sdk import core
-from pyswarm._api.sdk.backends.protocols import Backend, StoreBackend, require, with_timeout
+from pyswarm._api.sdk.backends.protocols import StoreBackend, require, with_timeout
 from pyswarm._api.sdk.code import with_uploaded_code
 from pyswarm._api.sdk.locks import (
     RETRY_S,
@@ -306,9 +306,6 @@ def _with_files(
 class JobRequests(ApiObject, target="jobs"):
     """Starts jobs, in the node or in a daemon."""
 
-    def __init__(self, backend: Backend) -> None:
-        self._backend = backend
-
     @writes
     async def _start(
         self, lock_id: str, ttl: float, pid: int, spec: ServiceSpec, files: Mapping[str, bytes]
@@ -471,9 +468,6 @@ class FunctionCaller(ApiObject):
         files = _argument_files(name, importable, args, kwargs)
         job = attrs.evolve(self._job, command=(*RUNNER, CALL, name), files=files)
         return _decode_reply(name, importable, await run_job(self._cluster, job))
-
-    def __repr__(self) -> str:
-        return "<FunctionCaller>"
 
 
 def _importable(function: Callable[..., Any], name: str) -> Callable[..., Any]:

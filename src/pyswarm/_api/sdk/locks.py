@@ -74,9 +74,6 @@ Overdue = Callable[[], tuple[int, ...]]
 class Locks(ApiObject, target="locks"):
     """The swarm's locks. Use :meth:`Cluster.lock` to acquire a lock."""
 
-    def __init__(self, member: Backend) -> None:
-        self._backend = member
-
     @reads(in_any_loop=True)
     async def list(self, name: str | None = None, *, stale: bool = False) -> builtins.list[Lock]:
         """Return the holders and waiters of all locks, or of the lock ``name``.
@@ -150,9 +147,8 @@ class Locks(ApiObject, target="locks"):
     ) -> Lock | None:
         check_not_worker(self._store_backend, "locks")
         if rank:
-            await (
-                self._store_backend.barrier()
-            )  # a node that has just started may not know the format yet
+            # A node that has just started may not know the format yet.
+            await self._store_backend.barrier()
             rank = rank if has_format(self._store_backend, core.RELEASES_FORMAT) else 0
         is_singleton = is_singleton and has_format(self._store_backend, WORK_FORMAT)
         node_id = self._store_backend.node_id
@@ -236,9 +232,6 @@ class Locks(ApiObject, target="locks"):
             ),
             topic=("queue", name),
         )
-
-    def __repr__(self) -> str:
-        return "<Locks>"
 
 
 @exported_by("pyswarm")

@@ -55,10 +55,13 @@ APPLICATIONS_FORMAT = 6  # the format that introduced partitions, stale caches a
 EXPIRY_FORMAT = 7  # the format that introduced the ttl of objects, and conditions on their version
 
 
-def require_current_daemon(backend: Backend, feature: str) -> None:
-    """Raise ``FailedPrecondition`` if the process that runs the methods predates ``feature``."""
-    if backend.peer_format < APPLICATIONS_FORMAT:
-        raise needs_newer_release(feature, APPLICATIONS_FORMAT, "server")
+def require_current_daemon(
+    backend: Backend, feature: str, format: int = APPLICATIONS_FORMAT
+) -> None:
+    """Raise ``FailedPrecondition`` if the process that runs the methods predates ``feature``, which
+    was introduced with ``format``."""
+    if backend.peer_format < format:
+        raise needs_newer_release(feature, format, "server")
 
 
 def check_not_worker(member: StoreBackend, feature: str) -> None:
@@ -91,9 +94,6 @@ def filter_option(backend: Backend, where: ObjectFilter) -> dict[str, Any]:
 
 class ObjectRequests(ApiObject, target="objects"):
     """Reads and writes objects as resources."""
-
-    def __init__(self, member: Backend) -> None:
-        self._backend = member
 
     def _access(self) -> core.Access | None:
         """Return the rights of a limited caller, so that no time is spent on what it may not read.

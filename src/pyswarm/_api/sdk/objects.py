@@ -12,7 +12,6 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from typing import Any, Generic, Literal, TypeVar, overload
 
-import attrs
 import trio
 
 from pyswarm._api.sdk import core
@@ -58,14 +57,13 @@ from pyswarm.errors import (
     shown,
 )
 from pyswarm.model import Resource
-from pyswarm.model.formats import needs_newer_release
 from pyswarm.model.labels import LabelFilter
 from pyswarm.model.limits import check_ttl
 from pyswarm.model.object_codec import ObjectCodec, StoredForm, decode_status, plain_json
 from pyswarm.model.object_filter import ObjectFilter
 from pyswarm.model.parse import parse_duration
 from pyswarm.model.requests import PERMANENT
-from pyswarm.model.serializable import Json
+from pyswarm.model.serializable import Json, to_json
 from pyswarm.model.strings import trimmed
 
 S = TypeVar("S")
@@ -222,7 +220,7 @@ class ObjectHandle(ApiObject, Generic[S]):
             "running_since": self.running_since,
             "created_at": self.created_at,
             "updated_at": self.updated_at,
-            "updated_by": None if self.updated_by is None else _caller_json(self.updated_by),
+            "updated_by": to_json(self.updated_by),
             "version": self.version,
             "generation": self.generation,
             "observed_generation": self.observed_generation,
@@ -457,8 +455,7 @@ class Objects(ApiObject, Generic[S]):
         ``AlreadyExists`` if the name belongs to an object that is not held.
         """
         timeout = optional_timeout(timeout)
-        if self._backend.peer_format < core.RELEASES_FORMAT:
-            raise needs_newer_release("hold()", core.RELEASES_FORMAT, "server")
+        require_current_daemon(self._backend, "hold()", core.RELEASES_FORMAT)
         seconds = parse_duration(ttl)
         core.check_lock(self.kind, seconds)
         block = self._hold(self._creation(name, spec, labels), seconds, timeout)
@@ -622,8 +619,7 @@ class Objects(ApiObject, Generic[S]):
         """
         if stale:
             require_current_daemon(self._backend, "a stale cache")
-        if self._backend.peer_format < core.RELEASES_FORMAT:
-            raise needs_newer_release("cache()", core.RELEASES_FORMAT, "server")
+        require_current_daemon(self._backend, "cache()", core.RELEASES_FORMAT)
         block = self._cache(ObjectFilter.of(label, prefix=prefix), timeout, stale)
         return limited_block(self._backend, "Cache", block)
 
@@ -644,10 +640,6 @@ APPLY_ATTEMPTS = 1000
 succeeds in each round."""
 
 
-def _caller_json(caller: Caller) -> dict[str, Json]:
-    return {**attrs.asdict(caller), "organizations": [*caller.organizations]}
-
-
 def requested_ttl(ttl: float | str | None) -> float:
     """Convert a caller's ``ttl`` to that of ``UpdateObject``. Raises ``InvalidArgument``."""
     if ttl is KEEP or ttl is None:
@@ -666,13 +658,11 @@ def optional_arguments(
     """Return the last arguments of a write: the version of the class and the ``ttl``. They are left
     out if they have the values that earlier releases of pyswarm assume."""
     if ttl:
-        if backend.peer_format < EXPIRY_FORMAT:
-            raise needs_newer_release("an object's ttl", EXPIRY_FORMAT, "server")
+        require_current_daemon(backend, "an object's ttl", EXPIRY_FORMAT)
         return version, ttl
     if version == stored_version == 1:
         return ()
-    if backend.peer_format < core.RELEASES_FORMAT:
-        raise needs_newer_release(f"version {version} of a class", core.RELEASES_FORMAT, "server")
+    require_current_daemon(backend, f"version {version} of a class", core.RELEASES_FORMAT)
     return (version,)
 
 

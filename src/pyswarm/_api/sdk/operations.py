@@ -70,6 +70,9 @@ class ApiObject:
     _target: ClassVar[str]
     _backend: Backend
 
+    def __init__(self, member: Backend) -> None:
+        self._backend = member
+
     @property
     def _store_backend(self) -> StoreBackend:
         """The backend, for the body of a declared method, which runs only where the store is."""
@@ -82,6 +85,9 @@ class ApiObject:
         if target:
             assert target not in TARGETS, f"two classes are called {target!r} on the socket"
             cls._target, TARGETS[target] = target, cls
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__}>"
 
 
 @attrs.define

@@ -24,9 +24,6 @@ class Rescue(ApiObject, target="rescue"):
     """The steps that run on a replica. A recovery has two, so that a client whose replica restarts
     during the second step repeats that step instead of planning again."""
 
-    def __init__(self, backend: Backend) -> None:
-        self._backend = backend
-
     @reads
     async def _plan(self) -> Recovery:
         return await require_node(self._store_backend, "recover").plan_recovery()

@@ -9,16 +9,13 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Any
 
-import attrs
 import trio
 
 from pyswarm._api.sdk import core
-from pyswarm._api.sdk.backends.protocols import Backend
 from pyswarm._api.sdk.object_requests import has_format
 from pyswarm._api.sdk.operations import ApiObject, local, writes
-from pyswarm._api.sdk.services import ServiceHandle
+from pyswarm._api.sdk.services import ServiceHandle, Services
 from pyswarm._base.arguments import check_function
 from pyswarm._base.exports import exported_by
 from pyswarm._io.ioutil.errorgroups import run_alongside
@@ -27,6 +24,7 @@ from pyswarm._io.ioutil.user_calls import SLOW_S, SupervisedCall
 from pyswarm.errors import InvalidArgument, NotFound, Unimplemented, exception_text
 from pyswarm.model import Replicated
 from pyswarm.model.parse import parse_duration
+from pyswarm.model.requests import UpdateService
 
 AUTOSCALING_FORMAT = 5  # the format that introduced ``Service.is_autoscaled``
 
@@ -36,13 +34,10 @@ FINISH_S = 5.0  # how long the end of the block waits for a change that has been
 class ScalingRequests(ApiObject, target="scaling"):
     """The requests of an autoscaler, in the node or in a daemon."""
 
-    def __init__(self, backend: Backend) -> None:
-        self._backend = backend
-
     @writes
     async def _mark_autoscaled(self, service_id: str) -> None:
         if has_format(self._store_backend, AUTOSCALING_FORMAT):
-            await self._store_backend.request(core.UpdateService(service_id, 0, autoscale=True))
+            await self._store_backend.request(UpdateService(service_id, 0, autoscale=True))
 
 
 @exported_by("pyswarm")
@@ -144,39 +139,30 @@ class Autoscaler(ApiObject):
         return core.load_of(service, cpu, memory, len(running))
 
 
-@attrs.frozen
-class ScalingOptions:
-    """The arguments of ``cluster.autoscale``."""
-
-    rule: core.Rule | None
-    min: int
-    max: int
-    cooldown: float | str
-    every: float | str
-
-    def scaler(self, service: Any) -> Autoscaler:
-        """Check the arguments. Raises ``InvalidArgument``."""
-        if self.rule is not None:
-            check_function("a scaling rule", self.rule, "load")
-        limits = core.ScalingLimits(self.min, self.max, parse_duration(self.cooldown))
-        if self.rule is None and not self.min:
-            raise InvalidArgument(
-                "min must be at least 1 for the rule by CPU use",
-                hint="without a running task there is no CPU usage that could trigger scaling up",
-            )
-        every = parse_duration(self.every)
-        if every <= 0:
-            raise InvalidArgument(f"every must be longer than 0 s, not {self.every!r}")
-        return Autoscaler(service, self.rule, limits, every)
-
-
 @asynccontextmanager
 async def autoscale(
-    services: Any, service: Any, options: ScalingOptions
+    services: Services,
+    service: str | ServiceHandle,
+    rule: core.Rule | None,
+    least: int,
+    most: int,
+    cooldown: float | str,
+    every: float | str,
 ) -> AsyncIterator[Autoscaler]:
-    """Scale a service (a handle or a name) during this block. An error of the first measurement is
-    raised to the caller."""
-    scaler = options.scaler(await services.get(service) if isinstance(service, str) else service)
+    """Scale a service (a handle or a name) during this block. Raises ``InvalidArgument``, and an
+    error of the first measurement."""
+    handle = await services.get(service) if isinstance(service, str) else service
+    if rule is not None:
+        check_function("a scaling rule", rule, "load")
+    limits = core.ScalingLimits(least, most, parse_duration(cooldown))
+    if rule is None and not least:
+        raise InvalidArgument(
+            "min must be at least 1 for the rule by CPU use",
+            hint="without a running task there is no CPU usage that could trigger scaling up",
+        )
+    if (seconds := parse_duration(every)) <= 0:
+        raise InvalidArgument(f"every must be longer than 0 s, not {every!r}")
+    scaler = Autoscaler(handle, rule, limits, seconds)
     await scaler.measure()
     await scaler._mark_service()
     async with run_alongside(scaler._run):

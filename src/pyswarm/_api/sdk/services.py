@@ -61,7 +61,7 @@ from pyswarm.model.references import (
     with_networks,
     with_references,
 )
-from pyswarm.model.requests import RequestScope
+from pyswarm.model.requests import CreateService, RemoveService, RequestScope, UpdateService
 from pyswarm.model.strings import trimmed
 
 if TYPE_CHECKING:
@@ -126,10 +126,10 @@ class ServiceHandle(Handle[Service], target="service"):
         ended stands for its replacement. Raises ``FailedPrecondition`` if any other replica would
         have to go too, and ``NotFound`` for a task that was already removed.
         """
-        _check_count(replicas)
+        Replicated(replicas)  # the constructor validates the count before anything is sent
         named = named_tasks(remove)
 
-        def change(current: Service) -> core.UpdateService:
+        def change(current: Service) -> UpdateService:
             mode = current.spec.mode
             if not isinstance(mode, (Replicated, ReplicatedJob)):
                 raise InvalidArgument(f"scale can only be used with replicated mode ({self.name})")
@@ -159,7 +159,7 @@ class ServiceHandle(Handle[Service], target="service"):
             return
         changes = await with_uploaded_code(self._backend, with_host_paths(changes))
 
-        async def change(current: Service) -> core.UpdateService:
+        async def change(current: Service) -> UpdateService:
             ids = await network_ids(self._store_backend, changes)
             wanted = changed(
                 current.spec,
@@ -205,7 +205,7 @@ class ServiceHandle(Handle[Service], target="service"):
     async def rollback(self) -> None:
         """Return to the previous spec. Raises ``FailedPrecondition`` if there is none."""
         await self._change(
-            lambda current: core.UpdateService(current.id, current.version, rollback=True)
+            lambda current: UpdateService(current.id, current.version, rollback=True)
         )
 
     @chained
@@ -214,16 +214,14 @@ class ServiceHandle(Handle[Service], target="service"):
         """Let a paused update or rollback continue, whether it paused by its settings
         (``pause_after``) or because of failures. Raises ``FailedPrecondition`` if none is paused.
         """
-        await self._change(
-            lambda current: core.UpdateService(current.id, current.version, resume=True)
-        )
+        await self._change(lambda current: UpdateService(current.id, current.version, resume=True))
 
     @chained
     @writes(in_any_loop=True)
     async def force_update(self) -> None:
         """Start a rolling update that replaces every task, although the spec is the same."""
 
-        def change(current: Service) -> core.UpdateService:
+        def change(current: Service) -> UpdateService:
             number = current.spec.task.force_update + 1
             return _update(current, changed(current.spec, {"force_update": number}))
 
@@ -241,7 +239,7 @@ class ServiceHandle(Handle[Service], target="service"):
         if timeout is not None and not wait:
             raise InvalidArgument("remove: timeout requires wait=True")
         try:
-            await backend.request(core.RemoveService(self.id))
+            await backend.request(RemoveService(self.id))
         except NotFound:
             if not wait:
                 raise
@@ -431,7 +429,7 @@ class Services(Collection[ServiceHandle], target="services"):
         wanted, warnings = await pin_image(backend, await resolve_references(backend, spec))
         if owner:
             backend = backend.scoped(attrs.evolve(backend.scope or RequestScope(), owner=owner))
-        return self._wrap_with_warnings(await backend.request(core.CreateService(wanted)), warnings)
+        return self._wrap_with_warnings(await backend.request(CreateService(wanted)), warnings)
 
     def _wrap_with_warnings(self, value: Service, warnings: tuple[str, ...]) -> ServiceHandle:
         handle = self._wrap(value)
@@ -508,8 +506,8 @@ class Services(Collection[ServiceHandle], target="services"):
         )
 
 
-def _update(current: Service, spec: ServiceSpec) -> core.UpdateService:
-    return core.UpdateService(current.id, current.version, spec)
+def _update(current: Service, spec: ServiceSpec) -> UpdateService:
+    return UpdateService(current.id, current.version, spec)
 
 
 async def _with_current_removals(
@@ -518,10 +516,6 @@ async def _with_current_removals(
     if changes.keys().isdisjoint(REFERENCE_REMOVALS):
         return changes
     return await backend.read(lambda store: core.with_current_removals(store, changes, spec))
-
-
-def _check_count(replicas: int) -> None:
-    Replicated(replicas)  # the constructor validates the count before anything is sent
 
 
 def spec_from_arguments(spec: ServiceSpec | str | None, name: str, options: Any) -> ServiceSpec:

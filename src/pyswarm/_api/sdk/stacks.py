@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, Unpack, overload
 
@@ -33,8 +33,10 @@ from pyswarm._api.sdk.services import ServiceHandle
 from pyswarm._api.sdk.tasks import TaskHandle
 from pyswarm._base.env import Rng
 from pyswarm._base.exports import exported_by
+from pyswarm._core.node.stack_undo import remaining_network_removals, rollback_request
 from pyswarm._io.ioutil.clock import loop_entropy
 from pyswarm._io.ioutil.waiter import optional_timeout
+from pyswarm.compose import Dialect, ExportedStack, Stack
 from pyswarm.errors import (
     AlreadyExists,
     DeadlineExceeded,
@@ -199,7 +201,7 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
         Raises ``FailedPrecondition`` if there is nothing to go back to.
         """
         build_request = partial(
-            core.rollback_request, stack=self.name, is_own=supports(self._backend, "own_store")
+            rollback_request, stack=self.name, is_own=supports(self._backend, "own_store")
         )
 
         async def attempt() -> Together:
@@ -312,7 +314,7 @@ async def remove_unused_networks(backend: StoreBackend, request: Together) -> No
     """Remove the networks of the services that ``request`` removed. Conflicts with concurrent
     changes are ignored."""
     if any(isinstance(step, RemoveService) for step in request.steps):
-        removals = await backend.read(lambda store: core.remaining_network_removals(store, request))
+        removals = await backend.read(lambda store: remaining_network_removals(store, request))
         if removals.steps:
             with suppress(*CONFLICT_ERRORS):
                 await backend.request(removals)
@@ -370,7 +372,7 @@ class Stacks(Collection[StackHandle], target="stacks"):
         prune: bool = False,
         with_registry_auth: bool = False,
         resolve_image: ResolveImage = "changed",
-        dialect: core.Dialect = "stack",
+        dialect: Dialect = "stack",
         profiles: Sequence[str] | None = None,
     ) -> StackHandle:
         """Deploy the stack's compose files atomically, in one request.
@@ -392,20 +394,8 @@ class Stacks(Collection[StackHandle], target="stacks"):
         if with_registry_auth:
             stack = await with_credentials(stack)
         await compare_secrets(self._store_backend, stack)
-        make_draft = partial(self._draft, stack, prune, resolve_image)
-        for tries_left in reversed(range(CHANGE_ATTEMPTS)):
-            draft = await make_draft()
-            try:
-                await self._write(draft)
-                break
-            except CONFLICT_ERRORS as error:
-                # If a new draft is identical, the error was not caused by a concurrent change.
-                if not tries_left or _comparable_steps(await make_draft()) == _comparable_steps(
-                    draft
-                ):
-                    raise _with_location(error, stack) from None
-            except SwarmError as error:
-                raise _with_location(error, stack) from None
+        with _locating_errors(stack):
+            draft = await _write_stack(self._store_backend, stack, prune, resolve_image)
         await remove_unused_networks(self._store_backend, draft.request)
         handle = self._wrap(await self._store_backend.read(partial(_find_deployed, stack.name)))
         handle.warnings = draft.warnings
@@ -421,7 +411,7 @@ class Stacks(Collection[StackHandle], target="stacks"):
         prune: bool = False,
         with_registry_auth: bool = False,
         resolve_image: ResolveImage = "changed",
-        dialect: core.Dialect = "stack",
+        dialect: Dialect = "stack",
         profiles: Sequence[str] | None = None,
     ) -> core.StackDiff:
         """Return what :meth:`deploy` would do with the same arguments, without doing it: each field
@@ -431,23 +421,24 @@ class Stacks(Collection[StackHandle], target="stacks"):
         stack = await read_stack(trimmed(name), files, env, dialect, profiles)
         if with_registry_auth:
             stack = await with_credentials(stack)
-        draft = await self._draft(stack, prune, resolve_image, is_preview=True)
-        rng = Rng(int.from_bytes(loop_entropy(8), "big"))
-        now, make_scheduler = self._store_backend.cluster_time(), self._store_backend.make_scheduler
-        is_own, admission = supports(self._backend, "own_store"), self._store_backend.admission
-        try:
-            changes = await self._store_backend.read(
+        backend = self._store_backend
+        with _locating_errors(stack):
+            draft = await draft_deployment(
+                backend, stack, prune=prune, resolve_image=resolve_image, is_preview=True
+            )
+            rng = Rng(int.from_bytes(loop_entropy(8), "big"))
+            now, make_scheduler = backend.cluster_time(), backend.make_scheduler
+            is_own, admission = supports(backend, "own_store"), backend.admission
+            changes = await backend.read(
                 lambda store: core.changes_of(
                     store, draft.steps, now, rng, make_scheduler, is_own=is_own, admission=admission
                 )
             )
-        except SwarmError as error:
-            raise _with_location(error, stack) from None
-        unknown = await unknown_secrets(self._store_backend, stack)
+        unknown = await unknown_secrets(backend, stack)
         return core.StackDiff(stack.name, changes, (*draft.warnings, *unknown))
 
     @reads(in_any_loop=True)
-    async def export(self, name: str, *, everything: bool = False) -> core.ExportedStack:
+    async def export(self, name: str, *, everything: bool = False) -> ExportedStack:
         """Return the compose file of a stack, and a list of what must be added by hand.
 
         The contents of secrets cannot be read, and some settings have no key in compose files. With
@@ -478,29 +469,6 @@ class Stacks(Collection[StackHandle], target="stacks"):
         return compose.export_stack(
             name, services, networks=networks, configs=configs, contents=contents, nodes=nodes
         )
-
-    async def _draft(
-        self,
-        stack: core.Stack,
-        prune: bool,
-        resolve_image: ResolveImage,
-        *,
-        is_preview: bool = False,
-    ) -> StackDraft:
-        try:
-            return await draft_deployment(
-                self._store_backend,
-                stack,
-                prune=prune,
-                resolve_image=resolve_image,
-                is_preview=is_preview,
-            )
-        except SwarmError as error:
-            raise _with_location(error, stack) from None
-
-    async def _write(self, draft: StackDraft) -> None:
-        if draft.steps:
-            await self._store_backend.request(draft.request)
 
     @overload
     async def get(self, reference: str, *, stale: bool = False) -> StackHandle: ...
@@ -538,6 +506,24 @@ def _find_deployed(name: str, store: Store) -> core.DeployedStack:
         return core.DeployedStack(name)
 
 
+async def _write_stack(
+    backend: StoreBackend, stack: Stack, prune: bool, resolve_image: ResolveImage
+) -> StackDraft:
+    """Deploy a stack, again after a concurrent change, and return the draft that was applied."""
+    make_draft = partial(draft_deployment, backend, stack, prune=prune, resolve_image=resolve_image)
+    for tries_left in reversed(range(CHANGE_ATTEMPTS)):
+        draft = await make_draft()
+        try:
+            if draft.steps:
+                await backend.request(draft.request)
+            break
+        except CONFLICT_ERRORS:
+            # If a new draft is identical, the error was not caused by a concurrent change.
+            if not tries_left or _comparable_steps(await make_draft()) == _comparable_steps(draft):
+                raise
+    return draft
+
+
 def _comparable_steps(draft: StackDraft) -> tuple[Any, ...]:
     """Return the steps of a draft without payloads and credentials, which are sealed differently
     each time."""
@@ -552,13 +538,16 @@ def _comparable_steps(draft: StackDraft) -> tuple[Any, ...]:
     return tuple(map(without_sealed_data, draft.steps))
 
 
-def _with_location(error: SwarmError, stack: core.Stack) -> SwarmError:
-    """Return the error with the file and line that it is about."""
-    key: Any = (error.details.get("kind"), error.details.get("name"))
-    location = stack.places.get(key)
-    if location is not None:
-        located = location.refuse(error.message)
-        error.message = located.message
-        error.args = (located.message,)
-        error.details |= located.details
-    return error
+@contextmanager
+def _locating_errors(stack: Stack) -> Iterator[None]:
+    """Add to an error the file and line that it is about."""
+    try:
+        yield
+    except SwarmError as error:
+        key: Any = (error.details.get("kind"), error.details.get("name"))
+        if (location := stack.places.get(key)) is not None:
+            located = location.refuse(error.message)
+            error.message = located.message
+            error.args = (located.message,)
+            error.details |= located.details
+        raise error from None

@@ -254,9 +254,6 @@ class ObjectWrites(ApiObject, Generic[S]):
 class TransactionRequests(ApiObject, target="transactions"):
     """Commits the writes of a transaction, in the node or in a daemon."""
 
-    def __init__(self, backend: Backend) -> None:
-        self._backend = backend
-
     @writes
     async def _commit(self, changes: Sequence[Write]) -> None:
         check_not_worker(self._store_backend, "transactions")

@@ -22,6 +22,7 @@ from pyswarm._core.docker_api.system import ENGINE
 from pyswarm._core.node.networks import PREDEFINED
 from pyswarm._io.docker_client.addresses import EngineAddress
 from pyswarm._io.docker_client.engine import EngineClient, EngineRefusal
+from pyswarm._io.ioutil.errorgroups import first_error
 from pyswarm._io.ioutil.outcomes import uncertain_refusal
 from pyswarm.errors import InvalidArgument, NotFound, SwarmError, Unavailable
 from pyswarm.model.strings import trimmed
@@ -89,24 +90,18 @@ class SwarmEngine:
         """Fetch these parts of the swarm. Tasks are read first, so that the objects they refer to
         are known."""
         answers: dict[SwarmPart, list[Any]] = {}
-        errors: list[SwarmError] = []
 
         async def fetch(part: SwarmPart) -> None:
-            try:
-                answers[part] = await self._fetch_part(part)
-            except SwarmError as error:
-                errors.append(error)
-                nursery.cancel_scope.cancel()
+            answers[part] = await self._fetch_part(part)
 
         for group in (
             [part for part in parts if part.kind == "task"],
             [part for part in parts if part.kind != "task"],
         ):
-            async with trio.open_nursery() as nursery:
-                for part in group:
-                    nursery.start_soon(fetch, part)
-            if errors:
-                raise errors[0]
+            with first_error():
+                async with trio.open_nursery() as nursery:
+                    for part in group:
+                        nursery.start_soon(fetch, part)
         return answers
 
     async def _fetch_part(self, part: SwarmPart) -> list[Any]:
