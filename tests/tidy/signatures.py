@@ -26,10 +26,9 @@ PUBLIC_MODULES = import_rules.PUBLIC_PACKAGES | {
 
 INTERNAL_MEMBERS = {
     # Constructors of objects that only pyswarm creates.
-    *("Cluster.__init__", "HostMethods.__init__", "Handle.__init__", "Collection.__init__"),
+    *("Cluster.__init__", "HostMethods.__init__", "Handle.__init__", "ApiObject.__init__"),
     *("Rotation.__init__", "Stream.__init__", "Startable.__init__", "Autoscaler.__init__"),
-    "Credentials.__init__",
-    *("Locks.__init__", "Lease.__init__", "Singleton.__init__", "Controller.__init__"),
+    *("Lease.__init__", "Singleton.__init__", "Controller.__init__"),
     *("Chained.__init__", "PendingTask.__init__", "ExecutorBridge.__init__", "open_bridge"),
     *("Objects.__init__", "ObjectHandle.__init__", "ClusterTransaction.__init__"),
     *("ObjectCache.__init__", "Partitions.__init__"),
