@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pickle
 import subprocess
 import sys
 from importlib import import_module
@@ -11,6 +12,7 @@ from unittest import mock
 import pytest
 
 import pyswarm
+from pyswarm.model import Task, TaskSpec
 from pyswarm.moved import MODULES, NAMES
 
 
@@ -94,3 +96,20 @@ def test_a_patch_through_an_old_path_reaches_the_code(create: bool) -> None:
 def test_a_module_that_never_existed_is_not_found(name: str) -> None:
     with pytest.raises(ModuleNotFoundError):
         import_module(f"pyswarm.{name}")
+
+
+def test_an_old_pickle_gets_the_defaults_of_later_fields() -> None:
+    of_release_6 = (
+        b"ccopy_reg\n_reconstructor\n(cpyswarm\nScale\nc__builtin__\nobject\nNtR"
+        b"(dVservice\nVweb\nsVreplicas\nI3\nsb."
+    )
+    assert pickle.loads(of_release_6) == pyswarm.Scale("web", 3)
+
+
+def test_a_class_with_a_generated_constructor_also_completes_an_old_pickle() -> None:
+    task = Task("t1", service_id="s1", spec=TaskSpec(), slot=2)
+    state = task.__getstate__()
+    del state["incumbent"]
+    with mock.patch.object(Task, "__getstate__", lambda _: state):
+        data = pickle.dumps(task)
+    assert pickle.loads(data) == task

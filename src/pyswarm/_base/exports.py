@@ -37,9 +37,25 @@ def exported_by(module: str) -> Callable[[C], C]:
             if isinstance(annotation, str):
                 annotations[name] = _reference(annotation, source)
         cls.__module__ = module
+        if "__attrs_attrs__" in vars(cls) and "__setstate__" in vars(cls):
+            _accept_old_pickles(cls)
         return cls
 
     return export
+
+
+def _accept_old_pickles(cls: Any) -> None:
+    """Give defaults to the fields that a pickle lacks. attrs would leave them unset."""
+    restore, fields = cls.__setstate__, cls.__attrs_attrs__
+
+    def set_state(self: object, state: dict[str, object]) -> None:
+        if len(state) < len(fields):
+            known = (field for field in fields if field.init and field.name in state)
+            cls.__init__(self, **{field.alias: state[field.name] for field in known})
+        else:
+            restore(self, state)
+
+    cls.__setstate__ = set_state
 
 
 def export_classes(namespace: Mapping[str, Any]) -> None:
