@@ -69,6 +69,7 @@ def _parser(
     measure: Callable[..., Any], choices: dict[str, Collection[str]]
 ) -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
+        prog=f"python benchmarks {Path(inspect.getfile(measure)).stem}",
         description=sys.modules[measure.__module__].__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )

@@ -24,6 +24,11 @@ def test_the_entry_point_lists_every_benchmark():
 
 
 @pytest.mark.long
+def test_the_usage_shows_a_command_that_runs():
+    assert output_of(BENCHMARKS, "ipam", "--help").startswith("usage: python benchmarks ipam")
+
+
+@pytest.mark.long
 def test_every_benchmark_imports():
     names = ", ".join(f"{path.parent.name}.{path.stem}" for path in FILES)
     code = f"import {names}; print(all(callable(one.measure) for one in ({names})))"
