@@ -41,13 +41,18 @@ def published_on_host(ports: tuple[PortConfig, ...]) -> tuple[PortConfig, ...]:
 
 
 def published_for(
-    reported: Iterable[PortConfig], ports: Sequence[PortConfig], target: int, protocol: str
+    reported: Iterable[PortConfig],
+    ports: Sequence[PortConfig],
+    target: int,
+    protocol: str,
+    host: str,
 ) -> PortConfig | None:
     """Return the published port that leads to a task's target port: one that its node has
     ``reported``, or else one of its service's ``ports``. Of these, the last one in host mode is
-    preferred, since the task's variable names it."""
+    preferred, since the task's variable names it. Docker may choose another number for IPv6, which
+    is reported last, so the result depends on the node's address ``host``."""
     on_host = [port for port in reversed(ports) if port.publish_mode is PublishMode.HOST]
-    for port in (*reported, *on_host, *ports):
+    for port in (*(reversed([*reported]) if ":" in host else reported), *on_host, *ports):
         if port.published_port and (port.target_port, str(port.protocol)) == (target, protocol):
             return port
     return None

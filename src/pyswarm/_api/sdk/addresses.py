@@ -31,10 +31,11 @@ async def address(
     node_backend = backend if has_node(backend) else None
     has_network = node_backend is None or node_backend.mesh.has_tunnels
     local_node = node_backend if task.node_id == backend.node_id else None
-    direct = _direct_port(backend.store, task, port, protocol)
     node = backend.store.node(task.node_id)
-    if direct is not None and has_network and node is not None:
-        return split(node.addr).host, direct.published_port
+    host = split(node.addr).host if has_network and node is not None else ""
+    direct = _direct_port(backend.store, task, port, protocol, host)
+    if direct is not None and host:
+        return host, direct.published_port
     if local_node is not None and isinstance(executor := local_node.executor, core.ReachesTasks):
         reached = await executor.reach(task.id, port, protocol)
         if direct is not None and local_node.mesh.forwards(task, direct, reached):
@@ -44,9 +45,9 @@ async def address(
                 f"task {task.name} does not listen on port {port}/{protocol}",
                 hint=f'with ready="tcp:{port}", wait_converged() waits until it does',
             )
-        # Only the node can connect to an address in the router's zone.
         if not reached[0].endswith(core.ROUTER_ZONE):
             return reached
+        return await local_node.mesh.forward_locally(task, port, protocol)
     if direct is not None:
         return LOOPBACK, direct.published_port  # nodes without a network share one process
     raise FailedPrecondition(
@@ -55,11 +56,13 @@ async def address(
     )
 
 
-def _direct_port(store: Store, task: Task, port: int, protocol: str) -> PortConfig | None:
+def _direct_port(
+    store: Store, task: Task, port: int, protocol: str, host: str
+) -> PortConfig | None:
     """Return a port of the task's node that leads to this task and no other."""
     service = store.service(task.service_id)
     is_only_replica = service is not None and service.spec.mode == Replicated(1)
     ports = task.endpoint.ports if task.endpoint else ()
-    config = published_for(task.port_status, ports, port, protocol)
+    config = published_for(task.port_status, ports, port, protocol, host)
     is_on_host = config is not None and config.publish_mode is PublishMode.HOST
     return config if is_only_replica or is_on_host else None

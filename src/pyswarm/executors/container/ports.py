@@ -58,7 +58,7 @@ def host_ports(details: Mapping[str, Any]) -> tuple[PortConfig, ...]:
     for name, published in fields(details, "NetworkSettings", "Ports").items():
         target, _, protocol = name.partition("/")
         public = [binding for binding in items(published) if binding.get("HostIp") != LOOPBACK]
-        # Docker may choose another number for IPv6. `cluster.address` returns the first one.
+        # Docker may choose another number for IPv6, which `published_for` expects last.
         public.sort(key=lambda binding: ":" in str(binding.get("HostIp")))
         numbers = [int(binding["HostPort"]) for binding in public if binding.get("HostPort")]
         for port in dict.fromkeys(numbers):

@@ -95,8 +95,19 @@ async def main(outside):
                      for host in ("127.0.8.1", "127.0.8.2")}
             assert await ask("127.0.8.1", 8098) == "1"
             assert await ask(*await cluster.address((await services[2].tasks())[0], 80)) == "1"
+            await services[3].update(ready="tcp:80").wait_converged()
+            for task in (*await services[0].running(), *await services[3].running()):
+                address = await cluster.address(task, 80)
+                assert await ask(*address) == str(task.slot)
+                assert await cluster.address(task, 80) == address and address[0] == "127.0.0.1"
+            await services[3].update(force=True).wait_converged()
+            while True:  # the port is closed with its task
+                with socket.socket() as sock:
+                    if sock.connect_ex(address):
+                        break
+                await trio.sleep(0.1)
             try:
-                sys.exit(str(await cluster.address((await services[0].tasks())[0], 80)))
+                sys.exit(str(await cluster.address((await services[1].tasks())[0], 80)))
             except FailedPrecondition as error:
                 assert "publish it in host mode" in error.hint
             lone = (await cluster.services.get("lone")).endpoint.virtual_ips[-1].address

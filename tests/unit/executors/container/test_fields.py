@@ -10,6 +10,7 @@ from pyswarm.executors.container.field_support import check, dropped_limits, hon
 from pyswarm.executors.container.ports import address_of_port, host_ports
 from pyswarm.executors.field_support import Support
 from pyswarm.model import ContainerSpec, Mount, Task, TaskSpec
+from pyswarm.model.host_ports import published_for
 from pyswarm.model.specs import (
     BindOptions,
     CredentialSpec,
@@ -111,3 +112,5 @@ def test_the_ipv4_port_comes_first_if_docker_chose_another_one_for_ipv6() -> Non
     bindings = [{"HostIp": "::", "HostPort": "32768"}, {"HostIp": "0.0.0.0", "HostPort": "32769"}]
     found = host_ports({"NetworkSettings": {"Ports": {"80/tcp": bindings}}})
     assert [port.published_port for port in found] == [32769, 32768]
+    for host, number in (("192.0.2.1", 32769), ("2001:db8::1", 32768)):
+        assert published_for(found, (), 80, "tcp", host).published_port == number

@@ -52,7 +52,7 @@ from pyswarm._io.dataplane.rootless import NodeNetworks, obstacle
 from pyswarm._io.dataplane.rootless.node_networks import ROUTER_ZONE
 from pyswarm._io.ioutil.addresses import is_local_address, source_host, split
 from pyswarm._io.ioutil.channel import Channel
-from pyswarm.errors import SwarmError
+from pyswarm.errors import SwarmError, Unavailable
 from pyswarm.model import PortConfig, PublishMode, Task, TaskState
 from pyswarm.model.host_ports import published_for
 from pyswarm.model.session import Traffic
@@ -60,6 +60,7 @@ from pyswarm.model.states import Protocol as Transport
 
 logger: logging.Logger = logging.getLogger("pyswarm.mesh")
 
+LOOPBACK = "127.0.0.1"
 START_RETRY_S = 1.0  # the interval between attempts to start the loop without free file descriptors
 DIALS_MAX = 8  # tunnels that a node opens at once
 REPORT_INTERVAL_S = 300.0  # the pause before the same port is reported again
@@ -238,6 +239,23 @@ class Mesh:
             self._set_host_targets(port, forward, (*forward.targets, target))
         return tuple(opened)
 
+    async def forward_locally(self, task: Task, target_port: int, protocol: str) -> SocketAddress:
+        """Forward a loopback port to a task in a rootless network, which only this node can
+        reach. Return that port's address; :meth:`withdraw` closes it."""
+        targets = (Target(task.id, self._agent.node_id, "", target_port),)
+        known = (port for port, rule in self._on_host.items() if rule.targets == targets)
+        port = next((port for port in known if port.protocol == protocol), None)
+        if not self._networks.has(task.id):  # nothing would close its port
+            raise Unavailable(f"task {task.name} has no address, because it has ended")
+        if port is None:
+            port = Port(protocol, free_port(protocol))
+            rule = Forward(task.service_id, task.service_name, target_port, targets)
+            self._on_host[port] = rule
+            self._post(self._apply_rule, port, rule, False, (LOOPBACK,))
+        if self._loop is not None:
+            await self._flush(self._loop)
+        return LOOPBACK, port.number
+
     def forwards(self, task: Task, port: PortConfig, reached: SocketAddress | None) -> bool:
         """Return whether this node forwards a published port to a task that listens at ``reached``.
         Otherwise the task or its container engine binds the port."""
@@ -255,10 +273,12 @@ class Mesh:
         """Return the address at which other hosts expect a task's TCP port ``target``, unless this
         node forwards that port. ``chosen`` are the host ports that the executor has reported."""
         ports = task.endpoint.ports if task.endpoint is not None else ()
-        port = published_for(chosen, ports, target, "tcp")
-        if self._endpoint is None or port is None or self.forwards(task, port, reached):
+        if self._endpoint is None:
             return None
         advertised = split(getattr(self._endpoint, "addr", self._own_host))
+        port = published_for(chosen, ports, target, "tcp", advertised.host)
+        if port is None or self.forwards(task, port, reached):
+            return None
         # Behind a NAT, clients arrive at the address by which this host reaches the outside.
         host = advertised.host if is_local_address(str(advertised)) else source_host(advertised)
         return (host, port.published_port) if host else None
@@ -414,12 +434,14 @@ class Mesh:
         while self._nursery is not None and not self._start_loop():  # noqa: ASYNC110 - no event
             await trio.sleep(START_RETRY_S)
 
-    def _apply_rule(self, port: Port, forward: Forward, expects_task: bool) -> None:
+    def _apply_rule(
+        self, port: Port, forward: Forward, expects_task: bool, hosts: Sequence[str] = ()
+    ) -> None:
         proxy = self._proxies.get(port)
         if proxy is None:
             assert self._loop is not None
             proxy_class = TcpProxy if port.protocol == "tcp" else UdpProxy
-            proxy = self._proxies[port] = proxy_class(self._loop, self, self._hosts, port)
+            proxy = self._proxies[port] = proxy_class(self._loop, self, hosts or self._hosts, port)
         proxy.use(forward, expects_task=expects_task)
 
     def _open(self, port: Port) -> None:
@@ -531,7 +553,7 @@ class Mesh:
     async def _find(self, peer: str, wanted: StreamRequest) -> None:
         address: SocketAddress | None = None
         port = self._published_port(wanted, is_own=not peer)
-        if port is None and not self._shares_network(peer, wanted):
+        if peer and port is None and not self._shares_network(peer, wanted):
             pass  # other nodes reach only published ports, and tasks on their own networks
         elif not isinstance(self._executor, ReachesTasks):
             address = (self._own_host, port.published_port) if port is not None else None
@@ -552,9 +574,7 @@ class Mesh:
         networks = (
             [known.get(network.network_id) for network in task.networks] if task is not None else []
         )
-        return any(
-            network is not None and (not peer or peer in network.members) for network in networks
-        )
+        return any(network is not None and peer in network.members for network in networks)
 
     def _published_port(self, wanted: StreamRequest, *, is_own: bool) -> PortConfig | None:
         task = self._agent.task(wanted.task_id)
