@@ -72,6 +72,10 @@ MIN_UPTIME_S = 1.0
 """Seconds that a task must have run before its service counts as converged. Misconfigured programs
 usually exit right after they start."""
 
+CONTAINER_UPTIME_S = 5.0
+"""The same for a container, as in ``docker service create``. Docker reports an exit only after it
+has cleaned up, which takes a second or more on a busy host."""
+
 CONFLICT_ERRORS = (AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, OutOfSequence)
 """The errors which may mean that the stack was changed concurrently, after it was read."""
 
@@ -169,10 +173,11 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
     ) -> StackOutcome:
         """Wait until each of its services has converged, or cannot.
 
-        ``print(outcome)`` says what failed, and why. A task must have run for a second, since
-        misconfigured programs often exit immediately; with ``monitored``, it must have run for the
-        monitor period of its service's updates. Raises ``DeadlineExceeded`` after ``timeout``
-        seconds with the services that are still in progress, ``NotFound`` if the stack is gone.
+        ``print(outcome)`` says what failed, and why. A task must have run for a second, and a
+        container for five, since misconfigured programs often exit immediately; with ``monitored``,
+        it must have run for the monitor period of its service's updates. Raises
+        ``DeadlineExceeded`` after ``timeout`` seconds with the services that are still in progress,
+        ``NotFound`` if the stack is gone.
         """
         timeout = optional_timeout(timeout)
         self._store_backend.check_manager()
@@ -260,12 +265,13 @@ class _StackWatcher:
 
     def monitor_time_left(self, outcomes: tuple[core.Outcome, ...], now: float) -> float:
         """Return the seconds until all tasks have run long enough. If a service has failed, the
-        other services are still watched for one second, so that their early failures are reported
-        too."""
+        other services are still watched briefly, so that their early failures are reported too."""
         converged = [outcome for outcome in outcomes if isinstance(outcome, core.Converged)]
         monitored = self._monitored and len(converged) == len(outcomes)
-        period = None if monitored else MIN_UPTIME_S
-        times_left = (core.monitor_time_left(outcome, now, period) for outcome in converged)
+        times_left = (
+            core.monitor_time_left(outcome, now, None if monitored else _min_uptime(outcome))
+            for outcome in converged
+        )
         return max(times_left, default=0.0)
 
     def timeout_error(self, stack: str, timeout: float) -> DeadlineExceeded:
@@ -284,12 +290,19 @@ class _StackWatcher:
         )
 
 
+def _min_uptime(outcome: core.Converged) -> float:
+    """Return how long the tasks must run. Only a container has an ID of 64 digits."""
+    has_containers = any(len(task.container_id) == 64 for task in outcome.tasks)
+    return CONTAINER_UPTIME_S if has_containers else MIN_UPTIME_S
+
+
 def _check_crash_loop(view: Store, outcome: core.Outcome | None) -> core.Outcome | None:
     """Return the outcome, or ``Failed`` if the service only appears to run because its repeatedly
     failing tasks have just been restarted."""
     if not isinstance(outcome, core.Converged):
         return outcome
-    if all(task.running_at < view.stamp - MIN_UPTIME_S for task in outcome.tasks):
+    uptime = _min_uptime(outcome)
+    if all(task.running_at < view.stamp - uptime for task in outcome.tasks):
         return outcome
     return core.repeated_failure(view, outcome.service, even_running=True) or outcome
 
