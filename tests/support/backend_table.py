@@ -1,6 +1,6 @@
 """Small services with an observable result, which must be the same on every backend.
 
-``python -m backend_table BACKEND DIRECTORY [ENGINE]`` runs them side by side on one backend, and
+``python -m support.backend_table BACKEND DIRECTORY [ENGINE]`` runs them all on one backend, and
 prints as JSON what became of each. ``tests/e2e/executors/test_backends.py`` judges that by the
 table in the reference.
 """
@@ -88,6 +88,8 @@ class Case:
 
 ONCE = {"restart_condition": "none"}
 USER = "1234:2345"
+USERS_VOLUME = "mounts.volume with another user"
+JOB_RESTARTS = "restart_max_attempts of global or parallel jobs"
 FAST = {"interval": 0.2, "timeout": 60.0}
 WRITE = 'cd "$PYSWARM_MOUNT_1" && echo written > f && cat f'
 IS_READ_ONLY = "touch {}/f 2>&1 | grep -o Read-only"
@@ -208,6 +210,16 @@ async def gets_its_stop_signal(trial: Trial) -> str:
     return await trial.output(wait.format("-s f"), mounts=mounts)
 
 
+async def deploys_a_program_that_exits(trial: Trial) -> str:
+    restart = {"restart_policy": {"condition": "none"}}
+    service = {"image": trial.image, "command": "busybox false", "deploy": restart}
+    file = trial.directory / "exits.yml"
+    file.write_text(json.dumps({"services": {"web": service}}))
+    stack = await trial.cluster.stacks.deploy("exits", file, resolve_image="never")
+    (outcome,) = (await stack.wait_converged(timeout=PATIENCE_S)).outcomes
+    return type(outcome).__name__
+
+
 async def leaves_nothing_of_a_stack(trial: Trial) -> str:
     sleep = {"image": trial.image, "command": "busybox sleep 600", "stop_signal": "SIGKILL"}
     job = {**sleep, "deploy": {"mode": "replicated-job"}}
@@ -223,12 +235,26 @@ async def leaves_nothing_of_a_stack(trial: Trial) -> str:
     ids = [task.id for task in tasks]
     await stack.remove(timeout=PATIENCE_S)
     running = [task for task in await trial.cluster.tasks.list() if task.state is TaskState.RUNNING]
-    left = [*await trial.cluster.stacks.list(), *(task for task in running if task.id in ids)]
+    stacks = [one for one in await trial.cluster.stacks.list() if one.name == stack.name]
+    left = [*stacks, *(task for task in running if task.id in ids)]
     return " ".join(one.name for one in left) or "nothing"
 
 
 CASES = {
     "user": prints(USER, 'echo "$(id -u):$(id -g)"', "user", user=USER),
+    "user-unknown": prints("0", "id -g", "user that is an unknown number", user="4321"),
+    "capability-of-a-user": prints(
+        "0" * 16,
+        STATUS.format("CapEff"),
+        "capability_add with another user",
+        user=USER,
+        cap_add=["NET_RAW"],
+    ),
+    "workdir-missing": prints("/opt/a/b", "pwd", "workdir that is missing", workdir="/opt/a/b"),
+    "workdir-in-a-volume": prints(
+        "/data/a", "pwd", "workdir that is missing", workdir="/data/a", mounts=[Mount("/data")]
+    ),
+    "input-open": prints("open", "timeout 1 cat || echo open", "open_stdin", open_stdin=True),
     "groups": prints("77", "id -G | grep -ow 77", "groups", groups=["77"]),
     "volume-keeps-data": Case(reads_earlier_data('cat "$PYSWARM_MOUNT_1/sub/f"'), "kept"),
     "volume-subpath": Case(
@@ -240,11 +266,11 @@ CASES = {
         "written", "cd /data && echo written > f && cat f", "mounts.target", mounts=["new:/data"]
     ),
     "volume-anonymous": prints("written", WRITE, mounts=[Mount("/data")]),
-    "volume-of-a-user": prints("written", WRITE, "user", user=USER, mounts=["home:/tmp"]),
+    "volume-of-a-user": prints("written", WRITE, USERS_VOLUME, user=USER, mounts=["home:/tmp"]),
     "volume-new-to-the-image": prints(
-        "written", WRITE, "mounts.volume", user=USER, mounts=["fresh:/data"]
+        "written", WRITE, USERS_VOLUME, user=USER, mounts=["fresh:/data"]
     ),
-    "volume-of-a-named-user": Case(writes_as_a_named_user, "written", "mounts.volume"),
+    "volume-of-a-named-user": Case(writes_as_a_named_user, "written", USERS_VOLUME),
     "volume-read-only": prints(
         "Read-only", IS_READ_ONLY.format("/data"), "mounts.read_only", mounts=["fixed:/data:ro"]
     ),
@@ -343,10 +369,8 @@ CASES = {
     "restarts-replicated": Case(counts_attempts("replicated"), "3 3"),
     "restarts-global": Case(counts_attempts("global"), "3 3"),
     "restarts-job": Case(counts_attempts("replicated-job"), "3 3"),
-    "restarts-global-job": Case(counts_attempts("global-job"), "3 3", "restart_max_attempts"),
-    "restarts-parallel-job": Case(
-        counts_attempts(ReplicatedJob(2, 2)), "3 3 3 3", "restart_max_attempts"
-    ),
+    "restarts-global-job": Case(counts_attempts("global-job"), "3 3", JOB_RESTARTS),
+    "restarts-parallel-job": Case(counts_attempts(ReplicatedJob(2, 2)), "3 3 3 3", JOB_RESTARTS),
     "job-slots": prints(
         "0 1 2", "echo $PYSWARM_TASK_SLOT", mode=ReplicatedJob(2, 3), restart_condition="on-failure"
     ),
@@ -354,6 +378,7 @@ CASES = {
         "job-global.0", "echo $PYSWARM_SERVICE_NAME.$PYSWARM_TASK_SLOT", mode="global-job"
     ),
     "job-exit-code": prints("exit 7", "exit 7"),
+    "stack-that-exits": Case(deploys_a_program_that_exits, "Failed"),
     "removal-of-a-service": Case(gets_its_stop_signal, "stopped"),
     "removal-of-a-stack": Case(leaves_nothing_of_a_stack, "nothing"),
 }

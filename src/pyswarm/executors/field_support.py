@@ -220,6 +220,10 @@ def field_warnings(spec: ServiceSpec, executor: object) -> Iterator[str]:
             yield f"{prefix} {name} is not enforced by {who}; {SEE_TABLE}"
     if declared in _UNPRIVILEGED_PROCESSES:
         yield from (f"{prefix} {who} {text}" for text in _lacks_without_root(container, spec.task))
+    if hasattr(executor, "_differences"):  # the built-in executors that run programs
+        for kind in (mount.type for mount in container.mounts if mount.type in UNKNOWN_MOUNTS):
+            yield f"{prefix} {who} rejects mounts of type {kind}; {SEE_TABLE}"
+        yield from (f"{prefix} {who} {text}" for text in executor._differences(container, spec))
 
 
 def _lacks_without_root(container: ContainerSpec, task: TaskSpec) -> Iterator[str]:
@@ -232,6 +236,8 @@ def _lacks_without_root(container: ContainerSpec, task: TaskSpec) -> Iterator[st
         yield "cannot set the hostname; its tasks find it in $HOSTNAME"
     if container.pids_limit or task.resources.limits.pids:
         yield "may count all processes of its user against a task's process limit"
+    if container.oom_score_adj < 0:
+        yield "cannot lower oom_score_adj below its own, so such tasks fail to start"
     uid, gid = os.geteuid(), os.getegid()
     own_names = ("", str(uid), f"{uid}:{gid}", os.environ.get("USER"))  # a look-up could block
     if uid and (container.groups or container.user not in own_names):
@@ -253,7 +259,7 @@ def _requested_values(value: Any, path: list[str]) -> Iterator[object]:
     field = next(field for field in attrs.fields(type(value)) if field.name == path[0])
     field_value = getattr(value, path[0])
     if len(path) == 1:
-        if field_value != field.default and field_value:
+        if field_value != field.default and (field_value or field.default is None):
             yield field_value
         return
     for item in field_value if isinstance(field_value, tuple) else (field_value,):

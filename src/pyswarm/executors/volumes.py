@@ -67,7 +67,7 @@ class Volumes:
         data = self._root / name / "data"
         make_directory(data.parent, 0o711)
         os.chmod(self._root, 0o711)
-        os.chmod(data.parent, 0o711)
+        os.chmod(data.parent, 0o700)  # see `admit`
         metadata = {"format": FORMAT, "labels": dict(options.labels)}
         if options.driver_options:
             metadata["options"] = dict(options.driver_options)
@@ -107,6 +107,14 @@ class Volumes:
                 uid, gid, mode = model.st_uid, model.st_gid, stat.S_IMODE(model.st_mode)
         os.chmod(volume.path, mode)
         os.chown(volume.path, uid, gid)
+
+    def admit(self, name: str, user: User) -> None:
+        """Let a task that cannot mount a volume reach it by its path. Only the user's group gains
+        access, unless another group already has it."""
+        directory = self._root / name
+        if not user.may(os.X_OK, info := directory.stat()):
+            os.chown(directory, -1, user.gid)
+            directory.chmod(0o711 if info.st_mode & stat.S_IXGRP else 0o710)
 
     @staticmethod
     def below(volume: Volume, subpath: str) -> Path:

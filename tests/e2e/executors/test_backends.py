@@ -19,6 +19,7 @@ import attrs
 import pytest
 
 from pyswarm._core.docker_api.client.versions import FIELDS_SINCE
+from pyswarm.executors import CallableExecutor, ProcessExecutor
 from pyswarm.executors.container.field_support import SINCE, honours
 from pyswarm.executors.field_support import (
     FUNCTIONS,
@@ -26,8 +27,18 @@ from pyswarm.executors.field_support import (
     UNKNOWN_MOUNTS,
     Support,
     as_ordinary_user,
+    field_warnings,
     names,
 )
+from pyswarm.model import (
+    ContainerSpec,
+    Mount,
+    MountType,
+    ResourceRequirements,
+    ServiceSpec,
+    TaskSpec,
+)
+from pyswarm.model.build import service_spec
 from support.backend_table import CASES
 from support.engines import engine
 
@@ -57,7 +68,7 @@ AS_NOBODY = (
 def documented_rows() -> Iterator[tuple[str, dict[str, str]]]:
     for line in re.findall(r"^\| `.*", SECTION, re.MULTILINE):
         settings, *cells = map(str.strip, line.strip("|").split("|"))
-        for setting in re.findall(r"`(.*?)`", settings):
+        for setting in settings.replace("`", "").split(", "):
             yield setting, dict(zip(BACKENDS, cells, strict=True))
 
 
@@ -123,10 +134,35 @@ def test_a_service_behaves_as_the_reference_says(column: Column, name: str) -> N
     elif promise == "rejected":
         assert cell["refusal"] or any("rejects tasks" in text for text in cell["warnings"]), cell
         assert cell["result"] != case.expected
-    elif promise == "no":
-        assert cell["result"] != case.expected and not cell["refusal"], cell
     else:
         assert promise == "warning" and cell["warnings"] and not cell["refusal"], cell
+        if name == "volume-of-a-user":  # the image prepares its directory, as the warning advises
+            assert cell["result"] == case.expected
+
+
+def warnings_of(executor: object, **options: Any) -> str:
+    return " ".join(field_warnings(service_spec("web", image="host", **options), executor))
+
+
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [
+        ({"mounts": [Mount("/a", "b", MountType.IMAGE)]}, "rejects mounts of type image"),
+        ({"sysctls": {"net.core.somaxconn": "9"}}, "rejects"),
+        ({"sysctls": {"net.core.somaxconn": "9"}, "ports": [80]}, "rejects" * (os.geteuid() != 0)),
+        ({"workdir": "/"}, ""),
+    ],
+)
+async def test_a_process_node_warns_of_what_only_some_values_cause(options, expected) -> None:
+    async with ProcessExecutor() as executor:
+        text = warnings_of(executor, **options)
+    assert expected in text and bool(text) == bool(expected)
+
+
+def test_an_ignored_limit_of_zero_is_warned_about() -> None:
+    task = TaskSpec(ContainerSpec("host"), resources=ResourceRequirements(swap_bytes=0))
+    (warning,) = field_warnings(ServiceSpec("web", task), CallableExecutor({}))
+    assert "resources.swap_bytes is not enforced" in warning
 
 
 def test_the_table_has_every_field_that_an_executor_does_not_support() -> None:
@@ -144,7 +180,7 @@ def test_the_table_has_every_field_that_an_executor_does_not_support() -> None:
             if table[name] is Support.REJECTED:
                 assert promise == "rejected", (backend, name)
             elif table[name] is Support.IGNORED:
-                is_warned = name.startswith(("resources.", "privileges."))
+                is_warned = name.startswith(("resources.", "privileges.", "open_stdin"))
                 assert promise == ("warning" if is_warned else "ignored"), (backend, name)
             elif backend == "docker" and name in SINCE:
                 assert promise == RELEASES[SINCE[name]], name

@@ -16,9 +16,11 @@ from pyswarm._core.orchestrator.task import is_wanted
 from pyswarm._core.store import Reader
 from pyswarm.model import (
     Availability,
+    ContainerSpec,
     FailureAction,
     Global,
     GlobalJob,
+    MountType,
     NetworkSpec,
     PublishMode,
     ReplicatedJob,
@@ -60,8 +62,11 @@ def ignored_by_any_swarm(spec: ServiceSpec) -> Iterator[str]:
 
 
 def ignored_by_docker(spec: ServiceSpec, view: Reader) -> Iterator[str]:
-    """Yield a warning for a job whose restart limit Docker's managers do not keep. They refill a
-    failed slot whenever another task of the job ends, and never count a global job's attempts."""
+    """Yield a warning for each setting that has another effect on a Docker swarm. Its managers
+    refill a job's failed slot whenever another of its tasks ends, and never count a global job's
+    attempts."""
+    for text in unowned_volumes(spec.task.container) if spec.task.container else ():
+        yield f"service {spec.name}: Docker {text}"
     mode, policy = spec.mode, spec.task.restart
     if policy is None or not isinstance(mode, ReplicatedJob | GlobalJob):
         return
@@ -74,6 +79,21 @@ def ignored_by_docker(spec: ServiceSpec, view: Reader) -> Iterator[str]:
             f"service {spec.name}: Docker does not keep to the restart policy of a job that is "
             "global or has several tasks; remove the job once it has failed"
         )
+
+
+def has_other_user(container: ContainerSpec) -> bool:
+    """Return whether the service names a user other than root."""
+    return container.user.partition(":")[0] not in ("", "0", "root")
+
+
+def unowned_volumes(container: ContainerSpec) -> Iterator[str]:
+    """Yield what Docker by itself does with each volume that the service's user may need to own."""
+    for mount in container.mounts if has_other_user(container) else ():
+        if mount.type is MountType.VOLUME and not mount.read_only:
+            yield (
+                f"does not give a new volume to user {container.user}, who can write to it only if "
+                f"the image has a directory {mount.target} that this user can write to"
+            )
 
 
 def without_nodes(spec: ServiceSpec, view: Reader) -> Iterator[str]:

@@ -103,6 +103,9 @@ class EngineClient:
         self.has_selinux: bool = False
         """Whether the engine confines containers with SELinux. It is known once the engine has been
         described."""
+        self.has_local_volumes: bool = False
+        """Whether this process and the engine are root on one host. It is known once the engine has
+        been described."""
         self.api: tuple[int, ...] = ()
         """The API version as numbers; like ``is_podman``, it is known after the first answer."""
 

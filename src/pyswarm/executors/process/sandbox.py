@@ -17,7 +17,7 @@ The plan is JSON:
   host's network;
 - ``user``: if present, the index of the user namespace to enter first;
 - ``read_only``; ``writable``: directories that stay writable; ``staging``: an empty directory;
-- ``drop``: capabilities by number;
+- ``drop``: capabilities by number; ``directory``: if present, it is created like a mount's target;
 - ``isolation``: if present, the method (:mod:`.isolation`) by which the paths ``hide`` are hidden,
   except for ``keep`` inside them; ``may_trace``: whether other processes stay open to inspection;
 - ``follows_host``: if present, the task sees what the host mounts later;
@@ -253,6 +253,8 @@ def enter_namespaces(plan: "dict[str, Any]", mount_fds: "list[int]") -> None:
     tree.own += covers
     for planned, source in zip(plan["mounts"], sources, strict=True):
         apply_mount(tree, planned, source)
+    if plan.get("directory") and not os.path.lexists(plan["directory"]):
+        tree.place(plan["directory"], True)
     for path, device in covers.items():
         if os.path.isdir(path) and os.stat(path).st_dev == device:  # no other mount is on top
             mount("", path, "", MS_REMOUNT | MS_RDONLY | MS_NOSUID | MS_NODEV)

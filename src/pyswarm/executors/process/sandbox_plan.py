@@ -133,7 +133,9 @@ def plan_sandbox(task: TaskContext, directories: TaskDirectories, *, confined: b
     env = {
         f"PYSWARM_MOUNT_{number}": mount.target for number, mount in enumerate(container.mounts, 1)
     }
-    if not (mounts or container.hostname or container.read_only or sysctls or drop or has_network):
+    directory = container.dir if container.dir.startswith("/") else "/"
+    is_plain = not (mounts or container.hostname or container.read_only or sysctls or drop)
+    if is_plain and not has_network and os.path.lexists(native_path(directory)):
         return SandboxPlan()
     staging = directories.directory / "stage"
     make_directory(staging)
@@ -145,6 +147,7 @@ def plan_sandbox(task: TaskContext, directories: TaskDirectories, *, confined: b
         "read_only": container.read_only,
         "writable": [str(directories.work)] if container.read_only else [],
         "staging": str(staging),
+        "directory": directory,
         "mounts": sorted(mounts, key=lambda mount: str(mount["target"]).rstrip("/").count("/")),
         "drop": drop,
     }
@@ -361,6 +364,7 @@ def _host_paths(
             make_directory(path)
             make_private(path, directories.user)
         elif mount["volume"]:
+            directories.volumes.admit(str(mount["volume"]), directories.user)
             _require_access(path, directories.user, f"the volume {mount['volume']}")
         elif mount["target"] == SOCKET_TARGET and path.name == task.id:
             make_private(path, directories.user)

@@ -285,8 +285,8 @@ async def test_program_that_cannot_start_fails_with_dockers_message(tmp_path: Pa
     plain.chmod(0o755)
     assert await start_error(host(str(plain))) == f'{begin}exec: "{plain}": exec format error'
     assert "no such file" in await start_error(host(str(broken)))
-    no_directory = await failure(host("true", dir="/no/such"))
-    assert str(no_directory) == f'{begin}chdir to "/no/such": no such file or directory'
+    no_directory = await failure(host("true", dir=str(plain)))
+    assert str(no_directory) == f'{begin}chdir to "{plain}": not a directory'
     assert no_directory.exit_code == 128
 
 

@@ -100,9 +100,16 @@ def run(script, user="65534:65534", **options):
 executor = ProcessExecutor(state / "tasks", isolate=False)
 with Cluster.init(state_dir=state, executor=executor) as cluster:
     (state / "keys").chmod(0o644)
+    old, new = (run("cd $PYSWARM_MOUNT_1; touch f; pwd", "", mounts=[f"{name}:/data"])
+                for name in ("old", "new"))
+    Path(old).parent.chmod(0o711)  # as earlier releases left it
     write = "touch $PWD/f $PYSWARM_MOUNT_1/f $PYSWARM_MOUNT_2/f $PYSWARM_MOUNT_3/f && echo written"
     mounts = ["data:/data", Mount("/anonymous"), Mount("/t", type=MountType.TMPFS)]
     assert run(write, mounts=mounts) == "written"
+    peek = f"for v in old new data; do test -r {Path(new).parents[1]}/$v/data/f && echo $v; done"
+    assert run(f"{peek}; echo nothing", "1234:1234") == "nothing"
+    for user in ("1234:1234", "65534:65534"):
+        assert run("ls $PYSWARM_MOUNT_1", user, mounts=["data:/data"]) == "f"
     env = {"PYTHONPATH": packages, "CONNECT": CONNECT}
     assert run(f'{python} -c "$CONNECT"', env=env, grants=grants) == "connected"
 
