@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 from typing import TypeAlias
 
@@ -23,7 +23,12 @@ from pyswarm._io.ioutil.paths import make_directory, native_path
 from pyswarm._io.ioutil.task_identity import SOCKET_TARGET
 from pyswarm.errors import TaskRejected
 from pyswarm.executors.credentials import User
-from pyswarm.executors.directories import closed_parents, make_private, open_state_directory
+from pyswarm.executors.directories import (
+    Directories,
+    closed_parents,
+    make_private,
+    open_state_directory,
+)
 from pyswarm.executors.field_support import NEEDS_ROOT, UNKNOWN_MOUNTS
 from pyswarm.executors.process.volume_mounts import VolumeMount
 from pyswarm.executors.volume_options import needs_mount
@@ -64,24 +69,6 @@ PlannedMount: TypeAlias = dict[str, str | bool | int]
 
 
 @attrs.frozen
-class TaskDirectories:
-    """The host's directories for one task."""
-
-    user: User
-    volumes: Volumes
-    directory: Path
-    """The task's own directory on disk."""
-    work: Path
-    """The task's working directory, unless the service sets one."""
-    is_closed: bool
-    """Whether the task's user cannot reach ``work``, which is then mounted at :data:`WORK`."""
-    memory: Callable[[], Path]
-    """Returns a directory in memory that is removed with the task; the first call creates it."""
-    files: Mapping[str, Path]
-    """Secrets and configs: target → path of the written file."""
-
-
-@attrs.frozen
 class SandboxPlan:
     """``plan`` is the JSON for :mod:`.sandbox`, or "" for no sandbox; ``env`` tells the task where
     its mounts are."""
@@ -94,28 +81,27 @@ class SandboxPlan:
     """The volumes to mount when the task starts; the plan refers to them by number."""
 
 
-def plan_sandbox(task: TaskContext, directories: TaskDirectories, *, confined: bool) -> SandboxPlan:
-    """Create what must exist on the host, and return the plan. Blocks on the disk.
+def plan_sandbox(
+    task: TaskContext, directories: Directories, user: User, work: Path, *, confined: bool
+) -> SandboxPlan:
+    """Create what must exist on the host, and return the plan. Blocks on the disk. ``work`` is the
+    task's working directory, which is mounted at :data:`WORK` if ``user`` cannot reach it.
 
     Raises :class:`TaskRejected`, naming the field, for what this node cannot provide.
     """
-    container = task.container
+    container, volumes, task_dir = task.container, directories.volumes, directories.task(task.id)
     mounts = [
-        _mount(task, directories, number, mount) for number, mount in enumerate(container.mounts)
+        _mount(task, volumes, user, number, mount) for number, mount in enumerate(container.mounts)
     ]
     names = tuple(str(mount["volume"]) for mount in mounts if mount["volume"])
-    uses = _volume_mounts(mounts, directories.volumes)
+    uses = _volume_mounts(mounts, volumes)
     if uses and not confined:
         raise TaskRejected(f"volume {uses[0].name} is to be mounted by its driver: {NEEDS_ROOT}")
     if not confined:
         # An ordinary user has no capabilities to drop, so only their names are checked.
         capability_numbers(container.capability_drop)
-        unprivileged_plan = (
-            _plan_unprivileged(_plan_etc_files(task, directories), directories)
-            if task.attach is not None
-            else ""
-        )
-        return SandboxPlan(unprivileged_plan, _host_paths(task, mounts, directories), names)
+        unprivileged_plan = _plan_unprivileged(task, task_dir) if task.attach is not None else ""
+        return SandboxPlan(unprivileged_plan, _host_paths(task, mounts, directories, user), names)
     drop = capabilities_to_drop(container.capability_add, container.capability_drop)
     has_network = task.attach is not None
     namespaced = IPC_SYSCTLS + (NET_SYSCTLS if has_network else ())
@@ -125,11 +111,13 @@ def plan_sandbox(task: TaskContext, directories: TaskDirectories, *, confined: b
             raise TaskRejected(
                 f"sysctl {name} is not in a namespace of its own, so it would change the whole host"
             )
-    mounts += _plan_etc_files(task, directories)
-    files = sorted((target, str(path)) for target, path in directories.files.items())
+    mounts += _plan_etc_files(task, task_dir)
+    files = sorted(
+        (file.path, str(directories.file(task.id, file))) for file in task.files.values()
+    )
     mounts += [_bind(source, target, read_only=True) for target, source in files]
-    mounts += _remount_work(mounts, directories.work)
-    mounts += [_bind(str(directories.work), WORK)] if directories.is_closed else []
+    mounts += _remount_work(mounts, work)
+    mounts += [_bind(str(work), WORK)] if closed_parents(work, user) else []
     env = {
         f"PYSWARM_MOUNT_{number}": mount.target for number, mount in enumerate(container.mounts, 1)
     }
@@ -137,7 +125,7 @@ def plan_sandbox(task: TaskContext, directories: TaskDirectories, *, confined: b
     is_plain = not (mounts or container.hostname or container.read_only or sysctls or drop)
     if is_plain and not has_network and os.path.lexists(native_path(directory)):
         return SandboxPlan()
-    staging = directories.directory / "stage"
+    staging = task_dir / "stage"
     make_directory(staging)
     plan = {
         "hostname": container.hostname,
@@ -145,7 +133,7 @@ def plan_sandbox(task: TaskContext, directories: TaskDirectories, *, confined: b
         "sysctls": sysctls,
         "network": len(uses) if has_network else -1,
         "read_only": container.read_only,
-        "writable": [str(directories.work)] if container.read_only else [],
+        "writable": [str(work)] if container.read_only else [],
         "staging": str(staging),
         "directory": directory,
         "mounts": sorted(mounts, key=lambda mount: str(mount["target"]).rstrip("/").count("/")),
@@ -154,11 +142,12 @@ def plan_sandbox(task: TaskContext, directories: TaskDirectories, *, confined: b
     return SandboxPlan(json.dumps(plan), env, names, uses)
 
 
-def _plan_unprivileged(files: list[PlannedMount], directories: TaskDirectories) -> str:
+def _plan_unprivileged(task: TaskContext, directory: Path) -> str:
     """Return the plan for a task of an ordinary user: its network, and the files that describe
     it."""
+    files = _plan_etc_files(task, directory)
     mounts = [file for file in files if os.path.exists(str(file["target"]))]
-    plan = {"network": 0, "user": 1, "staging": str(directories.directory), "mounts": mounts}
+    plan = {"network": 0, "user": 1, "staging": str(directory), "mounts": mounts}
     return json.dumps({**EMPTY_PLAN, **plan})
 
 
@@ -202,7 +191,7 @@ def _remount_work(mounts: list[PlannedMount], work: Path) -> list[PlannedMount]:
 
 
 def _mount(
-    task: TaskContext, directories: TaskDirectories, number: int, mount: Mount
+    task: TaskContext, volumes: Volumes, user: User, number: int, mount: Mount
 ) -> PlannedMount:
     """Plan one mount of a service, and create its volume."""
     if message := _placement_error(mount) or _validation_error(mount):
@@ -213,11 +202,11 @@ def _mount(
     match mount.type:
         case MountType.VOLUME:
             name = mount.source or anonymous_name(task.id, number)
-            volume = directories.volumes.ensure(name, mount.volume)
+            volume = volumes.ensure(name, mount.volume)
             options = mount.volume or VolumeOptions()
             if not mount.read_only:
                 covered = "" if options.no_copy else native_path(target)
-                directories.volumes.make_writable(volume, directories.user, covered)
+                volumes.make_writable(volume, user, covered)
             planned |= {"source": volume.path, "subpath": options.subpath, "volume": name}
         case MountType.BIND:
             planned |= _bind_options(mount)
@@ -302,7 +291,7 @@ def _tmpfs(mount: Mount) -> str:
 # -- name resolution
 
 
-def _plan_etc_files(task: TaskContext, directories: TaskDirectories) -> list[PlannedMount]:
+def _plan_etc_files(task: TaskContext, directory: Path) -> list[PlannedMount]:
     """Plan ``/etc/hosts`` and ``/etc/resolv.conf`` for a task whose spec sets them, or that is on a
     network: it resolves other tasks' names through these files
     (:mod:`pyswarm._io.dataplane.hosts_files`)."""
@@ -315,12 +304,12 @@ def _plan_etc_files(task: TaskContext, directories: TaskDirectories) -> list[Pla
     if shared_hosts and not (dns_server and lacks_hostname):
         planned.append(_bind(shared_hosts, "/etc/hosts", read_only=True))  # other tasks share it
     elif container.hosts or container.hostname:
-        path = directories.directory / "hosts"
+        path = directory / "hosts"
         path.write_text(hosts_file(task), encoding="utf-8")
         path.chmod(0o644)
         planned.append(_bind(str(path), "/etc/hosts"))
     if dns_server or (dns is not None and (dns.nameservers or dns.search or dns.options)):
-        path = directories.directory / "resolv.conf"
+        path = directory / "resolv.conf"
         path.write_text(resolver_file(container, dns_server), encoding="utf-8")
         path.chmod(0o644)
         planned.append(_bind(str(path), "/etc/resolv.conf"))
@@ -353,22 +342,22 @@ def resolver_file(container: ContainerSpec, server: str = "") -> str:
 
 
 def _host_paths(
-    task: TaskContext, mounts: list[PlannedMount], directories: TaskDirectories
+    task: TaskContext, mounts: list[PlannedMount], directories: Directories, user: User
 ) -> dict[str, str]:
     """Return the paths of the mounts on the host; a tmpfs is a directory in memory."""
     env: dict[str, str] = {}
     for number, mount in enumerate(mounts, 1):
         path = Path(str(mount["source"])) / str(mount["subpath"]).lstrip("/")
         if mount["kind"] == "tmpfs":
-            path = directories.memory() / f"tmpfs-{number}"
+            path = directories.memory(task.id, user) / f"tmpfs-{number}"
             make_directory(path)
-            make_private(path, directories.user)
+            make_private(path, user)
         elif mount["volume"]:
-            directories.volumes.admit(str(mount["volume"]), directories.user)
-            _require_access(path, directories.user, f"the volume {mount['volume']}")
+            directories.volumes.admit(str(mount["volume"]), user)
+            _require_access(path, user, f"the volume {mount['volume']}")
         elif mount["target"] == SOCKET_TARGET and path.name == task.id:
-            make_private(path, directories.user)
-            _require_access(path, directories.user, "the socket for its grants")
+            make_private(path, user)
+            _require_access(path, user, "the socket for its grants")
         env[f"PYSWARM_MOUNT_{number}"] = str(path)
     return env
 
