@@ -1,6 +1,6 @@
 """The version of pyswarm. The build reads it from here (see ``pyproject.toml``)."""
 
-__version__ = "1.0.0.dev0"
+__version__ = "1.0.0"
 
 
 def version() -> str:
