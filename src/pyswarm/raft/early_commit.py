@@ -5,7 +5,7 @@ the copies. Where the leader and one follower are a majority, that follower can 
 leader announces that its own copy is synced, and the follower commits when its copy is. The leader
 must then assume that everything it has announced is committed, so the read index covers it.
 
-This is not in Ongaro's dissertation. The manual's Raft reference has the argument for its safety.
+This is not in Ongaro's dissertation. This package's README has the argument for its safety.
 """
 
 from __future__ import annotations
