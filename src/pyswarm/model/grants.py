@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, cast
 from urllib.parse import unquote
 
@@ -27,7 +27,7 @@ _FORM = "write it as in 'read=Flag, write=Report:eu-*, lock=reports/*, monitor'"
 
 
 def _kinds(
-    given: Sequence[type | str] | Mapping[Any, str | Sequence[str]],  # a key's type is invariant
+    given: type | Collection[type | str] | Mapping[Any, str | Sequence[str]],  # keys are invariant
 ) -> tuple[str, ...]:
     pairs: list[tuple[object, object]]
     if isinstance(given, Mapping):
