@@ -64,6 +64,7 @@ def offered(verbs: str) -> set[str]:
     return names
 
 
+@pytest.mark.long
 def test_clients_know_the_release_that_added_each_method(rewrite: bool) -> None:
     stubs = {format: (HERE / one / "verbs.pyi").read_text() for one, format in FORMATS.items()}
     # In this process, other tests may have defined further targets.

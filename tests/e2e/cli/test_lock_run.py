@@ -451,6 +451,7 @@ def test_ctrl_c_ends_background_jobs_and_the_calling_script(start):
         assert outcome(script) == (-signal.SIGINT, "cleaned\n", "")
 
 
+@pytest.mark.long
 def test_ls_shows_partitions_with_their_owners_and_failures(address, cluster):
     def consume(partition, lease):
         if partition == 2:

@@ -43,6 +43,7 @@ def test_misspelt():
 """
 
 
+@pytest.mark.long
 def test_an_assertion_fails_a_test_with_a_fixture_and_a_misspelt_fault_is_refused(tmp_path):
     (tmp_path / "test_it.py").write_text(TESTS)
     (tmp_path / "test_misspelt.py").write_text(MISSPELT)

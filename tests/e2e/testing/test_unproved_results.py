@@ -7,6 +7,8 @@ import sys
 
 TESTS = """
 import pytest, unittest, warnings
+import pytest
+
 from pyswarm.testing import placement as p
 from pyswarm.testing.placement import timing
 
@@ -134,6 +136,7 @@ def test_during_the_import():
 """
 
 
+@pytest.mark.long
 def test_a_test_with_an_unproved_result_runs_to_its_end_and_is_skipped(tmp_path):
     (tmp_path / "test_fleet.py").write_text(TESTS)
     (tmp_path / "test_import.py").write_text(ON_IMPORT)

@@ -51,6 +51,7 @@ async def story(seed, seconds=30):
     return swarm.history, seen
 
 
+@pytest.mark.long
 def test_a_seed_repeats_its_history_and_another_seed_does_not():
     history, seen = trio.run(story, 2)
     assert any(" crash " in line for line in history) and seen

@@ -80,6 +80,7 @@ def test_an_item_that_moves_to_another_list_or_field_is_refused():
 names = st.sampled_from("abcd")
 
 
+@pytest.mark.long
 @settings(max_examples=150)
 @given(
     st.dictionaries(names, st.booleans()),

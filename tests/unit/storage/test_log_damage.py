@@ -137,6 +137,7 @@ def test_the_unused_space_of_every_crashed_run_is_freed(tmp_path, sealed) -> Non
         assert {path: path.read_bytes() for path in closed} == closed
 
 
+@pytest.mark.long
 def test_a_flipped_bit_in_an_earlier_group_is_damage(tmp_path, sealed) -> None:
     path, ends = three_groups(tmp_path, sealed)
     whole = path.read_bytes()

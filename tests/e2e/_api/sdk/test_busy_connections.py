@@ -44,6 +44,7 @@ def small_limits(monkeypatch):
     monkeypatch.setattr(server, "REQUESTS_BYTES_MAX", 25_000)
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("small_limits")
 async def test_calls_beyond_the_limits_wait_for_their_turn(served):
     async with served() as client, client() as cluster:

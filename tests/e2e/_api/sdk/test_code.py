@@ -205,6 +205,7 @@ def test_a_node_rejects_an_invalid_archive(node, state_dir, name):
     assert not [*state_dir.rglob("escaped")]
 
 
+@pytest.mark.long
 def test_a_node_rejects_parts_that_are_false_or_together_too_large(node):
     for code, message in [
         (as_code(node, b"a", content=b"plain"), "not in the gzip format"),

@@ -333,6 +333,7 @@ async def test_a_full_state_refuses_new_code_whole_and_still_renews_stored_code(
         await cluster.services.apply("web", image="sleeper", code=[shop])
 
 
+@pytest.mark.long
 async def test_a_job_with_code_waits_for_a_leader_like_any_other(shop):
     async with swarm(managers=2) as (local, leader), trio.open_nursery() as nursery:
         cluster = next(node for node in local.managers if node is not leader)

@@ -152,6 +152,7 @@ async def send(limited, op, target, method, *args):
     return await backend.connection.answer(backend.connection.send_call(op, *fields))
 
 
+@pytest.mark.long
 async def test_every_method_is_refused_unless_it_is_listed_for_that_kind_of_grant():
     methods = {
         f"{name}.{one}" for name, cls in all_targets().items() for one in remote_methods(cls)

@@ -64,6 +64,7 @@ async def problems(swarm):
     return {problem.code: problem.message for problem in found}
 
 
+@pytest.mark.long
 @with_swarm(3)
 async def test_a_singleton_that_keeps_failing_is_a_problem_until_it_has_recovered(swarm):
     is_broken = True
@@ -109,6 +110,7 @@ async def test_a_failing_partition_is_named_while_the_others_run(swarm):
     assert any("node-1 holds partitions" in line for line in swarm.timeline)
 
 
+@pytest.mark.long
 @with_swarm(1)
 async def test_the_failure_of_many_partitions_is_one_short_problem(swarm):
     async with swarm["node-1"].partitions("orders", 120, fail):

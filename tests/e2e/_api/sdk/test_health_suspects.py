@@ -34,6 +34,7 @@ async def compare_with_full_scan(cluster):
     return [problem.code for problem in found.problems]
 
 
+@pytest.mark.long
 @pytest.mark.seeds("seed", range(1))
 async def test_health_finds_what_a_full_scan_finds(seed):
     rng, codes, controller = random.Random(seed), set(), trio.CancelScope()

@@ -225,6 +225,7 @@ def test_a_function_of_the_main_program_is_refused(monkeypatch):
         Cluster.init(own_process=True, admission=[node_parts.noisy_admission])
 
 
+@pytest.mark.long
 def test_an_error_of_the_start_keeps_its_class(tmp_path, temporary):
     with pytest.raises(errors.FailedPrecondition, match="no node"):
         Cluster.open(tmp_path, own_process=True).start()
@@ -361,6 +362,7 @@ Cluster.init().start()"""
     assert way_out in done.stderr.splitlines()[-1]
 
 
+@pytest.mark.long
 def test_a_late_node_is_not_advised_to_get_the_process_that_it_has(caplog) -> None:
     with Cluster.init(own_process=True):
         (process,) = node_processes()

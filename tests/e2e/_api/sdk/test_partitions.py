@@ -87,6 +87,7 @@ async def test_an_isolated_process_stops_before_its_partitions_move_and_rejoins_
         assert min(lease.token for lease in consumers.leases.values()) > max(tokens)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fails_on", [(0,), (0, 1)])
 async def test_a_failing_partition_moves_and_backs_off_without_disturbing_the_others(fails_on):
     consumers = Consumers()

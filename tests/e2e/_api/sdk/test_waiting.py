@@ -164,6 +164,7 @@ async def test_a_crash_is_noticed_before_the_monitor_period_ends() -> None:
             assert isinstance(await bad.wait_converged(monitored=True), Failed)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("wait", ["service", "drain", "events", "logs"])
 async def test_a_wait_ends_when_its_manager_is_demoted(wait: str) -> None:
     async def stop_slowly(task) -> None:

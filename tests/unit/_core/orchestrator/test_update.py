@@ -178,6 +178,7 @@ def test_failure_ratio_is_strictly_exceeded(replicas: int, ratio: float, failure
     assert len(status.failed) == failures
 
 
+@pytest.mark.long
 def test_continue_completes_although_all_fail() -> None:
     update = UpdateConfig(monitor=1.0, failure_action=FailureAction.CONTINUE)
     world = begin(3, update, restart=RestartPolicy(delay=1.0))
@@ -308,6 +309,7 @@ def test_update_completes_despite_a_drain() -> None:
     assert "n1" not in {task.node_id for task in world.live(WEB)}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("at", [0.5, 1.5, 4.0, 7.5, 11.0])
 def test_a_new_leader_continues_where_the_old_one_stood(at: float) -> None:
     def story(rebuilt: bool) -> list[str]:
