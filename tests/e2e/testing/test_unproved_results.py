@@ -5,10 +5,10 @@ import re
 import subprocess
 import sys
 
-TESTS = """
-import pytest, unittest, warnings
 import pytest
 
+TESTS = """
+import pytest, unittest, warnings
 from pyswarm.testing import placement as p
 from pyswarm.testing.placement import timing
 

@@ -95,7 +95,7 @@ def test_writes_continue_when_the_owner_is_killed(tmp_path: Path) -> None:
 async def test_the_recipe_for_gunicorn_survives_its_owner(tmp_path: Path, preload: bool) -> None:
     pytest.importorskip("gunicorn")
     page = ROOT / "docs" / "how-to" / "frameworks.md"
-    recipe = page.read_text().split("## Several worker processes")[1]
+    recipe = page.read_text().split("## Daemons and preloading")[1]
     (tmp_path / "app.py").write_text(BLOCK.findall(recipe)[0])
     (port,) = free_ports(1)
     command = shlex.split(re.findall(r"```sh\n(.*)", recipe)[0].replace("8000", str(port)))
