@@ -18,7 +18,6 @@ ROOT = Path(__file__).parents[2]
 
 TESTS = """
 import pytest
-from support.pytest_setup import copy_setup
 from hypothesis import given, strategies as st
 
 @given(st.integers())
