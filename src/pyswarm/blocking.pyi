@@ -1781,10 +1781,11 @@ class StackHandle(Handle[DeployedStack]):
     ) -> StackOutcome:
         """Wait until each of its services has converged, or cannot.
 
-        ``print(outcome)`` says what failed, and why. A task must have run for a second, since
-        misconfigured programs often exit immediately; with ``monitored``, it must have run for the
-        monitor period of its service's updates. Raises ``DeadlineExceeded`` after ``timeout``
-        seconds with the services that are still in progress, ``NotFound`` if the stack is gone.
+        ``print(outcome)`` says what failed, and why. A task must have run for a second, and a
+        container for five, since misconfigured programs often exit immediately; with ``monitored``,
+        it must have run for the monitor period of its service's updates. Raises
+        ``DeadlineExceeded`` after ``timeout`` seconds with the services that are still in progress,
+        ``NotFound`` if the stack is gone.
         """
     def rollback(self) -> None:
         """Restore the stack to its state before the last deployment, in one request. Services that

@@ -14,7 +14,7 @@ def test_every_log_event_is_documented() -> None:
     named = set()
     for path in source.rglob("*.py"):
         text = path.read_text(encoding="utf-8")
-        named |= set(re.findall(r"observe\(\s*\"([a-z.-]+)\"", text))
+        named |= set(re.findall(r"observe[(,]\s*\"([a-z.-]+)\"", text))
         named |= set(re.findall(r"Observed\(\s*\"([a-z.-]+)\"", text))
         said = r"(?:log_event\(\s*[a-z._\"]+,|\b_log\w*\(|\breport\()\s*\"([a-z]+\.[a-z._-]+)\""
         named |= set(re.findall(said, text))
