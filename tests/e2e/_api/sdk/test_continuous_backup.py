@@ -93,6 +93,7 @@ async def test_a_clean_stop_loses_nothing_and_tokens_keep_growing(tmp_path):
         assert await names(cluster) == ["last-write"]
 
 
+@pytest.mark.long
 async def test_a_replica_without_a_disk_restores_and_only_the_first_start_warns(tmp_path, caplog):
     addr = f"127.0.0.1:{free_ports(1)[0]}"
 
@@ -406,6 +407,7 @@ async def test_damage_is_an_error_and_never_an_older_or_empty_state(tmp_path, fa
     assert "log/ is missing" in (await refusal(node(tmp_path, "second"))).message
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("folder", ["", "log", "snapshots"])
 @pytest.mark.parametrize("end", ["stop", "crash"])
 async def test_the_leader_replaces_a_deleted_backup(tmp_path, monkeypatch, caplog, folder, end):
@@ -527,6 +529,7 @@ async def test_a_wrong_source_target_or_kind_of_backup_is_named(tmp_path):
 @pytest.mark.parametrize("reason", [OUTDATED, DIVERGED])
 async def test_a_node_whose_disk_is_refused_never_writes_the_backup(tmp_path, reason):
     async with node(tmp_path, "first", policy(tmp_path, interval="1h")) as cluster:
+        await backed_up(cluster)  # the first upload does not wait for the interval
         await cluster.configs.create("doubtful", b"x")
         running = cluster._backend.node
         manager = running.machine.manager
