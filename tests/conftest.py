@@ -55,7 +55,8 @@ RELEASE_TESTS = re.compile(
         | e2e/testing/test_frozen_time | e2e/.*(gevent|gunicorn|beside_other_plugins|uvloop)
         # More seeds, larger sizes and longer scenarios of what other tests check
         | properties/ | unit/ipam/test_leaks | e2e/benchmarks/ | e2e/cli/test_admin_guide
-        | sim/(?!.*(planted|finds_bugs|unfair|combined|failing_store)) | unit/storage/test_log_crash
+        | sim/(?!.*(planted|finds_bugs|unfair|combined|failing_store|short_histories_of_every))
+        | unit/storage/test_log_crash
         | e2e/executors/process/test_(crash_points.*(False|below)|live_restore.*under_load)
         | e2e/testing/.*(seed[1-9]|failover_operator) | e2e/_api/daemon/test_daemon.*five_daemons
         | e2e/_api/sdk/test_calling_styles.*(trio-connect|blocking-process)

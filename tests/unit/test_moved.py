@@ -65,6 +65,7 @@ def test_no_old_path_hides_a_module_of_today() -> None:
     assert taken == []
 
 
+@pytest.mark.long
 def test_old_paths_work_in_every_form_of_import() -> None:
     code = """
 import pyswarm.runtime.front.backup, pyswarm.runtime.front.services as services

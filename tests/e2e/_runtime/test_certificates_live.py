@@ -98,6 +98,7 @@ async def test_root_rotation_completes_with_managers_and_a_worker(tmp_path: Path
             assert len(await founder.nodes.list()) == 5
 
 
+@pytest.mark.long
 async def test_root_rotation_waits_for_a_node_that_is_down(tmp_path: Path) -> None:
     """The rotation is cancelled, restarted with a custom root, and survives a manager restart."""
     path = tmp_path / "founder"
@@ -145,6 +146,7 @@ async def is_done(cluster: Cluster) -> bool:
     return (await cluster.ca_rotation()).is_done
 
 
+@pytest.mark.long
 async def test_external_ca_signs_without_a_root_key_in_the_swarm() -> None:
     root = RootCA.create(SystemClock().realtime())
     asked: list[SigningRequest] = []

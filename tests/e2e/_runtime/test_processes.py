@@ -337,6 +337,7 @@ async def test_wrong_certificates_are_refused(tmp_path: Path) -> None:
         await still_serves(cluster, "after-thieves")
 
 
+@pytest.mark.long
 async def test_idle_and_slow_connections_are_bounded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -75,6 +75,7 @@ async def test_a_manager_joins_a_swarm_of_five_megabytes() -> None:
             assert [len(one.payload.ciphertext) > size for one in found] == [True] * number
 
 
+@pytest.mark.long
 async def test_joining_through_a_worker_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     """The joiner does not send a manager token to a worker."""
     async with founded() as founder:
@@ -193,6 +194,7 @@ async def test_certificates_are_renewed_without_dropping_sessions(
             assert door(worker).identity.role is Role.WORKER
 
 
+@pytest.mark.long
 async def test_failed_renewal_is_logged_and_retried(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

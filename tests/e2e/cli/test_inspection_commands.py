@@ -87,6 +87,7 @@ def test_read_only_commands_describe_the_swarm(folder: Path, socket: str, tmp_pa
     assert "node.labels.rack==3" in text and "replicas: 2" in text
 
 
+@pytest.mark.long
 def test_a_node_that_runs_processes_explains_an_unknown_image(folder: Path) -> None:
     done = run(f"run --on {folder} --image nginx true")
     assert done.exit_code == 1

@@ -71,6 +71,7 @@ async def disk_error(cluster: Cluster) -> str:
     return log.disk_error
 
 
+@pytest.mark.long
 async def test_single_manager_resumes_after_its_full_disk_is_freed(
     tmp_path: Path, disks: list[Disk]
 ) -> None:
@@ -121,6 +122,7 @@ async def test_a_node_that_is_not_ready_names_its_full_disk(
         disks[0].code = 0
 
 
+@pytest.mark.long
 async def test_a_leader_with_a_full_disk_is_replaced(tmp_path: Path, disks: list[Disk]) -> None:
     async with LocalSwarm(3, 0, images=IMAGES, state_dir=tmp_path) as swarm:
         old = await swarm.leader()
@@ -146,6 +148,7 @@ async def test_a_leader_with_a_full_disk_is_replaced(tmp_path: Path, disks: list
         assert len(await old.services.list()) == 31
 
 
+@pytest.mark.long
 async def test_failed_disk_stays_unused_until_the_node_restarts(
     tmp_path: Path, disks: list[Disk]
 ) -> None:
@@ -174,6 +177,7 @@ async def test_failed_disk_stays_unused_until_the_node_restarts(
         assert sorted(one.name for one in await again.services.list()) == ["one", "two"]
 
 
+@pytest.mark.long
 async def test_autolock_encrypts_keys_once_the_full_disk_is_freed(
     tmp_path: Path, disks: list[Disk]
 ) -> None:

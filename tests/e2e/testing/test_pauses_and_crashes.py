@@ -130,6 +130,7 @@ def test_a_pause_ends_early_with_its_node_its_caller_or_its_swarm(ending):
     run(asyncio, main)
 
 
+@pytest.mark.long
 @both_libraries
 def test_a_pause_in_real_time_holds_the_node_and_its_application(library):
     steps = []

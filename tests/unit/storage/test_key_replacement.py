@@ -56,6 +56,7 @@ async def test_a_demoted_manager_keeps_no_earlier_data_key(tmp_path, unlock_key)
         await crashed.aclose()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("before", "after", "keys_version"),
     [(KEK, NEXT, 0), (KEK, None, 0), (KEK, KEK, 7), (None, None, 7)],

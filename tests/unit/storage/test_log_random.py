@@ -5,6 +5,7 @@ from __future__ import annotations
 import tempfile
 from pathlib import Path
 
+import pytest
 from hypothesis import given, settings, strategies as st
 from storage_crash_files import QuietFiles
 from storage_helpers import Log, entry, snapshot
@@ -66,6 +67,7 @@ class History:
         return None
 
 
+@pytest.mark.long
 @given(steps=STEPS, sealed=st.booleans(), together=st.integers(1, 4))
 @settings(max_examples=60)
 def test_recovered_log_matches_the_model(steps, sealed, together) -> None:

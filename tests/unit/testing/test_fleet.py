@@ -140,6 +140,7 @@ def test_the_smallest_failing_loss_is_reported():
     assert fleet.scale("web", 13).weakest_point("web") == ()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(12))
 def test_shortcuts_agree_with_trying_every_loss(seed):
     rng = random.Random(seed)

@@ -32,6 +32,7 @@ async def own(path: Path, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> Non
             await trio.sleep_forever()
 
 
+@pytest.mark.long
 async def test_a_call_without_an_answer_is_repeated_and_applied_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

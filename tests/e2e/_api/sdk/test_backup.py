@@ -111,6 +111,7 @@ async def test_swarm_is_restored_from_a_hot_backup(tmp_path: Path, autolock: boo
         assert not await again.check()
 
 
+@pytest.mark.long
 async def test_backup_without_a_leader_contains_only_local_state(tmp_path: Path) -> None:
     async with LocalSwarm(3, 0, images=IMAGES) as swarm:
         last = swarm.managers[-1]

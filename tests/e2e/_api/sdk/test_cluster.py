@@ -489,6 +489,7 @@ async def test_cancellation_stops_all_tasks_within_the_grace_period(tmp_path: Pa
     assert not Path(f"/proc/{task.pid}").exists()
 
 
+@pytest.mark.long
 async def test_blocked_event_loop_logs_a_warning(caplog: pytest.LogCaptureFixture) -> None:
     """The warning is logged when the loop is blocked for more than half an election timeout."""
     import time

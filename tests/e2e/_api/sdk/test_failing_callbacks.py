@@ -314,6 +314,7 @@ async def test_an_exception_is_logged_with_its_traceback(app, place, caplog):
         assert isinstance(app.handle.last_error, Boom)
 
 
+@pytest.mark.long
 @table(CANCELLABLE)
 async def test_an_exception_of_the_clean_up_is_logged_with_its_traceback(app, place, caplog):
     await place(app, app.function(raises_in_clean_up))
@@ -374,6 +375,7 @@ async def test_a_brief_function_that_hangs_is_named(app, place, caplog):
     assert len(warnings_about(caplog, "callback.slow")) == 1
 
 
+@pytest.mark.long
 @table(DRIVERS)
 async def test_a_driver_that_never_ends_still_times_out(app, place, caplog):
     await place(app, app.function(never_ends))

@@ -266,6 +266,7 @@ async def test_each_misconfiguration_has_its_own_error(tmp_path: Path) -> None:
         assert type(error) is pyswarm.ForeignPeer
 
 
+@pytest.mark.long
 async def test_an_unlisted_replica_gets_no_vote_and_its_copy_is_detected(tmp_path: Path) -> None:
     async with replicas(tmp_path, 3) as group:
         peers = group.addrs[:1]

@@ -97,6 +97,7 @@ async def test_five_node_swarm_spreads_tasks_and_drains_a_node() -> None:
         assert await follower.check() == []
 
 
+@pytest.mark.long
 async def test_the_leader_crashes_and_comes_back() -> None:
     """A new leader takes over, and replaces only the tasks of the crashed node."""
     async with local_swarm(heartbeat_period=PATIENT_S) as swarm:
@@ -134,6 +135,7 @@ async def settled(swarm: LocalSwarm) -> tuple[Cluster, ...]:
             await trio.sleep(0.02)
 
 
+@pytest.mark.long
 async def test_writes_fail_without_a_quorum() -> None:
     """With two of three managers down, writes raise ``Unavailable``, and stale reads still work."""
     async with local_swarm(3, 0) as swarm:
@@ -179,6 +181,7 @@ async def test_leadership_can_be_transferred() -> None:
         await old.services.create("web", image="sleeper", replicas=0)
 
 
+@pytest.mark.long
 async def test_nodes_are_promoted_and_demoted() -> None:
     """Promoted workers become voters, and even the leader can be demoted."""
     async with local_swarm(1, 2) as swarm:
@@ -286,6 +289,7 @@ async def test_the_whole_swarm_starts_again(tmp_path: Path) -> None:
     assert not any(b"hunter2" in path.read_bytes() for path in files)
 
 
+@pytest.mark.long
 async def test_each_node_runs_in_its_own_thread() -> None:
     raft = RaftConfig(id=1, election_timeout_ticks=20)
     async with local_swarm(

@@ -178,6 +178,7 @@ async def test_a_call_waits_for_the_election_after_its_replica_crashed_as_the_le
             assert client.addr != leader.addr
 
 
+@pytest.mark.long
 async def test_a_write_whose_answer_is_lost_is_applied_once(tmp_path, monkeypatch):
     monkeypatch.setattr(failover, "SEARCH_AFTER_S", 1.5)
     is_passing = True

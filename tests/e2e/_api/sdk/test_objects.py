@@ -213,6 +213,7 @@ async def test_a_connection_and_its_watch_continue_after_a_restart_of_the_daemon
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.long
 async def test_a_watch_continues_across_an_election() -> None:
     async with LocalSwarm(managers=3, workers=0) as swarm:
         leader = await swarm.leader()

@@ -157,6 +157,7 @@ def wait_for_reason(service, *words: str) -> None:
     assert not service.running()
 
 
+@pytest.mark.long
 def test_a_task_that_clients_cannot_reach_is_not_ready(monkeypatch) -> None:
     monkeypatch.setenv("PYSWARM_HOST_NETWORK", "1")
     target, same, other, behind, taken = free_ports(5)

@@ -253,6 +253,7 @@ async def test_rotation_moves_every_service_and_removes_the_old_version() -> Non
         assert [secret.name for secret in await cluster.secrets.list()] == ["key_v3"]
 
 
+@pytest.mark.long
 async def test_a_rotation_that_fails_keeps_the_old_version() -> None:
     async with one_node() as cluster:
         await cluster.secrets.create("key", "good")
@@ -442,6 +443,7 @@ async def test_an_update_pauses_until_it_is_resumed_or_rolled_back() -> None:
 # -- jobs on a schedule
 
 
+@pytest.mark.long
 async def test_a_job_runs_on_its_schedule_as_a_process(monkeypatch: pytest.MonkeyPatch) -> None:
     """The wall clock shows two seconds before midnight in Berlin."""
     ahead = datetime(2026, 3, 1, 22, 59, 58, tzinfo=UTC).timestamp() - time.time()

@@ -95,6 +95,7 @@ async def test_redeployment_leaves_unchanged_services_untouched() -> None:
         assert after["shop_db"] > before["shop_db"]
 
 
+@pytest.mark.long
 async def test_changed_secret_gets_a_new_version_and_keeps_the_old_for_rollback() -> None:
     async with one_node() as cluster:
 
@@ -445,6 +446,7 @@ async def test_a_network_that_exists_stays_as_it_is_with_a_warning(tmp_path: Pat
         assert "without attachable False → True" in warning
 
 
+@pytest.mark.long
 async def test_automatically_rolled_back_update_is_not_reapplied(tmp_path: Path) -> None:
     file = tmp_path / "stack.yml"
     text = "services:\n  web: {image: %s, deploy: {update_config: {failure_action: rollback}}}\n"

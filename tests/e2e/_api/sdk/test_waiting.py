@@ -29,6 +29,7 @@ def one_cpu(name: str = "") -> CallableExecutor:
     return CallableExecutor(images, cpus=1, own_thread=False)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("holder", ["removed", "job", "updated"])
 async def test_capacity_that_is_about_to_be_freed_does_not_block(holder: str) -> None:
     async with one_node(executor=one_cpu()) as cluster:

@@ -70,6 +70,7 @@ async def a_swarm(path: Path) -> AsyncIterator[Cluster]:
         yield daemon.cluster
 
 
+@pytest.mark.long
 async def test_services_are_managed_over_the_control_socket(tmp_path: Path) -> None:
     async with a_swarm(tmp_path) as cluster:
         web = await cluster.services.create("web", image="sleeper", replicas=2, labels={"a": "b"})

@@ -321,6 +321,7 @@ async def test_a_refused_join_leaves_nothing(tmp_path: Path) -> None:
         await other.join(join(one, await token_of(one)))
 
 
+@pytest.mark.long
 async def test_join_fails_when_the_swarm_has_no_leader(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

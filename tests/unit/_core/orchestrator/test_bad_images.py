@@ -85,6 +85,7 @@ def test_an_update_corrects_a_service_that_never_worked(image, kind, order, cpus
     assert len(swarm.tasks(swarm.web)) == 2
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("action", ["pause", pytest.param("continue", marks=pytest.mark.long)])
 @pytest.mark.parametrize("rolls_back", [False, pytest.param(True, marks=pytest.mark.long)])
 @pytest.mark.parametrize("order", ORDERS)

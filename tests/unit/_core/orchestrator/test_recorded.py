@@ -93,6 +93,7 @@ UPDATES: dict[str, tuple[int, UpdateConfig, dict[str, Any], str]] = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("scenario", UPDATES)
 def test_update_goes_as_recorded(scenario: str) -> None:
     replicas, update, fields, image = UPDATES[scenario]
