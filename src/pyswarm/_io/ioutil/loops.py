@@ -53,9 +53,11 @@ AFTER_SWEEP_S = 30.0
 because a task that has swallowed the first one would keep the program from ending."""
 
 FORCED_CANCEL_ROUNDS = 4
-"""A forced cancellation is repeated in this many consecutive rounds of an asyncio loop. In Python
-3.11, ``wait_for`` drops one that arrives with a result, and in a busy task almost any single one
-does."""
+"""The first forced cancellation is repeated in this many consecutive rounds of an asyncio loop."""
+
+FORCED_CANCEL_ROUNDS_MAX = 1024 if sys.version_info < (3, 12) else FORCED_CANCEL_ROUNDS
+"""Each further one lasts twice as long, up to this. In Python 3.11, ``wait_for`` drops a
+cancellation unless its argument really waits, which a consumer may do only once for each batch."""
 
 
 class TaskCancelled(Cancelled):
@@ -707,7 +709,14 @@ class AsyncioLoop(Loop):
     def forced_canceller(self) -> Callable[[], None]:
         task = asyncio.current_task()
         assert task is not None
-        return partial(self.soon, partial(self._force_cancel, task, FORCED_CANCEL_ROUNDS))
+        rounds = FORCED_CANCEL_ROUNDS
+
+        def cancel() -> None:
+            nonlocal rounds
+            self._force_cancel(task, rounds)
+            rounds = min(2 * rounds, FORCED_CANCEL_ROUNDS_MAX)
+
+        return partial(self.soon, cancel)
 
     def _force_cancel(self, task: asyncio.Task[Any], rounds: int) -> None:
         if task.cancel() and rounds > 1:

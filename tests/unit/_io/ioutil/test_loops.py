@@ -280,3 +280,23 @@ def test_a_script_whose_loop_was_stopped_is_not_resumed(monkeypatch: pytest.Monk
         owners[0].resume_for(lambda: asyncio.sleep(0))
         assert not task.done()
     assert steps == []
+
+
+def test_forced_cancellations_end_a_loop_around_wait_for_that_rarely_waits():
+    """Python 3.11 drops every cancellation that arrives while a batch lasts."""
+    batch, cancellers, done = 500, [], []
+
+    async def fetch():
+        if len(done) % batch == batch - 1:
+            for _ in range(5):
+                await asyncio.sleep(0)
+
+    async def consume():
+        cancellers.append(current_loop().forced_canceller())
+        while len(done) < 20 * batch:
+            if len(done) % batch == 1:
+                cancellers[0]()
+            done.append(await asyncio.wait_for(fetch(), 60))
+
+    with pytest.raises(asyncio.CancelledError):
+        asyncio.run(consume())
