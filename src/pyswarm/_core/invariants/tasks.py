@@ -202,7 +202,8 @@ def _check_payloads_deleted(
 
 def _check_history_limit(view: Reader) -> Iterator[Violation]:
     """Check that no slot keeps more tasks, including the running task, than the history limit. A
-    predecessor of a task that has not run yet does not count."""
+    predecessor of a task that has not run yet does not count, and neither does the latest task that
+    an unfinished update has left in a slot."""
     limit = view.swarm.spec.task_history_retention_limit
     for service in view.services():
         if isinstance(service.spec.mode, (ReplicatedJob, GlobalJob)) or limit < 0:
@@ -213,8 +214,13 @@ def _check_history_limit(view: Reader) -> Iterator[Violation]:
         tasks = list(view.tasks_of_service(service.id))
         waiting = (t for t in tasks if t.desired_state <= TaskState.RUNNING and not t.running_at)
         being_replaced = [id for task in waiting for id in (task.replaces, task.incumbent)]
+        latest: dict[Slot, Task] = {}
+        if service.update_status is not None and service.update_status.state.is_under_way:
+            updated = (task for task in tasks if task.origin is TaskOrigin.UPDATED)
+            latest = {_slot(task): task for task in sorted(updated, key=lambda t: t.created_at)}
+        left = [task.id for task in latest.values() if task.desired_state > TaskState.RUNNING]
         for task in tasks:
-            if task.id not in being_replaced:
+            if task.id not in being_replaced and task.id not in left:
                 slots[_slot(task)] = slots.get(_slot(task), 0) + 1
         for slot, count in slots.items():
             if count > max(maximum, 1):

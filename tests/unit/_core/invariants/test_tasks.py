@@ -154,6 +154,17 @@ def test_final_service_state_is_checked() -> None:
     assert isinstance(moved.spec.mode, Replicated)
 
 
+def test_only_an_unfinished_update_keeps_its_latest_task_beyond_the_history_limit() -> None:
+    service = a_service()
+    running = a_task("t1", service, node_id="n1", state=TaskState.RUNNING)
+    failed = {"state": TaskState.FAILED, "desired_state": TaskState.SHUTDOWN}
+    ended = [a_task(f"e{n}", service, origin=TaskOrigin.UPDATED, **failed) for n in range(3)]
+    finished = replace(service, update_status=None)
+    assert check_lifecycles(a_store(service, running, *ended[:2]), []) == []
+    for store in a_store(service, running, *ended), a_store(finished, running, *ended[:2]):
+        assert [found.invariant for found in check_lifecycles(store, [])] == ["history"]
+
+
 def test_updating_more_slots_than_approved_is_detected() -> None:
     for after, resumed_at, found in ((1, 0.0, 1), (2, 0.0, 0), (1, 30.0, 0)):
         service = a_service()
