@@ -790,6 +790,7 @@ async def run_node(
     clock: Clock | None = None,
     entropy: Entropy = system_entropy,
     observer: Observer | None = None,
+    passes_executor_on: bool = False,
 ) -> AsyncIterator[RunningNode]:
     """Run a node in this trio loop; leaving the block stops it cleanly."""
     node = RunningNode(
@@ -801,6 +802,7 @@ async def run_node(
         entropy=entropy,
         observer=observer,
     )
+    node.passes_executor_on = passes_executor_on  # the first message can refuse the disk
     async with trio.open_nursery() as nursery:
         # ``nursery.start`` would ignore a cancellation, since the node is shielded.
         nursery.start_soon(node.run, executor)

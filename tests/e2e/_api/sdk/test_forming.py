@@ -281,6 +281,30 @@ async def test_an_unlisted_replica_gets_no_vote_and_its_copy_is_detected(tmp_pat
         assert group.running[1].node_id in str(error)
 
 
+@pytest.mark.long
+async def test_a_disk_that_is_refused_at_once_leaves_the_executor_to_the_successor(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    wait = forming.ReplicaStartup.wait
+
+    async def wait_after_the_refusal(startup, member):
+        await member.node.ended.wait()
+        await wait(startup, member)
+
+    async with replicas(tmp_path, 3) as group:
+        await group.start(0, 1, 2)
+        await group.stop(2)
+        shutil.copytree(tmp_path / "2", tmp_path / "old")
+        await group.start(2)
+        await group.running[2].configs.create("later", b"x")
+        await group.stop(2)
+        shutil.rmtree(tmp_path / "2")
+        (tmp_path / "old").rename(tmp_path / "2")
+        monkeypatch.setattr(forming.ReplicaStartup, "wait", wait_after_the_refusal)
+        await group.start(2)
+        assert (tmp_path / "2" / "set-aside-1").exists()
+
+
 async def test_the_proof_is_bound_to_the_tls_session(tmp_path: Path) -> None:
     """A proxy that terminates TLS reads neither the secret nor a token, and gets nobody in."""
     now = time.time()

@@ -267,7 +267,6 @@ class ReplicaStartup:
         supervisor.attach(send)
         member.rescuer = Rescuer(supervisor, self._drive, node.backup)
         node.rejoin_progress = lambda: self._startup.reason.message
-        node.passes_executor_on = self.settings.executor is not None
         async with trio.open_nursery() as nursery:
             nursery.start_soon(ClientServer(member, self._peers.keys).run)
             watch = supervisor.watch(anchors, partial(setattr, node, "peer_problem"))

@@ -106,6 +106,7 @@ async def running(settings: Settings, prepare: Prepare, wait: Wait) -> AsyncIter
 async def run_prepared(settings: Settings, prepared: PreparedNode) -> AsyncIterator[Member]:
     """Run a prepared node with its background tasks for the duration of the block."""
     stream: BackupStream | None = None
+    is_replica = isinstance(prepared.network, NodeNetwork) and bool(prepared.network.secret_keys)
     try:
         restore_commit_hint(prepared.machine, prepared.disk)
         async with (
@@ -117,6 +118,7 @@ async def run_prepared(settings: Settings, prepared: PreparedNode) -> AsyncItera
                 executor=prepared.executor,
                 entropy=system_entropy if virtual_clock() is None else loop_entropy,
                 observer=settings.observer,
+                passes_executor_on=is_replica and settings.executor is not None,
             ) as node,
             trio.open_nursery() as nursery,
         ):
@@ -136,8 +138,7 @@ async def run_prepared(settings: Settings, prepared: PreparedNode) -> AsyncItera
                 node_tasks.start_soon(stream.run)
                 nursery.start_soon(stream.follow)
             member = Member(node, trio_loop(), nursery, prepared.disk)
-            is_replica = isinstance(prepared.network, NodeNetwork) and prepared.network.secret_keys
-            node_tasks.start_soon(serve_limited_callers, member, bool(is_replica))
+            node_tasks.start_soon(serve_limited_callers, member, is_replica)
             try:
                 yield member
             finally:
