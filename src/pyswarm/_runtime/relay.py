@@ -30,7 +30,6 @@ ARRIVALS_MAX = 4096  # the most new streams that wait to be accepted; further on
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class FromTask:
     """A chunk with its ``sequence`` number, or only the number of the last chunk that was ``read``.
     The first chunk of a stream is the id of the task."""
@@ -43,7 +42,6 @@ class FromTask:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class ToTask:
     """The same in the other direction. It has its own class, because only managers may send it."""
 

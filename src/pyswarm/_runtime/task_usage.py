@@ -3,8 +3,6 @@ rest of the runtime."""
 
 from __future__ import annotations
 
-import attrs
-
 from pyswarm._base.exports import exported_by
 from pyswarm.model.serializable import Serializable
 from pyswarm.model.value import value
@@ -12,7 +10,6 @@ from pyswarm.model.value import value
 
 @exported_by("pyswarm")
 @value
-@attrs.frozen(weakref_slot=False)
 class TaskUsage(Serializable):
     """The resources that a task uses."""
 

@@ -28,7 +28,6 @@ USAGE_FORMAT = 2  # the first format whose nodes answer usage requests
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class UsageRequest:
     """A manager's request for the usage of these tasks. The response repeats ``number``."""
 
@@ -37,7 +36,6 @@ class UsageRequest:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class UsageResponse:
     """A node's answer, without the tasks that are not running."""
 

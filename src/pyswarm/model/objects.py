@@ -52,7 +52,6 @@ NO_READING = "configured logging driver does not support reading"
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class Sealed:
     """An encrypted payload, as in store, log and snapshots.
 
@@ -68,7 +67,6 @@ class Sealed:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class NetworkAttachment:
     """A network that a task is attached to."""
 
@@ -81,7 +79,6 @@ class NetworkAttachment:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class VirtualIP:
     """A service's address on a network."""
 
@@ -92,7 +89,6 @@ class VirtualIP:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class Endpoint:
     """The ports and virtual IPs that were allocated to a service."""
 
@@ -105,7 +101,6 @@ class Endpoint:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class UpdateStatus:
     """The state of a service's rolling update.
 
@@ -128,7 +123,6 @@ class UpdateStatus:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class RolledBackSpec:
     """The spec that a service was last rolled back from."""
 
@@ -143,7 +137,6 @@ class RolledBackSpec:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class JobStatus:
     """The current iteration of a job, and when it began (Unix time; 0 for a job on a schedule that
     has not run yet)."""
@@ -158,7 +151,6 @@ class JobStatus:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class Service(Serializable):
     """A service: its current spec, its previous spec for a rollback, and the state of both."""
 
@@ -211,7 +203,6 @@ class Service(Serializable):
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class TaskStatus(Serializable):
     """The observed state of a task."""
 
@@ -234,7 +225,6 @@ class TaskStatus(Serializable):
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class Failure:
     """A failure of a task on a node, at the cluster time ``at``."""
 
@@ -244,7 +234,6 @@ class Failure:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class KeptRoom:
     """The resources and host ports that a slot's earlier task ``task_id`` held on a node."""
 
@@ -256,7 +245,6 @@ class KeptRoom:
 
 
 @trusted_value
-@attrs.frozen(weakref_slot=False)
 class Task(Serializable):
     """One attempt to run a replica of a service. A task that ends is replaced, never restarted.
 
@@ -400,7 +388,6 @@ class Task(Serializable):
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class Plugin:
     """A plugin of an engine; ``type`` is Volume, Network or Log."""
 
@@ -409,7 +396,6 @@ class Plugin:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class CSINode:
     """A CSI plugin on a node: the plugin's id for the node, the limit of volumes (0: none), and the
     node's topology as segments by key."""
@@ -428,7 +414,6 @@ PROBLEM_LABEL = "pyswarm.problem"
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class NodeDescription:
     """A node's report about itself."""
 
@@ -455,7 +440,6 @@ class NodeDescription:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class ManagerStatus:
     """A manager as a Raft member. Leadership and reachability are not stored; they are only added
     to API responses."""
@@ -468,7 +452,6 @@ class ManagerStatus:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class Node(Serializable):
     """A member of the swarm."""
 
@@ -530,7 +513,6 @@ ENCRYPTED_OPTION = "encrypted"
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class Network(Serializable):
     """A network, with what was allocated to it."""
 
@@ -567,7 +549,6 @@ class Network(Serializable):
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class Predecessors:
     """The earlier versions of a secret or config, which rotations have replaced."""
 
@@ -581,7 +562,6 @@ class Predecessors:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class Secret(Serializable):
     """A secret. Only the tasks that use it can read its payload."""
 
@@ -612,7 +592,6 @@ class Secret(Serializable):
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class Config(Serializable):
     """A config. Whoever may read configs can read its payload."""
 
@@ -641,7 +620,6 @@ class Config(Serializable):
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class SealingKey:
     """A key that seals payloads; the encryption of the log protects it."""
 
@@ -650,7 +628,6 @@ class SealingKey:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class Swarm(Serializable):
     """The settings and state of the whole swarm; there is one such object."""
 
@@ -736,7 +713,6 @@ class Swarm(Serializable):
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class VolumePublishStatus:
     """The state of publishing a cluster volume on a node."""
 
@@ -747,7 +723,6 @@ class VolumePublishStatus:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class Volume(Serializable):
     """A CSI cluster volume, and the nodes it is published on."""
 
@@ -765,7 +740,6 @@ class Volume(Serializable):
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class Extension(Serializable):
     """A kind of custom objects, which :class:`Resource` holds."""
 
@@ -786,7 +760,6 @@ class Extension(Serializable):
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class Resource(Serializable):
     """A custom object."""
 
@@ -834,7 +807,6 @@ class Resource(Serializable):
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class Lock(Serializable):
     """One caller's claim on a lock: the caller either holds the lock or waits for it."""
 
@@ -886,7 +858,6 @@ class Lock(Serializable):
 
 
 @trusted_value
-@attrs.frozen(weakref_slot=False)
 class RequestRecord(Serializable):
     """The record of an applied request, which is kept for 10 minutes to recognise a retry.
 

@@ -89,7 +89,6 @@ __all__ = [
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class CreateService:
     """Create a service. Its first tasks wait for the conditions in ``after``, each given as (name
     of a service, condition)."""
@@ -100,7 +99,6 @@ class CreateService:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class UpdateService:
     """Change a service. ``rollback`` returns to the previous spec, ``resume`` lets a paused update
     continue; both ignore ``spec``."""
@@ -120,7 +118,6 @@ class UpdateService:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class RemoveService:
     """Remove a service and stop its tasks."""
 
@@ -128,7 +125,6 @@ class RemoveService:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class CreateNetwork:
     """Create a network."""
 
@@ -137,7 +133,6 @@ class CreateNetwork:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class RemoveNetwork:
     """Remove a network that no service uses."""
 
@@ -145,7 +140,6 @@ class RemoveNetwork:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class CreateSecret:
     """Create a secret. The size of ``payload`` must be checked before it is sealed; it is None with
     a secret driver."""
@@ -161,7 +155,6 @@ class CreateSecret:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class UpdateSecret:
     """Change a secret's labels or name. The only new name allowed is the secret's ``version_of``.
     If another secret has that name, the two secrets swap names."""
@@ -174,7 +167,6 @@ class UpdateSecret:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class RemoveSecret:
     """Remove a secret that no service uses."""
 
@@ -182,7 +174,6 @@ class RemoveSecret:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class CreateConfig:
     """Create a config with a sealed payload."""
 
@@ -194,7 +185,6 @@ class CreateConfig:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class UpdateConfig_:
     """Like :class:`UpdateSecret`, for a config. The underscore distinguishes it from
     ``UpdateConfig``, the settings of rolling updates."""
@@ -206,7 +196,6 @@ class UpdateConfig_:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class RemoveConfig:
     """Remove a config that no service uses."""
 
@@ -214,7 +203,6 @@ class RemoveConfig:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class CreateVolume:
     """Create a cluster volume."""
 
@@ -223,7 +211,6 @@ class CreateVolume:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class UpdateVolume:
     """Replace the spec of a cluster volume."""
 
@@ -233,7 +220,6 @@ class UpdateVolume:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class RemoveVolume:
     """Remove a cluster volume."""
 
@@ -242,7 +228,6 @@ class RemoveVolume:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class CreateExtension:
     """Register a kind of custom objects."""
 
@@ -251,7 +236,6 @@ class CreateExtension:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class RemoveExtension:
     """Remove a kind of custom objects."""
 
@@ -259,7 +243,6 @@ class RemoveExtension:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class CreateResource:
     """Create a custom object of a registered kind."""
 
@@ -268,7 +251,6 @@ class CreateResource:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class UpdateResource:
     """Replace the spec of a custom object."""
 
@@ -278,7 +260,6 @@ class UpdateResource:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class RemoveResource:
     """Remove a custom object."""
 
@@ -286,7 +267,6 @@ class RemoveResource:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class CreateObject:
     """Create an object of an application's own kind; ``payload`` is its spec as JSON."""
 
@@ -304,7 +284,6 @@ PERMANENT = -1.0  # the `ttl` of an update after which the object no longer expi
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class UpdateObject:
     """Replace the spec and labels of an object, if it still has this ``generation``."""
 
@@ -324,7 +303,6 @@ class UpdateObject:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class RemoveObject:
     """Remove an object that has this ``generation`` (0: any). ``force`` skips its finalizer."""
 
@@ -336,7 +314,6 @@ class RemoveObject:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class SetFinalizer:
     """Set whether removed objects of a kind wait for their controller."""
 
@@ -346,7 +323,6 @@ class SetFinalizer:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class RecordOutcomes:
     """Store the results of a controller's calls, as (id, observed generation, status, error)."""
 
@@ -356,7 +332,6 @@ class RecordOutcomes:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class UpdateNode:
     """Replace the spec of a node."""
 
@@ -366,7 +341,6 @@ class UpdateNode:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class RemoveNode:
     """Remove a node. With ``force``, it is removed even if it is not down."""
 
@@ -375,7 +349,6 @@ class RemoveNode:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class UpdateSwarm:
     """Change the swarm's settings, and rotate to new tokens and keys. "" or None keeps the current
     token or key."""
@@ -396,7 +369,6 @@ class UpdateSwarm:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class RemoveTask:
     """Remove one task."""
 
@@ -404,7 +376,6 @@ class RemoveTask:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class MoveTasks:
     """Move tasks, as (task id, node id). Tasks that can no longer move are skipped."""
 
@@ -412,7 +383,6 @@ class MoveTasks:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class JoinNode:
     """Add a node to the swarm; its join token decides the role."""
 
@@ -425,7 +395,6 @@ class JoinNode:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class LeaveNode:
     """Remove the calling node from the swarm. For a manager this needs ``force``."""
 
@@ -434,7 +403,6 @@ class LeaveNode:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class AcquireLock:
     """Take the lock ``name``. If it is held, join its queue, or fail unless ``wait`` is set.
 
@@ -454,7 +422,6 @@ class AcquireLock:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class RenewLock:
     """Extend the lease of a lock's holder or waiter, and update these two fields of its lock. A
     singleton that began before the swarm moved to format 7 could not say what it is then."""
@@ -465,7 +432,6 @@ class RenewLock:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class ReleaseLock:
     """Release a lock, or leave its queue. ``error`` is the exception that ended a singleton.
 
@@ -478,7 +444,6 @@ class ReleaseLock:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class ReleasePartitions:
     """Release some partitions of the holder ``id``, each given with its token, and replace the list
     of those that it declines. ``failures`` has the exception of each partition whose function has
@@ -492,7 +457,6 @@ class ReleasePartitions:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class CreateCredential:
     """Create a credential with limited rights. ``keys`` are the managers' keys for it."""
 
@@ -502,7 +466,6 @@ class CreateCredential:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class RemoveCredential:
     """Remove a credential."""
 
@@ -529,7 +492,6 @@ Step = (
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class Together:
     """A batch of requests that are applied in order and atomically, in one turn.
 
@@ -552,7 +514,6 @@ class Together:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class RegisterNode:
     """An agent opened a session: its description and address."""
 
@@ -563,7 +524,6 @@ class RegisterNode:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class RecordStatuses:
     """Task statuses reported by an agent, as (task id, status), the latest of each task."""
 
@@ -573,7 +533,6 @@ class RecordStatuses:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class SetNodeStates:
     """Node states that the leader observed, as (node id, state, message)."""
 
@@ -583,7 +542,6 @@ class SetNodeStates:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class AssignSubnets:
     """A custom IPAM driver has leased these subnets to a network, or has failed with ``error``."""
 
@@ -593,7 +551,6 @@ class AssignSubnets:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class SubnetsReleased:
     """A custom IPAM driver has released the subnets of a removed network."""
 
@@ -601,7 +558,6 @@ class SubnetsReleased:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class SetAttachments:
     """Attach the stand-alone container in ``spec.attachment`` to ``spec.networks``, and detach it
     from all others. Every node, even a worker, may request this for its own containers."""
@@ -660,7 +616,6 @@ Body = UserBody | InternalBody
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class Fence:
     """The condition that the lock ``name`` is still held under ``token``."""
 
@@ -671,7 +626,6 @@ class Fence:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class RequestScope:
     """The conditions on every request of a ``lease.cluster``: the ``fences`` that must hold in its
     turn, and the ``owner`` of the objects that it creates."""
@@ -683,7 +637,6 @@ class RequestScope:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class Request:
     """A command with its id, which a retry repeats, and its caller (None: this process)."""
 

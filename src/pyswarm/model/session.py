@@ -57,7 +57,6 @@ restarts, in Base64."""
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class ManagerAddress:
     """The node id and address of a manager."""
 
@@ -66,7 +65,6 @@ class ManagerAddress:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class Trust:
     """The root certificates to trust, in PEM format, and the nodes to reject.
 
@@ -95,7 +93,6 @@ class Trust:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class Plain:
     """A decrypted payload, on its way to the one node that needs it; never stored or shown."""
 
@@ -103,7 +100,6 @@ class Plain:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class Driven:
     """A payload that a custom driver provides on demand. The leader's runtime asks the driver
     before it sends the message. ``task_id`` is the first task on the node that needs it."""
@@ -114,7 +110,6 @@ class Driven:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class Dependency:
     """A secret or config (``kind``) that a task on this node refers to.
 
@@ -132,7 +127,6 @@ class Dependency:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class OpenSession:
     """An agent's request for a session. ``session_id`` is the id of its last session, or "" the
     first time. A manager also states the ``position`` of its state in the swarm's history."""
@@ -143,7 +137,6 @@ class OpenSession:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class Heartbeat:
     """An agent's heartbeat. While assignments arrive in parts, ``received`` is the sequence number
     of the last part, and requests the next part."""
@@ -153,7 +146,6 @@ class Heartbeat:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class ReportStatus:
     """An agent's report of the latest status of each changed task, with at most 1024 in a
     message."""
@@ -164,7 +156,6 @@ class ReportStatus:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class SessionOpened:
     """The leader's confirmation that a session is open. ``networks`` are the networks that the node
     is attached to."""
@@ -180,7 +171,6 @@ class SessionOpened:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class SessionRefused:
     """A refusal of a session, or the notice that it has ended. The agent then asks ``leader_addr``
     if it is given, and otherwise any manager."""
@@ -192,7 +182,6 @@ class SessionRefused:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class HeartbeatAnswer:
     """The leader's answer to a heartbeat. ``sequence`` is the number of the last assignments sent,
     and ``changes`` is the number of the last ``SessionChanged``. If the agent has not received one
@@ -205,7 +194,6 @@ class HeartbeatAnswer:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class SessionChanged:
     """The node's own object, its networks, the list of managers or the trusted roots changed.
     ``number`` counts these messages from 1."""
@@ -219,7 +207,6 @@ class SessionChanged:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class Frontend:
     """A service with ports that every node publishes. With ``proxy_protocol``, its tasks get the
     client's address by PROXY protocol v2."""
@@ -231,7 +218,6 @@ class Frontend:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class Backend:
     """A task that accepts connections for its service. ``ports`` are the ports that it was created
     with, and ``addr`` is the address of its node."""
@@ -244,7 +230,6 @@ class Backend:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class Traffic:
     """The routing mesh's table, from which a node forwards connections: all of it (``full``), or
     the changes."""
@@ -257,7 +242,6 @@ class Traffic:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class NetworkService:
     """A service on a network. ``address`` is its virtual IP there, or "" if it has no virtual
     IP."""
@@ -274,7 +258,6 @@ WIDE = "*"
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class NetworkMember:
     """The owner of ``addresses`` on a network: a task, or a node, for its load balancer.
 
@@ -305,7 +288,6 @@ def is_loopback(host: str) -> bool:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class NetworkNews:
     """An update about one network for the nodes whose tasks use it: its full state, or the changes.
 
@@ -325,7 +307,6 @@ class NetworkNews:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class Assignments:
     """The tasks of this node with their dependencies: all of them, or the changes. ``traffic`` is
     the same for every node; it is None without changes. ``networks`` has the updates for the
@@ -345,7 +326,6 @@ class Assignments:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class StatusRecorded:
     """The leader's acknowledgement of a report of task states."""
 

@@ -11,7 +11,6 @@ DEMOTIONS_FORMAT = 6  # the format that introduced ``Swarm.demoted``
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class TLSInfo:
     """The root that a node trusts (PEM), and its certificate's issuer (subject and key, DER)."""
 
@@ -21,7 +20,6 @@ class TLSInfo:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class Certificate:
     """The renewal of a node's certificate: ``status`` is ``rotate`` while the node is to renew it,
     then ``issued``. A node that was never asked to renew has no such object. The certificate itself
@@ -33,7 +31,6 @@ class Certificate:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class RootRotation:
     """The next root certificate, during a rotation in which every node renews its certificate.
 
@@ -53,7 +50,6 @@ class RootRotation:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class RootCAState:
     """The swarm's root certificate, its key (empty if an external CA has it), the join tokens, and
     the rotation in progress, if any. The issuer is given as subject and public key, in DER."""
@@ -96,7 +92,6 @@ class RootCAState:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class RevokedCertificate:
     """A removed node, whose certificate is refused until it expires (Unix time)."""
 
@@ -105,7 +100,6 @@ class RevokedCertificate:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class Demotion:
     """A former manager, whose earlier certificates give only the rights of a worker."""
 

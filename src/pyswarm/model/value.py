@@ -8,10 +8,10 @@ The checks follow from the annotations of the fields. A constructor
   (``"stop-first"``), a path to a string, an integer to a duration in seconds.
 
 Specs are plain attrs classes that derive from :class:`Spec`. Objects, requests and messages are
-created for every task and every heartbeat, so ``@value`` (above ``@attrs.frozen``) replaces their
-constructor by generated code: a check is one comparison of classes, and the fields are set on the
-mutable twin (see :mod:`pyswarm.model.codegen`). ``@trusted_value`` omits the checks, but still
-freezes mappings.
+created for every task and every heartbeat, so ``@value`` is an ``@attrs.frozen`` whose constructor
+is generated code: a check is one comparison of classes, and the fields are set on the mutable twin
+(see :mod:`pyswarm.model.codegen`). ``@trusted_value``, for classes that only pyswarm instantiates,
+omits the checks, but still freezes mappings.
 
 A field can have further rules as metadata: ``at_least(0, "Docker's message")``. Rules for several
 fields together are in :mod:`pyswarm.model.validate`.
@@ -23,10 +23,10 @@ import types
 import typing
 from collections.abc import Callable, Mapping
 from enum import Enum, IntEnum
-from functools import cache, wraps
+from functools import cache, partial, wraps
 from math import isfinite
 from os import PathLike
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import attrs
 
@@ -37,7 +37,6 @@ from pyswarm.model.serializable import Serializable
 from pyswarm.model.states import UNKNOWN_WORDS
 from pyswarm.model.strings import go_quote
 
-T = TypeVar("T")
 Convert = Callable[[Any], Any]
 
 INT_MAX = 2**63 - 1  # integers have 64 bits in the log and in messages
@@ -73,16 +72,6 @@ def _field_checks(cls: Any) -> tuple[tuple[str, object, type | None, Convert], .
             exact = None
         checks.append((field.name, field.default, exact, _field_converter(cls, field, hint)))
     return tuple(checks)
-
-
-def value(cls: type[T]) -> type[T]:
-    """Give a frequently created class a fast constructor that checks types."""
-    return _prepare(cls, checked=True)
-
-
-def trusted_value(cls: type[T]) -> type[T]:
-    """Decorate a class that only pyswarm instantiates: its constructor does not check types."""
-    return _prepare(cls, checked=False)
 
 
 def at_least(limit: int, sentence: str = "") -> dict[str, Any]:
@@ -132,22 +121,31 @@ def since(format: int) -> dict[str, Any]:
     return {"since": format}
 
 
-def _prepare(cls: type[T], *, checked: bool) -> type[T]:
+def _value_class(declared: type, *, checked: bool) -> Any:
+    cls: Any = attrs.frozen(declared, weakref_slot=False)
+
     @wraps(cls.__init__)  # the generated constructor has the same signature
     def first_init(self: Any, *args: Any, **kwargs: Any) -> None:
-        init = wraps(first_init)(_constructor(cls, checked))
-        setattr(cls, "__init__", init)  # noqa: B010
-        init(self, *args, **kwargs)
+        cls.__init__ = wraps(first_init)(_constructor(cls, checked))
+        cls.__init__(self, *args, **kwargs)
 
     def first_eq(self: Any, other: Any) -> Any:
-        eq = _equality(cls)
-        setattr(cls, "__eq__", eq)  # noqa: B010
-        return eq(self, other)
+        cls.__eq__ = _equality(cls)
+        return cls.__eq__(self, other)
 
-    setattr(cls, "__init__", first_init)  # noqa: B010
-    setattr(cls, "__eq__", first_eq)  # noqa: B010
-    setattr(cls, "__repr__", value_repr)  # noqa: B010
+    cls.__init__ = first_init
+    cls.__eq__ = first_eq
+    cls.__repr__ = value_repr
     return cls
+
+
+if TYPE_CHECKING:  # type checkers know attrs classes by the decorator's original name
+    from attrs import frozen as trusted_value, frozen as value
+
+    __all__ = ["trusted_value", "value"]
+else:
+    value = partial(_value_class, checked=True)
+    trusted_value = partial(_value_class, checked=False)
 
 
 def value_repr(self: Any) -> str:

@@ -13,7 +13,6 @@ WHOLE = -1
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class WorkFailure:
     """A series of failures of one function. Times are seconds since the epoch."""
 
@@ -30,7 +29,6 @@ class WorkFailure:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class WorkRecord:
     """The trouble of the work under the lock ``name``. It outlasts the lock's holders."""
 

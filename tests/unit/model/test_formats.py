@@ -13,14 +13,12 @@ from pyswarm.model.value import since, value
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class Inner:
     name: str
     colour: str = attrs.field(default="", metadata=since(FORMAT))
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class Outer:
     first: Inner
     others: tuple[Inner, ...] = ()

@@ -22,7 +22,6 @@ def earlier(one: float | None, other: float) -> float:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class ClockReading:
     """A reading of cluster time that one manager sends to another.
 

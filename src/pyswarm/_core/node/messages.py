@@ -41,7 +41,6 @@ class ForwardRequest:
 
 
 @value
-@frozen(weakref_slot=False)
 class AttachmentRequest:
     """A worker's request about one of its containers. It needs no id, because it is idempotent."""
 
@@ -50,7 +49,6 @@ class AttachmentRequest:
 
 
 @value
-@frozen(weakref_slot=False)
 class StopNotice:
     """A worker announces that it stops. Any manager passes the notice on to the leader."""
 
@@ -61,7 +59,6 @@ class StopNotice:
 
 
 @value
-@frozen(weakref_slot=False)
 class ManagerCheck:
     """The leader's request to compare clocks and states; see :mod:`pyswarm._core.node.checks`.
 
@@ -80,7 +77,6 @@ class ManagerCheck:
 
 
 @value
-@frozen(weakref_slot=False)
 class ManagerReport:
     """A member's answer to a ``ManagerCheck``, with its wall clock and, once computed, its
     digest. For a leader that has just started, ``reading`` is the member's cluster time."""
@@ -94,7 +90,6 @@ class ManagerReport:
 
 
 @value
-@frozen(weakref_slot=False)
 class HasLeader:
     """A member's answer to a pre-vote that Raft ignores, because the member hears from a leader.
     The candidate then knows that only its own link has failed. The leader also sends this, with
@@ -113,7 +108,6 @@ class ForwardReply:
 
 
 @value
-@frozen(weakref_slot=False)
 class JoinRequest:
     """A new node asks to join, with its token.
 
@@ -130,7 +124,6 @@ class JoinRequest:
 
 
 @value
-@frozen(weakref_slot=False)
 class JoinReply:
     """The new node's identity, or a ``SwarmError`` in ``error``.
 

@@ -25,7 +25,6 @@ from pyswarm.model.value import value
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class Hello:
     """The first message of each side: its listening address ("" if it does not listen)."""
 
@@ -34,13 +33,11 @@ class Hello:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class Ping:
     """Shows that the sender is alive."""
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class RootRequest:
     """Asks for the swarm's root certificate, and also for the manager's time if ``with_time`` is
     set.
@@ -52,7 +49,6 @@ class RootRequest:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class RootResponse:
     """The root certificates (PEM) and the manager's time (epoch seconds, or 0)."""
 
@@ -61,7 +57,6 @@ class RootResponse:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class CertificateRequest:
     """A member's request for its next certificate, for a new key."""
 
@@ -70,7 +65,6 @@ class CertificateRequest:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class ExpiredCertificateRequest:
     """A request for a new certificate, signed (``proof``) with the key of the expired ``chain``."""
 
@@ -80,7 +74,6 @@ class ExpiredCertificateRequest:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class CertificateResponse:
     """The next certificate for the node's current role, with the swarm's roots, or an error.
     ``coming`` is the next root during a rotation."""
@@ -94,7 +87,6 @@ class CertificateResponse:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class FormOpen:
     """Begins the exchange of :mod:`.forming`."""
 
@@ -102,7 +94,6 @@ class FormOpen:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class FormChallenge:
     """The peer's nonce, which is empty if its node was not started with ``Cluster.form``."""
 
@@ -111,7 +102,6 @@ class FormChallenge:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class FormQuestion:
     """A question, with one proof for each secret that the caller has."""
 
@@ -120,7 +110,6 @@ class FormQuestion:
 
 
 @value
-@attrs.frozen(weakref_slot=False)
 class FormAnswer:
     """The answer with its proof. Both are empty if the caller proved no secret."""
 
