@@ -23,7 +23,7 @@ import trio
 import harness
 from harness import Row, row
 from harness.processes import command, memory_bytes, raise_open_files_limit
-from pyswarm import Cluster
+from pyswarm import Cluster, TlsNetwork
 from pyswarm._base.env import Rng
 from pyswarm._core.agent import (
     Agent,
@@ -37,7 +37,6 @@ from pyswarm._core.agent import (
     ToManager,
 )
 from pyswarm._core.node.messages import JoinReply, JoinRequest
-from pyswarm._runtime import TlsNetwork
 from pyswarm._runtime.tls import joining
 from pyswarm._runtime.tls.credentials import Credentials, joining_context
 from pyswarm.ca import JoinToken

@@ -26,9 +26,8 @@ import trio
 import harness
 from harness import Row, row
 from harness.processes import Child, answer
-from pyswarm import Cluster
+from pyswarm import Cluster, TlsNetwork
 from pyswarm._core.agent import TaskContext
-from pyswarm._runtime import TlsNetwork
 from pyswarm.errors import SwarmError
 from pyswarm.executors import CallableExecutor
 

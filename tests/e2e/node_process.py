@@ -18,8 +18,7 @@ import trio
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from pyswarm import Cluster
-from pyswarm._runtime import TlsNetwork
+from pyswarm import Cluster, TlsNetwork
 from pyswarm.errors import SwarmError
 from support.swarms import executor
 

@@ -10,9 +10,8 @@ from typing import Any
 
 import trio
 
-from pyswarm import Cluster
+from pyswarm import Cluster, MemoryNetwork
 from pyswarm._core.agent import TaskContext
-from pyswarm._runtime import MemoryNetwork
 from pyswarm.executors import CallableExecutor
 
 WAIT_S = 100.0  # only catches hangs: far longer than any wait on a busy machine

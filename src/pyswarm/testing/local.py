@@ -54,8 +54,7 @@ from pyswarm._io.ioutil.startable import Closeable, HostedBlock, Startable
 from pyswarm._io.ioutil.virtual_process import adopting_tasks, current_process
 from pyswarm._io.ioutil.virtual_threads import VirtualBlock
 from pyswarm._io.ioutil.waiter import checked_timeout
-from pyswarm._runtime import MemoryNetwork
-from pyswarm._runtime.network import Transport
+from pyswarm._runtime.network import MemoryNetwork, Transport
 from pyswarm.cluster import Cluster
 from pyswarm.errors import (
     DeadlineExceeded,

@@ -8,9 +8,8 @@ from typing import Any
 
 import pytest
 
-from pyswarm import Cluster
+from pyswarm import Cluster, TlsNetwork
 from pyswarm._io.ioutil import addresses
-from pyswarm._runtime import TlsNetwork
 from pyswarm.errors import ManagerMoved
 from support.swarms import WAIT_S, executor, until
 

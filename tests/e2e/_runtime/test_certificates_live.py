@@ -11,11 +11,10 @@ import attrs
 import pytest
 import trio
 
-from pyswarm import Cluster, blocking
+from pyswarm import Cluster, MemoryNetwork, TlsNetwork, blocking
 from pyswarm._api.sdk import Converged
 from pyswarm._core.node.messages import JoinRequest
 from pyswarm._io.ioutil.clock import SystemClock
-from pyswarm._runtime import MemoryNetwork, TlsNetwork
 from pyswarm._runtime.node_disk import open_disk
 from pyswarm._runtime.tls import Credentials, SigningRequest, joining
 from pyswarm.ca import FingerprintMismatch, RootCA

@@ -7,9 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from pyswarm import Cluster
+from pyswarm import Cluster, MemoryNetwork
 from pyswarm._api.sdk import Position
-from pyswarm._runtime import MemoryNetwork
 from pyswarm._runtime.backup import verify
 from pyswarm.errors import Compacted, FailedPrecondition, InvalidArgument, Unavailable
 from pyswarm.model import NodeState, Role, TaskState

@@ -20,10 +20,9 @@ import msgpack
 import pytest
 import trio
 
-from pyswarm import Cluster
+from pyswarm import Cluster, TlsNetwork
 from pyswarm._core.node.messages import ForwardRequest, JoinRequest, RaftPacket
 from pyswarm._io.ioutil.shared_secret import unverified_context
-from pyswarm._runtime import TlsNetwork
 from pyswarm._runtime.tls import Credentials, connection, endpoint, frames, wire
 from pyswarm._runtime.tls.credentials import joining_context
 from pyswarm._runtime.tls.exchange import Hello, RootRequest, RootResponse

@@ -10,9 +10,8 @@ from typing import Any
 import pytest
 import trio
 
-from pyswarm import Cluster
+from pyswarm import Cluster, MemoryNetwork, TlsNetwork
 from pyswarm._api.sdk import Converged
-from pyswarm._runtime import MemoryNetwork, TlsNetwork
 from pyswarm.ca import FingerprintMismatch, RootCA
 from pyswarm.ca.token import JoinToken
 from pyswarm.errors import AlreadyExists, InvalidArgument, Unavailable

@@ -13,10 +13,9 @@ from typing import Any
 import pytest
 import trio
 
-from pyswarm import Cluster
+from pyswarm import Cluster, TlsNetwork
 from pyswarm._api.sdk.backends.local.departure import ManagerLeaves
 from pyswarm._core.node.messages import JoinRequest
-from pyswarm._runtime import TlsNetwork
 from pyswarm._runtime.tls import TlsEndpoint, connection, endpoint, joining
 from pyswarm._runtime.tls.exchange import CertificateRequest, CertificateResponse
 from pyswarm.ca import JoinToken, NodeCertificate

@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 import trio
 
-from pyswarm import Cluster
+from pyswarm import Cluster, MemoryNetwork, TlsNetwork
 from pyswarm._core.node.messages import JoinRequest
-from pyswarm._runtime import Counters, MemoryNetwork, TlsNetwork
+from pyswarm._io.ioutil.observe import Counters
 from pyswarm._runtime.tls import Credentials, TlsEndpoint, joining, renewer
 from pyswarm._runtime.tls.exchange import CertificateRequest
 from pyswarm.ca import JoinToken, renewal

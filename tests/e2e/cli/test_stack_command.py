@@ -11,9 +11,8 @@ import pytest
 import trio
 from click.testing import CliRunner, Result
 
-from pyswarm import Cluster, Daemon
+from pyswarm import Cluster, Daemon, MemoryNetwork
 from pyswarm._api.daemon import HostConfig, control, open_host
-from pyswarm._runtime import MemoryNetwork
 from pyswarm.cli.commands import pyswarm
 from support.swarms import executor
 

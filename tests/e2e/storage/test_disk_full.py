@@ -9,8 +9,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from pyswarm import Cluster
-from pyswarm._runtime import MemoryNetwork
+from pyswarm import Cluster, MemoryNetwork
 from pyswarm.errors import DeadlineExceeded, Unavailable
 from pyswarm.model import Request, TaskState, service_spec
 from pyswarm.model.requests import CreateService

@@ -11,8 +11,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from pyswarm import Cluster
-from pyswarm._runtime import MemoryNetwork
+from pyswarm import Cluster, MemoryNetwork
 from pyswarm.errors import FailedPrecondition
 from pyswarm.storage import (
     DamagedRecords,

@@ -15,7 +15,3 @@ The main modules, by subject:
   ``virtual_threads``, ``determinism``.
 - Errors and logs: ``errorgroups``, ``outcomes``, ``observe``.
 """
-
-from __future__ import annotations
-
-from pyswarm._io.ioutil.clock import SystemClock as SystemClock

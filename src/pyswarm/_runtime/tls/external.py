@@ -1,7 +1,7 @@
 """Signs nodes' certificates with the swarm's key, or through an external authority.
 
 An *external CA* is a function that the embedding program passes to every manager's
-:class:`~pyswarm._runtime.TlsNetwork`. The root's key is then not in the swarm: not in its log, on
+:class:`~pyswarm.TlsNetwork`. The root's key is then not in the swarm: not in its log, on
 its disks or in backups. The returned certificate is checked before a node gets it.
 """
 

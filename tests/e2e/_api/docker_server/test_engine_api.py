@@ -17,13 +17,13 @@ import pytest
 import trio
 from docker.errors import APIError
 
+from pyswarm import MemoryNetwork, TlsNetwork
 from pyswarm._api import sdk
 from pyswarm._api.daemon import Host, HostConfig, open_host
 from pyswarm._api.docker_server.server import Engine, serve
 from pyswarm._core.docker_api.host_operations import InitSwarm
 from pyswarm._core.docker_api.messages import Response
 from pyswarm._io.ioutil.listener import parse_address
-from pyswarm._runtime import MemoryNetwork, TlsNetwork
 from pyswarm.errors import AlreadyExists, InvalidArgument
 from support.swarms import executor, free_ports, until
 

@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from e2e.docker_cli import HAS_CLI, NEEDS_CLI
-from pyswarm import Caller, Cluster, InvalidArgument, PermissionDenied
+from pyswarm import Caller, Cluster, InvalidArgument, MemoryNetwork, PermissionDenied
 from pyswarm._api import sdk
 from pyswarm._api.daemon import HostConfig, open_host
 from pyswarm._api.docker_server import server
@@ -28,7 +28,6 @@ from pyswarm._io.docker_client import EngineAddress, EngineClient
 from pyswarm._io.docker_client.engine import EngineRefusal
 from pyswarm._io.ioutil import tls_server as tls
 from pyswarm._io.ioutil.listener import parse_address
-from pyswarm._runtime import MemoryNetwork
 from pyswarm.cli.commands import pyswarm
 from pyswarm.raft import RaftConfig
 from support.swarms import executor, free_ports, until

@@ -9,8 +9,7 @@ from typing import Any
 import pytest
 import trio
 
-from pyswarm import Cluster
-from pyswarm._runtime import MemoryNetwork
+from pyswarm import Cluster, MemoryNetwork
 from pyswarm.errors import InvalidArgument, Locked
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import FileDirectory, StorageLocked, WrongUnlockKey

@@ -13,11 +13,11 @@ import pytest
 import trio
 from click.testing import CliRunner
 
-from pyswarm import Cluster
+from pyswarm import Cluster, MemoryNetwork
 from pyswarm._api.daemon.host import HostConfig, open_host
 from pyswarm._api.sdk.backends.local.backup import restore
 from pyswarm._api.sdk.sources import read_payload
-from pyswarm._runtime import MemoryNetwork, commit_hint
+from pyswarm._runtime import commit_hint
 from pyswarm._runtime.backup import DamagedBackup, verify
 from pyswarm._runtime.node_disk import open_disk
 from pyswarm.cli.commands import pyswarm as command

@@ -7,10 +7,9 @@ from typing import Any
 
 import pytest
 
-from pyswarm import Cluster
+from pyswarm import Cluster, MemoryNetwork
 from pyswarm._core.node.calls import Barrier
 from pyswarm._core.node.whatif import Drain, Scale
-from pyswarm._runtime import MemoryNetwork
 from pyswarm.errors import (
     AlreadyExists,
     FailedPrecondition,

@@ -10,10 +10,9 @@ from typing import Any
 import pytest
 import trio
 
-from pyswarm import Cluster, ProcessExecutor
+from pyswarm import Cluster, MemoryNetwork, ProcessExecutor
 from pyswarm._api.sdk import Blocked, Converged, Failed
 from pyswarm._core.node.whatif import AddService, ChangeService, Drain, Lose, Remove, Scale
-from pyswarm._runtime import MemoryNetwork
 from pyswarm.errors import Compacted, DeadlineExceeded, FailedPrecondition, NotFound, Unavailable
 from pyswarm.executors import CallableExecutor
 from pyswarm.model import (

@@ -13,9 +13,8 @@ from typing import Any
 import pytest
 import trio
 
-from pyswarm import blocking
+from pyswarm import MemoryNetwork, blocking
 from pyswarm._api.sdk import Converged
-from pyswarm._runtime import MemoryNetwork
 from pyswarm.cluster import Cluster, run_in_asyncio
 from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.storage import MemoryDirectory

@@ -9,13 +9,12 @@ import docker
 import pytest
 import trio
 
-from pyswarm import AddService, Cluster, Daemon
+from pyswarm import AddService, Cluster, Daemon, MemoryNetwork
 from pyswarm._api.control import frames
 from pyswarm._api.daemon import HostConfig, control, open_host
 from pyswarm._api.docker_server.server import serve
 from pyswarm._api.sdk import jobs
 from pyswarm._core.node import batch
-from pyswarm._runtime import MemoryNetwork
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import (
     IPAMConfig,

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm import Cluster, blocking
-from pyswarm._runtime import MemoryNetwork
+from pyswarm import Cluster, MemoryNetwork, blocking
 from pyswarm.errors import NotFound, Unavailable
 from pyswarm.storage import MemoryDirectory
 from pyswarm.testing import LocalSwarm

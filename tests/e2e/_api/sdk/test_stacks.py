@@ -13,12 +13,11 @@ import attrs
 import pytest
 import trio
 
-from pyswarm import CallableExecutor, Cluster, Converged, Daemon, Failed, blocking
+from pyswarm import CallableExecutor, Cluster, Converged, Daemon, Failed, MemoryNetwork, blocking
 from pyswarm._api.daemon import HostConfig, control, open_host
 from pyswarm._base.document import Place
 from pyswarm._core.agent import TaskContext
 from pyswarm._io.registry import Credentials
-from pyswarm._runtime import MemoryNetwork
 from pyswarm.compose import External, Stack
 from pyswarm.compose.stack import NAMESPACE
 from pyswarm.errors import (

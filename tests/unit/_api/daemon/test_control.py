@@ -16,7 +16,17 @@ import trio
 import trio.testing
 from click.testing import CliRunner
 
-from pyswarm import AddService, Cluster, Converged, Daemon, Drain, Scale, blocking
+from pyswarm import (
+    AddService,
+    Cluster,
+    Converged,
+    Daemon,
+    Drain,
+    MemoryNetwork,
+    Scale,
+    TlsNetwork,
+    blocking,
+)
 from pyswarm._api import sdk
 from pyswarm._api.control import server
 from pyswarm._api.control.codec import Wire
@@ -33,7 +43,6 @@ from pyswarm._api.daemon import Host, HostConfig, control, open_host
 from pyswarm._api.daemon.process import notify
 from pyswarm._api.sdk.operations import all_targets
 from pyswarm._core.docker_api import host_operations
-from pyswarm._runtime import MemoryNetwork, TlsNetwork
 from pyswarm._runtime.backup import Backup
 from pyswarm.cli.commands import pyswarm
 from pyswarm.errors import (

@@ -12,12 +12,13 @@ import attrs
 import pytest
 import trio
 
+from pyswarm import MemoryNetwork, TlsNetwork
 from pyswarm._api import sdk
 from pyswarm._api.daemon import Host, HostConfig, host, open_host
 from pyswarm._core.agent import outage
 from pyswarm._core.docker_api import host_operations
 from pyswarm._core.docker_api.host_operations import HostState, InitSwarm, JoinSwarm
-from pyswarm._runtime import MemoryNetwork, TlsNetwork, bootstrap as founding
+from pyswarm._runtime import bootstrap as founding
 from pyswarm._runtime.tls import joining
 from pyswarm.ca import InvalidJoinToken, JoinToken, RootCA
 from pyswarm.errors import AlreadyExists, InvalidArgument, SwarmError, Unavailable

@@ -19,6 +19,7 @@ import pytest
 import trio
 from hypothesis import given, settings, strategies as st
 
+from pyswarm import MemoryNetwork
 from pyswarm._api.daemon import Host, HostConfig, open_host
 from pyswarm._api.docker_server.server import Engine
 from pyswarm._core.docker_api import routes
@@ -26,7 +27,6 @@ from pyswarm._core.docker_api.errors import BUG
 from pyswarm._core.docker_api.host_operations import InitSwarm
 from pyswarm._core.docker_api.messages import Response
 from pyswarm._io.ioutil.httpserver import HttpServer, Streaming
-from pyswarm._runtime import MemoryNetwork
 from support.swarms import executor
 
 EXAMPLES = 12

@@ -14,12 +14,12 @@ from typing import Any
 
 import pytest
 
+from pyswarm import MemoryNetwork
 from pyswarm._api import sdk
 from pyswarm._api.daemon import Host, HostConfig, open_host
 from pyswarm._api.docker_server.server import Engine
 from pyswarm._core.docker_api.host_operations import HostState, InitSwarm, JoinSwarm
 from pyswarm._core.docker_api.messages import Response
-from pyswarm._runtime import MemoryNetwork
 from support.swarms import executor
 
 RECORDS = Path(__file__).parents[3] / "golden" / "errors.jsonl"
