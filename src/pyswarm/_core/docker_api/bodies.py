@@ -23,7 +23,7 @@ import attrs
 
 from pyswarm._core.docker_api import gojson
 from pyswarm._core.docker_api.errors import Refused
-from pyswarm._core.docker_api.messages import ApiVersion, HttpRequest
+from pyswarm._core.docker_api.messages import HttpRequest
 from pyswarm._core.docker_api.versions import is_legacy_version
 
 EMPTY_BODY = "got EOF while reading request body"
@@ -55,26 +55,21 @@ class JsonType:
         return gojson.kind_of(value)
 
 
-class _String(JsonType):
-    go_name = "string"
+class Scalar(JsonType):
+    """A value of one of these Python classes, which needs no conversion."""
+
+    def __init__(self, go_name: str, *classes: type) -> None:
+        self.go_name = go_name
+        self._classes = classes
 
     def convert(self, value: Any, where: str) -> Any:
-        if type(value) is not str:
-            self.reject(value, where)
-        return value
-
-
-class _Bool(JsonType):
-    go_name = "bool"
-
-    def convert(self, value: Any, where: str) -> Any:
-        if type(value) is not bool:
+        if type(value) not in self._classes:
             self.reject(value, where)
         return value
 
 
 @attrs.frozen
-class _Integer(JsonType):
+class Integer(JsonType):
     go_name: str
     minimum: int
     maximum: int
@@ -88,15 +83,6 @@ class _Integer(JsonType):
         if type(value) in (int, float):
             return f"number {json.dumps(value)}"
         return gojson.kind_of(value)
-
-
-class _Float(JsonType):
-    go_name = "float64"
-
-    def convert(self, value: Any, where: str) -> Any:
-        if type(value) not in (int, float):
-            self.reject(value, where)
-        return value
 
 
 class _Bytes(JsonType):
@@ -118,28 +104,24 @@ class _Bytes(JsonType):
         raise WrongType(f"illegal base64 data at input byte {position}")
 
 
-ANY = JsonType()
-STRING = _String()
-BOOL = _Bool()
-FLOAT = _Float()
+STRING = Scalar("string", str)
+BOOL = Scalar("bool", bool)
+FLOAT32 = Scalar("float32", int, float)
 BYTES = _Bytes()
-INT = _Integer("int", -(2**63), 2**63 - 1)
-INT64 = _Integer("int64", -(2**63), 2**63 - 1)
-UINT64 = _Integer("uint64", 0, 2**64 - 1)
-UINT32 = _Integer("uint32", 0, 2**32 - 1)
-DURATION = _Integer("time.Duration", -(2**63), 2**63 - 1)  # nanoseconds
+INT = Integer("int", -(2**63), 2**63 - 1)
+INT64 = Integer("int64", -(2**63), 2**63 - 1)
+UINT64 = Integer("uint64", 0, 2**64 - 1)
+UINT32 = Integer("uint32", 0, 2**32 - 1)
+FILE_MODE = Integer("fs.FileMode", 0, 2**32 - 1)
+DURATION = Integer("time.Duration", -(2**63), 2**63 - 1)  # nanoseconds
 
 
-@attrs.frozen
 class List(JsonType):
     """A list of values of one shape. With ``pointers``, Go's type name marks them as pointers."""
 
-    item: JsonType
-    pointers: bool = False
-
-    @property
-    def go_name(self) -> str:  # type: ignore[override]
-        return f"[]{'*' * self.pointers}{self.item.go_name}"
+    def __init__(self, item: JsonType, pointers: bool = False) -> None:
+        self.go_name = f"[]{'*' * pointers}{item.go_name}"
+        self.item = item
 
     def convert(self, value: Any, where: str) -> Any:
         if type(value) is not list:
@@ -148,15 +130,12 @@ class List(JsonType):
         return [None if item is None else convert_item(item, where) for item in value]
 
 
-@attrs.frozen
 class Map(JsonType):
-    """An object with arbitrary keys and string values. A null value becomes an empty string."""
+    """An object with arbitrary keys and values of one shape. Null becomes an empty string."""
 
-    item: JsonType
-
-    @property
-    def go_name(self) -> str:  # type: ignore[override]
-        return f"map[string]{self.item.go_name}"
+    def __init__(self, item: JsonType) -> None:
+        self.go_name = f"map[string]{item.go_name}"
+        self.item = item
 
     def convert(self, value: Any, where: str) -> Any:
         if type(value) is not dict:
@@ -213,12 +192,7 @@ def decode(
             check(value)
         return {} if value is None else shape.convert(value, "")
     except (gojson.BadJson, WrongType) as problem:
-        raise Refused(400, json_error_message(str(problem), request.version)) from None
-
-
-def json_error_message(text: str, version: ApiVersion) -> str:
-    """Return the parser's message in the form of that API version."""
-    return text if is_legacy_version(version) else f"invalid JSON: {text}"
+        raise Refused(400, str(problem) if is_legacy else f"invalid JSON: {problem}") from None
 
 
 _JSON_TYPE = re.compile(r"application/json\s*(;.*)?", re.IGNORECASE)

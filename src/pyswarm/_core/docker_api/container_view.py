@@ -83,7 +83,7 @@ def container_row(container: Container, networks: Names, now: float) -> dict[str
         "Names": ["/" + task.name],
         "Image": image_of(spec),
         "ImageID": image_id(image_of(spec)),
-        "Command": " ".join(_argv(container, spec)),
+        "Command": " ".join(_argv(container)),
         "Created": int(container.created_at),
         "Ports": [_row_port(port) for port in published_on_host(task.port_status)],
         "Labels": labels_of(container),
@@ -95,8 +95,8 @@ def container_row(container: Container, networks: Names, now: float) -> dict[str
     }
 
 
-def _argv(container: Container, spec: ContainerSpec) -> tuple[str, ...]:
-    return container.argv or (*spec.command, *spec.args)
+def _argv(container: Container) -> tuple[str, ...]:
+    return container.argv or (*container.spec.command, *container.spec.args)
 
 
 def _row_port(port: PortConfig) -> dict[str, Any]:
@@ -116,14 +116,9 @@ def status_text(container: Container, now: float) -> str:
     if state == "exited":
         since = f" {format_duration(now - container.ended_at)} ago" if container.ended_at else ""
         return f"Exited ({container.task.exit_code}){since}"
-    health = {"": "", "starting": " (health: starting)"}.get(
-        container.health, f" ({container.health})"
-    )
-    return (
-        "Up"
-        + (f" {format_duration(now - container.started_at)}" if container.started_at else "")
-        + health
-    )
+    uptime = f" {format_duration(now - container.started_at)}" if container.started_at else ""
+    health = "health: starting" if container.health == "starting" else container.health
+    return f"Up{uptime} ({health})" if health else f"Up{uptime}"
 
 
 _UNITS = ((60, 1, "second"), (3600, 60, "minute"), (48 * 3600, 3600, "hour"))
@@ -160,7 +155,7 @@ def _pluralize(count: int, unit: str) -> str:
 def container_details(container: Container, networks: Names, volumes: Paths) -> dict[str, Any]:
     """Return the answer for ``docker inspect``."""
     task, spec = container.task, container.spec
-    argv = _argv(container, spec) or ("",)
+    argv = _argv(container) or ("",)
     return {
         "Id": container.id,
         "Created": format_time(container.created_at),
@@ -190,7 +185,7 @@ def container_details(container: Container, networks: Names, volumes: Paths) -> 
             "HairpinMode": False,
             "LinkLocalIPv6Address": "",
             "LinkLocalIPv6PrefixLen": 0,
-            "Ports": _published_ports(published_on_host(task.port_status)),
+            "Ports": _published_ports(container),
             "SandboxKey": "",
             "SecondaryIPAddresses": None,
             "SecondaryIPv6Addresses": None,
@@ -230,7 +225,7 @@ def _show_state(container: Container) -> dict[str, Any]:
 
 def _show_config(container: Container, spec: ContainerSpec) -> dict[str, Any]:
     container_json = show_container(spec)
-    ports = _exposed_ports(published_on_host(container.task.port_status))
+    ports: dict[str, Any] = {port: {} for port in _published_ports(container)}
     return {
         "Hostname": spec.hostname or container.id[:12],
         "Domainname": "",
@@ -267,7 +262,7 @@ def _show_host_config(container: Container, spec: ContainerSpec) -> dict[str, An
             "Config": dict(log.options) if log is not None else {},
         },
         "NetworkMode": "default",
-        "PortBindings": _published_ports(published_on_host(task.port_status)),
+        "PortBindings": _published_ports(container),
         "RestartPolicy": {"Name": "", "MaximumRetryCount": 0},
         "AutoRemove": False,
         "VolumeDriver": "",
@@ -330,13 +325,9 @@ def _mount_point(mount: Mount, volumes: Paths) -> dict[str, Any]:
     }
 
 
-def _exposed_ports(ports: tuple[PortConfig, ...]) -> dict[str, Any]:
-    return {f"{port.target_port}/{port.protocol}": {} for port in ports}
-
-
-def _published_ports(ports: tuple[PortConfig, ...]) -> dict[str, Any]:
+def _published_ports(container: Container) -> dict[str, Any]:
     bindings: dict[str, Any] = {}
-    for port in ports:
+    for port in published_on_host(container.task.port_status):
         binding = {"HostIp": "0.0.0.0", "HostPort": str(port.published_port)}
         bindings.setdefault(f"{port.target_port}/{port.protocol}", []).append(binding)
     return bindings

@@ -33,6 +33,11 @@ class Refused(SwarmError):
         self.status = status
 
 
+def managers_refusal(text: str) -> Refused:
+    """Return the error with which Docker's managers refuse an invalid request."""
+    return Refused(400, f"rpc error: code = InvalidArgument desc = {text}")
+
+
 _CODES: dict[str, tuple[int, str]] = {
     "invalid_argument": (400, "InvalidArgument"),
     "failed_precondition": (400, "FailedPrecondition"),

@@ -26,6 +26,7 @@ KINDS = ("node", "service", "network", "secret", "config")
 AttributeChange: TypeAlias = Iterator[tuple[str, str, str]]
 """Attribute, old value and new value ("" for none)."""
 
+FIELD_FILTERS = {"type": "Type", "event": "Action", "scope": "scope"}
 NAME_FILTERS = (*KINDS, "container", "image", "plugin", "volume", "daemon")
 """Filters by the name or id of the object that an event is about."""
 
@@ -134,11 +135,7 @@ def matches(event: Mapping[str, Any], wanted: Filters) -> bool:
     """Whether an event meets every filter: names and ids by prefix, the rest exactly."""
     actor = event["Actor"]
     for name, values in wanted.items():
-        if name == "type" and event["Type"] not in values:
-            return False
-        if name == "event" and event["Action"] not in values:
-            return False
-        if name == "scope" and event["scope"] not in values:
+        if name in FIELD_FILTERS and event[FIELD_FILTERS[name]] not in values:
             return False
         if name == "label" and not has_labels(actor["Attributes"], values):
             return False

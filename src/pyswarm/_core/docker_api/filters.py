@@ -8,16 +8,19 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import suppress
 from typing import Any, TypeAlias, TypeVar
 
 from pyswarm._core.docker_api import gojson
+from pyswarm._core.docker_api.bodies import BOOL, STRING, List, Map, WrongType
 from pyswarm._core.docker_api.errors import Refused
 from pyswarm._core.docker_api.messages import HttpRequest
 from pyswarm._core.docker_api.versions import is_legacy_version
 
 T = TypeVar("T")
 Filters: TypeAlias = Mapping[str, tuple[str, ...]]
+
+_AS_LISTS = Map(List(STRING))
+_AS_FLAGS = Map(Map(BOOL))
 
 
 def filters_of(
@@ -35,7 +38,7 @@ def filters_of(
     is_legacy = is_legacy_version(request.version)
     try:
         parsed = _parse_filters(gojson.parse_whole(text.encode("utf-8", "replace")))
-    except gojson.BadJson as problem:
+    except (gojson.BadJson, WrongType) as problem:
         raise (
             Refused(malformed, str(problem)) if is_legacy else Refused(400, "invalid filter")
         ) from None
@@ -49,39 +52,11 @@ def _parse_filters(value: Any) -> dict[str, tuple[str, ...]]:
     """Parse the filters in either form. One request cannot mix the two."""
     if value is None:
         return {}
-    if isinstance(value, dict):
-        with suppress(TypeError):
-            return {name: _parse_string_list(item) for name, item in value.items()}
-    problem = _flag_map_error(value)
-    if problem:
-        raise gojson.BadJson(f"json: cannot unmarshal {problem}")
-    return {name: tuple(item or ()) for name, item in value.items()}
-
-
-def _parse_string_list(value: Any) -> tuple[str, ...]:
-    """Convert ``["a", "b"]`` to a tuple. Raises ``TypeError`` unless it is a list of strings."""
-    if value is None:
-        return ()
-    if not isinstance(value, list) or not all(isinstance(item, str | None) for item in value):
-        raise TypeError
-    return tuple(item or "" for item in value)
-
-
-def _flag_map_error(value: Any) -> str:
-    """Return Go's first error unless ``value`` has the form ``{"name": {"a": true}}``; else ""."""
-    if not isinstance(value, dict):
-        return _type_error("map[string]map[string]bool", value)
-    for item in value.values():
-        if item is not None and not isinstance(item, dict):
-            return _type_error("map[string]bool", item)
-        for flag in (item or {}).values():
-            if not isinstance(flag, bool | None):
-                return _type_error("bool", flag)
-    return ""
-
-
-def _type_error(go_name: str, value: Any) -> str:
-    return f"{gojson.kind_of(value)} into Go value of type {go_name}"
+    try:
+        parsed = _AS_LISTS.convert(value, "")
+    except WrongType:
+        parsed = _AS_FLAGS.convert(value, "")
+    return {name: tuple(word or "" for word in words) for name, words in parsed.items()}
 
 
 def matches_all(
@@ -117,10 +92,7 @@ _REPETITION = re.compile(r"(?<!\\)[*+?{]")
 def matches_pattern(pattern: str, text: str) -> bool:
     """Whether the pattern equals the text or is found in it. Raises ``Refused`` for a pattern that
     is malformed or too complex."""
-    if pattern in text:
-        return True
-    match = _compile_pattern(pattern).search(text)
-    return match is not None
+    return pattern in text or _compile_pattern(pattern).search(text) is not None
 
 
 def _compile_pattern(pattern: str) -> re.Pattern[str]:

@@ -23,20 +23,19 @@ class BadJson(Exception):
     """The text is not JSON; the message is Go's."""
 
 
+_KINDS = {
+    bool: "bool",
+    int: "number",
+    float: "number",
+    str: "string",
+    list: "array",
+    dict: "object",
+}
+
+
 def kind_of(value: Any) -> str:
     """Return Go's name for the type of a value."""
-    match value:
-        case bool():
-            return "bool"
-        case int() | float():
-            return "number"
-        case str():
-            return "string"
-        case list():
-            return "array"
-        case dict():
-            return "object"
-    return "null"
+    return _KINDS.get(type(value), "null")
 
 
 def base64_error_position(text: str) -> int:
@@ -80,7 +79,8 @@ def parse(data: bytes) -> tuple[Any, int]:
     try:
         value, end = _decoder.raw_decode(text, start)
     except ValueError:
-        raise BadJson(_error_message(text)) from None
+        _Reader(text).value()
+        raise BadJson(_EOF) from None
     if "\\u" in text:
         value = _replace_surrogates(value)
     rest = text[end:].lstrip(" \t\r\n")
@@ -135,10 +135,6 @@ escape that it has read (CPython's issue 106052)."""
 _NUMBER = re.compile(r"-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?")
 
 
-class _GoError(Exception):
-    pass
-
-
 def _invalid_character(char: str, where: str) -> str:
     quoted = {"'": "\\'", '"': '"', "\\": "\\\\", "\n": "\\n", "\t": "\\t", "\r": "\\r"}.get(char)
     if quoted is None and char > "\x7f":  # Go looks at bytes, and shows each as a character
@@ -148,17 +144,8 @@ def _invalid_character(char: str, where: str) -> str:
     return f"invalid character '{quoted}' {where}"
 
 
-def _error_message(text: str) -> str:
-    """Return Go's message for input that is not JSON."""
-    try:
-        _Reader(text).value()
-    except _GoError as error:
-        return str(error)
-    return _EOF
-
-
 class _Reader:
-    """Reads the input up to the first error."""
+    """Reads the input up to the first error, and raises :class:`BadJson` with Go's message."""
 
     def __init__(self, text: str) -> None:
         self._text = text
@@ -166,10 +153,21 @@ class _Reader:
 
     def _fail(self, where: str) -> NoReturn:
         if self._position >= len(self._text):
-            raise _GoError(_EOF)
-        raise _GoError(_invalid_character(self._text[self._position], where))
+            raise BadJson(_EOF) from None
+        raise BadJson(_invalid_character(self._text[self._position], where)) from None
+
+    def _accept(self, characters: str) -> bool:
+        """Read the next character if it is one of these."""
+        is_accepted = self._text.startswith(tuple(characters), self._position)
+        self._position += is_accepted
+        return is_accepted
+
+    def _accept_after_blanks(self, characters: str) -> bool:
+        self._peek()
+        return self._accept(characters)
 
     def _peek(self) -> str:
+        """Skip white space, and return the next character."""
         match = _BLANK.match(self._text, self._position)
         self._position = match.end() if match is not None else self._position
         return self._text[self._position : self._position + 1]
@@ -196,60 +194,47 @@ class _Reader:
 
     def _object(self) -> None:
         self._position += 1
-        if self._peek() == "}":
-            self._position += 1
-            return
-        while True:
+        is_closed = self._accept_after_blanks("}")
+        while not is_closed:
             if self._peek() != '"':
                 self._fail("looking for beginning of object key string")
             self._string()
-            if self._peek() != ":":
+            if not self._accept_after_blanks(":"):
                 self._fail("after object key")
-            self._position += 1
             self.value()
-            if not self._has_next_item("}", "after object key:value pair"):
-                return
+            is_closed = self._is_last_item("}", "after object key:value pair")
 
     def _list(self) -> None:
         self._position += 1
-        if self._peek() == "]":
-            self._position += 1
-            return
-        while True:
+        is_closed = self._accept_after_blanks("]")
+        while not is_closed:
             self.value()
-            if not self._has_next_item("]", "after array element"):
-                return
+            is_closed = self._is_last_item("]", "after array element")
 
-    def _has_next_item(self, end: str, where: str) -> bool:
-        char = self._peek()
-        if char not in (",", end) or not char:
+    def _is_last_item(self, end: str, where: str) -> bool:
+        is_last = self._accept_after_blanks(end)
+        if not is_last and not self._accept(","):
             self._fail(where)
-        self._position += 1
-        return char == ","
+        return is_last
 
     def _string(self) -> None:
         match = _STRING.match(self._text, self._position)
         assert match is not None
         self._position = match.end()
-        if self._text[self._position : self._position + 1] == '"':
-            self._position += 1
+        if self._accept('"'):
             return
-        if self._text[self._position : self._position + 1] != "\\":
+        if not self._accept("\\"):
             self._fail("in string literal")
-        self._position += 1
-        if self._text[self._position : self._position + 1] != "u":
+        if not self._accept("u"):
             self._fail("in string escape code")
-        self._position += 1
-        while self._text[self._position : self._position + 1] in tuple("0123456789abcdefABCDEF"):
-            self._position += 1
+        while self._accept("0123456789abcdefABCDEF"):
+            pass
         self._fail("in \\u hexadecimal character escape")
 
     def _literal(self, word: str) -> None:
-        for position, char in enumerate(word):
-            if self._text[self._position : self._position + 1] != char:
-                expected = f" (expecting '{char}')" if position else ""
-                self._fail(f"in literal {word}{expected}")
-            self._position += 1
+        for char in word:
+            if not self._accept(char):
+                self._fail(f"in literal {word} (expecting '{char}')")
 
     def _number(self) -> None:
         match = _NUMBER.match(self._text, self._position)
@@ -258,13 +243,10 @@ class _Reader:
             self._fail("in numeric literal")
         self._position = match.end()
         if len(match[0]) > DIGITS_MAX:
-            raise _GoError("number literal too long")
-        char = self._text[self._position : self._position + 1]
-        if char == "." and "." not in match[0] and not match[0].lower().count("e"):
-            self._position += 1
+            raise BadJson("number literal too long") from None
+        has_exponent = "e" in match[0].lower()
+        if not has_exponent and "." not in match[0] and self._accept("."):
             self._fail("after decimal point in numeric literal")
-        if char in ("e", "E") and not match[0].lower().count("e"):
-            self._position += 1
-            if self._text[self._position : self._position + 1] in ("+", "-"):
-                self._position += 1
+        if not has_exponent and self._accept("eE"):
+            self._accept("+-")
             self._fail("in exponent of numeric literal")

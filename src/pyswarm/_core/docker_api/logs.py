@@ -27,7 +27,7 @@ from pyswarm._core.docker_api.rendering import format_log_time
 from pyswarm._core.docker_api.versions import is_legacy_version
 from pyswarm._core.store import Reader
 from pyswarm.errors import NotFound
-from pyswarm.model import Task, TaskSpec
+from pyswarm.model import Service, Task, TaskSpec
 
 MULTIPLEXED = "application/vnd.docker.multiplexed-stream"
 RAW = "application/vnd.docker.raw-stream"
@@ -146,36 +146,32 @@ def _source_details(line: Any) -> str:
 
 def service_logs(request: HttpRequest, reference: str) -> Conversation:
     """Stream the lines of a service's tasks; with ``follow`` also those of new tasks."""
+    check_streams(request)
+    service: Service = yield Read(lookup_query("service", reference))
 
-    def tasks(reader: Reader, id: str) -> Iterable[Task]:
-        if reader.service(id) is None:
-            raise NotFound(f"service {id} not found")
-        return reader.tasks_of_service(id)
+    def tasks(reader: Reader) -> Iterable[Task]:
+        if reader.service(service.id) is None:
+            raise NotFound(f"service {service.id} not found")
+        return reader.tasks_of_service(service.id)
 
-    return (yield from _stream_logs("service", request, reference, tasks))
+    source = ReadLogs(tasks=tasks, options=log_options(request, supports_until=False))
+    return log_response(request, source, tty=_has_tty(service.spec.task))
 
 
 def task_logs(request: HttpRequest, reference: str) -> Conversation:
     """Stream the lines of one task; with ``follow`` until it has ended."""
-
-    def tasks(reader: Reader, id: str) -> Iterable[Task]:
-        return filter(None, (reader.task(id),))
-
-    return (yield from _stream_logs("task", request, reference, tasks))
-
-
-def _stream_logs(
-    kind: str, request: HttpRequest, reference: str, tasks: Callable[[Reader, str], Iterable[Task]]
-) -> Conversation:
     check_streams(request)
-    subject: Any = yield Read(lookup_query(kind, reference))
-    spec: TaskSpec = subject.spec.task if kind == "service" else subject.spec
+    task: Task = yield Read(lookup_query("task", reference))
     source = ReadLogs(
-        tasks=lambda reader: tasks(reader, subject.id),
-        task_id="" if kind == "service" else subject.id,
+        tasks=lambda reader: filter(None, [reader.task(task.id)]),
+        task_id=task.id,
         options=log_options(request, supports_until=False),
     )
-    return log_response(request, source, tty=spec.container is not None and spec.container.tty)
+    return log_response(request, source, tty=_has_tty(task.spec))
+
+
+def _has_tty(spec: TaskSpec) -> bool:
+    return spec.container is not None and spec.container.tty
 
 
 ROUTES: tuple[Route, ...] = (

@@ -6,13 +6,13 @@ it before it calls the managers, so these errors lack the prefix ``rpc error: â€
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from pyswarm._core.docker_api.errors import Refused
 from pyswarm._core.docker_api.filters import Filters, strict_bool
 from pyswarm._core.docker_api.messages import HttpRequest
-from pyswarm._core.docker_api.operations import LiveState
+from pyswarm._core.docker_api.operations import Query
 from pyswarm._core.store import Reader
 from pyswarm.model.labels import has_label
 
@@ -20,7 +20,7 @@ CASE_INSENSITIVE_KINDS = ("secret", "config")
 """Kinds whose names ignore case, as in Docker; other names must match exactly."""
 
 
-def find(reader: Reader, live: LiveState, kind: str, reference: str) -> Any:
+def find(reader: Reader, kind: str, reference: str) -> Any:
     """Find the object. Raises ``Refused``: 404 if there is none, 400 if the prefix is ambiguous."""
     obj = reader.get(kind, reference)
     matches = [obj] if obj is not None else _by_name(reader, kind, reference)
@@ -47,9 +47,9 @@ def _by_name(reader: Reader, kind: str, name: str) -> list[Any]:
     return [obj]
 
 
-def lookup_query(kind: str, reference: str) -> Callable[[Reader, LiveState], Any]:
+def lookup_query(kind: str, reference: str) -> Query:
     """Create the query for one stored object."""
-    return lambda reader, live: find(reader, live, kind, reference)
+    return lambda reader, _: find(reader, kind, reference)
 
 
 def sorted_by_id(objects: Iterable[Any]) -> list[Any]:
@@ -57,7 +57,7 @@ def sorted_by_id(objects: Iterable[Any]) -> list[Any]:
     return sorted(objects, key=lambda obj: obj.id)
 
 
-def matches_prefix(values: Sequence[str], text: str) -> bool:
+def _matches_prefix(values: Sequence[str], text: str) -> bool:
     """Whether ``text`` begins with one of the filter's values, or the filter has none."""
     return not values or any(text.startswith(value) for value in values)
 
@@ -70,8 +70,8 @@ def labels_match(values: Sequence[str], labels: Mapping[str, str]) -> bool:
 def matches_common_filters(filters: Filters, id: str, name: str, labels: Mapping[str, str]) -> bool:
     """Apply the filters ``id`` and ``name`` (by prefix) and ``label``."""
     return (
-        matches_prefix(filters.get("id", ()), id)
-        and matches_prefix(filters.get("name", ()), name)
+        _matches_prefix(filters.get("id", ()), id)
+        and _matches_prefix(filters.get("name", ()), name)
         and labels_match(filters.get("label", ()), labels)
     )
 

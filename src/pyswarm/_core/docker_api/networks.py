@@ -21,9 +21,9 @@ import attrs
 
 from pyswarm._core.docker_api.bodies import decode
 from pyswarm._core.docker_api.convert import GoStruct, network_spec_of, show_network
-from pyswarm._core.docker_api.convert.networks import PREDEFINED_LABEL, SCOPE
+from pyswarm._core.docker_api.convert.networks import SCOPE
 from pyswarm._core.docker_api.convert.shapes import NETWORK_CONNECT, NETWORK_CREATE
-from pyswarm._core.docker_api.errors import Refused
+from pyswarm._core.docker_api.errors import Refused, managers_refusal
 from pyswarm._core.docker_api.filters import Filters, filters_of, matches_all, strict_bool
 from pyswarm._core.docker_api.host_info import HostInfo
 from pyswarm._core.docker_api.host_operations import NEVER_JOINED, HostState, HostStatus
@@ -56,18 +56,19 @@ from pyswarm._core.docker_api.versions import is_legacy_version
 from pyswarm._core.store import Reader
 from pyswarm.errors import FailedPrecondition, HostRefusal, InvalidArgument, SwarmError, Unavailable
 from pyswarm.model import Network, NetworkSpec
+from pyswarm.model.objects import PREDEFINED_LABEL
 from pyswarm.model.parse import parse_duration
 from pyswarm.model.requests import CreateNetwork, RemoveNetwork
 
 FILTERS = ("dangling", "driver", "id", "label", "name", "scope", "type")
 PRUNE_FILTERS = ("label", "label!", "until")
-LOCAL: tuple[tuple[str, str], ...] = (
-    ("bridge", "bridge"),
-    ("docker_gwbridge", "bridge"),
-    ("host", "host"),
-    ("none", "null"),
+LOCAL = (
+    NetworkSpec("bridge", driver="bridge"),
+    NetworkSpec("docker_gwbridge", driver="bridge"),
+    NetworkSpec("host", driver="host"),
+    NetworkSpec("none", driver="null"),
 )
-"""The name and driver of the node-local networks of every engine."""
+"""The node-local networks of every engine."""
 
 LOCAL_ONLY = ("docker_gwbridge",)  # the node-local networks that services cannot use
 PREDEFINED = ("bridge", "host", "none")
@@ -82,10 +83,8 @@ class ListedNetwork:
     """A network in an answer: its properties for filters, and its JSON."""
 
     id: str
-    name: str
-    driver: str
+    spec: NetworkSpec
     scope: str
-    labels: Mapping[str, str]
     is_used: bool
     json: bytes = attrs.field(repr=False)
 
@@ -152,12 +151,12 @@ def _all_networks(
         swarm_networks = yield Read(_swarm_networks(version, False, only_attached=True), stale=True)
     except SwarmError:  # this node is not a manager
         attached: AttachedNetworks = yield LocalOperation("networks")
-        swarm_networks = [
-            _listed_swarm_network(
-                network, is_used=True, json=fragment(show_attached_network_row(network, version))
+        swarm_networks = []
+        for network in attached.networks:
+            row = fragment(show_attached_network_row(network, version))
+            swarm_networks.append(
+                ListedNetwork(network.id, network.spec, SCOPE, is_used=True, json=row)
             )
-            for network in attached.networks
-        ]
     status: HostStatus = yield HostOperation("status")
     return [*swarm_networks, *_local_networks(status, version)]
 
@@ -169,8 +168,10 @@ def _swarm_networks(version: ApiVersion, predefined: bool, *, only_attached: boo
     def query(reader: Reader, live: LiveState) -> list[ListedNetwork]:
         node = reader.node(live.node_id)
         return [
-            _listed_swarm_network(
-                network,
+            ListedNetwork(
+                network.id,
+                network.spec,
+                SCOPE,
                 is_used=bool(reader.tasks_using_network(network.id)),
                 json=live.rendered.of(network, show, version),
             )
@@ -182,43 +183,34 @@ def _swarm_networks(version: ApiVersion, predefined: bool, *, only_attached: boo
     return query
 
 
-def _listed_swarm_network(network: Network, *, is_used: bool, json: bytes) -> ListedNetwork:
-    spec = network.spec
-    return ListedNetwork(network.id, spec.name, spec.driver, SCOPE, spec.labels, is_used, json)
-
-
 def _local_networks(status: HostStatus, version: ApiVersion) -> list[ListedNetwork]:
     is_node = status.state is HostState.ACTIVE
     return [
-        _listed_local_network(name, driver, status.node_id, version)
-        for name, driver in LOCAL
-        if is_node or name != "docker_gwbridge"
+        _listed_local_network(spec, status.node_id, version)
+        for spec in LOCAL
+        if is_node or spec.name != "docker_gwbridge"
     ]
 
 
-def _listed_local_network(
-    name: str, driver: str, node_id: str, version: ApiVersion
-) -> ListedNetwork:
-    id = hashlib.sha256(f"{node_id} {name}".encode()).hexdigest()
+def _listed_local_network(spec: NetworkSpec, node_id: str, version: ApiVersion) -> ListedNetwork:
+    id = hashlib.sha256(f"{node_id} {spec.name}".encode()).hexdigest()
     document = {
-        **show_network(Network(id, NetworkSpec(name, driver=driver)), version),
+        **show_network(Network(id, spec), version),
         "Scope": "local",
         "IPAM": {"Driver": "default", "Options": None, "Config": []},
         "Containers": {},
         "Options": {},
         "Labels": {},
     }
-    return ListedNetwork(id, name, driver, "local", {}, True, fragment(document))
+    return ListedNetwork(id, spec, "local", True, fragment(document))
 
 
 def _check_filters(filters: Filters, is_legacy: bool) -> None:
     for word in filters.get("type", ()):
         if word not in ("custom", "builtin"):
-            raise (
-                Refused(500, f"invalid filter: 'type'='{word}'")
-                if is_legacy
-                else Refused(400, f"invalid filter 'type=[{word}]'")
-            )
+            if is_legacy:
+                raise Refused(500, f"invalid filter: 'type'='{word}'")
+            raise Refused(400, f"invalid filter 'type=[{word}]'")
     words = filters.get("dangling", ())
     if is_legacy and len(words) > 1:
         raise Refused(400, 'got more than one value for filter key "dangling"')
@@ -228,17 +220,17 @@ def _check_filters(filters: Filters, is_legacy: bool) -> None:
 
 
 _FILTER_PREDICATES: Mapping[str, Callable[[ListedNetwork, str], bool]] = {
-    "driver": lambda network, value: value == network.driver,
+    "driver": lambda network, value: value == network.spec.driver,
     "scope": lambda network, value: value == network.scope,
-    "type": lambda network, value: (value == "builtin") == (network.name in PREDEFINED),
+    "type": lambda network, value: (value == "builtin") == (network.spec.name in PREDEFINED),
     "id": lambda network, value: _matches_anchored(value, network.id),
-    "name": lambda network, value: _matches_anchored(value, network.name),
+    "name": lambda network, value: _matches_anchored(value, network.spec.name),
     "dangling": lambda network, value: strict_bool(value) != network.is_used,
 }
 
 
 def _matches_filters(network: ListedNetwork, filters: Filters) -> bool:
-    has_labels = labels_match(filters.get("label", ()), network.labels)
+    has_labels = labels_match(filters.get("label", ()), network.spec.labels)
     return has_labels and matches_all(network, filters, _FILTER_PREDICATES)
 
 
@@ -256,7 +248,7 @@ def _matches_anchored(value: str, text: str) -> bool:
 def _find_unique(networks: list[ListedNetwork], reference: str) -> ListedNetwork:
     """Find one network by id, name or id prefix."""
     by_id = [network for network in networks if network.id == reference]
-    by_name = [network for network in networks if network.name == reference]
+    by_name = [network for network in networks if network.spec.name == reference]
     by_prefix = [network for network in networks if reference and network.id.startswith(reference)]
     matches = by_id or by_name or by_prefix
     if not matches:
@@ -289,11 +281,9 @@ def create(request: HttpRequest) -> Conversation:
 def _check_create(request: HttpRequest, body: GoStruct, spec: NetworkSpec) -> None:
     is_legacy = is_legacy_version(request.version)
     if not spec.name:
-        raise (
-            Refused(500, "invalid name: ")
-            if is_legacy
-            else Refused(400, "invalid name: name is empty")
-        )
+        if is_legacy:
+            raise Refused(500, "invalid name: ")
+        raise Refused(400, "invalid name: name is empty")
     if spec.name in ("none", "default"):
         raise Refused(403, f"operation is not permitted on predefined {spec.name} network ")
     if body.flag("ConfigOnly"):
@@ -308,28 +298,19 @@ def _check_create(request: HttpRequest, body: GoStruct, spec: NetworkSpec) -> No
         )
     if driver not in (*SWARM_DRIVERS, *LOCAL_DRIVERS):
         raise Refused(404, f'plugin "{driver}" not found')
-    problem = _driver_error(spec)
-    if problem:
-        raise Refused(400, f"rpc error: code = InvalidArgument desc = {problem}")
-    _check_subnets(request, spec, is_legacy)
-
-
-def _driver_error(spec: NetworkSpec) -> str:
-    """Return the managers' error for the drivers of a network; "" if there is none."""
     if not spec.driver:
-        return "driver name: if driver is specified name is required"
+        raise managers_refusal("driver name: if driver is specified name is required")
     if spec.driver == "null":
-        return "error during lookup of plugin null"
-    return ""
+        raise managers_refusal("error during lookup of plugin null")
+    _check_subnets(spec, is_legacy)
 
 
 def _check_custom_ipam(reader: Reader, driver: str) -> None:
     if f"ipam:{driver}" not in reader.swarm.plugins:
-        problem = f"error during lookup of plugin {driver}"
-        raise Refused(400, f"rpc error: code = InvalidArgument desc = {problem}")
+        raise managers_refusal(f"error during lookup of plugin {driver}")
 
 
-def _check_subnets(request: HttpRequest, spec: NetworkSpec, is_legacy: bool) -> None:
+def _check_subnets(spec: NetworkSpec, is_legacy: bool) -> None:
     """Refuse malformed subnets, as the engine does; the managers check the rest."""
     for config in spec.ipam.configs:
         if is_legacy and not _is_cidr(config.subnet):
@@ -369,7 +350,7 @@ def remove(request: HttpRequest, reference: str) -> Conversation:
     """Remove an unused network of the swarm."""
     chosen = _find_unique((yield from _all_networks(request.version)), reference)
     if chosen.scope != SCOPE:
-        raise Refused(403, f"{chosen.name} is a pre-defined network and cannot be removed")
+        raise Refused(403, f"{chosen.spec.name} is a pre-defined network and cannot be removed")
     yield Submit(RemoveNetwork(chosen.id))
     return NO_CONTENT
 
@@ -437,15 +418,10 @@ def _refuse_container(status: int, text: str, request: HttpRequest, reference: s
         raise Refused(400, 'invalid name or ID supplied: ""')
     _find_unique((yield from _all_networks(request.version)), reference)
     containers: Containers = yield LocalOperation("containers")
-    is_task = any(
-        container_reference and container_reference in (container.id, container.task.name)
-        for container in containers.all
-    )
-    raise (
-        Refused(status, text)
-        if is_task
-        else Refused(404, f"No such container: {container_reference}")
-    )
+    for container in containers.all:
+        if container_reference and container_reference in (container.id, container.task.name):
+            raise Refused(status, text)
+    raise Refused(404, f"No such container: {container_reference}")
 
 
 ROUTES: tuple[Route, ...] = (

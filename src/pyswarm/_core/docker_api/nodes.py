@@ -13,7 +13,7 @@ from pyswarm._core.docker_api.lookup import (
     find,
     labels_match,
     lookup_query,
-    matches_prefix,
+    matches_common_filters,
     sorted_by_id,
 )
 from pyswarm._core.docker_api.messages import EMPTY_OK, Conversation, HttpRequest, Response, Route
@@ -63,9 +63,7 @@ def _matches_filters(node: Node, filters: Filters) -> bool:
     engine_labels = description.engine_labels if description is not None else {}
     roles, memberships = filters.get("role", ()), filters.get("membership", ())
     return (
-        matches_prefix(filters.get("id", ()), node.id)
-        and matches_prefix(filters.get("name", ()), node.hostname)
-        and labels_match(filters.get("label", ()), engine_labels)
+        matches_common_filters(filters, node.id, node.hostname, engine_labels)
         and labels_match(filters.get("node.label", ()), node.spec.labels)
         and (not roles or str(_role_of(node)) in map(str.lower, roles))
         and (not memberships or str(node.spec.membership) in map(str.lower, memberships))
@@ -80,7 +78,7 @@ def _role_of(node: Node) -> Role:
 def inspect(request: HttpRequest, reference: str) -> Conversation:
     """Describe one node."""
     body: bytes = yield Read(
-        lambda reader, live: render_node(find(reader, live, "node", reference), live)
+        lambda reader, live: render_node(find(reader, "node", reference), live)
     )
     return Response(200, body + b"\n")
 
@@ -92,7 +90,7 @@ def update(request: HttpRequest, reference: str) -> Conversation:
 
     def query(reader: Reader, live: LiveState) -> UpdateNode:
         spec = node_spec_of(body, Membership.ACCEPTED)  # Docker reports invalid values first
-        node: Node = find(reader, live, "node", reference)
+        node: Node = find(reader, "node", reference)
         spec = attrs.evolve(spec, membership=node.spec.membership)
         return UpdateNode(node.id, version, spec)
 

@@ -22,7 +22,7 @@ from pyswarm._core.docker_api.convert import (
     show_secret,
 )
 from pyswarm._core.docker_api.convert.shapes import CONFIG_SPEC, SECRET_SPEC
-from pyswarm._core.docker_api.errors import Refused
+from pyswarm._core.docker_api.errors import Refused, managers_refusal
 from pyswarm._core.docker_api.filters import Filters, filters_of, version_of
 from pyswarm._core.docker_api.lookup import find, labels_match, lookup_query, sorted_by_id
 from pyswarm._core.docker_api.messages import (
@@ -102,7 +102,7 @@ def list_secrets(request: HttpRequest) -> Conversation:
 def inspect_secret(request: HttpRequest, reference: str) -> Conversation:
     """Describe one secret."""
     body: bytes = yield Read(
-        lambda reader, live: live.rendered.of(find(reader, live, "secret", reference), show_secret)
+        lambda reader, live: live.rendered.of(find(reader, "secret", reference), show_secret)
     )
     return Response(200, body + b"\n")
 
@@ -224,9 +224,7 @@ def update(kind: Kind, request: HttpRequest, reference: str) -> Conversation:
     is_current = spec.name == current.spec.name and version == current.version
     other = (yield from _find_version(spec, payload)) if is_current else None
     if other is None:
-        raise Refused(
-            400, "rpc error: code = InvalidArgument desc = only updates to Labels are allowed"
-        )
+        raise managers_refusal("only updates to Labels are allowed")
     yield Submit(form.update(other.id, other.version, spec.labels, spec.name))
     return EMPTY_OK
 

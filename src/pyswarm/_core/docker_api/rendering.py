@@ -76,11 +76,10 @@ def nanoseconds(seconds: float) -> int:
 class RenderCache:
     """A cache of the JSON of objects, by identity."""
 
-    __slots__ = ("_bytes", "_entries", "_max")
+    __slots__ = ("_bytes", "_entries")
 
-    def __init__(self, kept_max: int = CACHED_MAX) -> None:
+    def __init__(self) -> None:
         self._entries: dict[tuple[Any, ...], tuple[Any, bytes]] = {}
-        self._max = kept_max
         self._bytes = 0
 
     def of(self, obj: Any, render: Callable[..., Any], *arguments: Any) -> bytes:
@@ -91,7 +90,9 @@ class RenderCache:
             return entry[1]
         data = fragment(render(obj, *arguments))
         self._bytes += _size(obj, data)
-        while self._entries and (len(self._entries) >= self._max or self._bytes > CACHED_BYTES_MAX):
+        while self._entries and (
+            len(self._entries) >= CACHED_MAX or self._bytes > CACHED_BYTES_MAX
+        ):
             self._evict()
         self._entries[key] = (obj, data)
         return data

@@ -87,17 +87,12 @@ class Match(NamedTuple):
     params: tuple[str, ...]
 
 
-class _Pattern(NamedTuple):
-    expression: re.Pattern[str]
-    route: Route
-
-
 class Router:
     """The tables of routes, indexed for fast search."""
 
     def __init__(self, tables: Iterable[Iterable[Route]]) -> None:
         self._exact: dict[tuple[str, str], Route] = {}
-        self._patterns: dict[tuple[str, str], list[_Pattern]] = {}
+        self._patterns: dict[tuple[str, str], list[tuple[re.Pattern[str], Route]]] = {}
         for table in tables:
             for route in table:
                 self._add(route)
@@ -114,7 +109,7 @@ class Router:
             end = parameter.end()
         expression = re.compile(regex + re.escape(route.pattern[end:]))
         patterns = self._patterns.setdefault((route.method, _first_segment(route.pattern)), [])
-        patterns.append(_Pattern(expression, route))
+        patterns.append((expression, route))
 
     def find(self, method: str, path: str, version: ApiVersion) -> Match:
         """Find the route for ``path``, which has no version prefix and query."""

@@ -8,7 +8,6 @@ or the previous spec.
 from __future__ import annotations
 
 from collections.abc import Generator
-from functools import partial
 from typing import Any
 
 import attrs
@@ -40,8 +39,8 @@ from pyswarm._core.docker_api.tasks import runtime_of
 from pyswarm._core.docker_api.versions import is_legacy_version
 from pyswarm._core.store import Reader
 from pyswarm.errors import AlreadyExists
-from pyswarm.model import NodeState, Service, ServiceSpec, TaskSpec, limits
-from pyswarm.model.references import with_container
+from pyswarm.model import NodeState, Service, ServiceSpec, limits
+from pyswarm.model.references import with_container, with_networks
 from pyswarm.model.requests import CreateService, RemoveService, UpdateService
 from pyswarm.model.specs import MODE_WORDS
 
@@ -72,7 +71,7 @@ def create(request: HttpRequest) -> Conversation:
     body = GoStruct(decode(request, SERVICE_SPEC, _check_lengths))
     targets = _network_targets(body)
     # Only resolving network names needs a linearizable read.
-    spec: ServiceSpec = yield Read(partial(_convert_spec, body, targets), stale=not targets)
+    spec = yield Read(lambda reader, _: _convert_spec(body, targets, reader), stale=not targets)
     if spec.task.generic is not None:
         kind = spec.task.generic.kind
         raise Refused(500, f'runtime type "{kind}" only supported in experimental')
@@ -112,23 +111,13 @@ def _with_generated_name(spec: ServiceSpec, attempt: int) -> Generator[Any, Any,
     return attrs.evolve(spec, name=name)
 
 
-def _convert_spec(
-    body: GoStruct, targets: list[str], reader: Reader, live: LiveState
-) -> ServiceSpec:
+def _convert_spec(body: GoStruct, targets: list[str], reader: Reader) -> ServiceSpec:
     """Resolve the spec's networks to ids, with errors in the engine's order.
 
     This runs within a query, so that a worker reports "not a manager" before any error in the spec.
     """
-    ids = [_network_id(reader, live, target) for target in targets]
-    spec = service_spec_of(body)
-    if not ids:
-        return spec
-    networks = tuple(
-        attrs.evolve(attached, target=id)
-        for attached, id in zip(spec.task.networks, ids, strict=True)
-    )
-    task: TaskSpec = attrs.evolve(spec.task, networks=networks)
-    return attrs.evolve(spec, task=task)
+    ids = {target: _network_id(reader, target) for target in targets}
+    return with_networks(service_spec_of(body), ids.__getitem__)
 
 
 def _network_targets(body: GoStruct) -> list[str]:
@@ -136,7 +125,7 @@ def _network_targets(body: GoStruct) -> list[str]:
     return [network.text("Target") for network in networks]
 
 
-def _network_id(reader: Reader, live: LiveState, target: str) -> str:
+def _network_id(reader: Reader, target: str) -> str:
     """Return the id of a network that services can use."""
     if target in LOCAL_ONLY:
         raise Refused(
@@ -145,7 +134,7 @@ def _network_id(reader: Reader, live: LiveState, target: str) -> str:
             "swarm can be used, such as those created with the overlay driver.",
         )
     try:
-        network_id: str = find(reader, live, "network", target).id
+        network_id: str = find(reader, "network", target).id
     except Refused as refused:
         if target == "none":
             prefix = "could not find the corresponding predefined swarm network: "
@@ -213,7 +202,7 @@ def inspect(request: HttpRequest, reference: str) -> Conversation:
     show = show_service_with_defaults if parse_flag(request, "insertDefaults") else show_service
 
     def query(reader: Reader, live: LiveState) -> bytes:
-        return live.rendered.of(find(reader, live, "service", reference), show)
+        return live.rendered.of(find(reader, "service", reference), show)
 
     return Response(200, (yield Read(query)) + b"\n")
 
@@ -227,8 +216,8 @@ def update(request: HttpRequest, reference: str) -> Conversation:
     version = version_of(request, "service")
 
     def query(reader: Reader, live: LiveState) -> tuple[ServiceSpec, Service]:
-        spec = _convert_spec(body, _network_targets(body), reader, live)
-        return spec, find(reader, live, "service", reference)
+        spec = _convert_spec(body, _network_targets(body), reader)
+        return spec, find(reader, "service", reference)
 
     spec, current = yield Read(query)
     spec = yield from _with_credentials(request, spec, current)

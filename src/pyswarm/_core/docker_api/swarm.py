@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from base64 import b64encode
 from typing import Any
 
 from pyswarm._core.docker_api.bodies import BOOL, STRING, UINT32, List, Struct, decode
+from pyswarm._core.docker_api.convert.nodes import show_tls
 from pyswarm._core.docker_api.convert.parts import common_fields
 from pyswarm._core.docker_api.errors import Refused
 from pyswarm._core.docker_api.filters import is_true, strict_bool, version_of
@@ -18,18 +18,11 @@ from pyswarm._core.docker_api.host_operations import (
     UnlockSwarm,
 )
 from pyswarm._core.docker_api.messages import EMPTY_OK, Conversation, HttpRequest, Response, Route
-from pyswarm._core.docker_api.operations import (
-    ChangeSwarm,
-    HostOperation,
-    LiveState,
-    Read,
-    ShowUnlockKey,
-)
+from pyswarm._core.docker_api.operations import ChangeSwarm, HostOperation, Read, ShowUnlockKey
 from pyswarm._core.docker_api.rendering import json_response
 from pyswarm._core.docker_api.swarm_spec import SPEC, given_settings, spec_from, spec_json
-from pyswarm._core.store import Reader
 from pyswarm.errors import AlreadyInSwarm, InvalidArgument
-from pyswarm.model import Swarm, SwarmSpec, TLSInfo
+from pyswarm.model import Swarm, SwarmSpec
 from pyswarm.model.validate import validate_swarm_spec
 
 DEFAULT_POOLS = ("10.0.0.0/8",)
@@ -99,7 +92,7 @@ def init(request: HttpRequest) -> Conversation:
             force_new_cluster=body.get("ForceNewCluster", False),
             availability=availability,
             spec=settings,
-            given=given_settings(spec),
+            given=tuple(given_settings(spec)),
         ),
     )
     return json_response(node_id)
@@ -177,12 +170,8 @@ def unlock(request: HttpRequest) -> Conversation:
 
 def inspect(request: HttpRequest) -> Conversation:
     """Describe the swarm, with its join tokens."""
-    body = yield Read(_render_swarm)
-    return Response(200, body)
-
-
-def _render_swarm(store: Reader, live: LiveState) -> bytes:
-    return live.rendered.of(store.swarm, _with_tokens) + b"\n"
+    body = yield Read(lambda store, live: live.rendered.of(store.swarm, _with_tokens))
+    return Response(200, body + b"\n")
 
 
 def _with_tokens(swarm: Swarm) -> dict[str, Any]:
@@ -196,20 +185,11 @@ def swarm_json(swarm: Swarm) -> dict[str, Any]:
     return {
         **common_fields(swarm),
         "Spec": spec_json(swarm.spec),
-        "TLSInfo": tls_info_json(swarm.root_ca.tls),
+        "TLSInfo": show_tls(swarm.root_ca.tls),
         "RootRotationInProgress": swarm.root_ca.rotation is not None,
         "DefaultAddrPool": list(swarm.default_addr_pools),
         "SubnetSize": swarm.subnet_size,
         "DataPathPort": swarm.data_path_port,
-    }
-
-
-def tls_info_json(info: TLSInfo) -> dict[str, Any]:
-    """Return the trusted root certificate, and the issuer of node certificates."""
-    return {
-        "TrustRoot": info.trust_root.decode("ascii", "replace"),
-        "CertIssuerSubject": b64encode(info.issuer_subject).decode(),
-        "CertIssuerPublicKey": b64encode(info.issuer_public_key).decode(),
     }
 
 

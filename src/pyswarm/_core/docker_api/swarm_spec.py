@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import attrs
+
 from pyswarm._core.docker_api.bodies import (
     BOOL,
     DURATION,
@@ -22,7 +24,8 @@ from pyswarm._core.docker_api.convert.parts import omitempty
 from pyswarm._core.docker_api.convert.shapes import DRIVER
 from pyswarm._core.docker_api.errors import Refused
 from pyswarm._core.docker_api.rendering import nanoseconds
-from pyswarm.model import CAConfig, ExternalCA, LogDriver, RaftSettings, SwarmSpec
+from pyswarm.model import CAConfig, ExternalCA, LogDriver, SwarmSpec
+from pyswarm.model.spec_paths import with_values
 
 PROTOCOLS = ("cfssl",)
 
@@ -61,21 +64,16 @@ _DEFAULT_SPEC = SwarmSpec()
 
 def spec_from(body: dict[str, Any]) -> SwarmSpec:
     """Convert a decoded body to settings. Raises ``Refused`` if they are invalid."""
-    limit = body.get("Orchestration", {}).get("TaskHistoryRetentionLimit")
-    period = body.get("Dispatcher", {}).get("HeartbeatPeriod", 0)
     driver = body.get("TaskDefaults", {}).get("LogDriver")
     log = LogDriver(driver.get("Name", ""), driver.get("Options", {})) if driver else None
     if body.get("Name") not in (None, "", _DEFAULT_SPEC.name):
         raise Refused(400, f'swarm spec must be named "{_DEFAULT_SPEC.name}"')
-    return SwarmSpec(
-        name=_DEFAULT_SPEC.name,
+    numbers = {tuple(name.split(".")): value for name, value in given_settings(body).items()}
+    spec = with_values(_DEFAULT_SPEC, numbers)
+    return attrs.evolve(
+        spec,
         labels=body.get("Labels", {}),
-        task_history_retention_limit=(
-            _DEFAULT_SPEC.task_history_retention_limit if limit is None else limit
-        ),
-        raft=_raft(body.get("Raft", {})),
-        heartbeat_period=period / 1e9 if period else _DEFAULT_SPEC.heartbeat_period,
-        ca=_ca(body.get("CAConfig", {})),
+        ca=_ca(body.get("CAConfig", {}), spec.ca.node_cert_expiry),
         autolock=body.get("EncryptionConfig", {}).get("AutoLockManagers", False),
         default_log_driver=log,
     )
@@ -92,34 +90,21 @@ _NUMERIC_SETTINGS = {
     "raft.election_tick": ("Raft", "ElectionTick"),
 }
 _POINTERS = ("TaskHistoryRetentionLimit", "KeepOldSnapshots")  # for all others, zero means unset
+_DURATIONS = ("HeartbeatPeriod", "NodeCertExpiry")
 
 
-def given_settings(body: dict[str, Any]) -> tuple[str, ...]:
-    """Return the names of the numeric settings that a decoded body sets."""
-    return tuple(
-        name
+def given_settings(body: dict[str, Any]) -> dict[str, float]:
+    """Return the numeric settings that a decoded body sets, by their names."""
+    return {
+        name: value / 1e9 if key in _DURATIONS else value
         for name, (part, key) in _NUMERIC_SETTINGS.items()
         if (value := body.get(part, {}).get(key)) or (value == 0 and key in _POINTERS)
-    )
+    }
 
 
-def _raft(body: dict[str, Any]) -> RaftSettings:
-    default = _DEFAULT_SPEC.raft
-    return RaftSettings(
-        snapshot_interval=body.get("SnapshotInterval") or default.snapshot_interval,
-        keep_old_snapshots=body.get("KeepOldSnapshots", default.keep_old_snapshots),
-        log_entries_for_slow_followers=(
-            body.get("LogEntriesForSlowFollowers") or default.log_entries_for_slow_followers
-        ),
-        heartbeat_tick=body.get("HeartbeatTick") or default.heartbeat_tick,
-        election_tick=body.get("ElectionTick") or default.election_tick,
-    )
-
-
-def _ca(body: dict[str, Any]) -> CAConfig:
-    expiry = body.get("NodeCertExpiry", 0)
+def _ca(body: dict[str, Any], node_cert_expiry: float) -> CAConfig:
     return CAConfig(
-        node_cert_expiry=expiry / 1e9 if expiry else _DEFAULT_SPEC.ca.node_cert_expiry,
+        node_cert_expiry=node_cert_expiry,
         external_cas=tuple(_external(external or {}) for external in body.get("ExternalCAs", ())),
         signing_ca_cert=body.get("SigningCACert", "").encode(),
         signing_ca_key=body.get("SigningCAKey", "").encode(),
@@ -161,24 +146,22 @@ def spec_json(spec: SwarmSpec) -> dict[str, Any]:
 
 
 def _ca_json(ca: CAConfig) -> dict[str, Any]:
-    document: dict[str, Any] = {"NodeCertExpiry": nanoseconds(ca.node_cert_expiry)}
-    if ca.external_cas:
-        document["ExternalCAs"] = [
-            {
-                "Protocol": external.protocol,
-                "URL": external.url,
-                **omitempty(Options=dict(external.options)),
-                "CACert": external.ca_cert.decode("ascii", "replace"),
-            }
-            for external in ca.external_cas
-        ]
-    if ca.force_rotate:
-        document["ForceRotate"] = ca.force_rotate
-    return document
+    externals = [
+        {
+            "Protocol": external.protocol,
+            "URL": external.url,
+            **omitempty(Options=dict(external.options)),
+            "CACert": external.ca_cert.decode("ascii", "replace"),
+        }
+        for external in ca.external_cas
+    ]
+    return {
+        "NodeCertExpiry": nanoseconds(ca.node_cert_expiry),
+        **omitempty(ExternalCAs=externals, ForceRotate=ca.force_rotate),
+    }
 
 
 def _defaults_json(driver: LogDriver | None) -> dict[str, Any]:
     if driver is None:
         return {}
-    options = {"Options": dict(driver.options)} if driver.options else {}
-    return {"LogDriver": {"Name": driver.name, **options}}
+    return {"LogDriver": {"Name": driver.name, **omitempty(Options=dict(driver.options))}}

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from pyswarm._core.docker_api.convert import show_attached_network, show_task, show_task_end
 from pyswarm._core.docker_api.errors import Refused
 from pyswarm._core.docker_api.filters import Filters, filters_of
-from pyswarm._core.docker_api.lookup import find, labels_match, matches_prefix, sorted_by_id
+from pyswarm._core.docker_api.lookup import find, matches_common_filters, sorted_by_id
 from pyswarm._core.docker_api.messages import Conversation, HttpRequest, Response, Route
 from pyswarm._core.docker_api.operations import LiveState, Read
 from pyswarm._core.docker_api.rendering import array, fragment
@@ -47,8 +47,8 @@ def list_tasks(request: HttpRequest) -> Conversation:
 
     def query(reader: Reader, live: LiveState) -> bytes:
         _check_states(filters)
-        services = _resolve_ids(reader, live, filters, "service")
-        nodes = _resolve_ids(reader, live, filters, "node")
+        services = _resolve_ids(reader, filters, "service")
+        nodes = _resolve_ids(reader, filters, "node")
         is_current = _up_to_date_check(reader, live)
         chosen = [
             task
@@ -69,28 +69,24 @@ def _check_states(filters: Filters) -> None:
             raise Refused(500, f"Invalid desired-state filter: '{word}'")
 
 
-def _resolve_ids(reader: Reader, live: LiveState, filters: Filters, kind: str) -> list[str]:
+def _resolve_ids(reader: Reader, filters: Filters, kind: str) -> list[str]:
     """Resolve the ids or names of services or nodes in a filter."""
-    return [find(reader, live, kind, reference).id for reference in filters.get(kind, ())]
+    return [find(reader, kind, reference).id for reference in filters.get(kind, ())]
 
 
 def _candidates(reader: Reader, services: list[str], nodes: list[str]) -> Iterable[Task]:
     """Return the tasks to filter, as few as the indexes allow."""
-    tasks_of: Callable[[str], list[Task]] = reader.tasks_of_service
-    ids = services
-    if nodes and not services:
-        tasks_of, ids = reader.tasks_of_node, nodes
-    if not ids:
-        return reader.tasks()
-    return [task for id in dict.fromkeys(ids) for task in tasks_of(id)]
+    if services:
+        return [task for id in dict.fromkeys(services) for task in reader.tasks_of_service(id)]
+    if nodes:
+        return [task for id in dict.fromkeys(nodes) for task in reader.tasks_of_node(id)]
+    return reader.tasks()
 
 
 def _matches_filters(task: Task, filters: Filters) -> bool:
     states = [word.upper() for word in filters.get("desired-state", ()) if word]
     return (
-        matches_prefix(filters.get("id", ()), task.id)
-        and matches_prefix(filters.get("name", ()), task.name)
-        and labels_match(filters.get("label", ()), task.service_labels)
+        matches_common_filters(filters, task.id, task.name, task.service_labels)
         and (not states or task.desired_state.name in states)
         and runtime_of(task.spec) in (filters.get("runtime") or RUNTIMES)
     )
@@ -123,7 +119,7 @@ def _up_to_date_check(reader: Reader, live: LiveState) -> Callable[[Task], bool]
 def inspect(request: HttpRequest, reference: str) -> Conversation:
 
     def query(reader: Reader, live: LiveState) -> bytes:
-        return render_task(find(reader, live, "task", reference), reader, live)
+        return render_task(find(reader, "task", reference), reader, live)
 
     return Response(200, (yield Read(query)) + b"\n")
 

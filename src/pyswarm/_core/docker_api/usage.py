@@ -24,11 +24,7 @@ def disk_usage(request: HttpRequest) -> Conversation:
     names = yield from images()
     containers: Containers = yield LocalOperation("containers")
     all_volumes = yield from volumes()
-    used = Counter(
-        container.task.spec.container.image
-        for container in containers.all
-        if container.task.spec.container is not None
-    )
+    used = Counter(container.spec.image for container in containers.all)
     usage = {
         "LayersSize": 0,
         "Images": [

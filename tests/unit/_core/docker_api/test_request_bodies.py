@@ -18,7 +18,7 @@ SPEC = bodies.Struct(
     Args=bodies.List(bodies.STRING),
     Data=bodies.BYTES,
     Init=bodies.BOOL,
-    Ratio=bodies.FLOAT,
+    Ratio=bodies.Scalar("float64", int, float),
     Mode=bodies.Struct(
         "swarm.ServiceMode",
         Replicated=bodies.Struct("swarm.ReplicatedService", Replicas=bodies.UINT64),

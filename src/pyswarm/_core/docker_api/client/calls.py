@@ -329,12 +329,9 @@ def _current_json(mirror: Mirror, kind: str, id: str, version: int) -> Json:
     return document
 
 
-def _removal_factory(kind: str, field: str) -> Callable[[Any, Mirror], Call]:
-    def make(request: Any, mirror: Mirror) -> Call:
-        id = getattr(request, field)
-        return Call("DELETE", f"/{kind}s/{id}", kind, id)
-
-    return make
+def _remove(kind: str, field: str, request: Any, mirror: Mirror) -> Call:
+    id = getattr(request, field)
+    return Call("DELETE", f"/{kind}s/{id}", kind, id)
 
 
 _UNSUPPORTED = {
@@ -350,15 +347,15 @@ _UNSUPPORTED = {
 _CALLS: dict[type, Callable[[Any, Mirror], Call]] = {
     requests.CreateService: _create_service,
     requests.UpdateService: _update_service,
-    requests.RemoveService: _removal_factory("service", "service_id"),
+    requests.RemoveService: partial(_remove, "service", "service_id"),
     requests.CreateNetwork: _create_network,
-    requests.RemoveNetwork: _removal_factory("network", "id"),
+    requests.RemoveNetwork: partial(_remove, "network", "id"),
     requests.CreateSecret: _create_payload,
     requests.CreateConfig: _create_payload,
     requests.UpdateSecret: _update_labels,
     requests.UpdateConfig_: _update_labels,
-    requests.RemoveSecret: _removal_factory("secret", "id"),
-    requests.RemoveConfig: _removal_factory("config", "id"),
+    requests.RemoveSecret: partial(_remove, "secret", "id"),
+    requests.RemoveConfig: partial(_remove, "config", "id"),
     requests.UpdateNode: _update_node,
     requests.RemoveNode: _remove_node,
     requests.UpdateSwarm: _update_swarm,

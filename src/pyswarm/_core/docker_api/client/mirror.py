@@ -218,22 +218,13 @@ class Mirror:
         if swarm is None and self.store.has_swarm:
             swarm = self.store.swarm
         default_log_driver = swarm.spec.default_log_driver if swarm is not None else None
-        data = {**data, "Spec": without_variables(data.get("Spec") or {})}
-        return self._tasks.read(self._with_networks(data, service_id), service, default_log_driver)
-
-    def _with_networks(self, data: Json, service_id: str) -> Json:
-        """Return a task with the networks from the top level of its service's spec.
-
-        Old clients and docker-py put networks there and not in the task template. The engine
-        attaches the task to them, but does not repeat them in the task's spec.
-        """
-        service_networks = (
-            self._json["service"].get(service_id, EMPTY_OBJECT)["Spec"].get("Networks")
-        )
-        spec = data.get("Spec") or {}
-        if not service_networks or spec.get("Networks"):
-            return data
-        return {**data, "Spec": {**spec, "Networks": service_networks}}
+        spec = without_variables(data.get("Spec") or {})
+        # Old clients and docker-py put networks at the top level of a service's spec. The engine
+        # attaches the task to them, but does not repeat them in the task's spec.
+        networks = self._json["service"].get(service_id, EMPTY_OBJECT)["Spec"].get("Networks")
+        if networks and not spec.get("Networks"):
+            spec = {**spec, "Networks": networks}
+        return self._tasks.read({**data, "Spec": spec}, service, default_log_driver)
 
     def _refresh_service_tasks(self, draft: Draft) -> None:
         """Convert the tasks of changed services again."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Collection
-from typing import Any, NoReturn
+from typing import Any
 
 from pyswarm._core.docker_api.convert.mounts import mount_of, show_mount
 from pyswarm._core.docker_api.convert.parts import (
@@ -20,7 +20,7 @@ from pyswarm._core.docker_api.convert.parts import (
     omitempty,
     seconds_or_none,
 )
-from pyswarm._core.docker_api.errors import Refused
+from pyswarm._core.docker_api.errors import managers_refusal
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import (
     ConfigReference,
@@ -83,13 +83,13 @@ def container_of(data: GoStruct, pids: int) -> ContainerSpec:
     isolation = data.text("Isolation").lower()
     return ContainerSpec(
         **{"image": "", **data.plain(PLAIN_FIELDS)},
-        privileges=_privileges_of(data.pointer("Privileges")),  # first, to report its errors first
+        privileges=data.optional("Privileges", _privileges_of),  # first, to report its errors first
         configs=data.converted("Configs", _config_of),
         mounts=data.converted("Mounts", mount_of),
         secrets=data.converted("Secrets", _secret_of),
         stop_grace_period=seconds_or_none(data.given("StopGracePeriod")),
-        healthcheck=HEALTH.from_pointer(data.pointer("Healthcheck")),
-        dns=DNS.from_pointer(data.pointer("DNSConfig")),
+        healthcheck=data.optional("Healthcheck", HEALTH.from_struct),
+        dns=data.optional("DNSConfig", DNS.from_struct),
         isolation=isolation if isolation in ISOLATIONS else "",
         pids_limit=pids,
         ulimits=data.converted("Ulimits", ULIMIT.from_struct),
@@ -111,7 +111,7 @@ def show_container(spec: ContainerSpec, empty_parts: Collection[str] = ()) -> di
             User=spec.user,
             Groups=spec.groups,
         ),
-        **nonnull(Privileges=_show_privileges(spec.privileges), Init=spec.init),
+        **nonnull(Privileges=spec.privileges and _show_privileges(spec.privileges), Init=spec.init),
         **omitempty(
             StopSignal=spec.stop_signal,
             TTY=spec.tty,
@@ -158,25 +158,22 @@ def _config_of(data: GoStruct) -> ConfigReference:
 
 
 def _file_of(kind: str, file: GoStruct | None, id_and_name: str) -> dict[str, Any]:
-    """Convert a reference's file. The managers refuse a reference without id or name."""
+    """Convert a reference's file. The managers refuse a reference without id or name. One without a
+    target file is refused here, because pyswarm's managers would use its name as the target."""
     if file is None:
         if id_and_name:
-            _refuse_reference(f"malformed {kind} reference, no target provided")
+            raise managers_refusal(f"malformed {kind} reference, no target provided")
         return {}
     if id_and_name and not file.text("Name"):
-        _refuse_reference(f"malformed file {kind} reference, invalid target file name provided")
+        raise managers_refusal(
+            f"malformed file {kind} reference, invalid target file name provided"
+        )
     return {
         "target": file.text("Name"),
         "uid": file.text("UID"),
         "gid": file.text("GID"),
         "mode": file.number("Mode"),
     }
-
-
-def _refuse_reference(text: str) -> NoReturn:
-    """Refuse a reference without a target file, as Docker's managers do. The check is made here
-    because pyswarm's managers would use the reference's name as the target."""
-    raise Refused(400, f"rpc error: code = InvalidArgument desc = {text}")
 
 
 def _show_secret(ref: SecretReference) -> dict[str, Any]:
@@ -202,23 +199,18 @@ def _show_file(ref: SecretReference | ConfigReference, name: str) -> dict[str, A
 # -- health, DNS, privileges
 
 
-def _privileges_of(data: GoStruct | None) -> Privileges | None:
-    if data is None:
-        return None
-    seccomp, apparmor = data.pointer("Seccomp"), data.pointer("AppArmor")
+def _privileges_of(data: GoStruct) -> Privileges:
     return Privileges(
-        credential_spec=_credentials_of(data.pointer("CredentialSpec")),
-        selinux_context=SELINUX.from_pointer(data.pointer("SELinuxContext")),
-        seccomp_mode=seccomp.text("Mode") if seccomp is not None else "",
-        seccomp_profile=seccomp.data("Profile") if seccomp is not None else b"",
-        apparmor_mode=apparmor.text("Mode") if apparmor is not None else "",
+        credential_spec=data.optional("CredentialSpec", _credentials_of),
+        selinux_context=data.optional("SELinuxContext", SELINUX.from_struct),
+        seccomp_mode=data.struct("Seccomp").text("Mode"),
+        seccomp_profile=data.struct("Seccomp").data("Profile"),
+        apparmor_mode=data.struct("AppArmor").text("Mode"),
         no_new_privileges=data.flag("NoNewPrivileges"),
     )
 
 
-def _credentials_of(data: GoStruct | None) -> CredentialSpec | None:
-    if data is None:
-        return None
+def _credentials_of(data: GoStruct) -> CredentialSpec:
     present = [f'"{key.lower()}"' for key in ("Config", "File", "Registry") if data.text(key)]
     refusal = ""
     if not present:
@@ -232,9 +224,7 @@ def _credentials_of(data: GoStruct | None) -> CredentialSpec | None:
     return CREDENTIALS.from_struct(data)
 
 
-def _show_privileges(privileges: Privileges | None) -> dict[str, Any] | None:
-    if privileges is None:
-        return None
+def _show_privileges(privileges: Privileges) -> dict[str, Any]:
     credentials, selinux = privileges.credential_spec, privileges.selinux_context
     seccomp = omitempty(
         Mode=privileges.seccomp_mode, Profile=base64.b64encode(privileges.seccomp_profile).decode()

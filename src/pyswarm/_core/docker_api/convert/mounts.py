@@ -48,17 +48,16 @@ def mount_of(data: GoStruct) -> Mount:
         type=kind,
         read_only=data.flag("ReadOnly"),
         consistency=data.text("Consistency"),
-        bind=_bind_of(data.pointer("BindOptions")),
-        volume=_volume_of(data.pointer("VolumeOptions")),
-        tmpfs=_tmpfs_of(data.pointer("TmpfsOptions")),
+        bind=data.optional("BindOptions", _bind_of),
+        volume=data.optional("VolumeOptions", _volume_of),
+        tmpfs=data.optional("TmpfsOptions", _tmpfs_of),
     )
 
 
 def empty_driver(data: GoStruct) -> str:
     """Return the entry in ``TaskSpec.given`` for a mount whose volume has an empty driver, as the
     CLI sends it; "" for any other mount."""
-    options = data.pointer("VolumeOptions")
-    config = None if options is None else options.pointer("DriverConfig")
+    config = data.struct("VolumeOptions").pointer("DriverConfig")
     if config is None or config.text("Name") or config.map("Options"):
         return ""
     return f"{EMPTY_DRIVER} {data.text('Target')}"
@@ -66,6 +65,7 @@ def empty_driver(data: GoStruct) -> str:
 
 def show_mount(mount: Mount, empty_parts: Collection[str] = ()) -> dict[str, Any]:
     """Convert a mount to JSON; ``empty_parts`` is the field ``given`` of its task's spec."""
+    has_empty_driver = f"{EMPTY_DRIVER} {mount.target}" in empty_parts
     return {
         **omitempty(
             Type=str(mount.type),
@@ -75,11 +75,9 @@ def show_mount(mount: Mount, empty_parts: Collection[str] = ()) -> dict[str, Any
             Consistency=mount.consistency,
         ),
         **nonnull(
-            BindOptions=_show_bind(mount.bind),
-            VolumeOptions=_show_volume(
-                mount.volume, f"{EMPTY_DRIVER} {mount.target}" in empty_parts
-            ),
-            TmpfsOptions=_show_tmpfs(mount.tmpfs),
+            BindOptions=mount.bind and _show_bind(mount.bind),
+            VolumeOptions=mount.volume and _show_volume(mount.volume, has_empty_driver),
+            TmpfsOptions=mount.tmpfs and _show_tmpfs(mount.tmpfs),
         ),
     }
 
@@ -94,10 +92,8 @@ def _type_of(word: str) -> MountType:
     raise InvalidArgument(f"invalid MountType: {go_quote(word)}")
 
 
-def _bind_of(data: GoStruct | None) -> BindOptions | None:
-    options = BIND.from_pointer(data)
-    if options is None:
-        return None
+def _bind_of(data: GoStruct) -> BindOptions | None:
+    options = BIND.from_struct(data)
     propagation = options.propagation.lower()
     if propagation and propagation not in PROPAGATIONS:
         raise InvalidArgument(f"invalid MountPropagation: {go_quote(options.propagation)}")
@@ -105,28 +101,22 @@ def _bind_of(data: GoStruct | None) -> BindOptions | None:
     return None if options == BindOptions() else options
 
 
-def _show_bind(options: BindOptions | None) -> dict[str, Any] | None:
-    if options is None:
-        return None
+def _show_bind(options: BindOptions) -> dict[str, Any] | None:
     return BIND.show(attrs.evolve(options, propagation=options.propagation or PROPAGATIONS[0]))
 
 
-def _volume_of(data: GoStruct | None) -> VolumeOptions | None:
-    if data is None:
-        return None
-    config = data.pointer("DriverConfig")
+def _volume_of(data: GoStruct) -> VolumeOptions:
+    config = data.struct("DriverConfig")
     return VolumeOptions(
         no_copy=data.flag("NoCopy"),
         labels=data.map("Labels"),
-        driver=config.text("Name") if config is not None else "",
-        driver_options=config.map("Options") if config is not None else {},
+        driver=config.text("Name"),
+        driver_options=config.map("Options"),
         subpath=data.text("Subpath"),
     )
 
 
-def _show_volume(options: VolumeOptions | None, has_driver: bool) -> dict[str, Any] | None:
-    if options is None:
-        return None
+def _show_volume(options: VolumeOptions, has_driver: bool) -> dict[str, Any]:
     config = driver(options.driver, options.driver_options)
     return {
         **omitempty(NoCopy=options.no_copy, Labels=dict(options.labels), Subpath=options.subpath),
@@ -134,9 +124,7 @@ def _show_volume(options: VolumeOptions | None, has_driver: bool) -> dict[str, A
     }
 
 
-def _tmpfs_of(data: GoStruct | None) -> TmpfsOptions | None:
-    if data is None:
-        return None
+def _tmpfs_of(data: GoStruct) -> TmpfsOptions:
     options = [list(option) for option in data.given("Options") or ()]
     return TmpfsOptions(
         size_bytes=data.number("SizeBytes"),
@@ -145,9 +133,7 @@ def _tmpfs_of(data: GoStruct | None) -> TmpfsOptions | None:
     )
 
 
-def _show_tmpfs(options: TmpfsOptions | None) -> dict[str, Any] | None:
-    if options is None:
-        return None
+def _show_tmpfs(options: TmpfsOptions) -> dict[str, Any]:
     return omitempty(
         SizeBytes=options.size_bytes, Mode=options.mode, Options=tmpfs_options(options.options)
     )

@@ -11,12 +11,10 @@ from pyswarm._core.docker_api.convert.parts import (
     driver,
     name_and_labels,
     omitempty,
-    sorted_map,
 )
 from pyswarm._core.docker_api.messages import ApiVersion
 from pyswarm._core.docker_api.rendering import format_time
 from pyswarm.model import IPAMConfig, IPAMOptions, Network, NetworkSpec
-from pyswarm.model.objects import PREDEFINED_LABEL as PREDEFINED_LABEL
 
 SCOPE = "swarm"
 IPAM_DRIVER = "default"
@@ -35,7 +33,6 @@ ATTACHMENT_RANGE = StructMapping(IPAMConfig, Subnet="subnet", Range="range", Gat
 
 def network_spec_of(data: GoStruct) -> NetworkSpec:
     """Convert a decoded create request to a network spec."""
-    source = data.pointer("ConfigFrom")
     return NetworkSpec(
         name=data.text("Name"),
         labels=data.map("Labels"),
@@ -45,15 +42,13 @@ def network_spec_of(data: GoStruct) -> NetworkSpec:
         internal=data.flag("Internal"),
         attachable=data.flag("Attachable"),
         ingress=data.flag("Ingress"),
-        ipam=_ipam_of(data.pointer("IPAM")),
-        config_from="" if source is None else source.text("Network"),
+        ipam=data.optional("IPAM", _ipam_of) or IPAMOptions(),
+        config_from=data.struct("ConfigFrom").text("Network"),
     )
 
 
-def _ipam_of(data: GoStruct | None) -> IPAMOptions:
-    if data is None:
-        return IPAMOptions()
-    configs = tuple(RANGE.from_struct(config) for config in data.each("Config"))
+def _ipam_of(data: GoStruct) -> IPAMOptions:
+    configs = data.converted("Config", RANGE.from_struct)
     return IPAMOptions(data.text("Driver") or IPAM_DRIVER, configs, data.map("Options"))
 
 
@@ -106,7 +101,7 @@ def show_network(network: Network, version: ApiVersion) -> dict[str, Any]:
 
 def _options(network: Network) -> dict[str, str]:
     """Return the requested driver options, and the options that the driver chose (VXLAN ids)."""
-    return sorted_map({**network.spec.driver_options, **network.driver_state})
+    return dict(sorted({**network.spec.driver_options, **network.driver_state}.items()))
 
 
 # -- in a task

@@ -13,7 +13,7 @@ from pyswarm._core.docker_api.convert.parts import (
     nonnull,
     omitempty,
 )
-from pyswarm._core.docker_api.convert.tasks import show_platform, show_resources
+from pyswarm._core.docker_api.convert.tasks import PLATFORM, show_resources
 from pyswarm.model import Availability, Membership, Node, NodeDescription, NodeSpec, Role, TLSInfo
 from pyswarm.model.faults import FAULT_LABEL_PREFIX
 from pyswarm.model.formats import FORMAT_LABEL, VERSION_LABEL
@@ -87,21 +87,21 @@ def _show_description(description: NodeDescription) -> dict[str, Any]:
     }
     return {
         **omitempty(Hostname=description.hostname),
-        "Platform": show_platform(description.platform),
+        "Platform": PLATFORM.show(description.platform),
         "Resources": show_resources(description.resources),
         "Engine": omitempty(
             EngineVersion=description.engine_version,
             Labels=labels,
             Plugins=[{"Type": kind, "Name": name} for kind, name in plugins],
         ),
-        "TLSInfo": show_tls(description.tls or TLSInfo()),
+        "TLSInfo": omitempty(**show_tls(description.tls or TLSInfo())),
     }
 
 
 def show_tls(tls: TLSInfo) -> dict[str, Any]:
-    """Convert the trusted root certificate and the issuer to JSON."""
-    return omitempty(
-        TrustRoot=tls.trust_root.decode("ascii", "replace"),
-        CertIssuerSubject=base64.b64encode(tls.issuer_subject).decode(),
-        CertIssuerPublicKey=base64.b64encode(tls.issuer_public_key).decode(),
-    )
+    """Convert the trusted root certificate and the issuer of node certificates to JSON."""
+    return {
+        "TrustRoot": tls.trust_root.decode("ascii", "replace"),
+        "CertIssuerSubject": base64.b64encode(tls.issuer_subject).decode(),
+        "CertIssuerPublicKey": base64.b64encode(tls.issuer_public_key).decode(),
+    }

@@ -13,8 +13,7 @@ from __future__ import annotations
 import base64
 from collections.abc import Mapping
 from datetime import datetime
-from enum import Enum
-from typing import Any, TypeVar
+from typing import Any
 
 import attrs
 
@@ -31,7 +30,6 @@ from pyswarm._core.docker_api.swarm_spec import SPEC as SWARM_SPEC, spec_from as
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import (
     Config,
-    EndpointSpec,
     JobStatus,
     ManagerStatus,
     Membership,
@@ -54,7 +52,6 @@ from pyswarm.model import (
 from pyswarm.model.objects import VXLAN_OPTION, Endpoint
 
 Json = Mapping[str, Any]
-E = TypeVar("E", bound=Enum)
 
 _ROLLING_BACK = (
     UpdateState.ROLLBACK_STARTED,
@@ -245,8 +242,8 @@ def _endpoint_of(data: Json) -> Endpoint | None:
     if not spec and not vips:
         return None
     return Endpoint(
-        spec=endpoint_spec_of(decode_part(shapes.ENDPOINT_SPEC, spec)) or EndpointSpec(),
-        ports=tuple(port_of(port) for port in endpoint.each("Ports")),
+        spec=endpoint_spec_of(decode_part(shapes.ENDPOINT_SPEC, spec)),
+        ports=endpoint.converted("Ports", port_of),
         virtual_ips=tuple(VirtualIP(vip["NetworkID"], vip.get("Addr", "")) for vip in vips),
     )
 

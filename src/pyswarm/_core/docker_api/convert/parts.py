@@ -97,11 +97,6 @@ def host_of(addr: str) -> str:
     return host.removeprefix("[").removesuffix("]")
 
 
-def sorted_map(content: Mapping[str, str]) -> dict[str, str]:
-    """Return a map sorted by its keys, as in Go."""
-    return dict(sorted(content.items()))
-
-
 def _without_null(content: Any) -> Any:
     """Replace null in a list of strings by the empty string, as Go does."""
     return [item or "" for item in content] if isinstance(content, list) else content
@@ -163,6 +158,10 @@ class GoStruct:
         """Return a struct by pointer; None if it is missing."""
         return GoStruct(self._fields[key]) if key in self._fields else None
 
+    def optional(self, key: str, convert: Callable[[GoStruct], T]) -> T | None:
+        """Return a struct by pointer, converted; None if it is missing."""
+        return convert(GoStruct(self._fields[key])) if key in self._fields else None
+
     def given(self, key: str) -> Any:
         """Return a scalar by pointer; None if it is missing."""
         return self._fields.get(key)
@@ -183,10 +182,6 @@ class StructMapping(Generic[T]):
             field for field in attrs.fields(cast("Any", cls)) if field.default is attrs.NOTHING
         ]
         self._zeros = {field.name: _ZEROS[field.type] for field in required}
-
-    def from_pointer(self, data: GoStruct | None) -> T | None:
-        """Convert a decoded struct by pointer; None if it is missing."""
-        return None if data is None else self.from_struct(data)
 
     def from_struct(self, data: GoStruct) -> T:
         """Convert a decoded struct; fields that it lacks have their zero values."""

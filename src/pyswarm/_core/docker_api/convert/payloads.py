@@ -7,6 +7,7 @@ from typing import Any
 
 from pyswarm._core.docker_api.convert.parts import (
     GoStruct,
+    StructMapping,
     common_fields,
     driver,
     name_and_labels,
@@ -15,17 +16,16 @@ from pyswarm._core.docker_api.convert.parts import (
 )
 from pyswarm.model import Config, ConfigSpec, Driver, Sealed, Secret, SecretSpec
 
+DRIVER = StructMapping(Driver, Name="name", Options="options")
+
 
 def secret_spec_of(data: GoStruct) -> SecretSpec:
     """Convert a decoded body to a secret spec, without the payload."""
-    driver_data = data.pointer("Driver")
     return SecretSpec(
         name=data.text("Name"),
         labels=data.map("Labels"),
         **_templating_of(data),
-        driver=None
-        if driver_data is None
-        else Driver(driver_data.text("Name"), driver_data.map("Options")),
+        driver=data.optional("Driver", DRIVER.from_struct),
     )
 
 
@@ -47,9 +47,7 @@ def payload_of(sealed: Sealed) -> bytes:
 
 def _templating_of(data: GoStruct) -> dict[str, Any]:
     """Return the templating driver's name and options."""
-    templating = data.pointer("Templating")
-    if templating is None:
-        return {}
+    templating = data.struct("Templating")
     return {"templating": templating.text("Name"), "templating_options": templating.map("Options")}
 
 
@@ -59,7 +57,7 @@ def show_secret(secret: Secret) -> dict[str, Any]:
         **common_fields(secret),
         "Spec": {
             **name_and_labels(spec.name, spec.labels),
-            **nonnull(Driver=spec.driver and driver(spec.driver.name, spec.driver.options)),
+            **nonnull(Driver=DRIVER.show(spec.driver)),
             **_show_templating(spec),
         },
     }

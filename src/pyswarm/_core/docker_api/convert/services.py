@@ -70,9 +70,9 @@ def service_spec_of(data: GoStruct) -> ServiceSpec:
     spec = ServiceSpec(
         name=data.text("Name"),
         task=task_spec_of(template, data.each("Networks")),
-        update=_update_of(data.pointer("UpdateConfig")),
-        rollback=_update_of(data.pointer("RollbackConfig")),
-        endpoint=endpoint_spec_of(data.pointer("EndpointSpec")),
+        update=data.optional("UpdateConfig", _update_of),
+        rollback=data.optional("RollbackConfig", _update_of),
+        endpoint=data.optional("EndpointSpec", endpoint_spec_of),
         mode=Global() if is_plugin else _mode_of(data.struct("Mode")),
         labels=data.map("Labels"),
     )
@@ -86,9 +86,9 @@ def show_service_spec(spec: ServiceSpec) -> dict[str, Any]:
         "TaskTemplate": show_task_spec(spec.task),
         "Mode": _show_mode(spec.mode),
         **nonnull(
-            UpdateConfig=_show_update(spec.update),
-            RollbackConfig=_show_update(spec.rollback),
-            EndpointSpec=None if spec.endpoint is None else _show_endpoint_spec(spec.endpoint),
+            UpdateConfig=spec.update and _show_update(spec.update),
+            RollbackConfig=spec.rollback and _show_update(spec.rollback),
+            EndpointSpec=spec.endpoint and _show_endpoint_spec(spec.endpoint),
         ),
     }
 
@@ -99,11 +99,11 @@ def show_service(service: Service) -> dict[str, Any]:
     return {
         **common_fields(service),
         "Spec": _show_stored_spec(service.spec),
-        **nonnull(PreviousSpec=None if previous is None else _show_stored_spec(previous)),
+        **nonnull(PreviousSpec=previous and _show_stored_spec(previous)),
         "Endpoint": _show_endpoint(service),
         **nonnull(
-            UpdateStatus=_show_update_status(service.update_status),
-            JobStatus=_show_job_status(service.job_status),
+            UpdateStatus=service.update_status and _show_update_status(service.update_status),
+            JobStatus=service.job_status and _show_job_status(service.job_status),
         ),
     }
 
@@ -153,8 +153,9 @@ def _mode_of(data: GoStruct) -> ServiceMode:
     modes = data.present(_MODES)
     if len(modes) > 1:
         raise InvalidArgument("must specify only one service mode")
-    raw = data.struct(modes[0]) if modes else GoStruct({})
-    match modes[0] if modes else "Replicated":
+    mode = modes[0] if modes else "Replicated"
+    raw = data.struct(mode)
+    match mode:
         case "Global":
             return Global()
         case "GlobalJob":
@@ -186,9 +187,7 @@ def _show_mode(mode: ServiceMode) -> dict[str, Any]:
 # -- updates
 
 
-def _update_of(data: GoStruct | None) -> UpdateConfig | None:
-    if data is None:
-        return None
+def _update_of(data: GoStruct) -> UpdateConfig:
     monitor = data.number("Monitor")
     return UpdateConfig(
         parallelism=data.number("Parallelism"),
@@ -200,9 +199,7 @@ def _update_of(data: GoStruct | None) -> UpdateConfig | None:
     )
 
 
-def _show_update(config: UpdateConfig | None) -> dict[str, Any] | None:
-    if config is None:
-        return None
+def _show_update(config: UpdateConfig) -> dict[str, Any]:
     return {
         "Parallelism": config.parallelism,
         **omitempty(
@@ -215,9 +212,7 @@ def _show_update(config: UpdateConfig | None) -> dict[str, Any] | None:
     }
 
 
-def _show_update_status(status: UpdateStatus | None) -> dict[str, Any] | None:
-    if status is None:
-        return None
+def _show_update_status(status: UpdateStatus) -> dict[str, Any]:
     ended = status.completed_at and status.state.has_ended
     return {
         "State": str(status.state),
@@ -229,9 +224,7 @@ def _show_update_status(status: UpdateStatus | None) -> dict[str, Any] | None:
     }
 
 
-def _show_job_status(status: JobStatus | None) -> dict[str, Any] | None:
-    if status is None:
-        return None
+def _show_job_status(status: JobStatus) -> dict[str, Any]:
     return {
         "JobIteration": version(status.iteration),
         "LastExecution": format_time(status.last_execution),
@@ -241,14 +234,10 @@ def _show_job_status(status: JobStatus | None) -> dict[str, Any] | None:
 # -- endpoints
 
 
-def endpoint_spec_of(data: GoStruct | None) -> EndpointSpec | None:
+def endpoint_spec_of(data: GoStruct) -> EndpointSpec:
     """Convert a service's requested or allocated endpoint spec."""
-    if data is None:
-        return None
-    return EndpointSpec(
-        converted(data.text("Mode") or "vip", EndpointMode),
-        tuple(port_of(port) for port in data.each("Ports")),
-    )
+    mode = converted(data.text("Mode") or "vip", EndpointMode)
+    return EndpointSpec(mode, data.converted("Ports", port_of))
 
 
 def port_of(data: GoStruct) -> PortConfig:

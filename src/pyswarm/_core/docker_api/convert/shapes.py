@@ -6,15 +6,12 @@ messages contain them. Fields of newer API versions are accepted at any version.
 
 from __future__ import annotations
 
-from typing import Any
-
-import attrs
-
 from pyswarm._core.docker_api.bodies import (
     BOOL,
     BYTES,
     DURATION,
-    FLOAT,
+    FILE_MODE,
+    FLOAT32,
     INT,
     INT64,
     STRING,
@@ -23,55 +20,28 @@ from pyswarm._core.docker_api.bodies import (
     JsonType,
     List,
     Map,
+    Scalar,
     Struct,
-    WrongType,
 )
 
-
-@attrs.frozen
-class NamedType(JsonType):
-    """A shape whose Go type has its own name: ``swarm.NodeRole`` is a string."""
-
-    go_name: str
-    shape: JsonType
-
-    def convert(self, value: Any, where: str) -> Any:
-        """Convert like the shape, with this type's name in errors."""
-        try:
-            return self.shape.convert(value, where)
-        except WrongType:
-            self.reject(value, where)
-
-    def describe(self, value: Any) -> str:
-        """Return the shape's name for the type of the value."""
-        return self.shape.describe(value)
-
-
-FLOAT32 = NamedType("float32", FLOAT)
-FILE_MODE = NamedType("fs.FileMode", UINT32)
 STRINGS = List(STRING)
 STRING_MAP = Map(STRING)
 ANNOTATIONS: dict[str, JsonType] = {"Name": STRING, "Labels": STRING_MAP}
 DRIVER = Struct("swarm.Driver", Name=STRING, Options=STRING_MAP)
 
 
-def _named_string(go_name: str) -> JsonType:
-    """Return the shape of a string with a named Go type."""
-    return NamedType(go_name, STRING)
-
-
 # -- containers
 
 MOUNT = Struct(
     "mount.Mount",
-    Type=_named_string("mount.Type"),
+    Type=Scalar("mount.Type", str),
     Source=STRING,
     Target=STRING,
     ReadOnly=BOOL,
-    Consistency=_named_string("mount.Consistency"),
+    Consistency=Scalar("mount.Consistency", str),
     BindOptions=Struct(
         "mount.BindOptions",
-        Propagation=_named_string("mount.Propagation"),
+        Propagation=Scalar("mount.Propagation", str),
         NonRecursive=BOOL,
         CreateMountpoint=BOOL,
         ReadOnlyNonRecursive=BOOL,
@@ -107,8 +77,8 @@ PRIVILEGES = Struct(
     SELinuxContext=Struct(
         "swarm.SELinuxContext", Disable=BOOL, User=STRING, Role=STRING, Type=STRING, Level=STRING
     ),
-    Seccomp=Struct("swarm.SeccompOpts", Mode=_named_string("swarm.SeccompMode"), Profile=BYTES),
-    AppArmor=Struct("swarm.AppArmorOpts", Mode=_named_string("swarm.AppArmorMode")),
+    Seccomp=Struct("swarm.SeccompOpts", Mode=Scalar("swarm.SeccompMode", str), Profile=BYTES),
+    AppArmor=Struct("swarm.AppArmorOpts", Mode=Scalar("swarm.AppArmorMode", str)),
     NoNewPrivileges=BOOL,
 )
 
@@ -153,7 +123,7 @@ CONTAINER_SPEC = Struct(
     DNSConfig=Struct("swarm.DNSConfig", Nameservers=STRINGS, Search=STRINGS, Options=STRINGS),
     Secrets=List(SECRET_REFERENCE, pointers=True),
     Configs=List(CONFIG_REFERENCE, pointers=True),
-    Isolation=_named_string("container.Isolation"),
+    Isolation=Scalar("container.Isolation", str),
     Sysctls=STRING_MAP,
     CapabilityAdd=STRINGS,
     CapabilityDrop=STRINGS,
@@ -220,7 +190,7 @@ TASK_SPEC = Struct(
     Resources=RESOURCES,
     RestartPolicy=Struct(
         "swarm.RestartPolicy",
-        Condition=_named_string("swarm.RestartPolicyCondition"),
+        Condition=Scalar("swarm.RestartPolicyCondition", str),
         Delay=DURATION,
         MaxAttempts=UINT64,
         Window=DURATION,
@@ -229,7 +199,7 @@ TASK_SPEC = Struct(
     Networks=List(NETWORK_ATTACHMENT),
     LogDriver=DRIVER,
     ForceUpdate=UINT64,
-    Runtime=_named_string("swarm.RuntimeType"),
+    Runtime=Scalar("swarm.RuntimeType", str),
 )
 
 UPDATE_CONFIG = Struct(
@@ -244,15 +214,15 @@ UPDATE_CONFIG = Struct(
 
 ENDPOINT_SPEC = Struct(
     "swarm.EndpointSpec",
-    Mode=_named_string("swarm.ResolutionMode"),
+    Mode=Scalar("swarm.ResolutionMode", str),
     Ports=List(
         Struct(
             "swarm.PortConfig",
             Name=STRING,
-            Protocol=_named_string("swarm.PortConfigProtocol"),
+            Protocol=Scalar("swarm.PortConfigProtocol", str),
             TargetPort=UINT32,
             PublishedPort=UINT32,
-            PublishMode=_named_string("swarm.PortConfigPublishMode"),
+            PublishMode=Scalar("swarm.PortConfigPublishMode", str),
         )
     ),
 )
@@ -281,8 +251,8 @@ SERVICE_SPEC = Struct(
 NODE_SPEC = Struct(
     "swarm.NodeSpec",
     ANNOTATIONS,
-    Role=_named_string("swarm.NodeRole"),
-    Availability=_named_string("swarm.NodeAvailability"),
+    Role=Scalar("swarm.NodeRole", str),
+    Availability=Scalar("swarm.NodeAvailability", str),
 )
 
 SECRET_SPEC = Struct("swarm.SecretSpec", ANNOTATIONS, Data=BYTES, Driver=DRIVER, Templating=DRIVER)

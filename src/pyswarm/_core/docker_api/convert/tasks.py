@@ -17,7 +17,6 @@ from pyswarm._core.docker_api.convert.parts import (
     GoStruct,
     StructMapping,
     common_fields,
-    driver,
     duration,
     duration_or_none,
     nonnull,
@@ -66,6 +65,8 @@ NO_PLACEMENT = _EMPTY_SPEC.placement
 ATTACHMENT = StructMapping(
     NetworkAttachmentConfig, Target="target", Aliases="aliases", DriverOpts="driver_options"
 )
+LOG_DRIVER = StructMapping(LogDriver, Name="name", Options="options")
+PLATFORM = StructMapping(Platform, Architecture="architecture", OS="os")
 RUNTIME_MISMATCH = "mismatched Runtime and *Spec fields"
 
 
@@ -75,23 +76,17 @@ def task_spec_of(data: GoStruct, networks: list[GoStruct]) -> TaskSpec:
 
     Raises ``InvalidArgument`` where Docker's conversion fails.
     """
-    resources_data, placement_data = data.pointer("Resources"), data.pointer("Placement")
-    resources = _resources_of(resources_data) if resources_data is not None else NO_RESOURCES
-    placement = _placement_of(placement_data) if placement_data is not None else NO_PLACEMENT
-    restart = data.pointer("RestartPolicy")
-    empty_parts = _empty_resources(resources_data, resources) if resources_data is not None else []
-    empty_parts += [PLACEMENT] if placement_data is not None and placement == NO_PLACEMENT else []
-    empty_parts += [WINDOW] if restart is not None and restart.given("Window") == 0 else []
-    empty_parts += filter(None, map(empty_driver, data.struct("ContainerSpec").each("Mounts")))
+    resources = data.optional("Resources", _resources_of) or NO_RESOURCES
+    placement = data.optional("Placement", _placement_of) or NO_PLACEMENT
     return TaskSpec(
         **_runtime_of(data, resources.limits.pids),
         resources=resources,
-        restart=_restart_of(restart),
+        restart=data.optional("RestartPolicy", _restart_of),
         placement=placement,
-        log_driver=log_driver_of(data.pointer("LogDriver")),
+        log_driver=data.optional("LogDriver", LOG_DRIVER.from_struct),
         networks=tuple(map(ATTACHMENT.from_struct, data.each("Networks") or networks)),
         force_update=data.number("ForceUpdate"),
-        given=tuple(empty_parts),
+        given=tuple(_empty_parts(data, resources, placement)),
     )
 
 
@@ -100,36 +95,36 @@ def show_task_spec(spec: TaskSpec, *, runtime: bool = True) -> dict[str, Any]:
     kind = "container" if spec.generic is None else spec.generic.kind
     return {
         **nonnull(
-            ContainerSpec=None
-            if spec.container is None
-            else show_container(spec.container, spec.given),
+            ContainerSpec=spec.container and show_container(spec.container, spec.given),
             PluginSpec=_show_plugin(spec.generic),
-            NetworkAttachmentSpec=None
-            if spec.attachment is None
-            else {"ContainerID": spec.attachment.container_id},
+            NetworkAttachmentSpec=spec.attachment and {"ContainerID": spec.attachment.container_id},
             Resources=_show_resources(spec),
             RestartPolicy=_show_restart(spec),
             Placement=_show_placement(spec),
         ),
         **omitempty(Networks=[ATTACHMENT.show(network) for network in spec.networks]),
-        **nonnull(LogDriver=show_log_driver(spec.log_driver)),
+        **nonnull(LogDriver=LOG_DRIVER.show(spec.log_driver)),
         "ForceUpdate": spec.force_update,
         **omitempty(Runtime=kind if runtime else ""),
     }
 
 
-def _empty_resources(raw: GoStruct, resources: ResourceRequirements) -> list[str]:
-    """Return the parts of the resources that the request has without content."""
-    empty_parts = []
-    if raw.pointer("Limits") is not None and resources.limits == NO_RESOURCES.limits:
-        empty_parts.append(LIMITS)
-    if raw.pointer("Reservations") is not None and (
-        resources.reservations == NO_RESOURCES.reservations
-    ):
-        empty_parts.append(RESERVATIONS)
-    if not empty_parts and resources == NO_RESOURCES:
-        empty_parts.append(RESOURCES)
-    return empty_parts
+def _empty_parts(
+    data: GoStruct, resources: ResourceRequirements, placement: Placement
+) -> list[str]:
+    """Return the parts that the request has without content."""
+    parts, sent = [], data.struct("Resources")
+    if sent.pointer("Limits") and resources.limits == NO_RESOURCES.limits:
+        parts.append(LIMITS)
+    if sent.pointer("Reservations") and resources.reservations == NO_RESOURCES.reservations:
+        parts.append(RESERVATIONS)
+    if not parts and data.pointer("Resources") and resources == NO_RESOURCES:
+        parts.append(RESOURCES)
+    if data.pointer("Placement") and placement == NO_PLACEMENT:
+        parts.append(PLACEMENT)
+    if data.struct("RestartPolicy").given("Window") == 0:
+        parts.append(WINDOW)
+    return [*parts, *filter(None, map(empty_driver, data.struct("ContainerSpec").each("Mounts")))]
 
 
 # -- what runs
@@ -178,15 +173,12 @@ def _show_plugin(spec: GenericSpec | None) -> dict[str, Any] | None:
 
 
 def _resources_of(data: GoStruct) -> ResourceRequirements:
-    limits, reservations = data.pointer("Limits"), data.pointer("Reservations")
     swap = data.given("SwapBytes")
-    if swap and not (limits is not None and limits.number("MemoryBytes")):
+    if swap and not data.struct("Limits").number("MemoryBytes"):
         raise InvalidArgument("memory swap provided, but no memory-limit was set")
     return ResourceRequirements(
-        limits=_limits_of(limits) if limits is not None else NO_RESOURCES.limits,
-        reservations=amounts_of(reservations)
-        if reservations is not None
-        else NO_RESOURCES.reservations,
+        limits=data.optional("Limits", _limits_of) or NO_RESOURCES.limits,
+        reservations=data.optional("Reservations", amounts_of) or NO_RESOURCES.reservations,
         swap_bytes=swap,
         memory_swappiness=data.given("MemorySwappiness"),
     )
@@ -210,10 +202,8 @@ def generic_of(entries: list[GoStruct]) -> tuple[GenericResource, ...]:
     resources: list[GenericResource] = []
     names: dict[str, list[str]] = {}
     for resource in entries:
-        discrete, named = (
-            resource.pointer("DiscreteResourceSpec"),
-            resource.pointer("NamedResourceSpec"),
-        )
+        discrete = resource.pointer("DiscreteResourceSpec")
+        named = resource.pointer("NamedResourceSpec")
         if discrete is not None:
             resources.append(GenericResource(discrete.text("Kind"), discrete.number("Value")))
         elif named is not None:
@@ -268,9 +258,7 @@ def show_generic(resources: tuple[GenericResource, ...]) -> list[dict[str, Any]]
 # -- restarts, placement, networks, logs
 
 
-def _restart_of(data: GoStruct | None) -> RestartPolicy | None:
-    if data is None:
-        return None
+def _restart_of(data: GoStruct) -> RestartPolicy:
     return RestartPolicy(
         condition=converted(data.text("Condition") or "any", RestartCondition),
         delay=seconds_or_none(data.given("Delay")),
@@ -300,10 +288,7 @@ def _placement_of(data: GoStruct) -> Placement:
             Preference(spread.text("SpreadDescriptor")) for spread in spreads if spread is not None
         ),
         max_replicas=data.number("MaxReplicas"),
-        platforms=tuple(
-            Platform(platform.text("OS"), platform.text("Architecture"))
-            for platform in data.each("Platforms")
-        ),
+        platforms=data.converted("Platforms", PLATFORM.from_struct),
     )
 
 
@@ -316,22 +301,9 @@ def _show_placement(spec: TaskSpec) -> dict[str, Any] | None:
             for preference in placement.preferences
         ],
         MaxReplicas=placement.max_replicas,
-        Platforms=[show_platform(platform) for platform in placement.platforms],
+        Platforms=[PLATFORM.show(platform) for platform in placement.platforms],
     )
     return document if document or PLACEMENT in spec.given else None
-
-
-def show_platform(platform: Platform) -> dict[str, Any]:
-    """Convert a platform: its architecture and operating system."""
-    return omitempty(Architecture=platform.architecture, OS=platform.os)
-
-
-def log_driver_of(data: GoStruct | None) -> LogDriver | None:
-    return None if data is None else LogDriver(data.text("Name"), data.map("Options"))
-
-
-def show_log_driver(log: LogDriver | None) -> dict[str, Any] | None:
-    return None if log is None else driver(log.name, log.options)
 
 
 # -- tasks
