@@ -21,17 +21,15 @@ def model_keys(cls: Any) -> dict[str, tuple[str, ...]]:
     def spelling(name: str) -> str:
         return re.sub(r"[\W_]", "", name).lower()
 
+    if not cls.model_config.get("validate_by_alias", True):
+        return {}
     keys = {}
-    for name, field in cls.model_fields.items() if _reads_aliases(cls) else ():
+    for name, field in cls.model_fields.items():
         choices = getattr(field.validation_alias, "choices", [field.validation_alias])
         aliases = [one for one in choices if type(one) is str and one not in cls.model_fields]
         former = [alias for alias in aliases if spelling(alias) != spelling(name)]
         keys[name] = tuple(dict.fromkeys([*former[-1:], name, *aliases]))
     return keys
-
-
-def _reads_aliases(cls: Any) -> bool:
-    return bool(cls.model_config.get("validate_by_alias", True))
 
 
 def field_name(cls: Any, key: str) -> str:

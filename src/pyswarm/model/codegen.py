@@ -17,9 +17,11 @@ import linecache
 from collections.abc import Callable, Iterable
 from functools import cache
 from itertools import count
-from typing import Any
+from typing import Any, TypeVar, cast
 
 import attrs
+
+F = TypeVar("F", bound=Callable[..., Any])
 
 set_class: Callable[[Any, type], None] = vars(object)["__class__"].__set__
 """``set_class(value, cls)`` turns a twin into an instance of its frozen class, or the reverse."""
@@ -42,29 +44,30 @@ def compile_function(
     return function
 
 
-@cache
+def cached(function: F) -> F:
+    """Like ``functools.cache``, but type checkers keep the signature, and so accept any class."""
+    return cast("F", cache(function))
+
+
+@cached
 def twin_of(cls: type) -> type:
     """Return the mutable twin of the frozen class ``cls``."""
     return type(f"Mutable{cls.__name__}", cls.__bases__, {"__slots__": vars(cls)["__slots__"]})
 
 
-def _make_copier(cls: type) -> Callable[[Any], Any]:
+@cached
+def copier_of(cls: type) -> Callable[[Any], Any]:
+    """Return a function that copies a value of the class to a twin, which is still mutable."""
     copies = [f"new.{field.name} = old.{field.name}" for field in attrs.fields(cls)]
     body = ["new = Twin()", *copies, "return new"]
     return compile_function(cls, "copy", ["old"], body, {"Twin": twin_of(cls)})
 
 
-copier_of: Callable[[type], Callable[[Any], Any]] = cache(_make_copier)
-"""Return a function that copies a value of the class to a twin, which is still mutable."""
-
-
-def _make_builder(cls: type) -> Callable[..., Any]:
+@cached
+def builder_of(cls: type) -> Callable[..., Any]:
+    """Return a function that makes a value of the class from all its fields, without checks."""
     names = [field.name for field in attrs.fields(cls)]
     assignments = [f"_new.{name} = {name}" for name in names]
     body = ["_new = Twin()", *assignments, "set_class(_new, Class)", "return _new"]
     scope = {"Twin": twin_of(cls), "Class": cls, "set_class": set_class}
     return compile_function(cls, "build", names, body, scope)
-
-
-builder_of: Callable[[type], Callable[..., Any]] = cache(_make_builder)
-"""Return a function that makes a value of the class from all its fields, without checks."""

@@ -9,8 +9,6 @@ of a swarm contains its keys: protect it like the state directory.
 from __future__ import annotations
 
 import base64
-import binascii
-import types
 import typing
 from collections.abc import Mapping
 from enum import Enum
@@ -21,7 +19,7 @@ import attrs
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.serializable import Json
-from pyswarm.model.value import converted
+from pyswarm.model.value import converted, union_members
 
 if TYPE_CHECKING:
     from cattrs import Converter
@@ -132,14 +130,8 @@ def _is_mapping(hint: Any) -> bool:
     return isinstance(origin, type) and issubclass(origin, Mapping)
 
 
-def _classes(hint: Any) -> tuple[type, ...]:
-    if typing.get_origin(hint) not in (types.UnionType, typing.Union):
-        return ()
-    return tuple(option for option in typing.get_args(hint) if attrs.has(option))
-
-
 def _is_union(hint: Any) -> bool:
-    return len(_classes(hint)) > 1
+    return sum(map(attrs.has, union_members(hint)[1])) > 1
 
 
 def _write_union(content: Any) -> Any:
@@ -150,9 +142,10 @@ def _write_union(content: Any) -> Any:
 
 def _read(data: Any, hint: Any) -> Any:
     """Read a value that may be of several classes, by its ``type``."""
-    if data is None and type(None) in typing.get_args(hint):
+    is_optional, members = union_members(hint)
+    if data is None and is_optional:
         return None
-    by_name = {cls.__name__: cls for cls in _classes(hint)}
+    by_name = {cls.__name__: cls for cls in members if attrs.has(cls)}
     tag = data.get("type") if isinstance(data, Mapping) else None
     if tag not in by_name:
         raise InvalidArgument(f"type must be one of {', '.join(by_name)}, not {tag!r}")
@@ -163,5 +156,5 @@ def _read(data: Any, hint: Any) -> Any:
 def _read_bytes(content: Any, _: Any) -> bytes:
     try:
         return base64.b64decode(content, validate=True)
-    except (TypeError, ValueError, binascii.Error) as error:
+    except (TypeError, ValueError) as error:
         raise InvalidArgument(f"must be base64: {error}") from None

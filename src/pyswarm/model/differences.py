@@ -70,7 +70,7 @@ def differences(old: Any, new: Any, path: str = "") -> Iterator[Difference]:
         if not field.repr:
             yield Difference(name, "(hidden)", "(changed)")
         elif is_omitted and type(before) is not type(after) and before and after:
-            yield Difference(field.name, _kind(before), _kind(after))
+            yield Difference(field.name, type(before).__name__, type(after).__name__)
         else:
             yield from differences(before, after, name)
 
@@ -81,10 +81,6 @@ def _or_defaults(value: Any, cls: type) -> Any:
         return value
     has_all_defaults = all(field.default is not attrs.NOTHING for field in attrs.fields(cls))
     return cls() if has_all_defaults else None
-
-
-def _kind(value: Any) -> str:
-    return type(value).__name__
 
 
 def _content(path: str, old: Any, new: Any) -> Iterator[Difference]:
@@ -138,19 +134,12 @@ def _keyed(path: str, old: tuple[Any, ...], new: tuple[Any, ...]) -> Iterator[Di
     before = {KEYS[type(entry)](entry): entry for entry in old}
     after = {KEYS[type(entry)](entry): entry for entry in new}
     for key in dict.fromkeys([*before, *after]):
-        old_entry, new_entry = before.get(key), after.get(key)
-        if (
-            old_entry is None
-            or new_entry is None
-            or format_value(old_entry) != format_value(new_entry)
-        ):
-            yield Difference(
-                path,
-                "" if old_entry is None else format_value(old_entry),
-                "" if new_entry is None else format_value(new_entry),
-            )
+        old_text = format_value(before[key]) if key in before else ""
+        new_text = format_value(after[key]) if key in after else ""
+        if key in before and key in after and old_text == new_text:
+            yield from differences(before[key], after[key], f"{path} {new_text}")
         else:
-            yield from differences(old_entry, new_entry, f"{path} {format_value(new_entry)}")
+            yield Difference(path, old_text, new_text)
 
 
 def _items(path: str, old: list[str], new: list[str]) -> Iterator[Difference]:

@@ -19,23 +19,22 @@ import typing
 from collections.abc import Iterator
 from functools import cache
 from itertools import chain
-from types import SimpleNamespace
 from typing import Any, Literal, TypeVar, cast
 
 import attrs
 
 from pyswarm._base.version import __version__
 from pyswarm.errors import FailedPrecondition
-from pyswarm.model.budgets import BUDGETS_FORMAT
+from pyswarm.model.budgets import BUDGETS_FORMAT, MAX_UNAVAILABLE
 from pyswarm.model.code import CODE_FORMAT, has_code
 from pyswarm.model.env_secrets import ENV_SECRETS_FORMAT, env_secrets_of
-from pyswarm.model.label_settings import limits_in, policies_in, settings_in
+from pyswarm.model.label_settings import own_settings
 from pyswarm.model.labels import FrozenDict
 from pyswarm.model.objects import NodeDescription
-from pyswarm.model.policies import POLICIES_FORMAT
+from pyswarm.model.policies import MAX_REPLICAS_PER, POLICIES_FORMAT, POLICY_LABELS, TAINT_PREFIX
 from pyswarm.model.probes import PROBES_FORMAT, has_probe
 from pyswarm.model.replace import replace
-from pyswarm.model.specs import ServiceSpec
+from pyswarm.model.specs import NodeSpec, ServiceSpec
 
 T = TypeVar("T")
 
@@ -130,10 +129,10 @@ def needs_newer_format(feature: str, format: int) -> FailedPrecondition:
 def check_server_knows(value: Any, format: int) -> None:
     """Raise ``FailedPrecondition`` if a server of ``format`` would refuse or ignore a field or a
     setting of ``value``, which is a request or a spec."""
-    request = SimpleNamespace(spec=value) if isinstance(value, ServiceSpec) else None
+    spec = value if isinstance(value, ServiceSpec) else None
 
     def unknown_in(format: int) -> str | None:
-        return next(chain(_unknown_names(value, format), _newer_settings(request, format)), None)
+        return next(chain(_unknown_names(value, format), _newer_settings(spec, format)), None)
 
     if format < FORMAT and (name := unknown_in(format)) is not None:
         needed = next(later for later in range(format, FORMAT + 1) if unknown_in(later) is None)
@@ -167,12 +166,11 @@ def _unknown_names(value: Any, format: int) -> Iterator[str]:
     """Yield the fields and settings of a request that are newer than ``format``."""
     yield from _newer_set_fields(value, format)
     for request in (value, *getattr(value, "steps", ())):  # a batch has steps
-        yield from _newer_settings(request, format)
+        yield from _newer_settings(getattr(request, "spec", None), format)
 
 
-def _newer_settings(value: Any, format: int) -> Iterator[str]:
-    """Yield the settings in a request's spec that a manager of ``format`` would ignore."""
-    spec = getattr(value, "spec", None)
+def _newer_settings(spec: object, format: int) -> Iterator[str]:
+    """Yield the settings in a spec that a manager of ``format`` would ignore."""
     container = spec.task.container if isinstance(spec, ServiceSpec) else None
     if format < ENV_SECRETS_FORMAT and env_secrets_of(container):
         yield "env_secrets"
@@ -180,12 +178,20 @@ def _newer_settings(value: Any, format: int) -> Iterator[str]:
         yield "a TCP or HTTP probe"
     if format < CODE_FORMAT and has_code(spec):
         yield "code="
+    if isinstance(spec, ServiceSpec | NodeSpec):
+        yield from (f"label {name}" for name in _newer_labels(spec, format))
+
+
+def _newer_labels(spec: ServiceSpec | NodeSpec, format: int) -> Iterator[str]:
+    settings = own_settings(spec.labels) if isinstance(spec, ServiceSpec) else {}
     if format < SETTINGS_FORMAT:
-        yield from settings_in(value)
+        yield from settings
     if format < POLICIES_FORMAT:
-        yield from policies_in(value)
+        yield from (
+            key for key in spec.labels if key in POLICY_LABELS or key.startswith(TAINT_PREFIX)
+        )
     if format < BUDGETS_FORMAT:
-        yield from limits_in(value)
+        yield from (key for key in settings if key.startswith((MAX_UNAVAILABLE, MAX_REPLICAS_PER)))
 
 
 def _newer_set_fields(content: Any, format: int) -> Iterator[str]:

@@ -6,8 +6,6 @@ of an older version keep them. In Python each setting also has a keyword.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import attrs
 
 from pyswarm._base.spelling import closest_match
@@ -15,10 +13,10 @@ from pyswarm.errors import InvalidArgument
 from pyswarm.model.budgets import MAX_UNAVAILABLE, check_budget
 from pyswarm.model.grants import GRANTS_LABEL, parse_grants
 from pyswarm.model.labels import Labels
-from pyswarm.model.policies import MAX_REPLICAS_PER, POLICY_LABELS, TAINT_PREFIX, parse_policy
+from pyswarm.model.policies import MAX_REPLICAS_PER, POLICY_LABELS, parse_policy
 from pyswarm.model.schedule import Schedule, known_schedule, parse_schedule
 from pyswarm.model.shares import shares_as_labels, shares_from_labels
-from pyswarm.model.specs import GlobalJob, NodeSpec, ReplicatedJob, ServiceSpec, total_completions
+from pyswarm.model.specs import GlobalJob, ReplicatedJob, ServiceSpec, total_completions
 
 PAUSE_AFTER = "pyswarm.update.pause-after"
 """The number of slots after which an update waits until somebody resumes it or rolls it back."""
@@ -80,27 +78,6 @@ def own_settings(labels: Labels) -> dict[str, str]:
 
 def _is_setting(name: str) -> bool:
     return name in SETTINGS or name.startswith(MAX_REPLICAS_PER)
-
-
-def settings_in(body: object) -> Iterator[str]:
-    """Yield the settings in the service spec of a request, as ``label NAME``."""
-    spec = getattr(body, "spec", None)
-    if isinstance(spec, ServiceSpec):
-        yield from (f"label {name}" for name in own_settings(spec.labels))
-
-
-def policies_in(body: object) -> Iterator[str]:
-    """Yield the scheduling policies and taints in the spec of a request, as ``label NAME``."""
-    spec = getattr(body, "spec", None)
-    if isinstance(spec, ServiceSpec | NodeSpec):
-        names = (key for key in spec.labels if key in POLICY_LABELS or key.startswith(TAINT_PREFIX))
-        yield from (f"label {name}" for name in names)
-
-
-def limits_in(body: object) -> Iterator[str]:
-    """Yield the budget and the limits per label in the spec of a request, as ``label NAME``."""
-    prefixes = (f"label {MAX_UNAVAILABLE}", f"label {MAX_REPLICAS_PER}")
-    return (name for name in settings_in(body) if name.startswith(prefixes))
 
 
 def pause_after(spec: ServiceSpec) -> int:

@@ -223,11 +223,11 @@ def _merged_items(new: Part, stored: list[Any], known: Part, path: str) -> list[
                 _check_nothing_unknown(item, like, f"{path}[{position}]")
         return [with_preferred_keys(item) for item in new_items]
     sources = _stored_positions(stored, known_items)
-    unknown = {
-        position: field
-        for position, source in enumerate(sources)
-        for field in _first_unknown(stored[source], known_items[position], f"{path}[{source}]")
-    }
+    unknown = {}
+    for position, source in enumerate(sources):
+        paths = unknown_paths(stored[source], known_items[position], f"{path}[{source}]")
+        if field := next(paths, None):
+            unknown[position] = field
     if hasattr(new.value, "_fields") and len(new_items) == len(known_items):  # a named tuple
         origins: list[int | None] = list(range(len(new_items)))
     else:
@@ -341,14 +341,8 @@ def _by_identity(items: list[Part], field: str) -> dict[str, int]:
 
 
 def _check_nothing_unknown(stored: Any, known: Part, path: str) -> None:
-    for field in _first_unknown(stored, known, path):
+    for field in unknown_paths(stored, known, path):
         raise AmbiguousField(field)
-
-
-def _first_unknown(stored: Any, known: Part, path: str) -> list[str]:
-    """Return the path of an unknown field, or an empty list if there is none."""
-    field = next(unknown_paths(stored, known, path), None)
-    return [] if field is None else [field]
 
 
 def unknown_paths(stored: Any, known: Part, path: str = "") -> Iterator[str]:

@@ -210,10 +210,8 @@ def _constructor(cls: Any, checked: bool) -> Callable[..., None]:
 
 
 def _is_mapping(hint: Any) -> bool:
-    origin = typing.get_origin(hint)
-    if origin in (types.UnionType, typing.Union):
-        return any(map(_is_mapping, typing.get_args(hint)))
-    return isinstance(origin, type) and issubclass(origin, Mapping)
+    origins = map(typing.get_origin, union_members(hint)[1])
+    return any(isinstance(origin, type) and issubclass(origin, Mapping) for origin in origins)
 
 
 def _check_line(cls: type, field: Any, hint: Any, scope: dict[str, Any]) -> str:
@@ -235,13 +233,12 @@ def _check_line(cls: type, field: Any, hint: Any, scope: dict[str, Any]) -> str:
 
 def _exact_class(hint: Any) -> type | None:
     """Return the one class whose instances need no conversion for ``hint``, or None."""
-    origin, arguments = typing.get_origin(hint), typing.get_args(hint)
-    if origin in (types.UnionType, typing.Union):
-        others = [argument for argument in arguments if argument is not type(None)]
-        return _exact_class(others[0]) if len(others) == 1 else None
-    if origin is not None:
-        return FrozenDict if _is_mapping(hint) else None
-    return hint if isinstance(hint, type) and hint not in _SIMPLE else None
+    member, *others = union_members(hint)[1]
+    if others or member in _SIMPLE:
+        return None
+    if typing.get_origin(member) is not None:
+        return FrozenDict if _is_mapping(member) else None
+    return member if isinstance(member, type) else None
 
 
 def _field_converter(cls: type, field: Any, hint: Any) -> Convert:
@@ -289,13 +286,22 @@ def _wrong_type_error(
 # -- converters for annotations
 
 
+def union_members(hint: Any) -> tuple[bool, tuple[Any, ...]]:
+    """Return whether ``hint`` allows None, and its other types."""
+    if typing.get_origin(hint) not in (types.UnionType, typing.Union):
+        return False, (hint,)
+    arguments = typing.get_args(hint)
+    others = tuple(argument for argument in arguments if argument is not type(None))
+    return len(others) < len(arguments), others
+
+
 def converter(hint: Any) -> Convert:
     """Return the function that checks and converts values for an annotation."""
     if hint in _SIMPLE:
         return _SIMPLE[hint]
     origin, arguments = typing.get_origin(hint), typing.get_args(hint)
     if origin in (types.UnionType, typing.Union):
-        return _union(arguments)
+        return _union(hint)
     if origin is tuple:
         return _tuple(arguments)
     if origin is not None and issubclass(origin, Mapping):
@@ -430,10 +436,10 @@ def _instance(classes: tuple[type, ...]) -> Convert:
     return convert
 
 
-def _union(arguments: tuple[Any, ...]) -> Convert:
-    others = tuple(argument for argument in arguments if argument is not type(None))
+def _union(hint: Any) -> Convert:
+    is_optional, others = union_members(hint)
     inner = converter(others[0]) if len(others) == 1 else _instance(others)
-    if len(others) == len(arguments):
+    if not is_optional:
         return inner
     return lambda content: None if content is None else inner(content)
 

@@ -18,7 +18,6 @@ content unchanged. The store uses this for the fields that tasks share with thei
 
 from __future__ import annotations
 
-import types
 import typing
 from collections.abc import Callable, Iterator, Mapping
 from enum import Enum
@@ -31,8 +30,9 @@ import attrs
 import msgpack
 
 from pyswarm.errors import InvalidArgument
-from pyswarm.model.codegen import compile_function, copier_of, set_class, twin_of
+from pyswarm.model.codegen import cached, compile_function, copier_of, set_class, twin_of
 from pyswarm.model.labels import FrozenDict, no_labels
+from pyswarm.model.value import union_members
 
 T = TypeVar("T")
 Function = Callable[..., Any]
@@ -97,7 +97,7 @@ MALFORMED = (TypeError, ValueError, KeyError, IndexError, AttributeError)
 def patch(old: T, data: Mapping[int, Any], apart: Names = ()) -> Any:
     """Return a copy of ``old``, still mutable, with the encoded fields of ``data`` applied."""
     cls = old.__class__
-    setters = _setters.get((cls, apart)) or _make_setters(cls, apart)
+    setters = _setters_of(cls, apart)
     new = copier_of(cls)(old)
     for number, content in data.items():
         name, decoder = setters[number]
@@ -107,10 +107,7 @@ def patch(old: T, data: Mapping[int, Any], apart: Names = ()) -> Any:
 
 # -- for each class, generated on first use
 
-_encoders: dict[tuple[type, Names], Function] = {}
-_differs: dict[tuple[type, Names], Function] = {}
-_decoders: dict[tuple[type, bool, Names], Function] = {}
-_setters: dict[tuple[type, Names], dict[int, tuple[str, Function | None]]] = {}
+_decoders: dict[tuple[type, bool, Names], Function] = {}  # nested decoders read it directly
 
 
 def field_number(cls: type, name: str) -> int:
@@ -118,22 +115,14 @@ def field_number(cls: type, name: str) -> int:
     return {field.name: number for number, field in _counted(cls)}[name]
 
 
-def encoder_of(cls: type, apart: Names = ()) -> Function:
-    """Return the function ``encode(value) -> dict`` of a class."""
-    return _encoders.get((cls, apart)) or _make_encoder(cls, apart)
-
-
-def differ_of(cls: type, apart: Names = ()) -> Function:
-    """Return the function ``differ(old, new) -> dict``, which encodes the fields that changed."""
-    return _differs.get((cls, apart)) or _make_differ(cls, apart)
-
-
 def decoder_of(cls: type, *, trusted: bool, apart: Names = ()) -> Function:
     """Return the function ``decode(dict) -> value`` of a class."""
     return _decoders.get((cls, trusted, apart)) or _make_decoder(cls, trusted, apart)
 
 
-def _make_encoder(cls: Any, apart: Names) -> Function:
+@cached
+def encoder_of(cls: type, apart: Names = ()) -> Function:
+    """Return the function ``encode(value) -> dict`` of a class."""
     scope: dict[str, Any] = {}
     lines = ["out = {}"]
     for number, field, hint in _numbered(cls):
@@ -151,8 +140,7 @@ def _make_encoder(cls: Any, apart: Names) -> Function:
             scope[f"d{number}"] = default
             lines.append(f"if not ({read} is d{number} or (v := {read}) == d{number}): {put}")
     lines.append("return out")
-    function = _encoders[cls, apart] = compile_function(cls, "encode", ["o"], lines, scope)
-    return function
+    return compile_function(cls, "encode", ["o"], lines, scope)
 
 
 def _has_one_empty_value(hint: Any) -> bool:
@@ -160,7 +148,9 @@ def _has_one_empty_value(hint: Any) -> bool:
     return hint in (str, int, float, bool, bytes) or typing.get_origin(hint) in (tuple, Mapping)
 
 
-def _make_differ(cls: Any, apart: Names) -> Function:
+@cached
+def differ_of(cls: type, apart: Names = ()) -> Function:
+    """Return the function ``differ(old, new) -> dict``, which encodes the fields that changed."""
     scope: dict[str, Any] = {}
     lines = ["out = {}"]
     for number, field, hint in _numbered(cls):
@@ -171,8 +161,7 @@ def _make_differ(cls: Any, apart: Names) -> Function:
         is_same = f"new.{name} is old.{name} or (v := new.{name}) == old.{name}"
         lines.append(f"if not ({is_same}): {put}")
     lines.append("return out")
-    function = _differs[cls, apart] = compile_function(cls, "differ", ["old", "new"], lines, scope)
-    return function
+    return compile_function(cls, "differ", ["old", "new"], lines, scope)
 
 
 def _make_decoder(cls: Any, trusted: bool, apart: Names) -> Function:
@@ -201,15 +190,15 @@ def _make_decoder(cls: Any, trusted: bool, apart: Names) -> Function:
     return function
 
 
-def _make_setters(cls: Any, apart: Names) -> dict[int, tuple[str, Function | None]]:
-    setters = _setters[cls, apart] = {
+@cached
+def _setters_of(cls: Any, apart: Names) -> dict[int, tuple[str, Function | None]]:
+    return {
         number: (
             field.name,
             None if field.name in apart else _decode_content(hint, field.name, trusted=True),
         )
         for number, field, hint in _numbered(cls)
     }
-    return setters
 
 
 def _numbered(cls: Any) -> list[tuple[int, Any, Any]]:
@@ -256,19 +245,10 @@ decoders check these: a wrong type would otherwise fail only when an entry is al
 applied."""
 
 
-def _options(hint: Any) -> tuple[bool, tuple[Any, ...]]:
-    """Return whether ``hint`` allows None, and its other types."""
-    if typing.get_origin(hint) not in (types.UnionType, typing.Union):
-        return False, (hint,)
-    arguments = typing.get_args(hint)
-    others = tuple(argument for argument in arguments if argument is not type(None))
-    return len(others) < len(arguments), others
-
-
 def _encoded(scope: dict[str, Any], name: str, hint: Any, content: str = "v") -> str:
     """Return the source text that encodes the variable ``content``. Functions that it calls are
     added to ``scope``, with names that begin with ``name``."""
-    is_optional, options = _options(hint)
+    is_optional, options = union_members(hint)
     if len(options) > 1:
         scope[name] = _encode_one_of
         plain = f"{name}({content})"
@@ -319,15 +299,14 @@ def _encoded_tuple(
 
 
 def _decode_content(hint: Any, name: str, trusted: bool) -> Function | None:
-    is_optional, options = _options(hint)
+    is_optional, options = union_members(hint)
     if len(options) > 1:
         function: Function | None = _decode_one_of(options, trusted)
     else:
         function = _decode_plain(options[0], name, trusted)
     if function is None or not is_optional:
         return function
-    inner = function
-    return lambda content: None if content is None else inner(content)
+    return lambda content: None if content is None else function(content)
 
 
 def _decode_one_of(classes: tuple[type, ...], trusted: bool) -> Function:
