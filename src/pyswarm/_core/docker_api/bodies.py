@@ -16,7 +16,7 @@ from __future__ import annotations
 import binascii
 import json
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Any, NoReturn
 
 import attrs
@@ -149,11 +149,9 @@ class Map(JsonType):
 class Struct(JsonType):
     """An object with known fields. ``go_name`` is its full name: ``swarm.ServiceSpec``."""
 
-    def __init__(
-        self, go_name: str, fields: Mapping[str, JsonType] | None = None, **more: JsonType
-    ) -> None:
+    def __init__(self, go_name: str, **fields: JsonType) -> None:
         self.go_name = go_name
-        self.fields: dict[str, JsonType] = {**(fields or {}), **more}
+        self.fields = fields
         self._short_name = go_name.rpartition(".")[2]
         self._fields_by_lower_name = {name.lower(): name for name in self.fields}
 

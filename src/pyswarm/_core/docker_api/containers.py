@@ -356,11 +356,7 @@ def wait_for_exit(request: HttpRequest, reference: str) -> Conversation:
     if condition not in CONDITIONS and not is_legacy_version(request.version):
         raise Refused(400, f'invalid condition: "{condition}"')
     container = yield from find_container(reference)
-
-    def encode(code: int) -> bytes:
-        return document({"StatusCode": code})
-
-    return Streamed(WaitForExit(container.task.id), encode)
+    return Streamed(WaitForExit(container.task.id), lambda code: document({"StatusCode": code}))
 
 
 def refuse_operation(request: HttpRequest, reference: str) -> Conversation:

@@ -13,7 +13,7 @@ from pyswarm._core.docker_api.local import Containers
 from pyswarm._core.docker_api.messages import ApiVersion, Conversation, HttpRequest, Route
 from pyswarm._core.docker_api.operations import LocalOperation
 from pyswarm._core.docker_api.rendering import json_response
-from pyswarm._core.docker_api.volumes import show_volume, volumes
+from pyswarm._core.docker_api.volumes import show_volume
 
 UNKNOWN = -1
 SUMMARIES_SINCE: ApiVersion = (1, 52)
@@ -23,7 +23,7 @@ def disk_usage(request: HttpRequest) -> Conversation:
     """List images, containers and volumes."""
     names = yield from images()
     containers: Containers = yield LocalOperation("containers")
-    all_volumes = yield from volumes()
+    all_volumes = yield LocalOperation("volumes")
     used = Counter(container.spec.image for container in containers.all)
     usage = {
         "LayersSize": 0,

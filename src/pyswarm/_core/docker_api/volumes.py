@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from pyswarm._core.docker_api.bodies import STRING, Map, Struct, decode
@@ -47,18 +47,13 @@ def show_volume(volume: Volume) -> dict[str, Any]:
     }
 
 
-def volumes() -> Generator[Any, Any, tuple[Volume, ...]]:
-    all_volumes: tuple[Volume, ...] = yield LocalOperation("volumes")
-    return all_volumes
-
-
 def list_volumes(request: HttpRequest) -> Conversation:
     filters = filters_of(request, FILTERS)
     for word in filters.get("dangling", ()):
         if strict_bool(word) is None:
             invalid = "Invalid" if is_legacy_version(request.version) else "invalid"
             raise Refused(400, f"{invalid} filter 'dangling=[{word}]'")
-    all_volumes = yield from volumes()
+    all_volumes: Sequence[Volume] = yield LocalOperation("volumes")
     chosen = [show_volume(volume) for volume in all_volumes if _matches_filters(volume, filters)]
     return json_response({"Volumes": chosen, "Warnings": None})
 
@@ -76,7 +71,7 @@ def _matches_filters(volume: Volume, filters: Filters) -> bool:
 
 
 def inspect(request: HttpRequest, name: str) -> Conversation:
-    for volume in (yield from volumes()):
+    for volume in (yield LocalOperation("volumes")):
         if volume.name == name:
             return json_response(show_volume(volume))
     raise Refused(404, f"get {name}: no such volume")
@@ -101,7 +96,7 @@ def create(request: HttpRequest) -> Conversation:
 def remove(request: HttpRequest, name: str) -> Conversation:
     """Delete an unused volume; with ``force``, a missing volume is not an error."""
     if is_true(request.param("force")):
-        all_volumes = yield from volumes()
+        all_volumes: Sequence[Volume] = yield LocalOperation("volumes")
         if not any(volume.name == name for volume in all_volumes):
             return Response(204)
     try:
@@ -138,7 +133,7 @@ def prune(request: HttpRequest) -> Conversation:
     """Delete the unused volumes that the request selects."""
     is_pruned = prune_filter(request)
     removed: list[str] = []
-    for volume in (yield from volumes()):
+    for volume in (yield LocalOperation("volumes")):
         if is_pruned(volume):
             yield LocalOperation("remove_volume", (volume.name,))
             removed.append(volume.name)

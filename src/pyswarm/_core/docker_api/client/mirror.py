@@ -8,7 +8,7 @@ fields that are not known here.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
 import attrs
@@ -123,19 +123,14 @@ class Mirror:
     ) -> Commit | None:
         """Replace these parts by the answers. Return the changes, or None if there are none."""
         asked = asked or self.ask()
+        draft: Draft = {kind: {} for kind in ALL_KINDS}
         try:
-            return self._apply_answers(answers, now, asked)
+            for kind in ALL_KINDS:  # tasks last: they are read with their services
+                for part, items in answers.items():
+                    if part.kind == kind:
+                        self._apply_answer(part, items, asked, draft)
         finally:
             self.give_up(asked)
-
-    def _apply_answers(
-        self, answers: Mapping[SwarmPart, Sequence[Json]], now: float, query_number: int
-    ) -> Commit | None:
-        draft: Draft = {kind: {} for kind in ALL_KINDS}
-        for kind in ALL_KINDS:  # tasks last: they are read with their services
-            for part, items in answers.items():
-                if part.kind == kind:
-                    self._apply_answer(part, items, query_number, draft)
         self._refresh_service_tasks(draft)
         changes = {kind: self._changes(kind, objects) for kind, objects in draft.items()}
         if not any(changes.values()):
@@ -273,18 +268,11 @@ def _spec_with_known_mounts(spec: Any) -> Any:
     container = spec.get("ContainerSpec")
     if not isinstance(container, dict) or not container.get("Mounts"):
         return spec
-    return {
-        **spec,
-        "ContainerSpec": {**container, "Mounts": [*_replace_unknown_mounts(container["Mounts"])]},
-    }
+    mounts = [_known_mount(mount) for mount in container["Mounts"]]
+    return {**spec, "ContainerSpec": {**container, "Mounts": mounts}}
 
 
-def _replace_unknown_mounts(mounts: list[Json]) -> Iterator[Json]:
-    for mount in mounts:
-        if mount.get("Type", "").lower() in KNOWN_MOUNT_TYPES:
-            yield mount
-        else:
-            yield {
-                "Type": "bind",
-                **{name: mount[name] for name in BIND_MOUNT_FIELDS if name in mount},
-            }
+def _known_mount(mount: Json) -> Json:
+    if mount.get("Type", "").lower() in KNOWN_MOUNT_TYPES:
+        return mount
+    return {"Type": "bind", **{name: mount[name] for name in BIND_MOUNT_FIELDS if name in mount}}

@@ -212,16 +212,15 @@ def _privileges_of(data: GoStruct) -> Privileges:
 
 def _credentials_of(data: GoStruct) -> CredentialSpec:
     present = [f'"{key.lower()}"' for key in ("Config", "File", "Registry") if data.text(key)]
-    refusal = ""
+    if len(present) == 1:
+        return CREDENTIALS.from_struct(data)
     if not present:
         refusal = 'must either provide "file", "registry", or "config" for credential spec'
     elif len(present) == 2:
         refusal = f"cannot specify both {present[0]} and {present[1]} credential specs"
-    elif len(present) == 3:
+    else:
         refusal = 'cannot specify both "config", "file", and "registry" credential specs'
-    if refusal:
-        raise InvalidArgument(f"invalid CredentialSpec: {refusal}")
-    return CREDENTIALS.from_struct(data)
+    raise InvalidArgument(f"invalid CredentialSpec: {refusal}")
 
 
 def _show_privileges(privileges: Privileges) -> dict[str, Any]:

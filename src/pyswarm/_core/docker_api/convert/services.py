@@ -115,7 +115,13 @@ def _show_stored_spec(spec: ServiceSpec) -> dict[str, Any]:
 
 def show_service_with_defaults(service: Service) -> dict[str, Any]:
     """Convert a service to JSON, with defaults for missing settings (``insertDefaults``)."""
-    return show_service(attrs.evolve(service, spec=_with_defaults(service.spec)))
+    spec = attrs.evolve(
+        service.spec,
+        task=_task_with_defaults(service.spec.task),
+        update=_update_with_defaults(service.spec.update, UPDATE),
+        rollback=_update_with_defaults(service.spec.rollback, ROLLBACK),
+    )
+    return show_service(attrs.evolve(service, spec=spec))
 
 
 def show_service_status(
@@ -274,15 +280,6 @@ def _show_endpoint(service: Service) -> dict[str, Any]:
 
 
 # -- defaults
-
-
-def _with_defaults(spec: ServiceSpec) -> ServiceSpec:
-    return attrs.evolve(
-        spec,
-        task=_task_with_defaults(spec.task),
-        update=_update_with_defaults(spec.update, UPDATE),
-        rollback=_update_with_defaults(spec.rollback, ROLLBACK),
-    )
 
 
 def _task_with_defaults(task: TaskSpec) -> TaskSpec:

@@ -86,14 +86,14 @@ _FILE = {"Name": STRING, "UID": STRING, "GID": STRING, "Mode": FILE_MODE}
 
 SECRET_REFERENCE = Struct(
     "swarm.SecretReference",
-    File=Struct("swarm.SecretReferenceFileTarget", _FILE),
+    File=Struct("swarm.SecretReferenceFileTarget", **_FILE),
     SecretID=STRING,
     SecretName=STRING,
 )
 
 CONFIG_REFERENCE = Struct(
     "swarm.ConfigReference",
-    File=Struct("swarm.ConfigReferenceFileTarget", _FILE),
+    File=Struct("swarm.ConfigReferenceFileTarget", **_FILE),
     Runtime=Struct("swarm.ConfigReferenceRuntimeTarget"),
     ConfigID=STRING,
     ConfigName=STRING,
@@ -237,7 +237,7 @@ SERVICE_MODE = Struct(
 
 SERVICE_SPEC = Struct(
     "swarm.ServiceSpec",
-    ANNOTATIONS,
+    **ANNOTATIONS,
     TaskTemplate=TASK_SPEC,
     Mode=SERVICE_MODE,
     UpdateConfig=UPDATE_CONFIG,
@@ -250,14 +250,16 @@ SERVICE_SPEC = Struct(
 
 NODE_SPEC = Struct(
     "swarm.NodeSpec",
-    ANNOTATIONS,
+    **ANNOTATIONS,
     Role=Scalar("swarm.NodeRole", str),
     Availability=Scalar("swarm.NodeAvailability", str),
 )
 
-SECRET_SPEC = Struct("swarm.SecretSpec", ANNOTATIONS, Data=BYTES, Driver=DRIVER, Templating=DRIVER)
+SECRET_SPEC = Struct(
+    "swarm.SecretSpec", **ANNOTATIONS, Data=BYTES, Driver=DRIVER, Templating=DRIVER
+)
 
-CONFIG_SPEC = Struct("swarm.ConfigSpec", ANNOTATIONS, Data=BYTES, Templating=DRIVER)
+CONFIG_SPEC = Struct("swarm.ConfigSpec", **ANNOTATIONS, Data=BYTES, Templating=DRIVER)
 
 # -- networks
 
