@@ -136,13 +136,11 @@ def _find_runnable(request: HttpRequest, id: str) -> Generator[Any, Any, Exec]:
     """Find a command whose task is running. That can change after the handler's next ``yield``."""
     execution = yield from _find(id)
     local_state: Containers = yield LocalOperation("containers")
-    container = next(
-        (container for container in local_state.all if container.task.id == execution.task_id), None
-    )
-    if container is None:
-        raise Refused(404, f"No such container: {id}")
-    check_running(container, request)
-    return (yield from _find(id))
+    for container in local_state.all:
+        if container.task.id == execution.task_id:
+            check_running(container, request)
+            return (yield from _find(id))
+    raise Refused(404, f"No such container: {id}")
 
 
 def _size(body: dict[str, Any]) -> tuple[int, int]:

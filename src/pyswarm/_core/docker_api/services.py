@@ -2,7 +2,7 @@
 
 Networks are resolved here before the managers are called, because the engine does so and its errors
 differ. Registry credentials are never returned, so an update without any keeps those of the current
-or the previous spec.
+or the previous spec. Images are not pinned: since API 1.30, clients do that.
 """
 
 from __future__ import annotations
@@ -75,7 +75,8 @@ def create(request: HttpRequest) -> Conversation:
     if spec.task.generic is not None:
         kind = spec.task.generic.kind
         raise Refused(500, f'runtime type "{kind}" only supported in experimental')
-    spec = yield from _prepare_spec(request, spec)
+    if auth := request.headers.get(AUTH_HEADER, ""):
+        spec = yield PrepareSpec(spec, auth=auth)
     warnings = yield ListWarnings(spec)
     service: Service = yield from _submit_create(spec)
     if warnings or not is_legacy_version(request.version):
@@ -142,19 +143,6 @@ def _network_id(reader: Reader, target: str) -> str:
         # The engine's error for this look-up has no category.
         raise Refused(500, refused.message) from None
     return network_id
-
-
-def _prepare_spec(
-    request: HttpRequest, spec: ServiceSpec, current: Service | None = None
-) -> Generator[Any, Any, ServiceSpec]:
-    """Encrypt the registry credentials of a spec.
-
-    Images are not pinned: since API 1.30, clients do that.
-    """
-    if auth := request.headers.get(AUTH_HEADER, ""):
-        current_spec = current.spec if current is not None else None
-        spec = yield PrepareSpec(spec, current=current_spec, auth=auth)
-    return spec
 
 
 # -- list and inspect
@@ -244,8 +232,10 @@ def _with_credentials(
 ) -> Generator[Any, Any, ServiceSpec]:
     """Add the request's registry credentials to ``spec``. If the request has none, copy them from
     the current or the previous spec, as ``registryAuthFrom`` selects."""
-    if request.headers.get(AUTH_HEADER, "") or spec.task.container is None:
-        return (yield from _prepare_spec(request, spec, current))
+    if auth := request.headers.get(AUTH_HEADER, ""):
+        spec = yield PrepareSpec(spec, current=current.spec, auth=auth)
+    if auth or spec.task.container is None:
+        return spec
     word = request.param("registryAuthFrom")
     source = current.spec
     if word == "previous-spec":

@@ -7,6 +7,7 @@ from typing import Any
 from pyswarm._core.docker_api.bodies import BOOL, STRING, UINT32, List, Struct, decode
 from pyswarm._core.docker_api.convert.nodes import show_tls
 from pyswarm._core.docker_api.convert.parts import common_fields
+from pyswarm._core.docker_api.convert.shapes import SWARM_SPEC
 from pyswarm._core.docker_api.errors import Refused
 from pyswarm._core.docker_api.filters import is_true, strict_bool, version_of
 from pyswarm._core.docker_api.host_operations import (
@@ -20,7 +21,7 @@ from pyswarm._core.docker_api.host_operations import (
 from pyswarm._core.docker_api.messages import EMPTY_OK, Conversation, HttpRequest, Response, Route
 from pyswarm._core.docker_api.operations import ChangeSwarm, HostOperation, Read, ShowUnlockKey
 from pyswarm._core.docker_api.rendering import json_response
-from pyswarm._core.docker_api.swarm_spec import SPEC, given_settings, spec_from, spec_json
+from pyswarm._core.docker_api.swarm_spec import given_settings, spec_from, spec_json
 from pyswarm.errors import AlreadyInSwarm, InvalidArgument
 from pyswarm.model import Swarm, SwarmSpec
 from pyswarm.model.validate import validate_swarm_spec
@@ -42,7 +43,7 @@ INIT = Struct(
     DataPathAddr=STRING,
     DataPathPort=UINT32,
     ForceNewCluster=BOOL,
-    Spec=SPEC,
+    Spec=SWARM_SPEC,
     AutoLockManagers=BOOL,
     Availability=STRING,
     DefaultAddrPool=List(STRING),
@@ -201,7 +202,7 @@ ROTATIONS = ("rotateWorkerToken", "rotateManagerToken", "rotateManagerUnlockKey"
 
 def update(request: HttpRequest) -> Conversation:
     """Replace the settings, and rotate the tokens and keys that the query names."""
-    body = decode(request, SPEC)
+    body = decode(request, SWARM_SPEC)
     version = version_of(request, "swarm")
     worker, manager, key = (_rotation(request, name) for name in ROTATIONS)
     try:

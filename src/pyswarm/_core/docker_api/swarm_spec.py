@@ -9,55 +9,13 @@ from typing import Any
 
 import attrs
 
-from pyswarm._core.docker_api.bodies import (
-    BOOL,
-    DURATION,
-    INT,
-    INT64,
-    STRING,
-    UINT64,
-    List,
-    Map,
-    Struct,
-)
 from pyswarm._core.docker_api.convert.parts import omitempty
-from pyswarm._core.docker_api.convert.shapes import DRIVER
 from pyswarm._core.docker_api.errors import Refused
 from pyswarm._core.docker_api.rendering import nanoseconds
 from pyswarm.model import CAConfig, ExternalCA, LogDriver, SwarmSpec
 from pyswarm.model.spec_paths import with_values
 
 PROTOCOLS = ("cfssl",)
-
-SPEC = Struct(
-    "swarm.Spec",
-    Name=STRING,
-    Labels=Map(STRING),
-    Orchestration=Struct("swarm.OrchestrationConfig", TaskHistoryRetentionLimit=INT64),
-    Raft=Struct(
-        "swarm.RaftConfig",
-        SnapshotInterval=UINT64,
-        KeepOldSnapshots=UINT64,
-        LogEntriesForSlowFollowers=UINT64,
-        ElectionTick=INT,
-        HeartbeatTick=INT,
-    ),
-    Dispatcher=Struct("swarm.DispatcherConfig", HeartbeatPeriod=DURATION),
-    CAConfig=Struct(
-        "swarm.CAConfig",
-        NodeCertExpiry=DURATION,
-        ExternalCAs=List(
-            Struct(
-                "swarm.ExternalCA", Protocol=STRING, URL=STRING, Options=Map(STRING), CACert=STRING
-            )
-        ),
-        SigningCACert=STRING,
-        SigningCAKey=STRING,
-        ForceRotate=UINT64,
-    ),
-    TaskDefaults=Struct("swarm.TaskDefaults", LogDriver=DRIVER),
-    EncryptionConfig=Struct("swarm.EncryptionConfig", AutoLockManagers=BOOL),
-)
 
 _DEFAULT_SPEC = SwarmSpec()
 

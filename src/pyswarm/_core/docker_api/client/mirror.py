@@ -192,14 +192,13 @@ class Mirror:
     def _convert(self, kind: str, data: Json, draft: Draft) -> Any:
         if kind not in ("service", "task"):
             return _READERS[kind](data)
+        convert = self._convert_task if kind == "task" else self._convert_service
         try:
-            return self._with_mounts(kind, data, draft)
+            return convert(data, draft)
         except CONVERSION_ERRORS:
-            return self._with_mounts(kind, with_known_mounts(data), draft)
+            return convert(with_known_mounts(data), draft)
 
-    def _with_mounts(self, kind: str, data: Json, draft: Draft) -> Any:
-        if kind == "task":
-            return self._convert_task(data, draft)
+    def _convert_service(self, data: Json, draft: Draft) -> Any:
         specs = {key: _as_written(data[key]) for key in SPEC_KEYS if data.get(key)}
         service = service_of({**data, **specs}, self.store.service(data["ID"]))
         is_autoscaled = AUTOSCALED_LABEL in (data["Spec"].get("Labels") or {})

@@ -26,7 +26,7 @@ from pyswarm._core.docker_api.convert.payloads import config_spec_of, secret_spe
 from pyswarm._core.docker_api.convert.services import endpoint_spec_of, port_of, service_spec_of
 from pyswarm._core.docker_api.convert.tasks import amounts_of
 from pyswarm._core.docker_api.rendering import ZERO_TIME
-from pyswarm._core.docker_api.swarm_spec import SPEC as SWARM_SPEC, spec_from as swarm_spec_of
+from pyswarm._core.docker_api.swarm_spec import spec_from as swarm_spec_of
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import (
     Config,
@@ -178,7 +178,7 @@ def swarm_of(data: Json) -> Swarm:
     tls, tokens = tls_of(data.get("TLSInfo") or {}), data.get("JoinTokens") or {}
     return Swarm(
         **_common_fields(data),
-        spec=swarm_spec_of(dict(SWARM_SPEC.convert(data.get("Spec") or {}, ""))),
+        spec=swarm_spec_of(shapes.SWARM_SPEC.convert(data.get("Spec") or {}, "")),
         root_ca=RootCAState(
             cert=tls.trust_root,
             worker_token=tokens.get("Worker", ""),

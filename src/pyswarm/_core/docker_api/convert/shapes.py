@@ -295,3 +295,34 @@ NETWORK_CREATE = Struct(
 )
 
 NETWORK_CONNECT = Struct("types.NetworkConnect", Container=STRING, Force=BOOL)
+
+# -- the swarm
+
+SWARM_SPEC = Struct(
+    "swarm.Spec",
+    **ANNOTATIONS,
+    Orchestration=Struct("swarm.OrchestrationConfig", TaskHistoryRetentionLimit=INT64),
+    Raft=Struct(
+        "swarm.RaftConfig",
+        SnapshotInterval=UINT64,
+        KeepOldSnapshots=UINT64,
+        LogEntriesForSlowFollowers=UINT64,
+        ElectionTick=INT,
+        HeartbeatTick=INT,
+    ),
+    Dispatcher=Struct("swarm.DispatcherConfig", HeartbeatPeriod=DURATION),
+    CAConfig=Struct(
+        "swarm.CAConfig",
+        NodeCertExpiry=DURATION,
+        ExternalCAs=List(
+            Struct(
+                "swarm.ExternalCA", Protocol=STRING, URL=STRING, Options=STRING_MAP, CACert=STRING
+            )
+        ),
+        SigningCACert=STRING,
+        SigningCAKey=STRING,
+        ForceRotate=UINT64,
+    ),
+    TaskDefaults=Struct("swarm.TaskDefaults", LogDriver=DRIVER),
+    EncryptionConfig=Struct("swarm.EncryptionConfig", AutoLockManagers=BOOL),
+)
