@@ -143,7 +143,7 @@ plain = st.recursive(
 
 @pytest.mark.long
 @settings(max_examples=400, deadline=None)
-@given(st.sampled_from([kind.number for kind in wire.kinds()]), plain)
+@given(st.sampled_from(sorted(wire._by_number)), plain)
 def test_any_content_is_a_message_or_refused(number: int, content: Any) -> None:
     try:
         _, found = wire.decode(msgpack.packb((wire.WIRE_VERSION, number, content)))
@@ -238,6 +238,8 @@ def test_unsent_messages_can_be_taken_back_from_the_queue() -> None:
 
 
 def test_every_message_declares_its_allowed_senders() -> None:
-    assert {attrs.has(kind.cls) for kind in wire.kinds()} == {True}
-    managers_only = {kind.cls for kind in wire.kinds() if kind.sender is wire.Sender.MANAGER}
+    assert {attrs.has(kind.cls) for kind in wire._by_number.values()} == {True}
+    managers_only = {
+        kind.cls for kind in wire._by_number.values() if kind.sender is wire.Sender.MANAGER
+    }
     assert {RaftPacket, ForwardRequest, Assignments} <= managers_only

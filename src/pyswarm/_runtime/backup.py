@@ -26,7 +26,7 @@ from pyswarm._core.node import NodeRecord
 from pyswarm._core.node.record import RECORD
 from pyswarm._io.ioutil.paths import checked_path
 from pyswarm._runtime.backup_info import Backup as Backup
-from pyswarm._runtime.tls.keyfiles import certificate_files
+from pyswarm._runtime.tls.keyfiles import DIRECTORY as CERTIFICATES
 from pyswarm.errors import (
     DamagedBackup as DamagedBackup,
     FailedPrecondition,
@@ -195,7 +195,7 @@ def _state_files(directory: Path) -> list[Path]:
     """Return the files that hold the keys, the node's records, the log and the certificate. Other
     contents, such as the directories of tasks, are left out."""
     names = [directory / "keys", directory / "state", *sorted((directory / "raft").glob("*"))]
-    names += certificate_files(directory)
+    names += sorted((directory / CERTIFICATES).glob("*"))
     return [path for path in names if path.is_file() and path.suffix != ".tmp"]
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+import msgpack
 import trio
 
 from pyswarm._base.backoff import backoffs
@@ -19,7 +20,6 @@ from pyswarm._core.node.leadership import Leadership
 from pyswarm._core.node.manager import Manager
 from pyswarm._io.ioutil.errorgroups import plain_errors
 from pyswarm._runtime.backup_progress import BackupProgress
-from pyswarm._runtime.backup_secrets import former_seeds, save_seed
 from pyswarm._runtime.node import RunningNode
 from pyswarm._runtime.object_store import BackupLocation
 from pyswarm.errors import SwarmError, Unavailable
@@ -38,6 +38,12 @@ FOLLOW_FIRST_S, FOLLOW_MAX_S = 1.0, 4.0
 """The pauses before a follower looks for a new leader's records."""
 NEWEST_RECORD_S = 5.0  # a recovery must not wait for a failing store
 
+SEEDS = "backup-seeds"
+"""The name of the node's record with the ``Codec.seed`` of its latest runs, newest first. It lets a
+manager continue its backup after a restart with another secret, but without the old one. A seed
+cannot be turned back into a secret, and opens nothing that is written under a later secret."""
+SEEDS_MAX = 4  # enough for a few restarts during which the backup could not be written
+
 
 class BackupStream:
     """The continuous backup of one running node."""
@@ -45,12 +51,15 @@ class BackupStream:
     def __init__(self, node: RunningNode, location: BackupLocation) -> None:
         self._node = node
         self.location = location
-        self._codec = Codec(location.secrets, system_entropy, former_seeds(node.disk))
+        self.location_fault: tuple[str, str] | None = None
+        """A code and a message if the leader does not write this follower's location."""
+        saved = node.disk.directory.state.load(SEEDS)
+        former_seeds = () if saved is None else tuple(msgpack.unpackb(saved))
+        self._codec = Codec(location.secrets, system_entropy, former_seeds)
         self._has_saved_seed = False
         self._writer: Writer | None = None
         self._last_writer: Writer | None = None
         self._yielded: Leadership | None = None  # the last one that was found to be superseded
-        self._location_fault: tuple[str, str] | None = None
         self._failures = 0
         self._is_stopping = False
 
@@ -75,10 +84,6 @@ class BackupStream:
             )
         return BackupProgress(lag_s, problem)
 
-    def location_fault(self) -> tuple[str, str] | None:
-        """Return a code and a message if the leader does not write this follower's location."""
-        return self._location_fault
-
     async def newest_record(self) -> Record | None:
         """Return the location's head. Raises the errors of :class:`~.Reader`."""
         with trio.move_on_after(NEWEST_RECORD_S):
@@ -94,13 +99,13 @@ class BackupStream:
             await trio.sleep(next(pauses))
             manager = self._node.machine.manager
             if manager is None or manager.replica.term == confirmed or not must_compare(manager):
-                self._location_fault = None
+                self.location_fault = None
             else:
                 term, name = manager.replica.term, self.location.policy.location
                 check = compare_location(manager, Reader(self._codec), name)
-                self._location_fault = await self.location.run(check)
-                confirmed = term if self._location_fault is None else 0
-            if self._location_fault is None:
+                self.location_fault = await self.location.run(check)
+                confirmed = term if self.location_fault is None else 0
+            if self.location_fault is None:
                 pauses = backoffs(FOLLOW_FIRST_S, FOLLOW_MAX_S)
 
     def _new_writer(self, manager: Manager) -> Writer:
@@ -134,7 +139,9 @@ class BackupStream:
             return
         if manager.store.swarm.format >= STATED_FORMAT:
             self._has_saved_seed = True
-            save_seed(self._node.disk, self._codec)
+            seeds = tuple(dict.fromkeys((self._codec.seed, *self._codec.former_seeds)))[:SEEDS_MAX]
+            if seeds != self._codec.former_seeds:
+                self._node.disk.save(SEEDS, msgpack.packb(seeds))
 
     async def _wait_changed(self) -> None:
         self._save_seed()

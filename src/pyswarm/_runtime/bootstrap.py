@@ -582,10 +582,8 @@ async def ask_to_join(
     trio_token = trio.lowlevel.current_trio_token()
 
     def post(message: JoinReply) -> None:
-        try:
+        with contextlib.suppress(trio.WouldBlock, trio.BrokenResourceError):  # nobody waits for it
             send.send_nowait(message)
-        except (trio.WouldBlock, trio.BrokenResourceError):
-            pass  # nobody waits for further answers
 
     def receive(_: object, __: str, message: object) -> None:
         if isinstance(message, JoinReply) and message.request_id == request.request_id:
@@ -691,7 +689,10 @@ async def resume(
     assert record is not None
     async with _CloseOnError(disk) as closing:
         restored = _with_former_addresses(settings, disk, record, may_move=force_new_cluster)
-        location = closing.reserve_address(restored, _preferred_address(restored, record))
+        preferred = record.addr
+        if restored.advertise_addr is None:
+            preferred = preferred_address(restored.network, record, restored.listen_addr)
+        location = closing.reserve_address(restored, preferred)
         await location.load_credentials(disk, record, recovered.log)
         if force_new_cluster:
             recovered = await make_new_cluster(disk, recovered, location.addr)
@@ -732,12 +733,6 @@ def _has_fixed_address(settings: Settings, record: NodeRecord) -> bool:
     """Return whether the node is a manager that must keep its address. Replicas may move, because
     they rediscover each other."""
     return bool(record.member_id) and REPLICA_LABEL not in settings.labels
-
-
-def _preferred_address(settings: Settings, record: NodeRecord) -> str:
-    if settings.advertise_addr is not None:
-        return record.addr
-    return preferred_address(settings.network, record, settings.listen_addr)
 
 
 async def _rebuild_node(

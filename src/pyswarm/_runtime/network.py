@@ -12,6 +12,8 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Protocol
 
+import attrs
+
 from pyswarm._base.exports import exported_by
 from pyswarm._core.node import SessionBroken
 from pyswarm.errors import AlreadyExists, InvalidArgument
@@ -159,20 +161,14 @@ class DefaultNetwork(MemoryNetwork):
     peers. On a restart, it may be replaced by the network of the previous run."""
 
 
+@attrs.define(eq=False, repr=False, slots=False)
 class MemoryEndpoint:
     """A node's endpoint in a :class:`MemoryNetwork`."""
 
-    def __init__(
-        self,
-        network: MemoryNetwork,
-        addr: str,
-        identity: Callable[[], Identity | None],
-        receive: Receive,
-    ) -> None:
-        self._network = network
-        self.addr = addr
-        self.identity = identity
-        self.receive = receive
+    _network: MemoryNetwork
+    addr: str
+    identity: Callable[[], Identity | None]
+    receive: Receive
 
     def send(self, addr: str, message: object, node_id: str = "") -> bool:
         """Deliver ``message``; return False if no node listens at ``addr``."""

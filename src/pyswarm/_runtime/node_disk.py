@@ -23,7 +23,7 @@ from pyswarm._core.agent import SavedTask
 from pyswarm._core.node import NodeRecord, RecoveredLog
 from pyswarm._core.node.record import RECORD, is_init_unfinished
 from pyswarm._core.store.entry import stated_format
-from pyswarm._runtime.tls.keyfiles import CertificateStore, certificate_store
+from pyswarm._runtime.tls.keyfiles import CertificateFiles, CertificateRecord
 from pyswarm.errors import InvalidArgument, NewerFormat
 from pyswarm.model import Identity, Task, TaskStatus
 from pyswarm.model.formats import FORMAT, STATED_FORMAT, fits
@@ -81,7 +81,11 @@ class Disk:
     def __init__(self, directory: StateDirectory) -> None:
         self.directory = directory
         self.path: Path | None = directory.path if isinstance(directory, FileDirectory) else None
-        self.certificates: CertificateStore = certificate_store(directory)
+        self.certificates: CertificateFiles | CertificateRecord = (
+            CertificateFiles(directory)
+            if isinstance(directory, FileDirectory)
+            else CertificateRecord(directory)
+        )
         self.notes: tuple[str, ...] = directory.notes
         """Descriptions of the data that was truncated or removed on opening, because the last run
         ended in the middle of a write."""
@@ -134,16 +138,16 @@ class Disk:
             self._follow_log(log.entries, log.snapshot)
             if self._needed_format() < self._format:  # a task or an earlier log has set the mark
                 self._final_format = self._format
-        return RecoveredState(record, log, dict(self._load_tasks()))
+        return RecoveredState(record, log, self._load_tasks())
 
-    def _load_tasks(self) -> list[tuple[str, SavedTask]]:
-        tasks = []
+    def _load_tasks(self) -> dict[str, SavedTask]:
+        tasks = {}
         for name in self.directory.state.names(TASK_PREFIX):
             blob = self.directory.state.load(name)
             if blob is not None:
                 task, status = msgpack.unpackb(blob, strict_map_key=False)
                 saved = SavedTask(decode_trusted(Task, task), decode_trusted(TaskStatus, status))
-                tasks.append((name.removeprefix(TASK_PREFIX), saved))
+                tasks[name.removeprefix(TASK_PREFIX)] = saved
         return tasks
 
     def belongs_to(self, identity: Identity) -> None:

@@ -81,8 +81,6 @@ class DriverRequest:
     """The host name of that node."""
 
 
-_EMPTY_SPEC = TaskSpec()
-
 DriverFunction: TypeAlias = Callable[[DriverRequest], bytes | str | Awaitable[bytes | str]]
 """A driver of secrets or configs. It returns the payload. A coroutine runs in the application's
 event loop, and a plain function in a thread."""
@@ -159,7 +157,7 @@ class SecretDrivers:
             del self._waiting[addr]
 
     async def _with_driver_payloads(self, message: Assignments) -> Assignments:
-        filled: dict[int, Dependency] = {}
+        filled = list(message.dependencies)
 
         async def fill(index: int, dependency: Dependency) -> None:
             filled[index] = await self._resolve_dependency(dependency)
@@ -167,8 +165,7 @@ class SecretDrivers:
         async with trio.open_nursery() as nursery:
             for index, dependency in enumerate(message.dependencies):
                 nursery.start_soon(fill, index, dependency)
-        dependencies = tuple(filled[index] for index in sorted(filled))
-        return attrs.evolve(message, dependencies=dependencies)
+        return attrs.evolve(message, dependencies=tuple(filled))
 
     async def _resolve_dependency(self, dependency: Dependency) -> Dependency:
         """Return the dependency with its driver's payload, or with the reason why there is none."""
@@ -208,7 +205,7 @@ def _needs_driver(message: Any) -> bool:
 
 
 def _request(store: Reader, dependency: Dependency, driven: Driven) -> DriverRequest:
-    task = store.task(driven.task_id) or Task(driven.task_id, "", _EMPTY_SPEC)
+    task = store.task(driven.task_id) or Task(driven.task_id, "", TaskSpec())
     node = store.node(task.node_id)
     container = task.spec.container
     return DriverRequest(

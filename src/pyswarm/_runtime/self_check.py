@@ -76,7 +76,7 @@ class SelfCheck:
             yield "network", problem
         yield from _certain_problems(node)
         if (manager := node.machine.manager) is not None:
-            fault = node.backup.location_fault() if node.backup else missing_location(manager)
+            fault = node.backup.location_fault if node.backup else missing_location(manager)
             if fault is not None:
                 yield fault
             for problem in manager.checks.problems(node.clock.monotonic()):

@@ -10,10 +10,10 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import ClassVar
 
-import attrs
 import trio
 
 from pyswarm._io.ioutil.errorgroups import first_error
+from pyswarm._io.ioutil.waiter import Waiter
 from pyswarm._runtime.log_broker import Broker
 from pyswarm._runtime.node import RunningNode
 from pyswarm._runtime.task_usage import TaskUsage as TaskUsage
@@ -43,13 +43,6 @@ class UsageResponse:
     found: tuple[TaskUsage, ...] = ()
 
 
-@attrs.define
-class _PendingRequest:
-    node_id: str
-    answered: trio.Event = attrs.field(factory=trio.Event)
-    found: tuple[TaskUsage, ...] = ()
-
-
 class UsageBroker(Broker):
     """Measures the tasks of this node, and asks other nodes for the usage of their tasks."""
 
@@ -58,7 +51,7 @@ class UsageBroker(Broker):
 
     def __init__(self, node: RunningNode, nursery: trio.Nursery) -> None:
         super().__init__(node, nursery)
-        self._pending: dict[int, _PendingRequest] = {}
+        self._pending: dict[tuple[str, int], Waiter] = {}  # by node id and request number
 
     async def usage_of(self, tasks: Iterable[Task]) -> list[TaskUsage]:
         """Return the usage of these tasks. Tasks whose nodes do not answer are left out."""
@@ -84,15 +77,15 @@ class UsageBroker(Broker):
             return ()
         if format_of(node.description) < USAGE_FORMAT:
             return ()
-        number, pending = next(self._numbers), _PendingRequest(node_id)
-        self._pending[number] = pending
+        number = next(self._numbers)
+        response = self._pending[node_id, number] = Waiter()
         try:
             if self._node.send(node.addr, UsageRequest(number, ids), node_id):
                 with trio.move_on_after(RESPONSE_TIMEOUT_S):
-                    await pending.answered.wait()
+                    await response.wait()
         finally:
-            del self._pending[number]
-        return pending.found
+            del self._pending[node_id, number]
+        return response.value if response.answered else ()
 
     async def _measure(self, ids: Iterable[str]) -> tuple[TaskUsage, ...]:
         usages = []
@@ -107,11 +100,8 @@ class UsageBroker(Broker):
         if isinstance(message, UsageRequest):
             if not self._nursery.cancel_scope.cancel_called:
                 self._nursery.start_soon(self._answer, sender, addr, message)
-            return
-        pending = self._pending.get(message.number)
-        if pending is not None and pending.node_id == sender:
-            pending.found = message.found
-            pending.answered.set()
+        elif (response := self._pending.get((sender, message.number))) is not None:
+            response.answer(message.found)
 
     async def _answer(self, node_id: str, addr: str, request: UsageRequest) -> None:
         with trio.move_on_after(RESPONSE_TIMEOUT_S):

@@ -66,7 +66,7 @@ MANAGER_REQUESTS = {
 
 
 def test_every_kind_of_message_and_request_has_a_row():
-    assert {kind.cls for kind in wire.kinds()} == set(map(type, MESSAGES))
+    assert {kind.cls for kind in wire._by_number.values()} == set(map(type, MESSAGES))
     bodies = typing.get_args(typing.get_type_hints(Request)["body"])
     assert {body.__name__ for body in bodies} == WORKER_REQUESTS | MANAGER_REQUESTS
 

@@ -9,7 +9,8 @@ connection.
 from __future__ import annotations
 
 import ssl
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from typing import Any
 
 import trio
@@ -193,14 +194,12 @@ class PeerConnection:
         """
         with self._scope:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._until_broken, self._write, on_message)
-                await self._until_broken(self._read, on_message)
+                nursery.start_soon(self._until_broken, self._write)
+                await self._until_broken(lambda: self._read(on_message))
 
-    async def _until_broken(self, task: Any, on_message: Any) -> None:
-        try:
-            await task(on_message)
-        except (*CONNECTION_ERRORS, PeerRefused, InvalidArgument):
-            pass
+    async def _until_broken(self, work: Callable[[], Awaitable[None]]) -> None:
+        with suppress(*CONNECTION_ERRORS, PeerRefused, InvalidArgument):
+            await work()
         self._scope.cancel()
 
     async def _read(self, on_message: Callable[[PeerConnection, bytes], None]) -> None:
@@ -217,7 +216,7 @@ class PeerConnection:
 
         await self.channel.pass_on(feed)
 
-    async def _write(self, _: object) -> None:
+    async def _write(self) -> None:
         while True:
             self._is_idle = not self._has_work.is_set()
             await self._has_work.wait()

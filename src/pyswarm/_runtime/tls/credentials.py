@@ -184,21 +184,17 @@ class Credentials:
         context.num_tickets = 0  # no session resumption: every peer presents its certificate
         # A connection without an ALPN protocol carries ordinary messages between nodes.
         context.set_alpn_protocols([TRAFFIC_ALPN, CONTROL_PROTOCOL])
+        context.load_verify_locations(cadata=(self.root_pem + self.coming_pem).decode())
         return self._load_into(context)
 
     def client_context(self, *, for_traffic: bool = False) -> ssl.SSLContext:
-        """Return the context for connections to members. Members are identified by their
-        certificates, not by host names.
-        """
-        context = _context(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname = False
-        context.verify_mode = ssl.CERT_REQUIRED
+        """Return the context for connections to members."""
+        context = joining_context(self.root_pem + self.coming_pem)
         if for_traffic:
             context.set_alpn_protocols([TRAFFIC_ALPN])
         return self._load_into(context)
 
     def _load_into(self, context: ssl.SSLContext) -> ssl.SSLContext:
-        context.load_verify_locations(cadata=(self.root_pem + self.coming_pem).decode())
         with as_private_file(self.chain_pem + self.key_pem) as path:
             context.load_cert_chain(path)
         return context
@@ -211,7 +207,8 @@ def key_matches_certificate(key_pem: bytes, chain_pem: bytes) -> bool:
 
 
 def joining_context(root_pem: bytes) -> ssl.SSLContext:
-    """Return the context of a joining node that knows the root and has no certificate yet."""
+    """Return the context of a joining node that knows the root and has no certificate yet. Members
+    are identified by their certificates, not by host names."""
     context = _context(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_REQUIRED

@@ -25,6 +25,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from typing import Any
 
+import attrs
 import trio
 
 from pyswarm._base.backoff import backoff
@@ -96,19 +97,17 @@ REMOVED = "Permission denied: node {} was removed from swarm"
 OnFormation = Callable[[PeerConnection, FormOpen | FormQuestion, trio.Nursery], None]
 
 
+@attrs.define(eq=False, weakref_slot=False)
 class PeerLink:
     """The queue and the connection to one peer."""
 
-    __slots__ = ("addr", "connection", "dialing", "failures", "node_id", "queue", "retry_at")
-
-    def __init__(self, node_id: str, addr: str) -> None:
-        self.node_id: str = node_id
-        self.addr: str = addr
-        self.queue: SendQueue = SendQueue()
-        self.connection: PeerConnection | None = None
-        self.dialing: bool = False
-        self.failures: int = 0
-        self.retry_at: float = 0.0
+    node_id: str
+    addr: str
+    queue: SendQueue = attrs.field(factory=SendQueue)
+    connection: PeerConnection | None = None
+    dialing: bool = False
+    failures: int = 0
+    retry_at: float = 0.0
 
     @property
     def is_idle(self) -> bool:
@@ -253,8 +252,7 @@ class TlsEndpoint:
         for link in self._by_node.values():
             if link.connection is connection:
                 link.connection, link.queue = None, SendQueue()
-                for lane, data in connection.queue.take_unsent():
-                    link.queue.put(lane, data)
+                connection.queue.move_to(link.queue)
                 if link.queue and not link.dialing and self._nursery is not None:
                     link.dialing = True
                     self._nursery.start_soon(self._dial, link)
@@ -283,9 +281,8 @@ class TlsEndpoint:
             now = link.connection.last_message_at = trio.current_time()
             return link.connection.put_bytes(lane, data, now) or lane < wire.Lane.COMMON
         if not link.dialing:
-            if link.failures and trio.current_time() < link.retry_at:
-                return False
-            if self._nursery is None:
+            is_backing_off = link.failures and trio.current_time() < link.retry_at
+            if is_backing_off or self._nursery is None:
                 return False
             link.dialing = True
             self._nursery.start_soon(self._dial, link)
@@ -450,8 +447,7 @@ class TlsEndpoint:
                 {key: node_link for key, other in self._by_addr.items() if other is link}
             )
             if link is not node_link:
-                for lane, data in link.queue.take_unsent():
-                    node_link.queue.put(lane, data)
+                link.queue.move_to(node_link.queue)
         node_link.node_id = node_id
         node_link.failures = 0
         previous = node_link.connection
@@ -460,10 +456,9 @@ class TlsEndpoint:
                 previous.put_bytes(lane, data)
             connection.retire()
             return node_link
-        queues = (node_link.queue,) if previous is None else (previous.queue, node_link.queue)
-        for queue in queues:
-            for lane, data in queue.take_unsent():
-                connection.queue.put(lane, data)
+        if previous is not None:
+            previous.queue.move_to(connection.queue)
+        node_link.queue.move_to(connection.queue)
         connection.addr = connection.addr or connection.hello.addr
         node_link.connection = connection
         node_link.queue = SendQueue()

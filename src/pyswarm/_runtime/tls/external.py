@@ -92,7 +92,6 @@ async def request_certificate(
 ) -> bytes:
     """Return a certificate from the external CA after checking it. Raises ``ExternalCAFailed``."""
     request = SigningRequest(csr, identity, tuple(names_of(identity)), expiry_s)
-    chain = b""
     try:
         with trio.fail_after(SIGN_TIMEOUT_S):
             chain = await call_driver("", "the external CA", external, request)

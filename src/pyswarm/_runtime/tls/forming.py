@@ -108,25 +108,18 @@ async def ask_peer(
     return _load_state(fields)
 
 
+@attrs.define(eq=False, repr=False)
 class Responder:
     """Answers :func:`ask_peer` with ``state(node_id)``, after passing any promotion request to
     ``admit``, the state of a caller that belongs to a swarm to ``on_caller``, and the epoch of a
     request for a recovery to ``recover``."""
 
-    def __init__(
-        self,
-        keys: Sequence[bytes],
-        state: Callable[[str], PeerState],
-        admit: Callable[[PromotionRequest], Awaitable[bool]] | None = None,
-        on_caller: Callable[[PeerState], None] | None = None,
-        recover: Callable[[int], None] | None = None,
-    ) -> None:
-        self._recover = recover
-        self._on_caller = on_caller
-        self._keys = keys
-        self._state = state
-        self._admit = admit
-        self._bindings: WeakKeyDictionary[PeerConnection, bytes | None] = WeakKeyDictionary()
+    _keys: Sequence[bytes]
+    _state: Callable[[str], PeerState]
+    _admit: Callable[[PromotionRequest], Awaitable[bool]] | None = None
+    _on_caller: Callable[[PeerState], None] | None = None
+    _recover: Callable[[int], None] | None = None
+    _bindings: WeakKeyDictionary[PeerConnection, bytes | None] = attrs.Factory(WeakKeyDictionary)
 
     def receive(
         self, connection: PeerConnection, message: FormOpen | FormQuestion, nursery: trio.Nursery

@@ -167,6 +167,11 @@ class SendQueue:
             self.waiting_bytes -= len(message)
         return _HEADER.pack(FRAME_VERSION, lane, flags, len(content)) + content
 
+    def move_to(self, other: SendQueue) -> None:
+        """Move the messages of :meth:`take_unsent` to another queue, as far as it has room."""
+        for lane, message in self.take_unsent():
+            other.put(lane, message)
+
     def take_unsent(self) -> list[tuple[Lane, bytes]]:
         """Remove and return every message of which no fragment has been sent yet."""
         taken = []

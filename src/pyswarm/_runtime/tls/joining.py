@@ -65,22 +65,16 @@ class ManagerConnection:
         self.connection = connection
         self._answers = answers
 
-    async def ask(self, question: Any, cls: type[T], within_s: float = RESPONSE_TIMEOUT_S) -> T:
+    async def ask(self, question: Any, cls: type[T]) -> T:
         """Send ``question``, and return the first answer of type ``cls``. Raises ``Unavailable`` if
         none arrives."""
         self.connection.put(question)
-        with trio.move_on_after(within_s):
+        with trio.move_on_after(RESPONSE_TIMEOUT_S):
             async for answer in self._answers:
                 if isinstance(answer, cls):
                     return answer
         outcome: WriteOutcome = "unknown" if isinstance(question, JoinRequest) else "not_applied"
         raise Unavailable("the manager does not answer", outcome=outcome)
-
-    @property
-    def local_host(self) -> str:
-        """This host's address on the connection to the manager."""
-        host: str = self.connection.channel.sock.getsockname()[0]
-        return host
 
 
 @asynccontextmanager
@@ -148,9 +142,10 @@ async def fetch_root(remote: str, token: JoinToken, *, with_time: bool = True) -
     async with connect_to_manager(remote, unverified_context()) as manager:
         response = await manager.ask(RootRequest(with_time), RootResponse)
         token.check_root(response.root)
-        leaf = manager.connection.channel.peer_certificate
+        channel = manager.connection.channel
+        leaf = channel.peer_certificate
         check_clock(remote, leaf, response.root, theirs=response.at, ours=wall_time())
-        return response.root, manager.local_host
+        return response.root, channel.sock.getsockname()[0]
 
 
 async def pinned_root(remotes: Sequence[str], token: JoinToken) -> tuple[bytes, str]:

@@ -23,9 +23,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Awaitable, Callable
-from functools import partial
 from pathlib import Path
-from typing import Protocol
 
 import trio
 
@@ -50,47 +48,9 @@ WAS_UNENCRYPTED = "laid-open: yes"
 be replaced."""
 
 
-class CertificateStore(Protocol):
-    """Stores a node's credentials for its next start."""
-
-    @property
-    def was_unencrypted(self) -> bool:
-        """Whether the key, now encrypted, was once stored in plain text or under another key."""
-        ...
-
-    def load(self) -> Credentials | None:
-        """Return the stored credentials, or None. Blocking."""
-        ...
-
-    def put(self, credentials: Credentials) -> None:
-        """Store these credentials, and wait until they are synced to disk. Blocking."""
-        ...
-
-    async def save(self, credentials: Credentials) -> None:
-        """Store these credentials without blocking the event loop."""
-        ...
-
-    async def rewrap_key(
-        self, kek: UnlockKey | None, rewrap: Callable[[], Awaitable[bool]]
-    ) -> bool:
-        """Encrypt the key with ``kek``, and call ``rewrap``, which does the same for the data keys;
-        return its result."""
-        ...
-
-    def forget(self) -> None:
-        """Remove the credentials. Blocking."""
-        ...
-
-
-def certificate_store(directory: StateDirectory) -> CertificateStore:
-    """Return the certificate store of this directory."""
-    if isinstance(directory, FileDirectory):
-        return CertificateFiles(directory)
-    return CertificateRecord(directory)
-
-
 class CertificateRecord:
-    """Stores credentials as a state record, for a directory that has no files."""
+    """Takes the place of :class:`CertificateFiles` for a directory that has no files, and stores
+    the credentials as a state record."""
 
     def __init__(self, directory: StateDirectory) -> None:
         self.was_unencrypted: bool = False
@@ -123,11 +83,12 @@ class CertificateRecord:
 
 
 class CertificateFiles:
-    """Stores credentials in the files that this module's docstring describes."""
+    """Stores a node's credentials for its next start. The methods that are not async block."""
 
     def __init__(self, directory: FileDirectory) -> None:
         self.path: Path = directory.path / DIRECTORY
         self.was_unencrypted: bool = False
+        """Whether the key, now encrypted, was once stored in plain text or under another key."""
         self._ring = directory.ring
         self._state = directory.state
         self._files = SystemFiles()
@@ -215,7 +176,7 @@ class CertificateFiles:
     # -- writing
 
     def put(self, credentials: Credentials) -> None:
-        """Store these credentials. Raises ``DiskFull`` and ``WriteFailed``."""
+        """Store and sync these credentials. Raises ``DiskFull`` and ``WriteFailed``."""
         with disk_errors(WHAT):
             self._files.make_directory(self.path)
             # The time is written first, so that an older list of roots can never replace the new
@@ -241,14 +202,14 @@ class CertificateFiles:
     async def rewrap_key(
         self, kek: UnlockKey | None, rewrap: Callable[[], Awaitable[bool]]
     ) -> bool:
-        """Encrypt the node's key with the unlock key that also wraps the data keys. Raises
-        ``DiskFull`` and ``WriteFailed``."""
+        """Encrypt the key with ``kek``, and call ``rewrap``, which does the same for the data keys;
+        return its result. Raises ``DiskFull`` and ``WriteFailed``."""
         async with self._lock:
             previous_kek = self._ring.kek
             if not self._key_pem or kek == previous_kek:
                 return await rewrap()
             was_unencrypted = kek is not None
-            await trio.to_thread.run_sync(partial(self._write_next_key, kek, was_unencrypted))
+            await trio.to_thread.run_sync(self._write_next_key, kek, was_unencrypted)
             try:
                 return await rewrap()
             finally:
@@ -305,9 +266,3 @@ def _decrypt_key(text: bytes, kek: UnlockKey | None) -> bytes | None:
         return None if kek is None else unlock_key(text, kek.text.encode())
     except Unauthenticated:
         return None
-
-
-def certificate_files(state_dir: Path) -> list[Path]:
-    """Return the certificate files of a stopped node's directory, so that a backup can copy
-    them."""
-    return sorted(path for path in (state_dir / DIRECTORY).glob("*") if path.is_file())

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from typing import Any
 
 import attrs
@@ -24,13 +23,11 @@ from pyswarm._core.node.certificate_policy import needs_new_certificate, own_nod
 from pyswarm._core.node.rights import earliest_start
 from pyswarm._runtime.network import Network
 from pyswarm._runtime.node import RunningNode
-from pyswarm._runtime.node_disk import Disk
 from pyswarm._runtime.tls import expiry
 from pyswarm._runtime.tls.credentials import Credentials
 from pyswarm._runtime.tls.endpoint import TlsEndpoint
 from pyswarm._runtime.tls.exchange import CertificateRequest, CertificateResponse
 from pyswarm._runtime.tls.joining import check_issued, new_key_and_csr
-from pyswarm._runtime.tls.keyfiles import CertificateStore
 from pyswarm._runtime.tls.network import NodeNetwork
 from pyswarm._runtime.tls.readmission import Readmission
 from pyswarm._runtime.tls.registrar import Registrar
@@ -51,19 +48,11 @@ An external CA that backdates its certificates issues one only when enough time 
 class Renewer:
     """Renews this node's certificate before it expires and when its role changes."""
 
-    def __init__(
-        self,
-        node: RunningNode,
-        endpoint: TlsEndpoint,
-        registrar: Registrar,
-        store: CertificateStore,
-        report: Callable[[dict[str, Any]], None],
-    ) -> None:
+    def __init__(self, node: RunningNode, endpoint: TlsEndpoint, registrar: Registrar) -> None:
         self._node = node
         self._endpoint = endpoint
         self._registrar = registrar
-        self._store = store
-        self._report = report
+        self._store = node.disk.certificates
         self._rng = Rng(int.from_bytes(system_entropy(16), "big"))
         self._number = self._rng.getrandbits(32)
         self._answers: trio.MemorySendChannel[CertificateResponse] | None = None
@@ -102,10 +91,8 @@ class Renewer:
 
     def _on_message(self, _: object, __: str, message: CertificateResponse) -> None:
         if self._answers is not None and message.number == self._number:
-            try:
+            with suppress(trio.WouldBlock, trio.BrokenResourceError, trio.ClosedResourceError):
                 self._answers.send_nowait(message)
-            except (trio.WouldBlock, trio.BrokenResourceError, trio.ClosedResourceError):
-                pass
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -130,7 +117,8 @@ class Renewer:
                 await self.renew()
             except (SwarmError, OSError) as problem:  # such as no free file descriptor
                 renewal.failed(clock.realtime(), forced=forced)
-                self._report({"error": str(problem), "failures": renewal.failures})
+                fields = {"error": str(problem), "failures": renewal.failures}
+                self._node.observe("certificate.late", "warning", fields)
 
     def _is_unusable(self, now: float) -> bool:
         """Return whether peers reject the certificate because of its validity period. A certificate
@@ -256,18 +244,14 @@ def refusal_logger(
     return refused
 
 
-def start_certificates(
-    network: Network, node: RunningNode, disk: Disk, nursery: trio.Nursery
-) -> None:
+def start_certificates(network: Network, node: RunningNode, nursery: trio.Nursery) -> None:
     """Start the background work that issues certificates to other nodes (on a manager) and renews
     this node's certificate."""
     if not isinstance(network, NodeNetwork):
         return
     endpoint = network.endpoint
     assert endpoint is not None
-
-    on_renewal_late = partial(node.observe, "certificate.late", "warning")
     endpoint.on_refused = refusal_logger(node.observe)
     registrar = Registrar(node, endpoint, nursery)
     node.message_handlers[OpenSession] = Readmission(node, network.secret_keys, nursery).on_request
-    nursery.start_soon(Renewer(node, endpoint, registrar, disk.certificates, on_renewal_late).run)
+    nursery.start_soon(Renewer(node, endpoint, registrar).run)

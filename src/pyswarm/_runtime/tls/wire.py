@@ -110,15 +110,11 @@ def register(
     assert number not in _by_number and cls not in _by_class, (
         f"{cls.__name__} is already registered"
     )
-    choose_lane = lane if callable(lane) else _constant_lane(lane)
+    choose_lane = lane if callable(lane) else lambda _: lane
     decode = decode or checked_decoder(cls)
     kind = Kind(number, cls, sender, choose_lane, encode, decode, is_for_managers)
     _by_number[number] = kind
     _by_class[cls] = kind
-
-
-def _constant_lane(lane: Lane) -> Choose:
-    return lambda _: lane
 
 
 def kind_of(cls: type) -> Kind:
@@ -127,11 +123,6 @@ def kind_of(cls: type) -> Kind:
     if kind is None:
         raise Internal(f"{cls.__name__} is not a message between nodes")
     return kind
-
-
-def kinds() -> tuple[Kind, ...]:
-    """Return every kind by its number."""
-    return tuple(_by_number[number] for number in sorted(_by_number))
 
 
 def encode(message: Any) -> bytes:

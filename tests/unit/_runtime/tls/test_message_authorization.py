@@ -128,7 +128,7 @@ def test_authorization_table_covers_every_message() -> None:
         **{type(one): wire.Sender.MEMBER for one in MEMBERS},
         **{type(one): wire.Sender.MANAGER for one in MANAGERS},
     }
-    assert {kind.cls: kind.sender for kind in wire.kinds()} == table
+    assert {kind.cls: kind.sender for kind in wire._by_number.values()} == table
 
 
 @pytest.mark.parametrize(

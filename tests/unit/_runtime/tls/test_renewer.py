@@ -43,8 +43,9 @@ class Member(Peer):
         node: Any = SimpleNamespace(
             machine=self.machine, message_handlers=self.message_handlers, clock=SystemClock()
         )
+        node.disk = SimpleNamespace(certificates=self.store)
         none: Any = None  # a node outside Raft signs nothing
-        self.renewer = Renewer(node, self.door, none, self.store, lambda fields: None)
+        self.renewer = Renewer(node, self.door, none)
 
     def _hear(self, identity: Identity | None, addr: str, message: Any) -> None:
         self.message_handlers[type(message)](identity, addr, message)

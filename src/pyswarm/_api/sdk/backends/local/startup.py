@@ -122,7 +122,7 @@ async def run_prepared(settings: Settings, prepared: PreparedNode) -> AsyncItera
             ) as node,
             trio.open_nursery() as nursery,
         ):
-            start_certificates(prepared.network, node, prepared.disk, nursery)
+            start_certificates(prepared.network, node, nursery)
             describe = partial(describe_node, settings, prepared.executor)
             nursery.start_soon(
                 refresh_description, node, describe, SelfCheck(node, prepared.executor)
