@@ -82,9 +82,9 @@ class Reader:
     """Reads one location. Its procedures raise ``BackupUnavailable``, ``DamagedBackup``,
     ``NewerFormat`` and ``WrongSecret``."""
 
-    def __init__(self, codec: Codec, key: bytes = b"", unlock_key: bytes = b"") -> None:
+    def __init__(self, codec: Codec, *, unlock_key: bytes = b"") -> None:
         self.codec = codec
-        self.key: bytes = key
+        self.key: bytes = b""
         """The backup key of the last head."""
         self.likely_keys: Sequence[bytes] = ()
         """Other keys that the head may have, for a writer whose secrets have changed."""

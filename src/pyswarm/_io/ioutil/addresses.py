@@ -218,10 +218,8 @@ def _only_address(candidates: list[tuple[str, str]]) -> str:
 def _resolve(host: str, error_message: str) -> str:
     """Return ``host`` if it is an IP address, and otherwise the address of the interface with that
     name."""
-    try:
+    if is_ip(host):
         return str(ipaddress.ip_address(host))
-    except ValueError:
-        pass
     named = next((interface for interface in interfaces() if interface.name == host), None)
     if named is None:
         raise InvalidArgument(error_message)

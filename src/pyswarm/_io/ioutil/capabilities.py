@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 
 from pyswarm.errors import TaskRejected
 
@@ -27,13 +28,10 @@ SYS_ADMIN = NAMES.index("SYS_ADMIN")
 
 def effective() -> int:
     """Return this process's capabilities as a bit mask; 0 if they cannot be read."""
-    try:
-        with open("/proc/self/status", encoding="ascii", errors="replace") as status:
-            for line in status:
-                if line.startswith("CapEff:"):
-                    return int(line.split()[1], 16)
-    except OSError:
-        pass
+    with suppress(OSError), open("/proc/self/status", encoding="ascii", errors="replace") as status:
+        for line in status:
+            if line.startswith("CapEff:"):
+                return int(line.split()[1], 16)
     return 0
 
 

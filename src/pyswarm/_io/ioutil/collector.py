@@ -34,12 +34,7 @@ youngest generation, so they are freed before any collection visits them. Full c
 as frequent as with Python's default thresholds."""
 
 
-async def keep_frozen(
-    leads: Callable[[], bool],
-    *,
-    every_s: float = FREEZE_EVERY_S,
-    thaw_every_s: float = THAW_EVERY_S,
-) -> None:
+async def keep_frozen(leads: Callable[[], bool]) -> None:
     """Collect now and at intervals, and freeze the survivors of every full collection, until
     cancelled; then leave the collector as it was."""
 
@@ -56,8 +51,8 @@ async def keep_frozen(
         thawed_at = trio.current_time()
         while True:
             gc.collect()
-            await trio.sleep(every_s)
-            if trio.current_time() - thawed_at >= thaw_every_s and not leads():
+            await trio.sleep(FREEZE_EVERY_S)
+            if trio.current_time() - thawed_at >= THAW_EVERY_S and not leads():
                 thawed_at = trio.current_time()
                 gc.unfreeze()
     finally:

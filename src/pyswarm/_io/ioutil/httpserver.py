@@ -518,9 +518,7 @@ class _Connection:
             while data := await self._stream.receive_some(CHUNK_BYTES):
                 await feed(data)
             await feed(b"")
-            while True:
-                if self._stream.has_gone():
-                    break
+            while not self._stream.has_gone():  # noqa: ASYNC110 - no event reports it
                 await trio.sleep(GONE_LOOK_S)
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             pass

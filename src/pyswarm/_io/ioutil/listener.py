@@ -25,7 +25,7 @@ import trio
 
 from pyswarm._base.machine import Caller
 from pyswarm._io.ioutil import fork
-from pyswarm._io.ioutil.addresses import HostPort, bind_tcp
+from pyswarm._io.ioutil.addresses import HostPort, bind_tcp, is_ip
 from pyswarm._io.ioutil.channel import Channel
 from pyswarm._io.ioutil.private_paths import hide_from_tasks
 from pyswarm.errors import AlreadyExists, InvalidArgument, Unavailable
@@ -76,23 +76,18 @@ def parse_address(text: str, *, tls: bool = False) -> ListenAddress:
             hint="use a unix socket or a tunnel (ssh -L), or start the daemon with --tlsverify",
         )
     host = "127.0.0.1" if host == "localhost" else host
-    try:
-        ip_address(host)
-    except ValueError:
+    if not is_ip(host):
         raise InvalidArgument(
             f"cannot listen at {text!r}: expected an IP address",
             hint=f"tcp://0.0.0.0:{TLS_PORT} listens at all addresses",
-        ) from None
+        )
     if port is None:
         port = TLS_PORT if tls else TCP_PORT
     return ListenAddress(host=host, port=port)
 
 
 def _is_loopback(host: str) -> bool:
-    try:
-        return host == "localhost" or ip_address(host).is_loopback
-    except ValueError:
-        return False
+    return ip_address(host).is_loopback if is_ip(host) else host == "localhost"
 
 
 def names_loopback(host: str) -> bool:
@@ -199,41 +194,32 @@ async def listening(addresses: Sequence[ListenAddress]) -> AsyncIterator[list[so
         sockets = []
         for address in addresses:
             try:
-                sock = _open(address)
+                sock = _open(address, stack)
             except OSError as problem:
                 reason = f"cannot listen at {address}: {problem.strerror or problem}"
                 if problem.errno == errno.EADDRINUSE:
                     raise AlreadyExists(reason) from None
                 raise Unavailable(reason) from None
-            stack.callback(_close, sock, address.path)
             if address.path:
+                stack.callback(Path(address.path).unlink, missing_ok=True)
+                stack.callback(sock.close)  # before its file is removed
                 stack.enter_context(hide_from_tasks(address.path))
             sockets.append(fork.close_on_fork(sock))
         yield sockets
 
 
-def _open(address: ListenAddress) -> socket.socket:
-    path = address.path
-    sock = _bind_unix(path) if path else bind_tcp(HostPort(address.host, address.port))
-    try:
-        sock.listen(BACKLOG)
-    except OSError:
-        sock.close()
-        raise
+def _open(address: ListenAddress, stack: AsyncExitStack) -> socket.socket:
+    """Return a listening socket, which ``stack`` closes. A unix socket is private, and replaces a
+    stale one."""
+    if address.path:
+        _remove_stale(address.path)
+        sock = stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
+        sock.bind(address.path)
+        os.chmod(address.path, SOCKET_MODE)  # nobody can connect before `listen`
+    else:
+        sock = stack.enter_context(bind_tcp(HostPort(address.host, address.port)))
+    sock.listen(BACKLOG)
     sock.setblocking(False)
-    return sock
-
-
-def _bind_unix(path: str) -> socket.socket:
-    """Create a private unix socket, replacing a stale one."""
-    _remove_stale(path)
-    sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-    try:
-        sock.bind(path)
-        os.chmod(path, SOCKET_MODE)  # nobody can connect before `listen`
-    except OSError:
-        sock.close()
-        raise
     return sock
 
 
@@ -254,12 +240,6 @@ def _remove_stale(path: str) -> None:
         except OSError:
             pass
     raise OSError(errno.EADDRINUSE, "another process is listening there")
-
-
-def _close(sock: socket.socket, path: str) -> None:
-    sock.close()
-    if path:
-        Path(path).unlink(missing_ok=True)
 
 
 async def accept_all(

@@ -604,10 +604,6 @@ def _stop_once(task: asyncio.Task[None], sentinel: asyncio.Task[Any]) -> Callabl
     return stop
 
 
-async def _wait_for_sweep() -> None:
-    await asyncio.Event().wait()
-
-
 class AsyncioLoop(Loop):
     """An asyncio loop, or one that is compatible with it, such as uvloop's."""
 
@@ -615,7 +611,7 @@ class AsyncioLoop(Loop):
         super().__init__()
         self._loop = loop
         self._tasks: set[asyncio.Task[None]] = set()  # asyncio itself holds weak references
-        self._sentinel: asyncio.Task[None] | None = None  # runs beside them; see `_stop_once`
+        self._sentinel: asyncio.Task[object] | None = None  # waits beside them; see `_stop_once`
         self._pending_flush: Loop | None = None  # the loop that this one is about to wake
 
     @property
@@ -644,7 +640,7 @@ class AsyncioLoop(Loop):
             call.finish()
 
         if self._sentinel is None or self._sentinel.cancelling():
-            self._sentinel = self._loop.create_task(_wait_for_sweep(), context=Context())
+            self._sentinel = self._loop.create_task(asyncio.Event().wait(), context=Context())
         task = self._loop.create_task(self._serve(call), context=call.context)
         self._tasks.add(task)
         task.add_done_callback(finish, context=call.context)

@@ -20,7 +20,6 @@ if sys.platform == "linux":
 else:
     from pyswarm._io.ioutil import psutil_table as _table
 
-children_of: Callable[[int], list[int]] = _table.children_of
 descendants: Callable[[int], list[int]] = _table.descendants
 is_alive: Callable[[int], bool] = _table.is_alive
 listening: Callable[..., list[tuple[str, int]]] = _table.listening

@@ -15,25 +15,18 @@ import psutil
 from pyswarm._core.agent.executor import Usage
 
 
-def children_of(pid: int) -> list[int]:
-    """Return the direct children of a process."""
-    return [child.pid for child in _children(pid, recursive=False)]
-
-
 def descendants(pid: int) -> list[int]:
-    """Return all descendants of a process."""
-    return [child.pid for child in _children(pid, recursive=True)]
+    return [process.pid for process in _below(pid)]
 
 
-def _children(pid: int, *, recursive: bool) -> list[psutil.Process]:
+def _below(pid: int) -> list[psutil.Process]:
     try:
-        return psutil.Process(pid).children(recursive)
+        return psutil.Process(pid).children(recursive=True)
     except psutil.Error:
         return []
 
 
 def is_alive(pid: int) -> bool:
-    """Return whether a process of this id runs; a zombie does not."""
     try:
         return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
     except psutil.Error:
@@ -41,8 +34,6 @@ def is_alive(pid: int) -> bool:
 
 
 def task_processes(session: int, mark: str) -> list[int]:
-    """Return the running processes of a session except its leader, and those with ``mark`` in their
-    environment."""
     name, _, value = mark.partition("=")
     pids = []
     for pid in psutil.pids():
@@ -55,15 +46,13 @@ def task_processes(session: int, mark: str) -> list[int]:
 
 
 def host_cpu_seconds() -> float:
-    """Return the total CPU time of this host since it booted, idle time included."""
     return float(sum(psutil.cpu_times()))
 
 
 def usage_below(pid: int) -> Usage:
-    """Return CPU time, resident memory and number of the descendants. macOS does not report the
-    time of ended children."""
+    """macOS does not report the CPU time of ended children."""
     seconds, size, count = 0.0, 0, 0
-    for process in _children(pid, recursive=True):
+    for process in _below(pid):
         with suppress(psutil.Error), process.oneshot():
             times, memory = process.cpu_times(), process.memory_info()
             seconds += times.user + times.system + times.children_user + times.children_system
@@ -75,8 +64,6 @@ def usage_below(pid: int) -> Usage:
 def listening(
     pids: Iterable[int], protocol: str, ports: Collection[int] = ()
 ) -> list[tuple[str, int]]:
-    """Return the addresses and ports at which these processes listen, by ``tcp`` or ``udp``. With
-    ``ports``, the result may be limited to those, which is faster."""
     addresses: dict[tuple[str, int], None] = {}
     for pid in pids:
         with suppress(psutil.Error):  # the list of all sockets of the host would need root

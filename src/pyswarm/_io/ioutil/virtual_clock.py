@@ -123,9 +123,8 @@ class VirtualClock(trio.abc.Clock, trio.abc.Instrument):
             return inf
         self._expire_outer_deadlines()
         if self._threads.borrowed_tokens or (deadline == inf and not self._queue):
-            return (
-                0.0 if runner.runnable_tasks else POLL_S
-            )  # the work of a thread takes no virtual time
+            # The work of a thread takes no virtual time.
+            return 0.0 if runner.runnable_tasks else POLL_S
         self._idle.wake()
         return 0.0
 
@@ -176,10 +175,9 @@ class VirtualClock(trio.abc.Clock, trio.abc.Instrument):
         until = min(self.now + seconds, self._runner.next_deadline(), next_callback)
         self.now = max(self.now, until)
         for _ in range(CALLBACKS_PER_PASS):
-            if self._queue and self._queue[0][0] <= self.now:
-                heapq.heappop(self._queue)[2]()
-            else:
+            if not self._queue or self._queue[0][0] > self.now:
                 return
+            heapq.heappop(self._queue)[2]()
 
     # -- replacing the loop's clock
 

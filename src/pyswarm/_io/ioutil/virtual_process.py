@@ -33,7 +33,7 @@ After a real suspend, the loss of a lease is noticed up to ``SUSPEND_CHECK_S`` l
 current_process: ContextVar[VirtualProcess | None] = ContextVar("pyswarm process", default=None)
 
 
-class VirtualProcess:
+class VirtualProcess(trio.abc.Instrument):
     """One run of a node, with everything that was started for it. Use it in the node's loop."""
 
     def __init__(self) -> None:
@@ -46,7 +46,6 @@ class VirtualProcess:
         self._held_inputs: list[Callable[[], object]] = []
         self._deadlines: dict[trio.CancelScope, tuple[float, bool]] = {}
         """Each stopped timer's deadline, and whether it ends a sleep of the application."""
-        self._holder = _TaskHolder(self)
         self._asyncio_tasks: dict[asyncio.Task[Any], None] = {}
 
     # -- pausing
@@ -59,6 +58,11 @@ class VirtualProcess:
         """Call ``deliver`` after the pause, once the application has taken its next step."""
         self._held_inputs.append(deliver)
 
+    def task_scheduled(self, task: trio.lowlevel.Task) -> None:
+        """Take a task of this process out of the run queue. trio calls this only during a pause."""
+        if self.owns(task):
+            self.hold_step(internals.unschedule(task))
+
     def is_idle(self) -> bool:
         """Return whether all trio tasks of the process wait."""
         return all(map(internals.is_waiting, self._trio_tasks()))
@@ -70,7 +74,7 @@ class VirtualProcess:
         self.pauses += 1
         if self.pauses > 1:
             return
-        trio.lowlevel.add_instrument(self._holder)
+        trio.lowlevel.add_instrument(self)
         for task in self._trio_tasks():
             scopes = _scopes_inside(within, task)
             for scope in scopes:
@@ -84,7 +88,7 @@ class VirtualProcess:
         if self.pauses:
             return
         clock, now = virtual_clock(), trio.current_time()
-        trio.lowlevel.remove_instrument(self._holder)
+        trio.lowlevel.remove_instrument(self)
         for schedule in self._held_steps:
             schedule()
         for scope, (deadline, is_sleep) in self._deadlines.items():
@@ -152,17 +156,6 @@ class VirtualProcess:
     def owns(self, task: trio.lowlevel.Task) -> bool:
         """Return whether a trio task belongs to this process."""
         return task.context.get(current_process) is self
-
-
-class _TaskHolder(trio.abc.Instrument):
-    """Takes the tasks of a paused process out of trio's run queue."""
-
-    def __init__(self, process: VirtualProcess) -> None:
-        self._process = process
-
-    def task_scheduled(self, task: trio.lowlevel.Task) -> None:
-        if self._process.owns(task):
-            self._process.hold_step(internals.unschedule(task))
 
 
 class _TaskKiller(trio.abc.Instrument):

@@ -12,11 +12,12 @@ from contextlib import aclosing, asynccontextmanager
 from pathlib import Path
 
 import attrs
+import psutil
 import pytest
 import trio
 
 from pyswarm._core.agent import Executor, TaskFailed, TaskFile, TaskRejected
-from pyswarm._io.ioutil.process_table import children_of, is_alive
+from pyswarm._io.ioutil.process_table import is_alive
 from pyswarm._io.ioutil.signals import stop_signal
 from pyswarm._io.ioutil.temporary import sweep
 from pyswarm.executors import Image
@@ -160,8 +161,8 @@ async def test_executor_recovers_after_its_fork_server_is_killed() -> None:
     """The fork server's tasks die with it, and the next task starts normally."""
     async with open_bench() as bench:
         id, pids = await family(bench)
-        (zygote,) = children_of(os.getpid())
-        os.kill(zygote, signal.SIGKILL)
+        (zygote,) = psutil.Process().children()
+        os.kill(zygote.pid, signal.SIGKILL)
         assert (await bench.executor.wait(id)).code == 137
         await until(lambda: not any(map(is_alive, pids)))
         assert await bench.run(SHELL.says("again")) == ["again"]

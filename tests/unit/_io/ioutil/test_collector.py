@@ -31,11 +31,13 @@ def calls(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 
 @pytest.mark.parametrize("leads", [False, True])
 def test_collector_freezes_periodically_and_unfreezes_only_on_non_leaders(
-    calls: list[str], leads: bool
+    calls: list[str], leads: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("pyswarm._io.ioutil.collector.FREEZE_EVERY_S", 600.0)
+
     async def main() -> None:
         with trio.move_on_after(2.5 * THAW_EVERY_S):
-            await keep_frozen(lambda: leads, every_s=600.0)
+            await keep_frozen(lambda: leads)
 
     trio.run(main, clock=MockClock(autojump_threshold=0))
     assert calls[:4] == ["collect", "freeze"] * 2
