@@ -38,6 +38,7 @@ from pyswarm._io.ioutil.addresses import (
     data_path_address,
     is_local_address,
     listen_address,
+    split,
 )
 from pyswarm._io.ioutil.clock import SystemClock, loop_entropy
 from pyswarm._io.ioutil.interpreter import checked_python
@@ -54,7 +55,6 @@ from pyswarm._runtime.location import (
     check_not_moved,
     first_credentials,
     former_addresses,
-    join_by_certificate,
     preferred_address,
     reserve_address,
 )
@@ -67,7 +67,7 @@ from pyswarm._runtime.recovery import (
     is_newly_restored,
     make_new_cluster,
 )
-from pyswarm._runtime.tls import TlsNetwork
+from pyswarm._runtime.tls import Credentials, TlsNetwork, joining
 from pyswarm.ca import JoinToken, RootCA
 from pyswarm.ca.authority import initial_state
 from pyswarm.errors import FailedPrecondition, InvalidArgument, SwarmError, Unavailable
@@ -546,14 +546,9 @@ def join(settings: Settings, remotes: Sequence[str], token: str) -> Prepare:
                 availability=settings.availability,
             )
             if isinstance(settings.network, TlsNetwork):
-                location, reply, credentials = await join_by_certificate(
-                    settings.network,
-                    settings.listen_addr,
-                    settings.advertise_addr,
-                    remotes,
-                    request,
+                location, reply, credentials = await _join_over_tls(
+                    settings, closing, remotes, request
                 )
-                closing.location = location
                 location.use_credentials(disk, credentials)
             else:
                 location = closing.reserve_address(settings)
@@ -568,6 +563,24 @@ def join(settings: Settings, remotes: Sequence[str], token: str) -> Prepare:
             )
 
     return prepare
+
+
+async def _join_over_tls(
+    settings: Settings, closing: _CloseOnError, remotes: Sequence[str], request: JoinRequest
+) -> tuple[Location, JoinReply, Credentials]:
+    """Pin the root certificate, reserve an address, and join. Raises the error with which the
+    manager rejects the node, ``FingerprintMismatch`` or ``Unavailable``."""
+    for remote in remotes:
+        split(remote)
+    root, local_host = await joining.pinned_root(remotes, JoinToken.parse(request.token))
+    listen, advertise = settings.listen_addr, settings.advertise_addr
+    if advertise is None and listen_address(listen).is_any:
+        advertise = local_host  # the local address of the connection to the managers
+    location = closing.location = reserve_address(settings.network, listen, advertise)
+    key, csr = joining.new_key_and_csr()
+    request = attrs.evolve(request, addr=location.addr, csr=csr)
+    reply, credentials = await joining.join(remotes, root, request, key)
+    return location, reply, credentials
 
 
 async def ask_to_join(

@@ -32,11 +32,9 @@ def restore_commit_hint(machine: NodeMachine, disk: Disk) -> None:
         machine.manager.replica.restore_committed(*msgpack.unpackb(data)[:3])
 
 
-def save_commit_hint(
-    node: RunningNode, disk: Disk, saved: Position | None = None
-) -> Position | None:
+def save_commit_hint(node: RunningNode, saved: Position | None = None) -> Position | None:
     """Queue a write of the hint unless it is ``saved`` already, and return the latest hint."""
-    manager = node.machine.manager
+    manager, disk = node.machine.manager, node.disk
     if manager is None or node.halted is not None or not disk.is_persistent:
         return saved
     replica = manager.replica
@@ -52,17 +50,17 @@ def save_commit_hint(
     return position
 
 
-async def save_commit_hints(node: RunningNode, disk: Disk) -> None:
+async def save_commit_hints(node: RunningNode) -> None:
     """Save the hint after commits, and a last time when cancelled."""
     saved: Position | None = None
     try:
         while node.halted is None:
-            before, saved = saved, save_commit_hint(node, disk, saved)
+            before, saved = saved, save_commit_hint(node, saved)
             if saved == before:
                 await node.wait_changed()
             await trio.sleep(SAVE_EVERY_S)
     finally:
-        save_commit_hint(node, disk, saved)
+        save_commit_hint(node, saved)
 
 
 async def wait_replayed(node: RunningNode) -> None:

@@ -7,13 +7,11 @@ certificate, which the node keeps in its own state.
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
 
 import attrs
 import trio
 
 from pyswarm._core.node import RecoveredLog
-from pyswarm._core.node.messages import JoinReply, JoinRequest
 from pyswarm._core.node.record import NodeRecord
 from pyswarm._io.ioutil import addresses
 from pyswarm._io.ioutil.clock import SystemClock
@@ -22,7 +20,6 @@ from pyswarm._runtime.network import Network
 from pyswarm._runtime.node_disk import Disk
 from pyswarm._runtime.tls import Credentials, NodeNetwork, TlsNetwork, expiry, joining
 from pyswarm._runtime.tls.external import SigningFunction, issue
-from pyswarm.ca import JoinToken
 from pyswarm.errors import (
     CertificateExpired,
     FailedPrecondition,
@@ -225,28 +222,3 @@ async def issue_credentials(
     key, csr = joining.new_key_and_csr()
     chain = await issue(swarm, csr, identity, now=SystemClock().realtime(), external=external)
     return Credentials(key, chain, swarm.root_ca.cert)
-
-
-async def join_by_certificate(
-    network: TlsNetwork,
-    listen: str | None,
-    advertise: str | None,
-    remotes: Sequence[str],
-    request: JoinRequest,
-) -> tuple[Location, JoinReply, Credentials]:
-    """Pin the root certificate, reserve an address, and join. Raises the error with which the
-    manager rejects the node, ``FingerprintMismatch`` or ``Unavailable``."""
-    for remote in remotes:
-        addresses.split(remote)
-    root, local_host = await joining.pinned_root(remotes, JoinToken.parse(request.token))
-    if advertise is None and addresses.listen_address(listen).is_any:
-        advertise = local_host  # the local address of the connection to the managers
-    location = reserve_address(network, listen, advertise)
-    try:
-        key, csr = joining.new_key_and_csr()
-        request = attrs.evolve(request, addr=location.addr, csr=csr)
-        reply, credentials = await joining.join(remotes, root, request, key)
-    except BaseException:
-        location.close()
-        raise
-    return location, reply, credentials

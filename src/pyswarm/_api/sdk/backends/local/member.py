@@ -275,7 +275,7 @@ class Member(NodeBackend):
 
     def save_commit_hint(self) -> None:
         """Record how much of the log is committed, for a restart without a quorum."""
-        save_commit_hint(self.node, self._disk)
+        save_commit_hint(self.node)
 
     async def crash(self) -> None:
         self.node.crash()

@@ -128,7 +128,7 @@ async def run_prepared(settings: Settings, prepared: PreparedNode) -> AsyncItera
                 refresh_description, node, describe, SelfCheck(node, prepared.executor)
             )
             if prepared.disk.is_persistent:
-                nursery.start_soon(save_commit_hints, node, prepared.disk)
+                nursery.start_soon(save_commit_hints, node)
             if settings.ipam:
                 nursery.start_soon(IpamDrivers(node, settings.ipam).run)
             if settings.tune_gc:
