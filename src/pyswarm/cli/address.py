@@ -13,6 +13,7 @@ import os
 import shlex
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -30,6 +31,9 @@ if TYPE_CHECKING:
 
 TYPED_ADDRESS = "pyswarm.on"
 """The key in ``Context.meta`` of the last ``--on`` so far."""
+
+ADDRESS = "pyswarm.address"
+"""The key in ``Context.meta`` of the address that the command acts on."""
 
 SECRET_FILE = "pyswarm.secret-file"
 """The key in ``Context.meta`` of the last ``--secret-file`` so far."""
@@ -52,17 +56,24 @@ def default_state_dir() -> Path:
     return (Path(base) if os.path.isabs(base) else Path.home() / ".local" / "state") / "pyswarm"
 
 
-def _store_in_context(ctx: click.Context, param: click.Parameter, value: str | None) -> None:
+def _remember(key: str, ctx: click.Context, param: click.Parameter, value: str | None) -> None:
     if value is not None:
-        ctx.meta[TYPED_ADDRESS] = value
+        ctx.meta[key] = value
 
 
-def _choose_address(ctx: click.Context, param: click.Parameter, value: str | None) -> str:
+def _choose_address(ctx: click.Context, param: click.Parameter, value: str | None) -> None:
     typed: str | None = ctx.meta.get(TYPED_ADDRESS) if value is None else value
     address = typed or os.environ.get("PYSWARM_ON") or os.environ.get("PYSWARM_CONTROL")
     if not address and typed is not None:  # an unset shell variable must not select another swarm
         raise click.BadParameter("the address is empty")
-    return address or (OWN_SWARM if _is_task_with_grants() else str(default_state_dir()))
+    ctx.meta[ADDRESS] = address or (
+        OWN_SWARM if _is_task_with_grants() else str(default_state_dir())
+    )
+
+
+def chosen_address() -> str:
+    """Return the address that the running command acts on."""
+    return str(click.get_current_context().meta[ADDRESS])
 
 
 def _is_task_with_grants() -> bool:
@@ -73,28 +84,23 @@ def _is_task_with_grants() -> bool:
     return os.path.exists(os.path.join(os.environ["PYSWARM_SECRETS_DIR"], FILE_NAME))
 
 
-def _remember_secret_file(ctx: click.Context, param: click.Parameter, value: str | None) -> None:
-    if value is not None:
-        ctx.meta[SECRET_FILE] = value
-
-
 def _address_options(*names: str, **settings: Any) -> Callable[[Any], Any]:
-    address = click.option(*names, metavar="ADDRESS", help=HELP, **settings)
+    address = click.option(*names, metavar="ADDRESS", help=HELP, expose_value=False, **settings)
     secret_file = click.option(
         "--secret-file",
         metavar="FILE",
-        callback=_remember_secret_file,
+        callback=partial(_remember, SECRET_FILE),
         expose_value=False,
         help="The file with the secret for pyswarm:// (default: the value of $PYSWARM_SECRET).",
     )
     return lambda command: address(secret_file(command))
 
 
-ON = _address_options("--on", callback=_store_in_context, expose_value=False)
+ON = _address_options("--on", callback=partial(_remember, TYPED_ADDRESS))
 """The options of a group, which apply to its commands."""
 
 CONTROL = _address_options("--on", "--control", "control", callback=_choose_address)
-"""The options of a command, whose parameter ``control`` receives the chosen address."""
+"""The options of a command, which choose the address for :func:`connected`."""
 
 STALE = click.option(
     "--stale",
@@ -159,8 +165,9 @@ def read_secrets(path: str | None, needed_by: str, which: str) -> list[str]:
     )
 
 
-def _daemon_address(address: str) -> str:
+def _daemon_address() -> str:
     """Return the address for a command that acts on one daemon, which no grant allows."""
+    address = chosen_address()
     if is_swarm_url(address):
         raise click.UsageError(
             "this command acts on one daemon, so it needs a state directory or a socket, not "
@@ -170,10 +177,11 @@ def _daemon_address(address: str) -> str:
 
 
 @contextmanager
-def connected(address: str, *, write: bool = False) -> Iterator[Cluster]:
-    """Connect to the swarm at ``address`` for the duration of the block."""
+def connected(address: str | None = None, *, write: bool = False) -> Iterator[Cluster]:
+    """Connect to the command's swarm, or the one at ``address``, for the duration of the block."""
     from pyswarm.blocking import Cluster
 
+    address = chosen_address() if address is None else address
     url: Path | str | None = None
     if address != OWN_SWARM:
         url = _socket_of(address) if _is_state_dir(address) else address
@@ -205,11 +213,11 @@ def _suggest_stale(cluster: Cluster, error: Unavailable) -> None:
             error.hint = "; ".join(filter(None, (error.hint, advice)))
 
 
-def engine_of(address: str) -> EngineAddress:
-    """Return the Engine API of the daemon or engine at ``address``."""
+def chosen_engine() -> EngineAddress:
+    """Return the Engine API of the command's daemon or engine."""
     from pyswarm._io.docker_client.addresses import find_engine
 
-    address = _daemon_address(address)
+    address = _daemon_address()
     if _is_state_dir(address):
         return find_engine(f"unix://{api_socket(_socket_of(address).absolute())}")
     daemon_api_socket = api_socket(Path(address.removeprefix("unix://") or ".").absolute())
@@ -217,11 +225,11 @@ def engine_of(address: str) -> EngineAddress:
 
 
 @contextmanager
-def connected_daemon(address: str) -> Iterator[Daemon]:
-    """Connect to the daemon at ``address``, which need not be in a swarm."""
+def connected_daemon() -> Iterator[Daemon]:
+    """Connect to the command's daemon, which need not be in a swarm."""
     from pyswarm.blocking import Daemon
 
-    address = _daemon_address(address)
+    address = _daemon_address()
     if address == "docker":
         raise click.UsageError("this command manages a pyswarm daemon, not a Docker engine")
     is_socket = "://" in address or Path(address).is_socket()

@@ -152,8 +152,7 @@ def restore(
     with printed_progress() as progress:
         job = partial(restore_any, clone=clone, progress=progress)
         done = trio.run(job, source, place, secrets, at, key, advertise_addr)
-    for warning in filter(None, (done.warning, done.revived)):
-        print_warning(warning)
+    print_warning(*filter(None, (done.warning, done.revived)))
     if done.time is not None:
         print_line(f"Restored the state of {done.time.isoformat()}.")
     if clone:

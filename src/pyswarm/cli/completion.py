@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import click
 
-from pyswarm.cli.address import connected
+from pyswarm.cli.address import ADDRESS, connected
 from pyswarm.cli.output import print_report
 from pyswarm.errors import SwarmError
 from pyswarm.model.strings import printable
@@ -19,7 +19,7 @@ def names_of(collection: str) -> Completer:
 
     def complete(ctx: click.Context, param: click.Parameter, prefix: str) -> list[str]:
         try:
-            with connected(ctx.params.get("control") or "") as cluster:
+            with connected(ctx.meta.get(ADDRESS, "")) as cluster:
                 # A stale read does not make the shell wait for a leader.
                 names = [handle.name for handle in getattr(cluster, collection).list(stale=True)]
         except (SwarmError, OSError):

@@ -17,11 +17,11 @@ from urllib.parse import quote
 import click
 
 from pyswarm._base.ids import abbreviates
-from pyswarm.cli.address import CONTROL, ON, connected, engine_of
+from pyswarm.cli.address import CONTROL, ON, chosen_address, chosen_engine, connected
 from pyswarm.cli.formatting import FORMAT, INSPECT_FORMAT
 from pyswarm.cli.names import remove_each
-from pyswarm.cli.options import AliasGroup
-from pyswarm.cli.output import JSON, print_inspected, print_rows
+from pyswarm.cli.options import CONNECTING, AliasGroup
+from pyswarm.cli.output import print_inspected, print_rows
 from pyswarm.cli.waiting import WaitNotices, waiting_for
 from pyswarm.errors import InvalidArgument, NotFound, SwarmError, Unavailable
 
@@ -35,15 +35,15 @@ LABEL = "com.docker.swarm."
 INPUT_BYTES = 64 * 1024
 
 
-def _with_engine(control: str, action: Callable[[EngineClient], Awaitable[T]]) -> T:
+def _with_engine(action: Callable[[EngineClient], Awaitable[T]]) -> T:
     """Run ``action`` with a client of the node's Engine API."""
     import trio
 
     from pyswarm._io.docker_client.engine import EngineClient
     from pyswarm._io.ioutil.errorgroups import plain_errors
 
-    client = EngineClient(engine_of(control))
-    with WaitNotices(f"an answer from {control}").running(), plain_errors():
+    client = EngineClient(chosen_engine())
+    with WaitNotices(f"an answer from {chosen_address()}").running(), plain_errors():
         return trio.run(action, client)
 
 
@@ -77,13 +77,13 @@ async def _container_id(client: EngineClient, reference: str) -> str:
 
 
 @contextmanager
-def _naming_other_nodes(control: str, reference: str) -> Iterator[None]:
+def _naming_other_nodes(reference: str) -> Iterator[None]:
     """Add to a ``NotFound`` the nodes on which the service or task does run, if this node knows."""
     try:
         yield
     except NotFound as error:
         error.hint = "`pyswarm ps` on a manager shows where tasks run"
-        with suppress(SwarmError), connected(control) as cluster:
+        with suppress(SwarmError), connected() as cluster:
             names = {node.id: node.name for node in cluster.nodes.list(stale=True)}
             nodes = {
                 names.get(task.node_id, task.node_id)
@@ -116,7 +116,6 @@ def execute(
     env: tuple[str, ...],
     user: str | None,
     workdir: str | None,
-    control: str,
 ) -> None:
     """Run a command inside a task on this node, and exit with its exit code.
 
@@ -157,8 +156,8 @@ def execute(
             raise Unavailable(message, hint=execution.error.hint, outcome="unknown")
         return code
 
-    with _naming_other_nodes(control, reference):
-        sys.exit(_with_engine(control, run))
+    with _naming_other_nodes(reference):
+        sys.exit(_with_engine(run))
 
 
 def _terminal_size() -> tuple[int, int]:
@@ -216,16 +215,15 @@ async def _relay(execution: Execution, command: Command) -> int:
 @click.command()
 @click.argument("reference", metavar="SERVICE|TASK")
 @INSPECT_FORMAT
-@CONTROL
-@JSON
-def inspect(reference: str, control: str) -> None:
+@CONNECTING
+def inspect(reference: str) -> None:
     """Print everything about the container or process of a task on this node, as JSON."""
 
     async def read(client: EngineClient) -> Any:
         return await client.ask("GET", f"/containers/{await _container_id(client, reference)}/json")
 
-    with _naming_other_nodes(control, reference):
-        print_inspected([_with_engine(control, read)], lambda details: details, pretty=False)
+    with _naming_other_nodes(reference):
+        print_inspected([_with_engine(read)], lambda details: details, pretty=False)
 
 
 container: click.Group = click.Group(
@@ -242,11 +240,10 @@ def volume() -> None:
 @volume.command()
 @click.option("-q", "--quiet", is_flag=True, help="Print only the names.")
 @FORMAT
-@CONTROL
-@JSON
-def ls(quiet: bool, control: str) -> None:
+@CONNECTING
+def ls(quiet: bool) -> None:
     """List the volumes."""
-    volumes = _with_engine(control, lambda client: client.ask("GET", "/volumes"))["Volumes"] or ()
+    volumes = _with_engine(lambda client: client.ask("GET", "/volumes"))["Volumes"] or ()
     rows = [
         {
             "id": entry["Name"],
@@ -261,13 +258,12 @@ def ls(quiet: bool, control: str) -> None:
 
 @volume.command()
 @click.argument("names", metavar="VOLUME...", nargs=-1, required=True)
-@CONTROL
-@JSON
-def rm(names: tuple[str, ...], control: str) -> None:
+@CONNECTING
+def rm(names: tuple[str, ...]) -> None:
     """Remove volumes that no task uses, with their data."""
 
     def remove(name: str) -> None:
         path = f"/volumes/{quote(name, safe='')}"
-        _with_engine(control, lambda client: client.ask("DELETE", path))
+        _with_engine(lambda client: client.ask("DELETE", path))
 
     remove_each(names, remove)

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import click
 
-from pyswarm.cli.address import CONTROL, ON, connected
+from pyswarm.cli.address import ON, connected
 from pyswarm.cli.completion import names_of
-from pyswarm.cli.options import READING, AliasGroup
-from pyswarm.cli.output import JSON, print_result, print_rows
+from pyswarm.cli.options import CONNECTING, READING, AliasGroup
+from pyswarm.cli.output import print_result, print_rows
 from pyswarm.cli.payloads import created
 from pyswarm.model import Grants
 
@@ -24,37 +26,29 @@ def credential() -> None:
 @click.option(
     "--write", multiple=True, metavar="KIND[:NAME]", help="Objects to read and write (repeatable)."
 )
-@click.option("--lock", multiple=True, metavar="NAME", help="Locks to take (repeatable).")
+@click.option("--lock", "locks", multiple=True, metavar="NAME", help="Locks to take (repeatable).")
 @click.option(
     "--monitor", is_flag=True, help="Read status, health, events, logs, nodes, services and tasks."
 )
-@CONTROL
-@JSON
-def create(
-    name: str,
-    read: tuple[str, ...],
-    write: tuple[str, ...],
-    lock: tuple[str, ...],
-    monitor: bool,
-    control: str,
-) -> None:
+@CONNECTING
+def create(name: str, **rights: Any) -> None:
     """Create a credential, and print its secret, which cannot be shown again.
 
     A NAME of objects or locks that ends with * is a prefix.
     """
-    grants = Grants(read=read, write=write, locks=lock, monitor=monitor)
+    grants = Grants(**rights)
     if grants == Grants():
         raise click.UsageError("give at least one of --read, --write, --lock and --monitor")
-    with connected(control, write=True) as cluster:
+    with connected(write=True) as cluster:
         secret = cluster.credentials.create(name, grants)
     print_result({"name": name, "secret": secret}, secret)
 
 
 @credential.command()
 @READING
-def ls(stale: bool, control: str) -> None:
+def ls(stale: bool) -> None:
     """List the credentials with their grants."""
-    with connected(control) as cluster:
+    with connected() as cluster:
         listed = cluster.credentials.list(stale=stale)
     rows = [{**one.to_dict(), "grants": str(one.grants)} for one in listed]
     print_rows(rows, "name", "grants", created)
@@ -62,10 +56,9 @@ def ls(stale: bool, control: str) -> None:
 
 @credential.command()
 @click.argument("name", shell_complete=names_of("credentials"))
-@CONTROL
-@JSON
-def rm(name: str, control: str) -> None:
+@CONNECTING
+def rm(name: str) -> None:
     """Remove a credential. Its connections end, and its locks pass on when their TTL ends."""
-    with connected(control, write=True) as cluster:
+    with connected(write=True) as cluster:
         cluster.credentials.remove(name)
     print_result({"removed": name}, name)

@@ -24,7 +24,7 @@ from pyswarm._io.ioutil.tls_server import TlsFiles
 from pyswarm._runtime.bootstrap import with_checked_plugins
 from pyswarm._runtime.object_store import BackupLocation, as_policy
 from pyswarm.cli.backups import backup_secrets
-from pyswarm.cli.options import pairs as pairs
+from pyswarm.cli.options import pairs
 from pyswarm.cluster import Cluster
 from pyswarm.executors import Image
 from pyswarm.model import GenericResource

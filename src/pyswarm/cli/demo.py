@@ -12,6 +12,7 @@ import signal
 import sys
 import tempfile
 import threading
+from collections import Counter
 from typing import TYPE_CHECKING, Any, cast
 
 import trio
@@ -216,10 +217,8 @@ class Demonstration:
     async def show_places(self, service: ServiceHandle) -> None:
         """Show how many of its tasks run on each node."""
         nodes = {node.id: node.name for node in await self.cluster.nodes.list()}
-        counts: dict[str, int] = {}
-        for task in await service.running():
-            name = nodes.get(task.node_id, task.node_id)
-            counts[name] = counts.get(name, 0) + 1
+        running = await service.running()
+        counts = Counter(nodes.get(task.node_id, task.node_id) for task in running)
         text = ", ".join(f"{name} {number}" for name, number in sorted(counts.items()))
         self.screen.say(f"{service.name}: {text}")
 

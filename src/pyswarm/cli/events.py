@@ -31,7 +31,7 @@ FILTERS = ("type", "event", "service", "node")
 )
 @CONTROL
 @json_option("Print every change, as one JSON object a line.")
-def events(filters: tuple[str, ...], after: str | None, control: str) -> None:
+def events(filters: tuple[str, ...], after: str | None) -> None:
     """Print changes in the swarm as they happen, until Ctrl-C."""
     wanted: dict[str, list[Any]] = {}
     for key, _, value in (text.partition("=") for text in filters):
@@ -39,7 +39,7 @@ def events(filters: tuple[str, ...], after: str | None, control: str) -> None:
             raise click.UsageError(f"--filter takes KEY=VALUE with the keys {', '.join(FILTERS)}")
         wanted.setdefault(key, []).append(value)
     kinds = wanted.pop("type", None)
-    with connected(control) as cluster, cluster.events(after, kinds=kinds) as stream:
+    with connected() as cluster, cluster.events(after, kinds=kinds) as stream:
         waiting_for("")
         nodes = {node.id: node.name for node in cluster.nodes.list(stale=True)}
         for event in stream:

@@ -10,8 +10,8 @@ import click
 
 from pyswarm.cli.address import CONTROL, ON, connected
 from pyswarm.cli.completion import names_of
-from pyswarm.cli.options import READING
-from pyswarm.cli.output import JSON, print_failure, print_result, print_rows, wants_json
+from pyswarm.cli.options import CONNECTING, READING
+from pyswarm.cli.output import print_failure, print_result, print_rows, wants_json
 from pyswarm.cli.payloads import created
 from pyswarm.cli.waiting import waiting_for
 from pyswarm.errors import FailedPrecondition, PermissionDenied
@@ -31,13 +31,13 @@ def lock() -> None:
 @lock.command()
 @click.argument("name", required=False, shell_complete=names_of("locks"))
 @READING
-def ls(name: str | None, stale: bool, control: str) -> None:
+def ls(name: str | None, stale: bool) -> None:
     """List the holders and waiters of all locks, or of the lock NAME.
 
     Singletons, partitions and controllers get further rows: `failed` for a recent exception, and
     `unowned` if nobody runs them.
     """
-    with connected(control) as cluster:
+    with connected() as cluster:
         found: list[LockRow] = cluster.locks._rows(name, stale)  # type: ignore[attr-defined]
         hostnames = {}
         with suppress(PermissionDenied):  # a credential may be granted locks, but not monitoring
@@ -79,16 +79,15 @@ def ttl(row: dict[str, Any]) -> str:
 
 @lock.command()
 @click.argument("name", shell_complete=names_of("locks"))
-@CONTROL
-@JSON
-def release(name: str, control: str) -> None:
+@CONNECTING
+def release(name: str) -> None:
     """Take the lock NAME from its holders, and grant it to the next in its queue.
 
     The swarm refuses the former holders' fenced writes at once. They get LeaseLost when they next
     renew their leases, within a quarter of the lock's TTL, and keep running until then. This
     also retires a singleton that `pyswarm status` reports because nobody runs it.
     """
-    with connected(control, write=True) as cluster:
+    with connected(write=True) as cluster:
         cluster.locks.release(name)
     print_result({"released": name}, f"{name}: released")
 
@@ -106,9 +105,7 @@ def release(name: str, control: str) -> None:
 )
 @click.option("--timeout", metavar="DURATION", help="Give up if the lock is not free by then.")
 @CONTROL
-def run(
-    name: str, command: tuple[str, ...], lease_ttl: str, timeout: str | None, control: str
-) -> None:
+def run(name: str, command: tuple[str, ...], lease_ttl: str, timeout: str | None) -> None:
     """Wait for the lock NAME, run COMMAND on this host, and exit with its status.
 
     The command has this process's descriptors, receives its signals, and finds the fencing token in
@@ -124,7 +121,7 @@ def run(
     from pyswarm.cli.signal_relay import SignalRelay
 
     arguments, in_foreground = checked_command(command), has_terminal()
-    with SignalRelay() as relay, connected(control, write=True) as cluster:
+    with SignalRelay() as relay, connected(write=True) as cluster:
         waiting_for(f"the lock {name}")
         with cluster.lock(name, ttl=lease_ttl, timeout=timeout) as lease:
             waiting_for("", needs_leader=False)

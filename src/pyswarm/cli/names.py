@@ -4,11 +4,12 @@ others, and exit with 1 at the end."""
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import click
 
 from pyswarm.cli.address import connected
+from pyswarm.cli.options import CONNECTING
 from pyswarm.cli.output import print_failure, print_result, wants_json
 from pyswarm.errors import SwarmError, Unavailable
 
@@ -53,7 +54,16 @@ def remove_each(names: Sequence[str], remove: Callable[[str], object]) -> None:
     print_result({"removed": removed}, *(f"{name}: removed" for name in removed))
 
 
-def remove_named(control: str, collection: str, names: Sequence[str]) -> None:
-    """Remove objects of one of the cluster's collections, such as ``"services"``."""
-    with connected(control, write=True) as cluster:
-        remove_each(names, lambda name: getattr(cluster, collection).get(name).remove())
+def remove_command(
+    collection: str, names_argument: Callable[[Any], Any], summary: str
+) -> click.Command:
+    """Return the command ``rm`` for one of the cluster's collections, such as ``"services"``."""
+
+    @click.command(help=summary)
+    @names_argument
+    @CONNECTING
+    def rm(names: tuple[str, ...]) -> None:
+        with connected(write=True) as cluster:
+            remove_each(names, lambda name: getattr(cluster, collection).get(name).remove())
+
+    return rm

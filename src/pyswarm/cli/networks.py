@@ -7,10 +7,11 @@ from typing import Any
 
 import click
 
-from pyswarm.cli.address import CONTROL, ON, connected
+from pyswarm.cli.address import ON, connected
 from pyswarm.cli.completion import names_of
-from pyswarm.cli.names import for_each_name, remove_named
+from pyswarm.cli.names import for_each_name, remove_command
 from pyswarm.cli.options import (
+    CONNECTING,
     INSPECTING,
     QUIET_LIST,
     READING,
@@ -19,7 +20,7 @@ from pyswarm.cli.options import (
     list_matching,
     pairs,
 )
-from pyswarm.cli.output import JSON, print_inspected, print_result, print_rows, print_warning
+from pyswarm.cli.output import print_inspected, print_result, print_rows, print_warning
 from pyswarm.model import IPAMConfig, IPAMOptions, Network
 
 NAMES = click.argument(
@@ -48,8 +49,7 @@ def network() -> None:
 @click.option("--ingress", is_flag=True, help="Make it the network of published ports.")
 @click.option("--internal", is_flag=True, help="Give it no access to the outside.")
 @click.option("--ipv6", is_flag=True, help="Enable IPv6.")
-@CONTROL
-@JSON
+@CONNECTING
 def create(
     name: str,
     subnet: tuple[str, ...],
@@ -58,7 +58,6 @@ def create(
     ipam_driver: str,
     opt: tuple[str, ...],
     label: tuple[str, ...],
-    control: str,
     **options: Any,
 ) -> None:
     """Create a network. Without --subnet, it gets one from the swarm's pools."""
@@ -69,10 +68,9 @@ def create(
     configs = [IPAMConfig(cidr, ranges.get(cidr, ""), gateways.get(cidr, "")) for cidr in subnet]
     options["ipam"] = IPAMOptions(ipam_driver, tuple(configs))
     options |= {"driver_options": pairs(opt, "--opt"), "labels": pairs(label, "--label")}
-    with connected(control, write=True) as cluster:
+    with connected(write=True) as cluster:
         created = cluster.networks.create(name, **options)
-    for warning in created.warnings:
-        print_warning(warning)
+    print_warning(*created.warnings)
     print_result({"id": created.id, "name": created.name, "subnets": created.subnets}, created.id)
 
 
@@ -97,9 +95,9 @@ def _by_subnet(subnets: tuple[str, ...], values: tuple[str, ...], flag: str) -> 
 @filter_option()
 @QUIET_LIST
 @READING
-def ls(filters: dict[str, Any], quiet: bool, stale: bool, control: str) -> None:
+def ls(filters: dict[str, Any], quiet: bool, stale: bool) -> None:
     """List the networks."""
-    with connected(control) as cluster:
+    with connected() as cluster:
         networks = sorted(
             list_matching(cluster.networks, filters, stale=stale), key=lambda network: network.name
         )
@@ -120,7 +118,7 @@ def ls(filters: dict[str, Any], quiet: bool, stale: bool, control: str) -> None:
 @network.command()
 @NAMES
 @INSPECTING
-def inspect(names: tuple[str, ...], pretty: bool, stale: bool, control: str) -> None:
+def inspect(names: tuple[str, ...], pretty: bool, stale: bool) -> None:
     """Print everything about networks, as JSON."""
 
     def to_engine_api(network: Network) -> dict[str, Any]:
@@ -129,15 +127,9 @@ def inspect(names: tuple[str, ...], pretty: bool, stale: bool, control: str) -> 
 
         return show_network(network, MAX_VERSION)
 
-    with connected(control) as cluster:
+    with connected() as cluster:
         networks = for_each_name(names, lambda name: cluster.networks.get(name, stale=stale).value)
     print_inspected(networks, to_engine_api, pretty=pretty)
 
 
-@network.command()
-@NAMES
-@CONTROL
-@JSON
-def rm(names: tuple[str, ...], control: str) -> None:
-    """Remove networks that no service uses."""
-    remove_named(control, "networks", names)
+network.add_command(remove_command("networks", NAMES, "Remove networks that no service uses."))

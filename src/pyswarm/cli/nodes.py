@@ -3,25 +3,27 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from operator import methodcaller
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from pyswarm.cli.address import CONTROL, ON, connected
+from pyswarm.cli.address import ON, connected
 from pyswarm.cli.completion import NODES
 from pyswarm.cli.names import for_each_name
 from pyswarm.cli.options import (
+    CONNECTING,
     INSPECTING,
     QUIET_LIST,
     READING,
     WAITING,
     AliasGroup,
-    check_detach,
+    Waiting,
     filter_option,
     list_matching,
     pairs,
 )
-from pyswarm.cli.output import JSON, print_inspected, print_result, print_rows
+from pyswarm.cli.output import print_inspected, print_result, print_rows
 from pyswarm.cli.status import TASK_OPTIONS, list_tasks
 from pyswarm.errors import InvalidArgument, NotFound
 from pyswarm.model import Node
@@ -47,9 +49,7 @@ def _get(cluster: Cluster, name: str, *, stale: bool = False) -> NodeHandle:
     return cluster.nodes.get(cluster.node_id if name == "self" else name, stale=stale)
 
 
-def _change(
-    control: str, names: tuple[str, ...], done: str, change: Callable[[NodeHandle], None]
-) -> None:
+def _change(names: tuple[str, ...], done: str, change: Callable[[NodeHandle], None]) -> None:
     """Apply ``change`` to each named node. ``done`` is the word that reports a success."""
 
     def change_one(name: str) -> NodeHandle:
@@ -57,7 +57,7 @@ def _change(
         change(node)
         return node
 
-    with connected(control, write=True) as cluster:
+    with connected(write=True) as cluster:
         nodes = for_each_name(names, change_one)
     print_result({done: [node.name for node in nodes]}, *(f"{node.name}: {done}" for node in nodes))
 
@@ -66,9 +66,9 @@ def _change(
 @filter_option("node.label", "role", "membership")
 @QUIET_LIST
 @READING
-def ls(filters: dict[str, Any], quiet: bool, stale: bool, control: str) -> None:
+def ls(filters: dict[str, Any], quiet: bool, stale: bool) -> None:
     """List the nodes."""
-    with connected(control) as cluster:
+    with connected() as cluster:
         nodes = sorted(
             list_matching(cluster.nodes, filters, stale=stale), key=lambda node: node.name
         )
@@ -117,9 +117,9 @@ def ps(names: tuple[str, ...], **options: Any) -> None:
 @node.command()
 @NAMES
 @INSPECTING
-def inspect(names: tuple[str, ...], pretty: bool, stale: bool, control: str) -> None:
+def inspect(names: tuple[str, ...], pretty: bool, stale: bool) -> None:
     """Print everything about nodes, as JSON."""
-    with connected(control) as cluster:
+    with connected() as cluster:
         nodes = for_each_name(names, lambda name: _get(cluster, name, stale=stale).value)
         managers = {manager.node_id: manager for manager in cluster.status().managers}
 
@@ -144,15 +144,13 @@ def inspect(names: tuple[str, ...], pretty: bool, stale: bool, control: str) -> 
 @click.option("--role", type=click.Choice(["worker", "manager"]), help="The node's role.")
 @click.option("--label-add", multiple=True, metavar="KEY=VALUE", help="Set a label (repeatable).")
 @click.option("--label-rm", multiple=True, metavar="KEY", help="Remove a label (repeatable).")
-@CONTROL
-@JSON
+@CONNECTING
 def update(
     name: str,
     availability: str | None,
     role: str | None,
     label_add: tuple[str, ...],
     label_rm: tuple[str, ...],
-    control: str,
 ) -> None:
     """Change a node's availability, role or labels."""
     options = {"availability": availability, "desired_role": role}
@@ -170,7 +168,7 @@ def update(
         if labels:
             node.label(**labels)
 
-    _change(control, (name,), "updated", change)
+    _change((name,), "updated", change)
 
 
 @node.command()
@@ -187,18 +185,8 @@ def update(
 )
 @click.option("--force", is_flag=True, help="Ignore the services' budgets (--max-unavailable).")
 @WAITING
-@CONTROL
-@JSON
-def drain(
-    names: tuple[str, ...],
-    order: str | None,
-    graceful: bool,
-    force: bool,
-    detach: bool,
-    quiet: bool,
-    timeout: float | None,
-    control: str,
-) -> None:
+@CONNECTING
+def drain(names: tuple[str, ...], order: str | None, waiting: Waiting, **flags: bool) -> None:
     """Move the tasks of nodes elsewhere, and give the nodes no new ones.
 
     Waits until the nodes are empty and the replacements run, and exits 1 if they cannot. The nodes
@@ -206,19 +194,18 @@ def drain(
     """
     from pyswarm.cli.progress import Deadline, MoveProgress, check_outcomes, show_progress
 
-    check_detach(detach, timeout)
-    # A daemon of an earlier release knows neither keyword.
-    pace: dict[str, Any] = {k: True for k, on in (("graceful", graceful), ("force", force)) if on}
-    with connected(control, write=True) as cluster:
+    # A daemon of an earlier release knows neither `graceful` nor `force`.
+    pace: dict[str, Any] = {name: True for name, is_set in flags.items() if is_set}
+    with connected(write=True) as cluster:
         nodes = [_get(cluster, name) for name in names]
         drained = [node.name for node in nodes]
-        deadline = Deadline(timeout)
+        deadline = Deadline(waiting.timeout)
         moves = MoveProgress(cluster, [task.value for node in nodes for task in node.tasks()])
         # All are drained before the first wait, so that no task moves to one of the others.
-        for node in nodes if detach or len(nodes) > 1 else ():
+        for node in nodes if waiting.detach or len(nodes) > 1 else ():
             node.drain(order=order, **pace)
-        if not detach:
-            with show_progress(moves, quiet=quiet):
+        if not waiting.detach:
+            with show_progress(moves, quiet=waiting.quiet):
                 for node in nodes:
                     node.drain(order=order, wait=True, timeout=deadline.remaining(), **pace)
                 outcomes = [deadline.wait_converged(service) for service in moves.replicated()]
@@ -227,44 +214,37 @@ def drain(
     print_result({"drained": drained}, *(f"{name}: drained" for name in drained))
 
 
-@node.command()
-@NAMES
-@CONTROL
-@JSON
-def activate(names: tuple[str, ...], control: str) -> None:
-    """Let nodes take tasks again.
+def _method_command(method: str, done: str, text: str) -> None:
+    """Add the command that calls ``method`` of each named node. ``text`` is its help."""
 
-    Running tasks move back only with `pyswarm rebalance`.
-    """
-    _change(control, names, "activated", lambda node: node.activate())
+    @node.command(method, help=text)
+    @NAMES
+    @CONNECTING
+    def command(names: tuple[str, ...]) -> None:
+        _change(names, done, methodcaller(method))
 
 
-@node.command()
-@NAMES
-@CONTROL
-@JSON
-def pause(names: tuple[str, ...], control: str) -> None:
-    """Give nodes no new tasks, and keep those that they have."""
-    _change(control, names, "paused", lambda node: node.pause())
+_method_command(
+    "activate",
+    "activated",
+    "Let nodes take tasks again.\n\nRunning tasks move back only with `pyswarm rebalance`.",
+)
+_method_command("pause", "paused", "Give nodes no new tasks, and keep those that they have.")
+_method_command("promote", "promoted", "Promote workers to managers.")
+_method_command("demote", "demoted", "Demote managers to workers.")
 
 
 @node.command()
 @NODE
 @click.argument("labels", metavar="[KEY=VALUE]...", nargs=-1)
 @click.option("--rm", "removed", multiple=True, metavar="KEY", help="Remove a label (repeatable).")
-@CONTROL
-@JSON
-def label(name: str, labels: tuple[str, ...], removed: tuple[str, ...], control: str) -> None:
+@CONNECTING
+def label(name: str, labels: tuple[str, ...], removed: tuple[str, ...]) -> None:
     """Set or remove labels, which constraints see as node.labels.KEY."""
     added = pairs(labels, "KEY=VALUE")
     if not added and not removed:
         raise click.UsageError("nothing would change: give KEY=VALUE or --rm KEY")
-    _change(
-        control,
-        (name,),
-        "labelled",
-        lambda node: node.label(**_label_changes(node, added, removed)),
-    )
+    _change((name,), "labelled", lambda node: node.label(**_label_changes(node, added, removed)))
 
 
 def _label_changes(
@@ -286,27 +266,8 @@ def _label_changes(
 
 @node.command()
 @NAMES
-@CONTROL
-@JSON
-def promote(names: tuple[str, ...], control: str) -> None:
-    """Promote workers to managers."""
-    _change(control, names, "promoted", lambda node: node.promote())
-
-
-@node.command()
-@NAMES
-@CONTROL
-@JSON
-def demote(names: tuple[str, ...], control: str) -> None:
-    """Demote managers to workers."""
-    _change(control, names, "demoted", lambda node: node.demote())
-
-
-@node.command()
-@NAMES
 @click.option("-f", "--force", is_flag=True, help="Remove a worker even if it is not down.")
-@CONTROL
-@JSON
-def rm(names: tuple[str, ...], force: bool, control: str) -> None:
+@CONNECTING
+def rm(names: tuple[str, ...], force: bool) -> None:
     """Remove workers that have left or are down."""
-    _change(control, names, "removed", lambda node: node.remove(force=force))
+    _change(names, "removed", lambda node: node.remove(force=force))

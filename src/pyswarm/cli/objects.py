@@ -10,12 +10,11 @@ import attrs
 import click
 
 from pyswarm._base.machine import Caller
-from pyswarm.cli.address import CONTROL, ON, connected
+from pyswarm.cli.address import ON, connected
 from pyswarm.cli.formatting import chosen_template, go_fields
 from pyswarm.cli.names import remove_each
-from pyswarm.cli.options import READING
+from pyswarm.cli.options import CONNECTING, READING
 from pyswarm.cli.output import (
-    JSON,
     PRETTY,
     format_time,
     print_inspected,
@@ -36,19 +35,19 @@ class _AnySpec:
 @click.argument("name", required=False)
 @PRETTY
 @READING
-def objects(kind: str | None, name: str | None, pretty: bool, stale: bool, control: str) -> None:
+def objects(kind: str | None, name: str | None, pretty: bool, stale: bool) -> None:
     """List the objects that applications have stored, or print one.
 
     Without KIND, the objects of all kinds are listed. `pyswarm object` can also change them.
     """
     if kind and name:
-        _print_one(control, kind, name, pretty=pretty, stale=stale)
+        _print_one(kind, name, pretty=pretty, stale=stale)
     else:
-        _print_all(control, kind, pretty=pretty, stale=stale)
+        _print_all(kind, pretty=pretty, stale=stale)
 
 
-def _print_one(control: str, kind: str, name: str, *, pretty: bool, stale: bool) -> None:
-    with connected(control) as cluster:
+def _print_one(kind: str, name: str, *, pretty: bool, stale: bool) -> None:
+    with connected() as cluster:
         row = cluster.objects(_AnySpec, kind=kind).get(name, stale=stale).to_dict()
     if chosen_template() is None:
         print_objects(row, pretty=pretty)
@@ -56,10 +55,8 @@ def _print_one(control: str, kind: str, name: str, *, pretty: bool, stale: bool)
         print_inspected([row], go_fields, pretty=pretty)
 
 
-def _print_all(
-    control: str, kind: str | None, *columns: Any, pretty: bool, stale: bool, **where: Any
-) -> None:
-    with connected(control) as cluster:
+def _print_all(kind: str | None, *columns: Any, pretty: bool, stale: bool, **where: Any) -> None:
+    with connected() as cluster:
         kinds = [kind] if kind else cluster.object_kinds(stale=stale)
         rows = [
             obj.to_dict()
@@ -72,22 +69,14 @@ def _print_all(
             return f"error: {row['error']}" if row["error"] else "being removed"
         return json.dumps(row["status"], ensure_ascii=False) if row["status"] else ""
 
+    def extra_template_fields(row: dict[str, Any]) -> dict[str, object]:
+        return {"spec": json.dumps(row["spec"], ensure_ascii=False), "status": status(row)}
+
     if pretty:
         print_inspected(rows, go_fields, pretty=True)
     else:
-        print_rows(
-            rows,
-            "kind",
-            "name",
-            "generation",
-            status,
-            "labels",
-            *columns,
-            extra_template_fields=lambda row: {
-                "spec": json.dumps(row["spec"], ensure_ascii=False),
-                "status": status(row),
-            },
-        )
+        columns = ("kind", "name", "generation", status, "labels", *columns)
+        print_rows(rows, *columns, extra_template_fields=extra_template_fields)
 
 
 @click.group("object")
@@ -102,7 +91,7 @@ def object_group() -> None:
 @click.option("--limit", type=click.IntRange(1), help="List at most this many, in order of names.")
 @click.option("--after", metavar="NAME", help="List the names that follow this one, in order.")
 @READING
-def ls(kind: str | None, stale: bool, control: str, **where: Any) -> None:
+def ls(kind: str | None, stale: bool, **where: Any) -> None:
     """List the objects of KIND, or of all kinds."""
     if not kind and (where["limit"] or where["after"] is not None):
         raise click.UsageError("--limit and --after need a KIND, because each kind has its pages.")
@@ -114,7 +103,7 @@ def ls(kind: str | None, stale: bool, control: str, **where: Any) -> None:
     def expires(row: dict[str, Any]) -> str:
         return format_time(row["expires_at"]) if row["expires_at"] else ""
 
-    _print_all(control, kind, updated, expires, pretty=False, stale=stale, **where)
+    _print_all(kind, updated, expires, pretty=False, stale=stale, **where)
 
 
 @object_group.command()
@@ -122,9 +111,9 @@ def ls(kind: str | None, stale: bool, control: str, **where: Any) -> None:
 @click.argument("name")
 @PRETTY
 @READING
-def get(kind: str, name: str, pretty: bool, stale: bool, control: str) -> None:
+def get(kind: str, name: str, pretty: bool, stale: bool) -> None:
     """Print an object, in the form that `apply` reads."""
-    _print_one(control, kind, name, pretty=pretty, stale=stale)
+    _print_one(kind, name, pretty=pretty, stale=stale)
 
 
 @object_group.command()
@@ -137,9 +126,8 @@ def get(kind: str, name: str, pretty: bool, stale: bool, control: str) -> None:
     required=True,
     help="A JSON or YAML file, or `-` for standard input (repeatable).",
 )
-@CONTROL
-@JSON
-def apply(files: tuple[BinaryIO, ...], control: str) -> None:
+@CONNECTING
+def apply(files: tuple[BinaryIO, ...]) -> None:
     """Create or replace the objects of a file, all or none.
 
     Each object has `kind`, `name` and `spec`, and optionally `labels`, `class_version` and `ttl`,
@@ -154,7 +142,7 @@ def apply(files: tuple[BinaryIO, ...], control: str) -> None:
         for file in files
         for document in parse_objects(file.read(), getattr(file, "name", "<stdin>"))
     ]
-    with connected(control, write=True) as cluster:
+    with connected(write=True) as cluster:
         cluster.objects(_AnySpec, kind=documents[0].kind)  # this refuses a Docker swarm
         backend = to_async(cluster)._backend
         results = backend.loop.call(partial(apply_objects, backend, documents))
@@ -169,13 +157,12 @@ def apply(files: tuple[BinaryIO, ...], control: str) -> None:
 @click.argument("kind")
 @click.argument("names", metavar="NAME...", nargs=-1, required=True)
 @click.option("--force", is_flag=True, help="Do not wait for the controller's finalizer.")
-@CONTROL
-@JSON
-def rm(kind: str, names: tuple[str, ...], force: bool, control: str) -> None:
+@CONNECTING
+def rm(kind: str, names: tuple[str, ...], force: bool) -> None:
     """Remove objects, and everything that they own.
 
     If their controller has a finalizer, they stay listed as being removed until it has succeeded.
     """
-    with connected(control, write=True) as cluster:
+    with connected(write=True) as cluster:
         collection = cluster.objects(_AnySpec, kind=kind)
         remove_each(names, lambda name: collection.get(name).remove(force=force))

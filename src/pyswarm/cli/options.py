@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from functools import wraps
 from typing import Any, TypeVar
 
+import attrs
 import click
 
 from pyswarm.cli.address import CONTROL, STALE
@@ -88,19 +90,49 @@ def with_options(*options: Callable[[F], F]) -> Callable[[F], F]:
     return decorate
 
 
-WAITING: Callable[[Any], Any] = with_options(DETACH, QUIET_PROGRESS, TIMEOUT)
+def as_object(parameter: str, cls: type, *options: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    """Like :func:`with_options`, but the command's ``parameter`` receives all their values as one
+    instance of the attrs class ``cls``, whose fields are named like the options."""
+
+    def decorate(function: Callable[..., None]) -> Callable[..., None]:
+        @wraps(function)
+        def command(**values: Any) -> None:
+            values[parameter] = cls(**{name: values.pop(name) for name in attrs.fields_dict(cls)})
+            function(**values)
+
+        return command
+
+    return with_options(*options, decorate)
+
+
+@attrs.frozen
+class Waiting:
+    """Whether and how a command waits for its change to take effect."""
+
+    detach: bool
+    quiet: bool
+    timeout: float | None
+
+    def __attrs_post_init__(self) -> None:
+        check_detach(self.detach, self.timeout)
+
+
+WAITING = as_object("waiting", Waiting, DETACH, QUIET_PROGRESS, TIMEOUT)
 """The options of a command that waits for its change to take effect."""
 
-READING: Callable[[Any], Any] = with_options(FORMAT, STALE, CONTROL, JSON)
+CONNECTING: Callable[[Any], Any] = with_options(CONTROL, JSON)
+"""The options that nearly every command on a swarm has."""
+
+READING: Callable[[Any], Any] = with_options(FORMAT, STALE, CONNECTING)
 """The options of a command that prints what it has read from the swarm, such as ``ls``."""
 
-INSPECTING: Callable[[Any], Any] = with_options(PRETTY, INSPECT_FORMAT, STALE, CONTROL, JSON)
+INSPECTING: Callable[[Any], Any] = with_options(PRETTY, INSPECT_FORMAT, STALE, CONNECTING)
 """The same for ``inspect``, whose ``-f`` is short for ``--format``."""
 
 
-def check_detach(detach: bool, *waiting: object) -> None:
-    """Reject ``--detach`` if the value of any option that waits is set."""
-    if detach and any(waiting):
+def check_detach(detach: bool, waits: object) -> None:
+    """Reject ``--detach`` if ``waits``, the value of an option that waits, is set."""
+    if detach and waits:
         raise click.UsageError(
             "--detach does not wait, so it cannot be combined with options that wait"
         )

@@ -91,12 +91,13 @@ def print_failure(error: SwarmError, *, as_json: bool) -> None:
         print_error(f"Hint: {error.hint}")
 
 
-def print_warning(message: str, *, as_json: bool = False) -> None:
-    """Print a warning on standard error; as JSON if ``as_json`` is set or the command wants it."""
-    if as_json or wants_json():
-        print_json({"warning": message}, err=True)
-    else:
-        print_line(f"Warning: {message}", err=True)
+def print_warning(*messages: str, as_json: bool = False) -> None:
+    """Print each message on standard error; as JSON with ``as_json`` or ``--json``."""
+    for message in messages:
+        if as_json or wants_json():
+            print_json({"warning": message}, err=True)
+        else:
+            print_line(f"Warning: {message}", err=True)
 
 
 class _WarningHandler(logging.Handler):

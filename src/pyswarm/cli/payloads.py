@@ -6,10 +6,11 @@ from typing import Any
 
 import click
 
-from pyswarm.cli.address import CONTROL, ON, connected
+from pyswarm.cli.address import ON, connected
 from pyswarm.cli.completion import names_of
-from pyswarm.cli.names import for_each_name, remove_named
+from pyswarm.cli.names import for_each_name, remove_command
 from pyswarm.cli.options import (
+    CONNECTING,
     INSPECTING,
     QUIET_LIST,
     READING,
@@ -18,7 +19,7 @@ from pyswarm.cli.options import (
     list_matching,
     pairs,
 )
-from pyswarm.cli.output import JSON, format_time, print_inspected, print_result, print_rows
+from pyswarm.cli.output import format_time, print_inspected, print_result, print_rows
 from pyswarm.cli.waiting import waiting_for
 from pyswarm.model.serializable import to_json
 
@@ -45,17 +46,15 @@ def _group(kind: str, summary: str) -> click.Group:
         type=click.Choice(["golang"]),
         help="Expand the content as a template for each task.",
     )
-    @CONTROL
-    @JSON
+    @CONNECTING
     def create(
         name: str,
         file: str,
         label: tuple[str, ...],
         template_driver: str | None,
-        control: str,
     ) -> None:
         options = {"labels": pairs(label, "--label"), "templating": template_driver or ""}
-        with click.open_file(file, "rb") as data, connected(control, write=True) as cluster:
+        with click.open_file(file, "rb") as data, connected(write=True) as cluster:
             if file == "-":
                 waiting_for(f"the content of the {kind} on standard input")
             handle = getattr(cluster, collection).create(name, data, **options)
@@ -65,8 +64,8 @@ def _group(kind: str, summary: str) -> click.Group:
     @filter_option()
     @QUIET_LIST
     @READING
-    def ls(filters: dict[str, Any], quiet: bool, stale: bool, control: str) -> None:
-        with connected(control) as cluster:
+    def ls(filters: dict[str, Any], quiet: bool, stale: bool) -> None:
+        with connected() as cluster:
             handles = list_matching(getattr(cluster, collection), filters, stale=stale)
         rows = [
             {
@@ -82,7 +81,7 @@ def _group(kind: str, summary: str) -> click.Group:
     @group.command(help=f"Print {collection} as JSON. Only a config includes its content.")
     @names_argument
     @INSPECTING
-    def inspect(names: tuple[str, ...], pretty: bool, stale: bool, control: str) -> None:
+    def inspect(names: tuple[str, ...], pretty: bool, stale: bool) -> None:
         from pyswarm._core.docker_api.convert.payloads import show_config, show_secret
 
         engine_api_json: dict[str, object] = {}
@@ -97,17 +96,12 @@ def _group(kind: str, summary: str) -> click.Group:
             engine_api_json[handle.id] = show_config(handle.value, data)
             return row | {"data": data.decode(errors="replace") if pretty else to_json(data)}
 
-        with connected(control) as cluster:
+        with connected() as cluster:
             rows = for_each_name(names, read)
         print_inspected(rows, lambda row: engine_api_json[row["id"]], pretty=pretty)
 
-    @group.command(help=f"Remove {collection} that no service uses.")
-    @names_argument
-    @CONTROL
-    @JSON
-    def rm(names: tuple[str, ...], control: str) -> None:
-        remove_named(control, collection, names)
-
+    rm = remove_command(collection, names_argument, f"Remove {collection} that no service uses.")
+    group.add_command(rm)
     return group
 
 

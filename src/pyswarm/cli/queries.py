@@ -6,17 +6,16 @@ All but ``rebalance`` only read. They work on a pyswarm daemon and on a Docker s
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from pyswarm.cli.address import CONTROL, connected
-from pyswarm.cli.completion import NODES, SERVICES
-from pyswarm.cli.options import QUIET_PROGRESS, TIMEOUT, counts
+from pyswarm.cli.address import connected
+from pyswarm.cli.completion import NODES, SERVICES, Completer
+from pyswarm.cli.options import CONNECTING, QUIET_PROGRESS, TIMEOUT, counts
 from pyswarm.cli.output import (
-    JSON,
     print_json,
     print_line,
     print_report,
@@ -40,13 +39,12 @@ NAMES_SHOWN = 5  # the most tasks that are named for one shared explanation
 @click.command()
 @click.argument("reference", metavar="SERVICE|TASK", shell_complete=SERVICES)
 @click.option("--rank", is_flag=True, help="Also show how the nodes rank for each task.")
-@CONTROL
-@JSON
-def explain(reference: str, rank: bool, control: str) -> None:
+@CONNECTING
+def explain(reference: str, rank: bool) -> None:
     """Explain why a service is not running, or why its tasks are where they are."""
     from pyswarm._core.orchestrator.event_messages import short_task_name
 
-    with connected(control) as cluster:
+    with connected() as cluster:
         subject = service_or_task(cluster, reference).value
         if isinstance(subject, Service):
             explanations = cluster.explain(subject)
@@ -144,45 +142,26 @@ def explanation_to_dict(one: Any, name: str) -> dict[str, Any]:
     }
 
 
+def _change_option(flag: str, metavar: str, complete: Completer, what: str) -> Callable[[Any], Any]:
+    text = f"Simulate {what} (repeatable)."
+    return click.option(flag, multiple=True, metavar=metavar, shell_complete=complete, help=text)
+
+
 @click.command()
-@click.option(
-    "--drain",
-    multiple=True,
-    metavar="NODE",
-    shell_complete=NODES,
-    help="Simulate draining a node (repeatable).",
-)
+@_change_option("--drain", "NODE", NODES, "draining a node")
 @click.option("--graceful", is_flag=True, help="Simulate the drains as `node drain --graceful`.")
-@click.option(
-    "--lose",
-    multiple=True,
-    metavar="NODE|LABEL=VALUE",
-    shell_complete=NODES,
-    help="Simulate the loss of a node, or of all nodes with this label (repeatable).",
+@_change_option(
+    "--lose", "NODE|LABEL=VALUE", NODES, "the loss of a node, or of all nodes with this label"
 )
-@click.option(
-    "--scale",
-    multiple=True,
-    metavar="SERVICE=N",
-    shell_complete=SERVICES,
-    help="Simulate scaling a service (repeatable).",
-)
-@click.option(
-    "--remove",
-    multiple=True,
-    metavar="SERVICE",
-    shell_complete=SERVICES,
-    help="Simulate removing a service (repeatable).",
-)
-@CONTROL
-@JSON
+@_change_option("--scale", "SERVICE=N", SERVICES, "scaling a service")
+@_change_option("--remove", "SERVICE", SERVICES, "removing a service")
+@CONNECTING
 def whatif(
     drain: tuple[str, ...],
     graceful: bool,
     lose: tuple[str, ...],
     scale: tuple[str, ...],
     remove: tuple[str, ...],
-    control: str,
 ) -> None:
     """Predict which tasks a change would stop and start. Nothing is changed."""
     if not (drain or lose or scale or remove):
@@ -199,7 +178,7 @@ def whatif(
         if not drain:
             raise click.UsageError("--graceful needs --drain")
         changes = {"change": hypotheses(**changes, graceful=True)}
-    with connected(control) as cluster:
+    with connected() as cluster:
         plan: WhatIf = cluster.plan(**changes)
         nodes = {node.id: node.hostname for node in cluster.nodes.list()}
     if wants_json():
@@ -241,14 +220,13 @@ def plan_to_dict(plan: WhatIf, nodes: Mapping[str, str]) -> dict[str, Any]:
 
 
 @click.command()
-@CONTROL
-@JSON
-def check(control: str) -> None:
+@CONNECTING
+def check() -> None:
     """Check the swarm's internal invariants.
 
     They cover addresses, ports, reservations and references. Exits 1 if one is violated.
     """
-    with connected(control) as cluster:
+    with connected() as cluster:
         violations = cluster.check()
     rows = [{"invariant": one.invariant, "message": one.message} for one in violations]
     summary = f"{len(violations) or 'no'} violation{'' if len(violations) == 1 else 's'}"
@@ -260,16 +238,15 @@ def check(control: str) -> None:
 @click.command()
 @click.argument("folder", type=click.Path(file_okay=False, path_type=Path))
 @click.option("--name", default="swarm", show_default=True, help="The name of the stack.")
-@CONTROL
-@JSON
-def export(folder: Path, name: str, control: str) -> None:
+@CONNECTING
+def export(folder: Path, name: str) -> None:
     """Write all services into FOLDER, as a compose file.
 
     The file includes their networks and configs, and the nodes' labels. Any swarm can deploy it,
     including pyswarm on a laptop. BY-HAND.txt lists what you must add, such as the contents of
     secrets, which cannot be read.
     """
-    with connected(control) as cluster:
+    with connected() as cluster:
         exported = cluster.stacks.export(name, everything=True).for_docker()
     by_hand = "".join(f"{line}\n" for line in exported.by_hand)
     files = {f"{name}.yml": yaml_of(exported.data).encode(), **exported.files}
@@ -289,15 +266,13 @@ def export(folder: Path, name: str, control: str) -> None:
 @click.option("--max-moves", type=click.IntRange(min=1), metavar="N", help="Move N tasks at most.")
 @QUIET_PROGRESS
 @TIMEOUT
-@CONTROL
-@JSON
+@CONNECTING
 def rebalance(
     services: tuple[str, ...],
     dry_run: bool,
     max_moves: int | None,
     quiet: bool,
     timeout: float | None,
-    control: str,
 ) -> None:
     """Move tasks to where they would be placed now.
 
@@ -306,7 +281,7 @@ def rebalance(
     """
     from pyswarm.cli.progress import MoveProgress, show_progress
 
-    with connected(control, write=True) as cluster:
+    with connected(write=True) as cluster:
         result = cluster.rebalance(services or None, max_moves=max_moves, dry_run=True)
         if result.moves and not dry_run:
             tasks = cluster.tasks.list(id=[move.task_id for move in result.moves])

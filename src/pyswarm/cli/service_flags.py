@@ -250,12 +250,10 @@ def _converted(keyword: str, value: Any) -> Any:
 
 def _merge_health(changes: dict[str, Any], current: Healthcheck) -> None:
     """Replace the values of the ``--health-…`` flags with one ``healthcheck``."""
-    field_names = [name for name in HEALTH_FIELDS if f"health_{name}" in changes]
-    fields = {name: changes.pop(f"health_{name}") for name in field_names}
-    fields = {
-        name: value if name == "retries" else parse_duration(value)
-        for name, value in fields.items()
-    }
+    fields: dict[str, Any] = {}
+    for name in HEALTH_FIELDS:
+        if (value := changes.pop(f"health_{name}", None)) is not None:
+            fields[name] = value if name == "retries" else parse_duration(value)
     if "healthcheck" in changes:
         fields["test"] = parse_healthcheck(changes["healthcheck"]).test
     if changes.pop("no_healthcheck", False):

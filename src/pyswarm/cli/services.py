@@ -10,12 +10,19 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from pyswarm.cli.address import CONTROL, ON, connected
+from pyswarm.cli.address import ON, connected
 from pyswarm.cli.completion import SERVICES
-from pyswarm.cli.names import for_each_name, remove_named
-from pyswarm.cli.options import INSPECTING, TIMEOUT, WAITING, AliasGroup, check_detach, counts
+from pyswarm.cli.names import for_each_name, remove_command
+from pyswarm.cli.options import (
+    CONNECTING,
+    INSPECTING,
+    TIMEOUT,
+    WAITING,
+    AliasGroup,
+    Waiting,
+    counts,
+)
 from pyswarm.cli.output import (
-    JSON,
     print_inspected,
     print_json,
     print_line,
@@ -75,40 +82,25 @@ def service() -> None:
 
 
 def _wait_and_report(
-    cluster: Cluster,
-    changed: Sequence[ServiceHandle],
-    action: str,
-    *,
-    detach: bool,
-    quiet: bool,
-    timeout: float | None,
+    cluster: Cluster, changed: Sequence[ServiceHandle], action: str, waiting: Waiting
 ) -> None:
-    """Wait for the changed services, unless ``detach`` is set, and print the result."""
+    """Wait for the changed services, unless the command detaches, and print the result."""
     from pyswarm.cli import progress
 
     pauses: dict[str, str] = {}
     for service in changed:
-        for warning in service.warnings:
-            print_warning(warning)
-    if not detach:
-        deadline = progress.Deadline(timeout)
+        print_warning(*service.warnings)
+    if not waiting.detach:
+        deadline = progress.Deadline(waiting.timeout)
         rows = progress.ServiceProgress(cluster, changed, is_monitored=True)
-        with progress.show_progress(rows, quiet=quiet):
+        with progress.show_progress(rows, quiet=waiting.quiet):
             outcomes = [deadline.wait_converged(service) for service in changed]
         progress.check_outcomes(outcomes)
         pauses = {outcome.service.id: progress.requested_pause(outcome) for outcome in outcomes}
     services = [{"id": service.id, "name": service.name} for service in changed]
-    result = {"services": services, "converged": None if detach else not any(pauses.values())}
-    print_result(
-        result, *(pauses.get(service.id) or f"{service.name}: {action}" for service in changed)
-    )
-
-
-def _pop_waiting_options(values: dict[str, Any]) -> dict[str, Any]:
-    """Remove the options that control the waiting from ``values``, and return them."""
-    waiting = {name: values.pop(name) for name in ("detach", "quiet", "timeout")}
-    check_detach(waiting["detach"], waiting["timeout"])
-    return waiting
+    converged = None if waiting.detach else not any(pauses.values())
+    lines = [pauses.get(service.id) or f"{service.name}: {action}" for service in changed]
+    print_result({"services": services, "converged": converged}, *lines)
 
 
 def _registry_auth(image: str) -> dict[str, str]:
@@ -119,8 +111,7 @@ def _registry_auth(image: str) -> dict[str, str]:
 
     credentials, warnings = trio.run(docker_credentials, [image], os.environ)
     missing = f"the docker CLI has no credentials for {image}; `docker login` stores them"
-    for warning in warnings or (() if credentials else (missing,)):
-        print_warning(warning)
+    print_warning(*(warnings or (() if credentials else (missing,))))
     return {"registry_auth": credentials.popitem()[1]} if credentials else {}
 
 
@@ -130,9 +121,8 @@ def _registry_auth(image: str) -> dict[str, str]:
 @click.option("--name", required=True, help="The name of the service.")
 @REGISTRY_AUTH
 @WAITING
-@CONTROL
-@JSON
-def create(name: str, with_registry_auth: bool, control: str, **values: Any) -> None:
+@CONNECTING
+def create(name: str, with_registry_auth: bool, waiting: Waiting, **values: Any) -> None:
     """Create a service, and wait until its tasks run.
 
     Options go before IMAGE. The image `host` runs a program that is installed on the node; other
@@ -144,31 +134,30 @@ def create(name: str, with_registry_auth: bool, control: str, **values: Any) -> 
     """
     from pyswarm.cli.service_flags import options_of
 
-    waiting, options = _pop_waiting_options(values), options_of(values)
+    options = options_of(values)
     if with_registry_auth:
         options |= _registry_auth(options["image"])
-    with connected(control, write=True) as cluster:
-        _wait_and_report(cluster, [cluster.services.create(name, **options)], "created", **waiting)
+    with connected(write=True) as cluster:
+        _wait_and_report(cluster, [cluster.services.create(name, **options)], "created", waiting)
 
 
 @service.command()
 @click.argument("wanted", metavar="SERVICE=N...", nargs=-1, required=True, shell_complete=SERVICES)
 @WAITING
-@CONTROL
-@JSON
-def scale(wanted: tuple[str, ...], control: str, **values: Any) -> None:
+@CONNECTING
+def scale(wanted: tuple[str, ...], waiting: Waiting) -> None:
     """Set the number of tasks of services: web=5."""
-    waiting, replicas = _pop_waiting_options(values), counts(wanted, "scale")
+    replicas = counts(wanted, "scale")
     if min(replicas.values()) < 0:  # checked first, so that no service is scaled
         raise click.UsageError("the number of tasks must be 0 or more")
-    with connected(control, write=True) as cluster:
+    with connected(write=True) as cluster:
 
         def scale_one(name: str) -> ServiceHandle:
             handle = cluster.services.get(name)
             handle.scale(replicas[name])
             return handle
 
-        _wait_and_report(cluster, for_each_name(replicas, scale_one), "scaled", **waiting)
+        _wait_and_report(cluster, for_each_name(replicas, scale_one), "scaled", waiting)
 
 
 @service.command(cls=KeywordCommand, is_update=True, without=("mode",))
@@ -182,10 +171,9 @@ def scale(wanted: tuple[str, ...], control: str, **values: Any) -> None:
 )
 @REGISTRY_AUTH
 @WAITING
-@CONTROL
-@JSON
+@CONNECTING
 def update(
-    name: str, to_previous: bool, with_registry_auth: bool, control: str, **values: Any
+    name: str, to_previous: bool, with_registry_auth: bool, waiting: Waiting, **values: Any
 ) -> None:
     """Change a service, and replace its tasks in a rolling update.
 
@@ -197,10 +185,9 @@ def update(
     from pyswarm.cli.service_flags import changes_of
     from pyswarm.model.change import changed
 
-    waiting = _pop_waiting_options(values)
     if not changes_of(values) and not with_registry_auth and not to_previous:
         raise click.UsageError("nothing would change: give an option such as --image, or --force")
-    with connected(control, write=True) as cluster:
+    with connected(write=True) as cluster:
         handle = cluster.services.get(name)
         spec = handle.previous_spec if to_previous else handle.spec
         if spec is None:
@@ -221,56 +208,46 @@ def update(
                 endpoint=handle.endpoint,
             )
             handle.update(wanted)
-        _wait_and_report(cluster, [handle], "rolled back" if to_previous else "updated", **waiting)
+        _wait_and_report(cluster, [handle], "rolled back" if to_previous else "updated", waiting)
 
 
 @service.command()
 @SERVICE
 @WAITING
-@CONTROL
-@JSON
-def rollback(name: str, control: str, **values: Any) -> None:
+@CONNECTING
+def rollback(name: str, waiting: Waiting) -> None:
     """Return a service to its previous spec."""
-    waiting = _pop_waiting_options(values)
-    with connected(control, write=True) as cluster:
+    with connected(write=True) as cluster:
         handle = cluster.services.get(name)
         handle.rollback()
-        _wait_and_report(cluster, [handle], "rolled back", **waiting)
+        _wait_and_report(cluster, [handle], "rolled back", waiting)
 
 
 @service.command()
 @SERVICE
 @WAITING
-@CONTROL
-@JSON
-def resume(name: str, control: str, **values: Any) -> None:
+@CONNECTING
+def resume(name: str, waiting: Waiting) -> None:
     """Continue a paused update."""
-    waiting = _pop_waiting_options(values)
-    with connected(control, write=True) as cluster:
+    with connected(write=True) as cluster:
         handle = cluster.services.get(name)
         handle.resume()
-        _wait_and_report(cluster, [handle], "updated", **waiting)
+        _wait_and_report(cluster, [handle], "updated", waiting)
 
 
 @service.command()
 @NAMES
 @INSPECTING
-def inspect(names: tuple[str, ...], pretty: bool, stale: bool, control: str) -> None:
+def inspect(names: tuple[str, ...], pretty: bool, stale: bool) -> None:
     """Print everything about services, as JSON."""
     from pyswarm._core.docker_api.convert.services import show_service
 
-    with connected(control) as cluster:
+    with connected() as cluster:
         services = for_each_name(names, lambda name: cluster.services.get(name, stale=stale).value)
     print_inspected(services, show_service, pretty=pretty)
 
 
-@service.command()
-@NAMES
-@CONTROL
-@JSON
-def rm(names: tuple[str, ...], control: str) -> None:
-    """Remove services, and stop their tasks."""
-    remove_named(control, "services", names)
+service.add_command(remove_command("services", NAMES, "Remove services, and stop their tasks."))
 
 
 @click.command(
@@ -291,15 +268,13 @@ def rm(names: tuple[str, ...], control: str) -> None:
 )
 @REGISTRY_AUTH
 @TIMEOUT
-@CONTROL
-@JSON
+@CONNECTING
 def run(
     program: str,
     arguments: tuple[str, ...],
     retries: int | None,
     with_registry_auth: bool,
     timeout: float | None,
-    control: str,
     **values: Any,
 ) -> None:
     """Run a command once on some node.
@@ -318,7 +293,7 @@ def run(
         if "image" not in options:
             raise click.UsageError("--with-registry-auth needs --image")
         options |= _registry_auth(options["image"])
-    with connected(control, write=True) as cluster:
+    with connected(write=True) as cluster:
         waiting_for("the command to run and end")
         result = cluster.run(
             [program, *arguments], timeout=timeout, retries=retries or 0, **options

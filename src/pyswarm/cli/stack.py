@@ -6,22 +6,23 @@ import base64
 import json
 import os
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
+import attrs
 import click
 
 from pyswarm._base.document.reader import SIZE_MAX
 from pyswarm.cli.address import ON
-from pyswarm.cli.options import AliasGroup
+from pyswarm.cli.options import AliasGroup, as_object
 from pyswarm.cli.output import (
     JSON,
     print_document,
     print_report,
     print_warning,
     wants_json,
-    yaml_of as yaml_of,
+    yaml_of,
 )
 from pyswarm.errors import InvalidArgument
 
@@ -70,6 +71,19 @@ PROFILES = click.option(
 )
 
 
+@attrs.frozen
+class StackFiles:
+    """The files that a command names, and how they are read."""
+
+    files: tuple[str, ...]
+    env_files: tuple[str, ...] = ()
+    dialect: Dialect = "stack"
+    profiles: tuple[str, ...] = ()
+
+
+STACK_FILES = as_object("given", StackFiles, FILES, ENV_FILES, DIALECT, PROFILES)
+
+
 @click.group(cls=AliasGroup)
 @ON
 def stack() -> None:
@@ -77,29 +91,19 @@ def stack() -> None:
 
 
 @stack.command()
-@FILES
-@ENV_FILES
-@DIALECT
-@PROFILES
+@STACK_FILES
 @click.option("--requests", is_flag=True, help="Print the requests to the Docker Engine API.")
 @JSON
 @click.argument("name", default="stack")
-def config(
-    files: tuple[str, ...],
-    env_files: tuple[str, ...],
-    dialect: Dialect,
-    profiles: tuple[str, ...],
-    requests: bool,
-    name: str,
-) -> None:
+def config(given: StackFiles, requests: bool, name: str) -> None:
     """Print the files of the stack NAME as one, with all variables replaced.
 
     No swarm is needed. Warnings and errors are reported with file and line.
     """
     from pyswarm.compose import merge_files
 
-    sources = _sources(files, env_files, dialect, profiles)
-    if dialect == "compose":
+    sources = _sources(given)
+    if given.dialect == "compose":
         sources["env"]["COMPOSE_PROJECT_NAME"] = name
     loaded = _load(name, {**sources, "require_contents": requests})
     if requests:
@@ -110,18 +114,12 @@ def config(
         print_document(yaml_of(merge_files(**sources)))
 
 
-def read_stack(
-    name: str,
-    files: tuple[str, ...],
-    env_files: tuple[str, ...] = (),
-    dialect: Dialect = "stack",
-    profiles: tuple[str, ...] = (),
-) -> Stack:
+def read_stack(name: str, given: StackFiles) -> Stack:
     """Return the stack of the files that a command names. Print warnings, and exit if the files
     have errors or a swarm would reject the stack."""
     from pyswarm._core.node.stack_rules import RULES
 
-    return _load(name, {**_sources(files, env_files, dialect, profiles), "rules": RULES})
+    return _load(name, {**_sources(given), "rules": RULES})
 
 
 def production_of(files: tuple[str, ...]) -> Production:
@@ -130,7 +128,7 @@ def production_of(files: tuple[str, ...]) -> Production:
     from pyswarm._core.sim.workloads import Production
     from pyswarm.compose.files import REPLACING
 
-    loaded = read_stack("stack", files)
+    loaded = read_stack("stack", StackFiles(files))
     nodes = [
         labels
         for file in files
@@ -147,33 +145,31 @@ def _load(name: str, sources: Mapping[str, Any]) -> Stack:
     try:
         loaded = load_stack(name, **sources)
     except InvalidArgument as error:
-        _warn(error.details.get("warnings", ()))
+        print_warning(*error.details.get("warnings", ()))
         if wants_json():
             raise
         print_report(error, err=True)
         raise click.exceptions.Exit(1) from None
-    _warn(loaded.warnings)
+    print_warning(*loaded.warnings)
     return loaded
 
 
-def _sources(
-    files: tuple[str, ...], env_files: tuple[str, ...], dialect: Dialect, profiles: tuple[str, ...]
-) -> dict[str, Any]:
+def _sources(given: StackFiles) -> dict[str, Any]:
     """Return the arguments of ``load_stack`` for the files that a command names."""
     from pyswarm.compose.dotenv import parse_dotenv
 
-    files = files or (_default_file(),)
+    files = given.files or (_default_file(),)
     env: dict[str, str] = {}
-    for path in env_files:
-        env |= parse_dotenv(_read(path), path, os.environ, dialect, env)
+    for path in given.env_files:
+        env |= parse_dotenv(_read(path), path, os.environ, given.dialect, env)
     folder = os.path.abspath("" if files[0] == STDIN else os.path.dirname(files[0]))
     return {
         "files": ["<stdin>" if file == STDIN else file for file in files],
         "env": {**env, **os.environ},
         "read": cache(_read),  # standard input can be read once
         "folder": folder,
-        "dialect": dialect,
-        "profiles": profiles or None,
+        "dialect": given.dialect,
+        "profiles": given.profiles or None,
     }
 
 
@@ -187,11 +183,6 @@ def _default_file() -> str:
     if len(existing) > 1:
         print_warning(f"found {', '.join(existing)}; using {existing[0]} (choose another with -c)")
     return existing[0]
-
-
-def _warn(warnings: Iterable[str]) -> None:
-    for warning in warnings:
-        print_warning(warning)
 
 
 def _read(path: str) -> bytes:

@@ -6,7 +6,6 @@ Exit codes: 0 done, 1 refused or failed, 2 wrong usage, 3 (``diff``) something w
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -16,16 +15,17 @@ from pyswarm.cli.address import CONTROL, connected
 from pyswarm.cli.completion import STACKS
 from pyswarm.cli.names import remove_each
 from pyswarm.cli.options import (
+    CONNECTING,
     NO_TRUNC,
     QUIET_LIST,
     READING,
     TIMEOUT,
     WAITING,
+    Waiting,
     check_detach,
     with_options,
 )
 from pyswarm.cli.output import (
-    JSON,
     print_document,
     print_json,
     print_line,
@@ -38,7 +38,7 @@ from pyswarm.cli.output import (
     write_files,
     yaml_of,
 )
-from pyswarm.cli.stack import DIALECT, ENV_FILES, FILES, PROFILES, read_stack, stack as stack
+from pyswarm.cli.stack import STACK_FILES, StackFiles, read_stack, stack as stack
 from pyswarm.cli.status import print_services
 from pyswarm.cli.waiting import waiting_for
 from pyswarm.errors import SwarmError
@@ -48,7 +48,6 @@ if TYPE_CHECKING:
     from pyswarm._api.sdk.stacks import StackOutcome
     from pyswarm._core.node.stack_diff import StackDiff
     from pyswarm.blocking import Cluster, StackHandle
-    from pyswarm.compose.variables import Dialect
 
 EXIT_FAILED = 1
 # The exit code of `diff`, for scripts that check whether there is anything to deploy.
@@ -57,10 +56,7 @@ EXIT_CHANGES = 3
 
 NAME = click.argument("name", shell_complete=STACKS)
 STACK_OPTIONS = with_options(
-    FILES,
-    ENV_FILES,
-    DIALECT,
-    PROFILES,
+    STACK_FILES,
     click.option(
         "--prune", is_flag=True, help="Remove the stack's objects that are no longer in the file."
     ),
@@ -81,26 +77,16 @@ STACK_OPTIONS = with_options(
 
 @stack.command()
 @STACK_OPTIONS
-@CONTROL
-@JSON
-def diff(
-    name: str,
-    files: tuple[str, ...],
-    env_files: tuple[str, ...],
-    dialect: Dialect,
-    profiles: tuple[str, ...],
-    control: str,
-    **options: Any,
-) -> None:
+@CONNECTING
+def diff(name: str, given: StackFiles, **options: Any) -> None:
     """Show what `deploy` would change in the stack NAME, and which tasks would stop and start.
 
     Exits 3 if anything would change, 0 if not.
     """
-    loaded = read_stack(name, files, env_files, dialect, profiles)
-    with connected(control) as cluster:
+    loaded = read_stack(name, given)
+    with connected() as cluster:
         changes: StackDiff = cluster.stacks.diff(name, loaded, **options)
-    for warning in changes.warnings[len(loaded.warnings) :]:
-        print_warning(warning)
+    print_warning(*changes.warnings[len(loaded.warnings) :])
     if wants_json():
         print_json(diff_to_dict(changes))
     else:
@@ -119,8 +105,7 @@ def diff_to_dict(changes: StackDiff) -> dict[str, Any]:
 
 @stack.command()
 @STACK_OPTIONS
-@CONTROL
-@JSON
+@CONNECTING
 @WAITING
 @click.option(
     "--rollback-on-failure",
@@ -128,35 +113,24 @@ def diff_to_dict(changes: StackDiff) -> dict[str, Any]:
     help="Roll the stack back if a service fails, including within its monitor period.",
 )
 def deploy(
-    name: str,
-    files: tuple[str, ...],
-    env_files: tuple[str, ...],
-    dialect: Dialect,
-    profiles: tuple[str, ...],
-    control: str,
-    timeout: float | None,
-    detach: bool,
-    quiet: bool,
-    rollback_on_failure: bool,
-    **options: Any,
+    name: str, given: StackFiles, waiting: Waiting, rollback_on_failure: bool, **options: Any
 ) -> None:
     """Create or update the stack NAME from its files, atomically.
 
     Unchanged objects are left alone. Waits until every service has converged, and exits 1 if one
     has not.
     """
-    check_detach(detach, rollback_on_failure, timeout)
-    loaded = read_stack(name, files, env_files, dialect, profiles)
+    check_detach(waiting.detach, rollback_on_failure)
+    loaded = read_stack(name, given)
     started = time.monotonic()
-    with connected(control, write=True) as cluster:
+    with connected(write=True) as cluster:
         deployed = cluster.stacks.deploy(name, loaded, **options)
-        for warning in deployed.warnings[len(loaded.warnings) :]:
-            print_warning(warning)
-        if detach:
+        print_warning(*deployed.warnings[len(loaded.warnings) :])
+        if waiting.detach:
             print_result({"stack": name}, f"{name}: deployed")
             return
         problem, outcome = _wait_for_stack(
-            cluster, deployed, timeout, quiet, monitored=rollback_on_failure
+            cluster, deployed, waiting, monitored=rollback_on_failure
         )
         is_rolled_back = bool(problem) and rollback_on_failure and _try_rollback(deployed)
     _report_outcome(name, problem, outcome, started, is_rolled_back)
@@ -165,28 +139,26 @@ def deploy(
 @stack.command()
 @NAME
 @WAITING
-@CONTROL
-@JSON
-def rollback(name: str, detach: bool, quiet: bool, timeout: float | None, control: str) -> None:
+@CONNECTING
+def rollback(name: str, waiting: Waiting) -> None:
     """Return the stack NAME to its state before the last deployment.
 
     Waits until every service has converged, and exits 1 if one has not. A second rollback undoes
     the first.
     """
-    check_detach(detach, timeout)
     started = time.monotonic()
-    with connected(control, write=True) as cluster:
+    with connected(write=True) as cluster:
         deployed = cluster.stacks.get(name)
         deployed.rollback()
-        if detach:
+        if waiting.detach:
             print_result({"stack": name, "rolled_back": True}, f"{name}: rolled back")
             return
-        problem, outcome = _wait_for_stack(cluster, deployed, timeout, quiet, monitored=False)
+        problem, outcome = _wait_for_stack(cluster, deployed, waiting, monitored=False)
     _report_outcome(name, problem, outcome, started, is_rolled_back=True)
 
 
 def _wait_for_stack(
-    cluster: Cluster, deployed: StackHandle, timeout: float | None, quiet: bool, *, monitored: bool
+    cluster: Cluster, deployed: StackHandle, waiting: Waiting, *, monitored: bool
 ) -> tuple[str, StackOutcome | None]:
     """Wait for the stack. Return the problem, or "", and the outcome if there is one in time."""
     from pyswarm import Converged
@@ -194,8 +166,8 @@ def _wait_for_stack(
 
     try:
         progress = ServiceProgress(cluster, deployed.services(), is_monitored=monitored)
-        with show_progress(progress, quiet=quiet):
-            outcome = deployed.wait_converged(timeout=timeout, monitored=monitored)
+        with show_progress(progress, quiet=waiting.quiet):
+            outcome = deployed.wait_converged(timeout=waiting.timeout, monitored=monitored)
     except SwarmError as error:
         return printable(str(error)), None
     is_done = all(
@@ -211,11 +183,13 @@ def _report_outcome(
     from pyswarm.cli.progress import requested_pause
 
     elapsed = round(time.monotonic() - started, 3)
-    pauses = [*filter(None, map(requested_pause, () if outcome is None else outcome.outcomes))]
+    outcomes = () if outcome is None else outcome.outcomes
+    services = {one.service.spec.name: type(one).__name__.lower() for one in outcomes}
+    pauses = [*filter(None, map(requested_pause, outcomes))]
     is_converged = not problem and not pauses
     result = {"stack": name, "converged": is_converged, "problem": problem, "seconds": elapsed}
     print_result(
-        {**result, "rolled_back": is_rolled_back, "services": _service_outcomes(outcome)},
+        {**result, "rolled_back": is_rolled_back, "services": services},
         *(problem or "\n".join(pauses) or f"{outcome} in {elapsed:.1f} s").split("\n"),
     )
     if problem:
@@ -233,11 +207,6 @@ def _try_rollback(deployed: Any) -> bool:
     return True
 
 
-def _service_outcomes(outcome: StackOutcome | None) -> Mapping[str, str]:
-    outcomes = outcome.outcomes if outcome is not None else ()
-    return {result.service.spec.name: type(result).__name__.lower() for result in outcomes}
-
-
 @stack.command()
 @NAME
 @click.option("--all", "everything", is_flag=True, help="All services of the swarm, as one stack.")
@@ -249,13 +218,13 @@ def _service_outcomes(outcome: StackOutcome | None) -> Mapping[str, str]:
     help="Write NAME.yml and the configs to this directory.",
 )
 @CONTROL
-def export(name: str, everything: bool, output: Path | None, control: str) -> None:
+def export(name: str, everything: bool, output: Path | None) -> None:
     """Print the compose file of the stack NAME, even if the docker CLI deployed it.
 
     `docker stack deploy` accepts the file too. Anything that must be added by hand, such as the
     contents of secrets, is reported on stderr.
     """
-    with connected(control) as cluster:
+    with connected() as cluster:
         exported = cluster.stacks.export(name, everything=everything)
     exported = exported.for_docker(with_files=output is not None)
     text = yaml_of(exported.data)
@@ -271,9 +240,9 @@ def export(name: str, everything: bool, output: Path | None, control: str) -> No
 
 @stack.command()
 @READING
-def ls(stale: bool, control: str) -> None:
+def ls(stale: bool) -> None:
     """List the stacks, including those that the docker CLI deployed."""
-    with connected(control) as cluster:
+    with connected() as cluster:
         stacks = cluster.stacks.list(stale=stale)
     rows = [{"name": handle.name, "services": len(handle.value.services)} for handle in stacks]
     print_rows(rows, "name", "services")
@@ -283,9 +252,9 @@ def ls(stale: bool, control: str) -> None:
 @NAME
 @QUIET_LIST
 @READING
-def services(name: str, quiet: bool, stale: bool, control: str) -> None:
+def services(name: str, quiet: bool, stale: bool) -> None:
     """List the services of the stack NAME."""
-    with connected(control) as cluster:
+    with connected() as cluster:
         ids = {service.id for service in cluster.stacks.get(name, stale=stale).value.services}
         print_services(cluster, ids, quiet=quiet, stale=stale)
 
@@ -295,9 +264,9 @@ def services(name: str, quiet: bool, stale: bool, control: str) -> None:
 @NO_TRUNC
 @QUIET_LIST
 @READING
-def ps(name: str, quiet: bool, stale: bool, control: str) -> None:
+def ps(name: str, quiet: bool, stale: bool) -> None:
     """List the tasks of the stack NAME."""
-    with connected(control) as cluster:
+    with connected() as cluster:
         nodes = {node.id: node.hostname for node in cluster.nodes.list(stale=stale)}
         ids = [service.id for service in cluster.stacks.get(name, stale=stale).value.services]
         tasks = [task.value for task in cluster.tasks.list(service=ids, stale=stale)] if ids else []
@@ -306,10 +275,9 @@ def ps(name: str, quiet: bool, stale: bool, control: str) -> None:
 
 @stack.command()
 @click.argument("names", nargs=-1, required=True, metavar="NAME...", shell_complete=STACKS)
-@CONTROL
-@JSON
+@CONNECTING
 @TIMEOUT
-def rm(names: tuple[str, ...], control: str, timeout: float | None) -> None:
+def rm(names: tuple[str, ...], timeout: float | None) -> None:
     """Remove stacks, and wait until their tasks, networks, secrets and configs are gone.
 
     Volumes stay, with their data.
@@ -319,5 +287,5 @@ def rm(names: tuple[str, ...], control: str, timeout: float | None) -> None:
         waiting_for(f"the tasks of {name} to stop")
         cluster.stacks.get(name).remove(timeout=timeout)
 
-    with connected(control, write=True) as cluster:
+    with connected(write=True) as cluster:
         remove_each(names, remove)

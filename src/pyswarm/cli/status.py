@@ -13,6 +13,7 @@ from pyswarm.cli.address import CONTROL, connected
 from pyswarm.cli.completion import SERVICES
 from pyswarm.cli.names import for_each_name
 from pyswarm.cli.options import (
+    CONNECTING,
     NO_TRUNC,
     QUIET_LIST,
     READING,
@@ -21,7 +22,6 @@ from pyswarm.cli.options import (
     with_options,
 )
 from pyswarm.cli.output import (
-    JSON,
     format_names,
     format_time,
     json_option,
@@ -58,9 +58,7 @@ def service_or_task(cluster: Cluster, reference: str) -> ServiceHandle | TaskHan
     raise NotFound(f"service or task {reference} not found", hint="`pyswarm ls` lists the services")
 
 
-def _service_rows(
-    cluster: Cluster, nodes: Sequence[Node], *, stale: bool = False
-) -> Iterator[dict[str, Any]]:
+def _service_rows(cluster: Cluster, nodes: Sequence[Node], stale: bool) -> Iterator[dict[str, Any]]:
     """Yield the state of each service as plain data."""
     from pyswarm._core.orchestrator.conditions import service_note
     from pyswarm._core.orchestrator.diagnosis import (
@@ -117,11 +115,10 @@ def _ports(service: Service) -> list[str]:
     is_flag=True,
     help="Exit 1 if the swarm has a problem that is more than a warning.",
 )
-@CONTROL
-@JSON
-def status(check: bool, control: str) -> None:
+@CONNECTING
+def status(check: bool) -> None:
     """Show the state of the swarm, and what is wrong with it."""
-    with connected(control) as cluster:
+    with connected() as cluster:
         try:
             health = _print_status(cluster)
         except Unavailable:  # the leader was lost after the status was read
@@ -132,9 +129,11 @@ def status(check: bool, control: str) -> None:
 
 def _print_status(cluster: Cluster) -> Health:
     node_status, health = cluster.status(), cluster.health()
-    fields, lines = (
-        _swarm_status(cluster, node_status) if node_status.managers else _worker_status(node_status)
-    )
+    if node_status.managers:
+        fields, lines = _swarm_status(cluster, node_status)
+    else:  # this node has no copy of the swarm's state
+        name, role = node_status.hostname, node_status.role
+        fields, lines = {}, [f"{name} is a {role}; ask a manager for the state of the swarm"]
     print_result(
         {
             "swarm": node_status.swarm_id,
@@ -162,12 +161,6 @@ def _explained(fields: Mapping[str, Any], health: Health) -> list[dict[str, Any]
     ]
 
 
-def _worker_status(node_status: Status) -> tuple[dict[str, Any], list[str]]:
-    """Describe a node that has no copy of the swarm's state, as JSON fields and as lines."""
-    name, role = node_status.hostname, node_status.role
-    return {}, [f"{name} is a {role}; ask a manager for the state of the swarm"]
-
-
 def _swarm_status(cluster: Cluster, node_status: Status) -> tuple[dict[str, Any], list[str]]:
     """Describe the state of the swarm, as JSON fields and as lines."""
     from pyswarm._core.node.upgrade import describe_upgrade
@@ -176,7 +169,7 @@ def _swarm_status(cluster: Cluster, node_status: Status) -> tuple[dict[str, Any]
     leader = next((manager.hostname for manager in node_status.managers if manager.is_leader), None)
     is_stale = leader is None or node_status.is_catching_up
     nodes = [node.value for node in cluster.nodes.list(stale=is_stale)]
-    services = list(_service_rows(cluster, nodes, stale=is_stale))
+    services = list(_service_rows(cluster, nodes, is_stale))
     behind = [row for row in services if row["state"] in UNHEALTHY_STATES]
     stale = " (last known)" if is_stale else ""
     voters = sum(manager.is_voter for manager in node_status.managers)
@@ -236,14 +229,12 @@ def _format_counts(counts: Mapping[str, int]) -> str:
 @filter_option("mode")
 @QUIET_LIST
 @READING
-def ls(filters: dict[str, Any], quiet: bool, stale: bool, control: str) -> None:
+def ls(filters: dict[str, Any], quiet: bool, stale: bool) -> None:
     """List the services, with their running and wanted tasks."""
-    with connected(control) as cluster:
-        only = (
-            {service.id for service in list_matching(cluster.services, filters, stale=stale)}
-            if filters
-            else None
-        )
+    with connected() as cluster:
+        only = None
+        if filters:
+            only = {service.id for service in list_matching(cluster.services, filters, stale=stale)}
         print_services(cluster, only, quiet=quiet, stale=stale)
 
 
@@ -255,9 +246,7 @@ def print_services(
 
     nodes = [node.value for node in cluster.nodes.list(stale=stale)]
     rows = [
-        node
-        for node in _service_rows(cluster, nodes, stale=stale)
-        if only is None or node["id"] in only
+        row for row in _service_rows(cluster, nodes, stale) if only is None or row["id"] in only
     ]
 
     def tasks(row: dict[str, Any]) -> str:
@@ -306,7 +295,6 @@ def list_tasks(
     filters: dict[str, Any],
     quiet: bool,
     stale: bool,
-    control: str,
 ) -> None:
     """Print the tasks that match ``filters`` and belong to one of the named services or nodes,
     depending on ``kind``. Without names, the tasks of all of them are printed."""
@@ -315,7 +303,7 @@ def list_tasks(
 
     if kind in filters:
         raise click.UsageError(f"--filter cannot select by {kind}, which the arguments do")
-    with connected(control) as cluster:
+    with connected() as cluster:
         nodes = {node.id: node.hostname for node in cluster.nodes.list(stale=stale)}
         if names:
             lists = for_each_name(
@@ -355,10 +343,9 @@ def logs(
     tail: str | None,
     since: str | None,
     timestamps: bool,
-    control: str,
 ) -> None:
     """Print the logs of a service or a task."""
-    with connected(control) as cluster:
+    with connected() as cluster:
         handle = service_or_task(cluster, reference)
         options: dict[str, Any] = {"follow": follow, "timestamps": timestamps}
         options |= {"tail": tail} if tail else {}

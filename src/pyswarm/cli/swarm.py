@@ -13,16 +13,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from pyswarm.cli.address import CONTROL, ON, connected, connected_daemon
-from pyswarm.cli.options import WAITING, check_detach, with_options
-from pyswarm.cli.output import (
-    JSON,
-    format_names,
-    print_line,
-    print_result,
-    print_warning,
-    wants_json,
-)
+from pyswarm.cli.address import ON, connected, connected_daemon
+from pyswarm.cli.options import CONNECTING, WAITING, Waiting, with_options
+from pyswarm.cli.output import format_names, print_line, print_result, print_warning, wants_json
 from pyswarm.cli.waiting import waiting_for
 from pyswarm.errors import AlreadyExists, DeadlineExceeded, FailedPrecondition, InvalidArgument
 
@@ -139,11 +132,10 @@ def _unlock_instructions(key: str) -> list[str]:
     is_flag=True,
     help="Recover from a lost quorum, with this node as the only manager.",
 )
-@CONTROL
-@JSON
-def init(control: str, **options: Any) -> None:
+@CONNECTING
+def init(**options: Any) -> None:
     """Create a swarm, with this daemon as its first manager."""
-    with connected_daemon(control) as daemon, _address_hints():
+    with connected_daemon() as daemon, _address_hints():
         node_id = daemon.init(**_without_unset(options))
         cluster = daemon.cluster
         token, key = cluster.join_token("worker"), cluster.unlock_key()
@@ -160,9 +152,8 @@ def init(control: str, **options: Any) -> None:
 @click.argument("managers", metavar="HOST:PORT...", nargs=-1, required=True)
 @click.option("--token", required=True, help="The token from `pyswarm swarm join-token`.")
 @NODE_OPTIONS
-@CONTROL
-@JSON
-def join(managers: tuple[str, ...], token: str, control: str, **options: Any) -> None:
+@CONNECTING
+def join(managers: tuple[str, ...], token: str, **options: Any) -> None:
     """Join a swarm; the token decides whether as a worker or a manager.
 
     Several nodes on one host each need their own state directory, name and port:
@@ -172,7 +163,7 @@ def join(managers: tuple[str, ...], token: str, control: str, **options: Any) ->
       pyswarm swarm join --on n2 --listen-addr 127.0.0.1:0 \\
           --token TOKEN 127.0.0.1:2377
     """
-    with connected_daemon(control) as daemon, _address_hints():
+    with connected_daemon() as daemon, _address_hints():
         waiting_for(f"a manager at {', '.join(managers)} to admit this node")
         daemon.join(managers, token, **_without_unset(options))
         state = daemon.state()
@@ -184,11 +175,10 @@ def join(managers: tuple[str, ...], token: str, control: str, **options: Any) ->
 @click.argument("role", type=click.Choice(["worker", "manager"]))
 @ROTATE
 @QUIET
-@CONTROL
-@JSON
-def join_token(role: str, rotate: bool, quiet: bool, control: str) -> None:
+@CONNECTING
+def join_token(role: str, rotate: bool, quiet: bool) -> None:
     """Print the command with which a node joins this swarm."""
-    with connected(control, write=rotate) as cluster:
+    with connected(write=rotate) as cluster:
         token = cluster.rotate_join_token(role) if rotate else cluster.join_token(role)
         lines = [token] if quiet else _join_instructions(cluster, role, token)
         print_result({"role": role, "token": token, "addr": cluster.addr}, *lines)
@@ -196,25 +186,23 @@ def join_token(role: str, rotate: bool, quiet: bool, control: str) -> None:
 
 @swarm.command()
 @click.option("-f", "--force", is_flag=True, help="Leave even if this node is a manager.")
-@CONTROL
-@JSON
-def leave(force: bool, control: str) -> None:
+@CONNECTING
+def leave(force: bool) -> None:
     """Leave the swarm, and delete this node's state."""
-    with connected_daemon(control) as daemon:
+    with connected_daemon() as daemon:
         waiting_for("this node's tasks to stop")
         daemon.leave(force=force)
     print_result({"left": True}, "This node left the swarm.")
 
 
 @swarm.command()
-@CONTROL
-@JSON
-def unlock(control: str) -> None:
+@CONNECTING
+def unlock() -> None:
     """Unlock a restarted manager.
 
     The key is read from the terminal, or from standard input.
     """
-    with connected_daemon(control) as daemon:
+    with connected_daemon() as daemon:
         if daemon.state().state != "locked":
             key = ""  # the daemon says why it cannot be unlocked
         elif sys.stdin.isatty():
@@ -230,15 +218,14 @@ def unlock(control: str) -> None:
 
 @swarm.command()
 @click.option("--dry-run", is_flag=True, help="Only show the survivor, and what may be lost.")
-@CONTROL
-@JSON
-def recover(dry_run: bool, control: str) -> None:
+@CONNECTING
+def recover(dry_run: bool) -> None:
     """End a lost quorum among the replicas of an application.
 
     The running replica with the most recent state becomes the only voter, and the others join it.
     Use it with `--on pyswarm://…`, and only if the missing replicas will not return.
     """
-    with connected(control, write=not dry_run) as cluster:
+    with connected(write=not dry_run) as cluster:
         waiting_for("the replicas", needs_leader=False)
         recovery = cluster.recover(dry_run=dry_run)
     current_at = datetime.fromtimestamp(recovery.current_at, UTC)
@@ -257,11 +244,10 @@ def recover(dry_run: bool, control: str) -> None:
 @swarm.command("unlock-key")
 @ROTATE
 @QUIET
-@CONTROL
-@JSON
-def unlock_key(rotate: bool, quiet: bool, control: str) -> None:
+@CONNECTING
+def unlock_key(rotate: bool, quiet: bool) -> None:
     """Print the key that unlocks a restarted manager."""
-    with connected(control, write=rotate) as cluster:
+    with connected(write=rotate) as cluster:
         key = cluster.rotate_unlock_key() if rotate else cluster.unlock_key()
     if not key:
         raise FailedPrecondition("the swarm has no unlock key, because autolock is off")
@@ -333,14 +319,13 @@ CERT_EXPIRY = click.option(
     metavar="N",
     help="The number of tasks to keep for each slot. A negative number keeps all.",
 )
-@CONTROL
-@JSON
-def update(control: str, **options: Any) -> None:
+@CONNECTING
+def update(**options: Any) -> None:
     """Change the swarm's settings."""
     settings = _without_unset(options)
     if not settings:
         raise click.UsageError("nothing would change: give an option such as --autolock=true")
-    with connected(control, write=True) as cluster:
+    with connected(write=True) as cluster:
         cluster.update(**settings)
         key = cluster.unlock_key() if settings.get("autolock") else ""
     instructions = ["", *_unlock_instructions(key)] if key else []
@@ -360,34 +345,30 @@ PEM_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 @click.option("--ca-key", type=PEM_FILE, help="The key of --ca-cert.")
 @CERT_EXPIRY
 @WAITING
-@CONTROL
-@JSON
+@CONNECTING
 def ca(
     rotate: bool,
     ca_cert: Path | None,
     ca_key: Path | None,
     node_cert_expiry: float | None,
-    detach: bool,
-    quiet: bool,
-    timeout: float | None,
-    control: str,
+    waiting: Waiting,
 ) -> None:
     """Print the swarm's root certificate, or rotate it.
 
     A rotation ends when every node has a new certificate. It also replaces the join tokens.
     """
-    check_detach(detach, timeout)
-    if not rotate and (ca_cert or ca_key or node_cert_expiry is not None or detach or timeout):
+    has_options = ca_cert or ca_key or node_cert_expiry is not None
+    if not rotate and (has_options or waiting.detach or waiting.timeout):
         raise click.UsageError("these options apply to a rotation, so they need --rotate")
-    with connected(control, write=rotate) as cluster:
+    with connected(write=rotate) as cluster:
         if rotate:
             cert, key = (path.read_bytes() if path else None for path in (ca_cert, ca_key))
             rotation = cluster.rotate_ca(cert=cert, key=key)
             if node_cert_expiry is not None:
                 cluster.update(node_cert_expiry=node_cert_expiry)
-            if not detach:
-                waiting_for("" if quiet else "all nodes to renew their certificates")
-                rotation.wait(timeout=timeout)
+            if not waiting.detach:
+                waiting_for("" if waiting.quiet else "all nodes to renew their certificates")
+                rotation.wait(timeout=waiting.timeout)
             root = rotation.progress().cert.decode()
         else:
             root = cluster.swarm().root_ca.cert.decode()
@@ -403,16 +384,9 @@ def ca(
     "--cross-signed", type=PEM_FILE, help="--ca-cert as signed by the current external CA."
 )
 @WAITING
-@CONTROL
-@JSON
+@CONNECTING
 def rotate_keys(
-    ca_cert: Path | None,
-    ca_key: Path | None,
-    cross_signed: Path | None,
-    detach: bool,
-    quiet: bool,
-    timeout: float | None,
-    control: str,
+    ca_cert: Path | None, ca_key: Path | None, cross_signed: Path | None, waiting: Waiting
 ) -> None:
     """Replace the swarm's keys, as after a compromise.
 
@@ -420,29 +394,27 @@ def rotate_keys(
     secrets, and the keys of the continuous backup and of networks. It ends when no node trusts the
     old root, so remove the nodes that will not come back.
     """
-    check_detach(detach, timeout)
     files = ca_cert, ca_key, cross_signed
     cert, key, signed = (path.read_bytes() if path else None for path in files)
-    with connected(control, write=True) as cluster:
+    with connected(write=True) as cluster:
         rotation = cluster.rotate_keys(wait=False, cert=cert, key=key, cross_signed=signed)
-        if not detach:
+        if not waiting.detach:
             waiting_for("")
-            _follow_rotation(cluster, rotation, timeout, is_silent=quiet or wants_json())
-    message = "The rotation has begun." if detach else "The keys were replaced."
-    print_result({"done": not detach, "certificate": rotation.cert.decode()}, message)
+            _follow_rotation(cluster, rotation, waiting)
+    message = "The rotation has begun." if waiting.detach else "The keys were replaced."
+    print_result({"done": not waiting.detach, "certificate": rotation.cert.decode()}, message)
 
 
-def _follow_rotation(
-    cluster: Cluster, rotation: Rotation, timeout: float | None, *, is_silent: bool
-) -> None:
+def _follow_rotation(cluster: Cluster, rotation: Rotation, waiting: Waiting) -> None:
     """Wait for a rotation, and report on standard error which nodes it waits for."""
+    timeout, is_silent = waiting.timeout, waiting.quiet or wants_json()
     deadline, shown = time.monotonic() + (math.inf if timeout is None else timeout), ""
     while not (progress := rotation.progress()).is_done:
         names = {node.id: node.hostname for node in cluster.nodes.list()}
-        waiting = [names.get(id) or id for id in progress.waiting]
+        awaited = [names.get(id) or id for id in progress.waiting]
         line = (
             f"{progress.renewed} of {progress.total} nodes have new certificates; waiting for "
-            f"{format_names(waiting) or 'the leader'}"
+            f"{format_names(awaited) or 'the leader'}"
         )
         if time.monotonic() >= deadline:
             raise DeadlineExceeded(

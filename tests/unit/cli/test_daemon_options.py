@@ -9,7 +9,8 @@ import pytest
 from click.testing import CliRunner
 
 from pyswarm.cli.commands import pyswarm
-from pyswarm.cli.daemon import executor_maker, images, pairs, resources
+from pyswarm.cli.daemon import executor_maker, images, resources
+from pyswarm.cli.options import pairs
 from pyswarm.model import GenericResource
 
 

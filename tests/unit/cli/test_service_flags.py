@@ -21,7 +21,6 @@ OWN = (
     "detach",
     "quiet",
     "timeout",
-    "control",
     "with_registry_auth",
 )
 

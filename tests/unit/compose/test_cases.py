@@ -18,7 +18,8 @@ import pytest
 
 from pyswarm._core.docker_api.convert import GoStruct, service_spec_of
 from pyswarm._core.docker_api.convert.shapes import SERVICE_SPEC
-from pyswarm.cli.stack import requests_of, yaml_of
+from pyswarm.cli.output import yaml_of
+from pyswarm.cli.stack import requests_of
 from pyswarm.compose import Stack, load_stack, merge_files
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import ServiceSpec

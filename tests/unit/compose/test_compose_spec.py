@@ -7,7 +7,7 @@ import errno
 import pytest
 
 from pyswarm import Cluster, InvalidArgument, ReplicatedJob, RestartCondition
-from pyswarm.cli.stack import yaml_of
+from pyswarm.cli.output import yaml_of
 from pyswarm.compose import load_stack, merge_files
 from pyswarm.executors import CallableExecutor
 

@@ -7,7 +7,7 @@ from typing import Any
 import attrs
 import pytest
 
-from pyswarm.cli.stack import yaml_of
+from pyswarm.cli.output import yaml_of
 from pyswarm.compose import Stack, export_stack, load_stack
 from pyswarm.compose.export import comparable_spec
 from pyswarm.model import Config, Network, Service
