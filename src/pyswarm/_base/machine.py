@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar, runtime_checkable
+from typing import TYPE_CHECKING, Protocol, TypeVar, runtime_checkable
 
 import attrs
 
@@ -109,8 +109,3 @@ class Reconciler(Protocol[TxT, ChangeT]):
         """Return the cluster time of the next deadline; 0.0 if work did not fit into the last
         turn."""
         ...
-
-
-def plain(value: Any) -> str | int | float:
-    """Convert a value to an argument of :class:`Reason`."""
-    return value if isinstance(value, (str, int, float)) else str(value)

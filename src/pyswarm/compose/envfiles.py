@@ -34,10 +34,8 @@ class EnvFile:
 
 def env_files(entry: Entry) -> tuple[EnvFile, ...]:
     """Parse a path, or a list of paths and of mappings with ``path`` and ``required``."""
-    if entry.value.__class__ is ScalarNode:
-        return (EnvFile(name(entry), entry),)
     files = []
-    for item in entry.entries():
+    for item in [entry] if entry.value.__class__ is ScalarNode else entry.entries():
         if item.value.__class__ is ScalarNode:
             files.append(EnvFile(name(item), item))
             continue

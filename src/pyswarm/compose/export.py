@@ -14,8 +14,7 @@ from typing import Any
 
 import attrs
 
-from pyswarm.compose.entry import Diagnostics
-from pyswarm.compose.files import SECTIONS, ProjectFiles
+from pyswarm.compose.files import SECTIONS
 from pyswarm.compose.loader import load_stack
 from pyswarm.compose.mounts import BaseDirectories, VolumeUse
 from pyswarm.compose.security import options_of
@@ -34,10 +33,10 @@ from pyswarm.model.objects import Config, Network, Node, Service
 from pyswarm.model.references import comparable, reference_parts, with_networks
 from pyswarm.model.resources import NANO
 from pyswarm.model.specs import (
+    MODE_WORDS,
     ContainerSpec,
+    CredentialSpec,
     EndpointSpec,
-    Global,
-    GlobalJob,
     Mount,
     NetworkSpec,
     Replicated,
@@ -107,9 +106,7 @@ class _Export:
                 self._note(f"service {service.spec.name} has env_secrets: Docker makes them files")
             specs[key] = self._with_network_names(service.spec)
             self._raw["services"][key] = self._service(key, specs[key])
-        project = ProjectFiles(BaseDirectories(FOLDER, ""), Diagnostics({}), _no_such_file)
-        project.raw = {kind: section for kind, section in self._raw.items() if section}
-        data = merged_document(project)
+        data = merged_document(self._raw, BaseDirectories(FOLDER, ""))
         labels = {
             node.hostname or node.id: dict(node.spec.labels) for node in nodes if node.spec.labels
         }
@@ -177,7 +174,7 @@ class _Export:
             "ulimits": {ulimit.name: ulimit for ulimit in container.ulimits},
             "oom_score_adj": container.oom_score_adj,
             "isolation": container.isolation,
-            "credential_spec": self._credential_spec(container) if account else None,
+            "credential_spec": self._credential_spec(container, account) if account else None,
             "logging": _without_empty(
                 {"driver": task.log_driver.name, "options": task.log_driver.options}
             )
@@ -313,10 +310,7 @@ class _Export:
         section[key] = {**_without_empty(raw), **({"content": text} if text else {"file": path})}
         return key
 
-    def _credential_spec(self, container: ContainerSpec) -> dict[str, str]:
-        assert container.privileges is not None
-        account = container.privileges.credential_spec
-        assert account is not None
+    def _credential_spec(self, container: ContainerSpec, account: CredentialSpec) -> dict[str, str]:
         ids = {
             config.config_id: config.config_name for config in container.configs if config.config_id
         }
@@ -413,10 +407,6 @@ def _plain_mount(mount: Mount) -> Mount:
     )
 
 
-def _no_such_file(path: str) -> bytes:
-    raise FileNotFoundError(path)
-
-
 def _image(spec: ServiceSpec) -> str:
     """Return the image as it was written in the stack's file, unless the service's image has been
     changed since."""
@@ -492,10 +482,7 @@ def _mode(spec: ServiceSpec) -> dict[str, Any]:
             return {"replicas": count}
         case ReplicatedJob(max_concurrent=count):
             return {"mode": "replicated-job", "replicas": count}
-        case Global():
-            return {"mode": "global"}
-        case GlobalJob():
-            return {"mode": "global-job"}
+    return {"mode": MODE_WORDS[type(spec.mode)]}
 
 
 def _endpoint_mode(spec: ServiceSpec) -> str:

@@ -35,7 +35,6 @@ Read = Callable[[str], bytes]  # returns a file's content by its path, or raises
 
 NESTING_MAX = 30  # levels of ``extends`` and ``include``; real files have two or three
 SECTIONS = ("services", "networks", "volumes", "secrets", "configs")
-SERVICE_KEYS: Keys = {**SERVICE, HAS_MISTAKES: IgnoredKey()}
 
 _versions = re.compile(r"[23](?:\.[0-9]+)?")
 
@@ -89,9 +88,7 @@ def _services(entry: Entry) -> dict[str, dict[str, Any]]:
 
 
 def _merged_services(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
-    both = {
-        key: merge_values(SERVICE_KEYS, old[key], raw) for key, raw in new.items() if key in old
-    }
+    both = {key: merge_values(SERVICE, old[key], raw) for key, raw in new.items() if key in old}
     return {**old, **new, **both}
 
 
@@ -276,7 +273,7 @@ class ProjectFiles:
         inherited, origins = other._service(parent.key, services, root, within)
         inherited = _copy_dicts(_resolve_relative(inherited, other.base))
         clear_replaced(inherited, origin.value)
-        return merge_values(SERVICE_KEYS, inherited, service), (*origins, origin)
+        return merge_values(SERVICE, inherited, service), (*origins, origin)
 
     def _include(self, include: Include, file: str) -> None:
         """Add the objects of another project, which has its own base directory and its own

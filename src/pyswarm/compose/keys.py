@@ -63,7 +63,6 @@ class Ignored:
 
     instead: str
     severity: Severity = Severity.NORMAL
-    merge: Merge = take_later
 
     def __call__(self, entry: Entry) -> None:
         entry.warn(
@@ -77,7 +76,6 @@ class RejectedKey:
     ``instead``."""
 
     instead: str
-    merge: Merge = take_later
 
     def __call__(self, entry: Entry) -> None:
         raise entry.refuse("swarm mode does not support this", self.instead)
@@ -87,8 +85,6 @@ class RejectedKey:
 class IgnoredKey:
     """A key without a meaning for a swarm, ignored without a warning."""
 
-    merge: Merge = take_later
-
     def __call__(self, entry: Entry) -> None:
         """Read nothing."""
 
@@ -97,10 +93,11 @@ Keys = Mapping[str, Key | Ignored | RejectedKey | IgnoredKey]
 
 
 def merge_values(keys: Keys, old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
-    """Return the values of two files, each key merged by its own rule."""
+    """Return the values of two files, each key merged by its rule, or else replaced."""
     result = dict(old)
     for key, value in new.items():
-        result[key] = keys[key].merge(old[key], value) if key in old else value
+        rule = keys.get(key)
+        result[key] = rule.merge(old[key], value) if key in old and isinstance(rule, Key) else value
     return result
 
 

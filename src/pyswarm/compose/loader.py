@@ -127,7 +127,7 @@ def merge_files(
     project = _read(files, env, read, folder, dialect)
     normalize(project, _active_profiles(profiles, project))
     project.notes.check(files)
-    return merged_document(project)
+    return merged_document(project.raw, project.base)
 
 
 def _read(
@@ -157,12 +157,10 @@ def _assemble(
     top = Entry(None, files[0], "", project.notes)
     if not services and not project.notes.mistakes:
         top.warn("the file defines no services", "add one under 'services:'")
+    defined_networks = {DEFAULT_NETWORK: {"entry": top}, **raw.get("networks", {})}
     shared = StackContext(
         name,
-        networks={
-            DEFAULT_NETWORK: resources.default_network(name, top),
-            **resources.resolve_resources(raw.get("networks", {}), name),
-        },
+        networks=resources.resolve_resources(defined_networks, name),
         volumes=resources.resolve_resources(raw.get("volumes", {}), name),
         secrets=resources.resolve_resources(raw.get("secrets", {}), name),
         configs=resources.resolve_resources(raw.get("configs", {}), name),
@@ -271,7 +269,7 @@ def _source(resource: SharedResource) -> str:
 
 def _payload(resource: SharedResource, source: str, files: ProjectFiles) -> bytes | None:
     raw: Mapping[str, Any] = resource.raw
-    entry = resource.at(source)
+    entry = Origin((resource.entry,)).find(source)
     match source:
         case "file":
             return files.content(files.base.path(raw["file"]), entry)

@@ -70,7 +70,7 @@ VOLUME: Keys = {
     "driver": Key(text, "the volume driver"),
     "driver_opts": Key(labels, "driver options", merge_by_name),
 }
-PAYLOAD: Keys = {
+CONFIG: Keys = {
     **COMMON_KEYS,
     "file": Key(name, "a file that holds the content"),
     "content": Key(text, "the content, inline"),
@@ -78,11 +78,10 @@ PAYLOAD: Keys = {
     "template_driver": Key(name, "`golang` if the content is a template"),
 }
 SECRET: Keys = {
-    **PAYLOAD,
+    **CONFIG,
     "driver": Key(name, "a driver that supplies the content"),
     "driver_opts": Key(labels, "driver options", merge_by_name),
 }
-CONFIG: Keys = PAYLOAD
 
 
 @attrs.frozen
@@ -95,23 +94,16 @@ class SharedResource:
     raw: Mapping[str, Any]
     entry: Entry
 
-    def at(self, key: str) -> Entry:
-        """Return the entry for ``key`` in this object's last definition, or the object's own entry
-        if the key is not there."""
-        return self.entry.at(key) if key in (self.entry.value or ()) else self.entry
-
 
 def resource_section(keys: Keys, kind: str) -> Key:
     """Return a reader for all objects of a kind, by their names in the file."""
 
     def read_one(entry: Entry) -> dict[str, Any]:
         raw = {} if entry.is_null else entry.fields(keys)
-        if isinstance(raw.get("external"), str) and raw.get("name", "") not in (
-            "",
-            raw["external"],
-        ):
+        external = raw.get("external")
+        if isinstance(external, str) and raw.get("name", "") not in ("", external):
             raise entry.at("external").refuse("'name' and 'external.name' contradict", "use 'name'")
-        if raw.get("external"):
+        if external:
             for key in raw:
                 if key in BESIDE_EXTERNAL:
                     continue
@@ -126,13 +118,12 @@ def resource_section(keys: Keys, kind: str) -> Key:
         return {key: raw or {"entry": entry.at(key)} for key, raw in resources.items()}
 
     def merge(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
-        result, stored_keys = dict(old), {**keys, "entry": IgnoredKey()}
+        result = dict(old)
         for key, raw in new.items():
-            before = old.get(key)
-            is_replaced = before is None or bool(raw.get("external")) != bool(
-                before.get("external")
+            is_same_kind = key in old and bool(raw.get("external")) == bool(
+                old[key].get("external")
             )
-            result[key] = raw if is_replaced else merge_values(stored_keys, old[key], raw)
+            result[key] = merge_values(keys, old[key], raw) if is_same_kind else raw
         return result
 
     return Key(read, f"the {kind}s that services can refer to", merge, keys)
@@ -150,11 +141,6 @@ def resolve_resources(raw: Mapping[str, dict[str, Any]], stack: str) -> dict[str
             full, bool(external), stack_labels, resource, resource["entry"]
         )
     return resources
-
-
-def default_network(stack: str, entry: Entry) -> SharedResource:
-    """Return the network of services that list no networks."""
-    return SharedResource(f"{stack}_default", False, {NAMESPACE: stack}, {}, entry)
 
 
 def network_spec(resource: SharedResource) -> NetworkSpec:

@@ -90,14 +90,13 @@ def hosts(entry: Entry) -> tuple[str, ...]:
         for item in entry.entries():
             key, _, address = text(item).partition("=" if "=" in text(item) else ":")
             entries.append((item, key, address))
+    lines = []
     for child, key, address in entries:
         if not address or child.is_null:
             child.warn(f"{key!r} has no address, it is ignored", "write NAME:IP")
-    return tuple(
-        f"{address.removeprefix('[').removesuffix(']')} {key}"
-        for entry, key, address in entries
-        if address and not entry.is_null
-    )
+        else:
+            lines.append(f"{address.removeprefix('[').removesuffix(']')} {key}")
+    return tuple(lines)
 
 
 def _oom_score(entry: Entry) -> int:

@@ -61,12 +61,9 @@ class Variables:
             warn(problem, f"pass --env-file .env, or {USE_COMPOSE}")
         return name in self.env
 
-    def substitute(self, text: str, warn: Warn) -> str:
-        """Return ``text`` with its variables replaced. Errors contain names, never values."""
-        return self._substitute_all(text, 0, warn)
-
-    def _substitute_all(self, text: str, depth: int, warn: Warn) -> str:
-        """Replace all variables, but in a default (``depth`` > 0) only the variables in braces."""
+    def substitute(self, text: str, warn: Warn, depth: int = 0) -> str:
+        """Return ``text`` with its variables replaced, but in a default (``depth`` > 0) only those
+        in braces. Errors contain names, never values."""
         parts, done = [], 0
         while (at := text.find("$", done)) >= 0:
             match = _dollar.match(text, at)
@@ -132,7 +129,7 @@ class Variables:
             raise InvalidArgument(f"defaults are nested more than {NESTING_MAX} deep")
         if not self._is_compose and _unbraced.search(word):
             warn("a $ without braces in a default is kept as it is", USE_COMPOSE)
-        return self._substitute_all(word, depth + 1, warn)
+        return self.substitute(word, warn, depth + 1)
 
     def _closing_brace(self, text: str, name: str, start: int) -> int:
         """Return the position of the brace that closes ``${name``."""

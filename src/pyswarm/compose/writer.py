@@ -13,74 +13,74 @@ from typing import Any
 
 from pyswarm.compose.deploy import memory
 from pyswarm.compose.entry import OWN_PREFIX
-from pyswarm.compose.files import FILE, SECTIONS, ProjectFiles
+from pyswarm.compose.files import FILE, SECTIONS
 from pyswarm.compose.keys import Key, Keys
-from pyswarm.compose.mounts import LONG_SYNTAX, VolumeUse, tmpfs_mode
+from pyswarm.compose.mounts import LONG_SYNTAX, BaseDirectories, VolumeUse, tmpfs_mode
 from pyswarm.compose.security import SecurityOption
-from pyswarm.compose.services import SERVICE, ObjectUse, depends_on, hosts
+from pyswarm.compose.services import ObjectUse, depends_on, hosts
 from pyswarm.compose.values import seconds
 from pyswarm.model.resources import GenericResource
 from pyswarm.model.specs import IPAMConfig, PortConfig, Preference, RestartPolicy, Ulimit
 from pyswarm.model.states import RestartCondition
 
 
-def merged_document(project: ProjectFiles) -> dict[str, Any]:
-    """Return the merged files as plain data."""
+def merged_document(raw: Mapping[str, Any], base: BaseDirectories) -> dict[str, Any]:
+    """Return the values of the merged files as plain data."""
     written: dict[str, Any] = {}
     for kind in SECTIONS:
-        keys = SERVICE if kind == "services" else FILE[kind].keys  # type: ignore[union-attr]
-        resources = project.raw.get(kind, {})
+        keys = FILE[kind].keys  # type: ignore[union-attr]
+        resources = raw.get(kind, {})
         if resources:
             written[kind] = {
-                name: _section(keys, resource, project) for name, resource in resources.items()
+                name: _section(keys, resource, base) for name, resource in resources.items()
             }
     return written
 
 
-def _section(keys: Keys, raw: Mapping[str, Any], project: ProjectFiles) -> dict[str, Any]:
+def _section(keys: Keys, raw: Mapping[str, Any], base: BaseDirectories) -> dict[str, Any]:
     written = {}
     for name, value in raw.items():
         key = keys.get(name)
         if isinstance(key, Key):
-            written[name if key.in_docker else OWN_PREFIX + name] = _value(key, value, project)
+            written[name if key.in_docker else OWN_PREFIX + name] = _value(key, value, base)
     if any(_is_conditional(use) for use in raw.get("depends_on", {}).values()):
         conditions = {name: dict(use.raw) for name, use in raw["depends_on"].items()}
         written[f"{OWN_PREFIX}depends_on"] = conditions
     if isinstance(raw.get("external"), str):  # the old form, ``external: {name: …}``
         written |= {"name": _text(raw["external"]), "external": True}
     if "file" in raw and "template_driver" in keys:
-        written["file"] = _text(project.base.path(raw["file"]))
+        written["file"] = _text(base.path(raw["file"]))
     return written
 
 
-def _value(key: Key, value: Any, project: ProjectFiles) -> Any:
+def _value(key: Key, value: Any, base: BaseDirectories) -> Any:
     write = WRITERS_BY_READER.get(key.read)
     if write is not None:
         return write(value)
     if not isinstance(value, Mapping):
-        return _plain(value, project)
+        return _plain(value, base)
     if key.keys and not any(isinstance(item, ObjectUse) for item in value.values()):
-        return _section(key.keys, value, project)
-    return {name: _plain(item, project) for name, item in value.items()}
+        return _section(key.keys, value, base)
+    return {name: _plain(item, base) for name, item in value.items()}
 
 
-def _plain(value: Any, project: ProjectFiles) -> Any:
+def _plain(value: Any, base: BaseDirectories) -> Any:
     if isinstance(value, str):
         return _text(value)
     if isinstance(value, tuple):
-        return [_plain(item, project) for item in value]
+        return [_plain(item, base) for item in value]
     if isinstance(value, Mapping):
-        return {key: _plain(item, project) for key, item in value.items()}
+        return {key: _plain(item, base) for key, item in value.items()}
     if isinstance(value, VolumeUse):
-        written = _section(LONG_SYNTAX, value.raw, project)
+        written = _section(LONG_SYNTAX, value.raw, base)
         if value.raw["type"] == "bind" and "source" in written:
-            written["source"] = _text(project.base.path(value.raw["source"]))
+            written["source"] = _text(base.path(value.raw["source"]))
         return written
     if isinstance(value, SecurityOption):
-        path = project.base.path(value.value)
+        path = base.path(value.value)
         return _text(f"seccomp={path}" if value.is_file else str(value))
     if isinstance(value, ObjectUse):
-        return {key: _plain(item, project) for key, item in value.raw.items()} or None
+        return {key: _plain(item, base) for key, item in value.raw.items()} or None
     write = WRITERS_BY_TYPE.get(value.__class__)
     return value if write is None else write(value)
 

@@ -7,6 +7,7 @@ aliases add, so that a few lines cannot become millions of values.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
+from functools import partial
 from typing import Any
 
 from pyswarm._base.document.nodes import MappingNode, ScalarNode, SequenceNode
@@ -63,11 +64,11 @@ class Composer:
         """Process all events and return the documents."""
         import yaml
 
-        handlers = {
+        handlers: dict[type, Callable[[Any], None]] = {
             yaml.ScalarEvent: self._scalar,
             yaml.AliasEvent: self._alias,
-            yaml.SequenceStartEvent: self._start_list,
-            yaml.MappingStartEvent: self._start_mapping,
+            yaml.SequenceStartEvent: partial(self._start, SequenceNode),
+            yaml.MappingStartEvent: partial(self._start, MappingNode),
             yaml.SequenceEndEvent: self._end,
             yaml.MappingEndEvent: self._end,
             yaml.DocumentStartEvent: self._start_document,
@@ -126,13 +127,8 @@ class Composer:
             raise self._error(node, f"aliases add more than {ALIASED_MAX} values")
         self._add(node)
 
-    def _start_list(self, event: Any) -> None:
-        self._start(self._with_position(SequenceNode(), event), event)
-
-    def _start_mapping(self, event: Any) -> None:
-        self._start(self._with_position(MappingNode(), event), event)
-
-    def _start(self, node: SequenceNode | MappingNode, event: Any) -> None:
+    def _start(self, cls: type[SequenceNode | MappingNode], event: Any) -> None:
+        node = self._with_position(cls(), event)
         if event.tag is not None:
             self._check_tag(node, event.tag)
         if len(self._open) >= NESTING_MAX:
