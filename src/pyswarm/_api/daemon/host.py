@@ -91,6 +91,7 @@ W = TypeVar("W", InitSwarm, JoinSwarm)
 
 JOIN_WAIT_S = 20.0  # how long ``join`` waits, as in Docker; joining then continues
 RESUME_S = 5.0  # the interval between two tries to start a node whose address could not be taken
+NO_REMOTE_ADDR = "at least 1 RemoteAddr is required to join"
 
 
 def _resolve_state_dir(state_dir: str | os.PathLike[str]) -> Path:
@@ -266,13 +267,14 @@ class Host:
         async with self._command_lock:
             self._check_not_in_swarm()
             node_addresses = self._checked_addresses(request)
-            remotes = _checked_remote_addrs(request.remote_addrs)
+            if not all(request.remote_addrs):
+                raise InvalidArgument(NO_REMOTE_ADDR)
             if not request.token:
                 raise InvalidArgument("A valid join token is necessary to join this cluster")
             token = sdk.checked_token(request.token)
             settings = self._settings(node_addresses, request.availability)
             self._address_file.save(node_addresses)
-            joining = with_retries(sdk.join(settings, remotes, token))
+            joining = with_retries(sdk.join(settings, request.remote_addrs, token))
             with trio.move_on_after(JOIN_WAIT_S) as waiting:
                 try:
                     member = await self._start_node(
@@ -468,7 +470,7 @@ class Host:
         if not request.listen_addr:
             raise InvalidArgument('invalid ListenAddr "": invalid empty address')
         if isinstance(request, JoinSwarm) and not request.remote_addrs:
-            raise InvalidArgument("at least 1 RemoteAddr is required to join")
+            raise InvalidArgument(NO_REMOTE_ADDR)
         advertise = request.advertise_addr
         if isinstance(self.config.network, TlsNetwork):
             try:
@@ -524,12 +526,6 @@ def _checked_port(port: int) -> int:
     if port and not low <= port <= high:
         raise InvalidDataPathPort(port)
     return port or DATA_PATH_PORT
-
-
-def _checked_remote_addrs(addrs: tuple[str, ...]) -> tuple[str, ...]:
-    if not all(addrs):
-        raise InvalidArgument("at least 1 RemoteAddr is required to join")
-    return addrs
 
 
 def _with_bound_port(node_addresses: SavedAddresses, member: sdk.Member) -> SavedAddresses:

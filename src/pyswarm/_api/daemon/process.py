@@ -132,11 +132,9 @@ def _checked_addresses(config: DaemonConfig, control: Path) -> Sequence[str]:
     Raises ``InvalidArgument``.
     """
     tls = config.tls is not None
-    endpoints = [parse_address(address, tls=tls) for address in config.addresses]
-    read_only_endpoints = [
-        parse_address(address, tls=tls) for address in config.read_only_addresses
-    ]
-    if tls and all(endpoint.path for endpoint in (*endpoints, *read_only_endpoints)):
+    addresses = (*config.addresses, *config.read_only_addresses)
+    endpoints = [parse_address(address, tls=tls) for address in addresses]
+    if tls and all(endpoint.path for endpoint in endpoints):
         raise InvalidArgument(
             "TLS applies only to tcp:// addresses of the Engine API, but none was given",
             hint="add an address such as tcp://0.0.0.0:2376, or remove the TLS options",

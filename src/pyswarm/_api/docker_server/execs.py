@@ -120,14 +120,13 @@ class Execs:
             raise Unimplemented("exec: tasks of this node are not processes")
         return executor
 
-    async def _launch(self, record: _ExecRecord, command: Command) -> Execution:
+    async def _launch(self, record: _ExecRecord, command: Command) -> None:
         try:
             record.execution = await self._command_executor().execute(record.task_id, command)
         except BaseException as problem:
             code = problem.exit_code if isinstance(problem, TaskFailed) else 0
             record.start_error_code = code or CANNOT_RUN
             raise
-        return record.execution
 
     def _expire_records(self) -> None:
         now = self._clock.monotonic()
@@ -147,10 +146,9 @@ class Execs:
 class ExecStreams:
     """The streams of a command: an asynchronous iterator over its output, which accepts input."""
 
-    def __init__(self, record: _ExecRecord, launch: Callable[[], Awaitable[Execution]]) -> None:
+    def __init__(self, record: _ExecRecord, launch: Callable[[], Awaitable[None]]) -> None:
         self._record = record
         self._launch = launch
-        self._execution: Execution | None = None
         self._launched = trio.Event()
 
     def __aiter__(self) -> Self:
@@ -159,12 +157,12 @@ class ExecStreams:
     async def __anext__(self) -> ExecOutput:
         if not self._launched.is_set():
             try:
-                self._execution = await self._launch()
+                await self._launch()
             except SwarmError as problem:
                 return ExecOutput("stdout", f"{problem.message}\r\n".encode())
             finally:
                 self._launched.set()
-        output = None if self._execution is None else await self._execution.read()
+        output = None if self._record.execution is None else await self._record.execution.read()
         if output is None:
             raise StopAsyncIteration
         return ExecOutput(*output)
@@ -172,12 +170,12 @@ class ExecStreams:
     async def feed(self, data: bytes) -> None:
         """Write input as fast as the command reads it; b"" closes the input."""
         await self._launched.wait()
-        if self._execution is not None:
-            await self._execution.feed(data)
+        if self._record.execution is not None:
+            await self._record.execution.feed(data)
 
     async def aclose(self) -> None:
         """Close the streams. The command may continue, unless it never started."""
-        if self._execution is not None:
-            self._execution.close()
+        if self._record.execution is not None:
+            self._record.execution.close()
         elif self._record.start_error_code is None:
             self._record.start_error_code = CANNOT_RUN

@@ -45,8 +45,9 @@ class CommitFeed:
 
     async def __anext__(self) -> Commit:
         while not self._ready:
-            member = self._current_manager()
-            self._take(member)
+            member = await self._current_manager()
+            if member is not None:
+                self._take(member)
             if self._ready:
                 break
             left = self._until - self._clock.realtime()
@@ -64,22 +65,22 @@ class CommitFeed:
 
     async def aclose(self) -> None:
         """End the watch."""
-        self._close_watch()
+        if self._watch is not None:
+            self._watch.close()
+        self._watch = self._store = None
 
-    def _current_manager(self) -> Member | None:
+    async def _current_manager(self) -> Member | None:
         """Return the running node if it is a manager."""
         try:
             member = self._member()
         except HostRefusal:
             member = None
         if member is None or member.node.halted is not None:
-            self._close_watch()
+            await self.aclose()
             return None
         return member
 
-    def _take(self, member: Member | None) -> None:
-        if member is None:
-            return
+    def _take(self, member: Member) -> None:
         store = member.node.store
         if self._watch is None:
             if self._since is None and member.is_catching_up:
@@ -93,8 +94,3 @@ class CommitFeed:
             )
         earliest = self._since or 0.0
         self._ready.extend(commit for commit in self._watch.take() if commit.stamp >= earliest)
-
-    def _close_watch(self) -> None:
-        if self._watch is not None:
-            self._watch.close()
-        self._watch = self._store = None

@@ -18,7 +18,7 @@ import trio
 
 from pyswarm._api import sdk
 from pyswarm._api.docker_server.execs import Execs
-from pyswarm._base.env import Clock, Entropy, system_entropy
+from pyswarm._base.env import Clock, system_entropy
 from pyswarm._core.agent import Executor, LogLine, TaskFailed, TaskGone, TaskRejected
 from pyswarm._core.agent.abilities import (
     HasImages,
@@ -49,16 +49,12 @@ class LocalNode:
     """Answers ``LocalOperation``, and the streams of one task here."""
 
     def __init__(
-        self,
-        node: Callable[[], sdk.Member | None],
-        executor: Callable[[], Executor],
-        clock: Clock,
-        entropy: Entropy = system_entropy,
+        self, node: Callable[[], sdk.Member | None], executor: Callable[[], Executor], clock: Clock
     ) -> None:
         self._node = node
         self._executor = executor
         self._clock = clock
-        self.execs: Execs = Execs(executor, clock, entropy)
+        self.execs: Execs = Execs(executor, clock, system_entropy)
 
     def defines_image(self, name: str) -> bool:
         """Return whether the executor knows this image itself, so that no registry has it."""
@@ -88,7 +84,9 @@ class LocalNode:
             case "create_volume", (name, labels, options):
                 return await self._create_volume(executor, name, labels, options)
             case "processes", (task_id, arguments):
-                return await self._processes(executor, task_id, arguments)
+                if not isinstance(executor, ListsProcesses):
+                    raise Unimplemented("tasks of this node are not processes")
+                return await list_processes(await executor.processes(task_id), arguments)
             case "create_exec", (task_id, container_id, command):
                 return self.execs.create(task_id, container_id, command)
             case "exec", (exec_id,):
@@ -182,13 +180,6 @@ class LocalNode:
         member = self._node()
         if member is not None:
             member.node.bridge.task_times.removed(task_id)
-
-    async def _processes(
-        self, executor: Executor, task_id: str, arguments: str
-    ) -> local.ProcessListing:
-        if not isinstance(executor, ListsProcesses):
-            raise Unimplemented("tasks of this node are not processes")
-        return await list_processes(await executor.processes(task_id), arguments)
 
     # -- volumes
 
@@ -344,12 +335,9 @@ async def list_processes(pids: Sequence[int], arguments: str) -> ProcessListing:
     except trio.TooSlowError:
         raise Unavailable("ps takes too long") from None
     if result.returncode != 0:
-        raise Refused(500, f"ps: {_first_line(result.stderr)}")
+        first_line = result.stderr.decode("utf-8", "replace").strip().partition("\n")[0]
+        raise Refused(500, f"ps: {first_line}")
     return select_rows(result.stdout.decode("utf-8", "replace"), pids)
-
-
-def _first_line(output: bytes) -> str:
-    return output.decode("utf-8", "replace").strip().partition("\n")[0]
 
 
 def select_rows(table: str, pids: Sequence[int]) -> ProcessListing:

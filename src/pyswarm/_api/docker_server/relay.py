@@ -41,6 +41,7 @@ SWARM_RESOURCES = ("swarm", "nodes", "services", "tasks", "secrets", "configs")
 MERGED_RESOURCES = ("_ping", "version", "info", "events")
 """The first part of a path, after its version."""
 
+HOP_BY_HOP = (b"connection", b"keep-alive")
 QUEUED_EVENTS_MAX = 1000  # events that wait for a slow client
 
 
@@ -237,10 +238,7 @@ class _MergedStream:
             for source in self._sources:
                 self._scopes.append(trio.CancelScope())
                 trio.lowlevel.spawn_system_task(self._run, source, self._scopes[-1])
-        try:
-            return await self._receive.receive()
-        except trio.EndOfChannel:
-            raise StopAsyncIteration from None
+        return await anext(self._receive)
 
     async def _run(self, source: Callable[[], Awaitable[None]], scope: trio.CancelScope) -> None:
         with scope:
@@ -275,10 +273,9 @@ async def _forward_request(
     gone."""
     engine_http = h11.Connection(h11.CLIENT)
     upgrades = any(name == b"upgrade" for name, _ in request.headers)
-    headers = [
-        pair for pair in request.headers.raw_items() if upgrades or not _is_hop_by_hop(pair[0])
-    ]
+    headers = request.headers.raw_items()
     if not upgrades:
+        headers = [pair for pair in headers if pair[0].lower() not in HOP_BY_HOP]
         headers.append((b"Connection", b"close"))
     forwarded = h11.Request(method=request.method, target=request.target, headers=headers)
     try:
@@ -305,10 +302,6 @@ async def _forward_request(
         if not stream.has_gone():
             return  # the engine has read enough, and may still answer
     scope.cancel()
-
-
-def _is_hop_by_hop(name: bytes) -> bool:
-    return name.lower() in (b"connection", b"keep-alive")
 
 
 def _error_response(error: SwarmError) -> Response:

@@ -11,11 +11,13 @@ from __future__ import annotations
 import logging
 import socket
 import ssl
+from collections import UserDict
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, Protocol
 
+import attrs
 import trio
 
 from pyswarm._api import sdk
@@ -60,7 +62,7 @@ from pyswarm._runtime import callers
 from pyswarm._runtime.node import RunningNode
 from pyswarm.errors import HostRefusal, NotFound, SwarmError, Unavailable
 from pyswarm.executors.api_socket import ApiSockets, offer_sockets
-from pyswarm.model import NodeDescription, ServiceSpec
+from pyswarm.model import NodeDescription
 from pyswarm.model.images import ImageReference
 from pyswarm.model.references import with_container
 
@@ -75,30 +77,21 @@ class NodeHostConfig(Protocol):
 
 
 class NodeHost(Protocol):
-    """A process that may be a node: :class:`pyswarm._api.daemon.Host`."""
+    """A process that may be a node: :class:`pyswarm._api.daemon.Host`, which explains the methods.
+    That package imports this one."""
 
     @property
     def config(self) -> NodeHostConfig: ...
 
-    def state(self) -> HostStatus:
-        """Return the host's current state, without waiting."""
-        ...
+    def state(self) -> HostStatus: ...
 
-    def member(self) -> sdk.Member:
-        """Return the node if it is a manager. Otherwise raise an error that says why it is not."""
-        ...
+    def member(self) -> sdk.Member: ...
 
-    def node(self) -> sdk.Member | None:
-        """Return the running node, whatever its role."""
-        ...
+    def node(self) -> sdk.Member | None: ...
 
-    def executor(self) -> Executor:
-        """Return the executor that runs tasks here, or would run them."""
-        ...
+    def executor(self) -> Executor: ...
 
-    def describe(self) -> NodeDescription:
-        """Describe this host, in a swarm or not."""
-        ...
+    def describe(self) -> NodeDescription: ...
 
     async def init(self, request: InitSwarm, /) -> str: ...
 
@@ -120,22 +113,8 @@ class Engine:
         self.clock: Clock = clock or SystemClock()
         self._rendered = RenderCache()
         self._local = LocalNode(host.node, host.executor, self.clock)
-        self._performers: dict[type, Callable[[Any], Awaitable[Any]]] = {
-            operations.Submit: self._submit,
-            operations.SealPayload: self._seal,
-            operations.OpenSealed: self._open_sealed,
-            operations.CheckDriver: self._check_driver,
-            operations.PrepareSpec: self._prepare,
-            operations.ListWarnings: self._list_warnings,
-            operations.ChangeSwarm: self._change_swarm,
-            operations.ShowUnlockKey: self._show_unlock_key,
-            operations.ResolveImage: self._resolve_image,
-            operations.LogIn: self._log_in,
-            operations.HostOperation: self._call_host,
-            operations.LocalOperation: self._local.answer,
-        }
         self._sources: dict[type, Callable[[Any], AsyncIterator[Any]]] = {
-            operations.FollowCommits: self._follow,
+            operations.FollowCommits: partial(CommitFeed, host.member, clock=self.clock),
             operations.ReadLogs: self._read_logs,
             operations.ReadLocalLogs: self._local.lines,
             operations.WatchUsage: self._local.usage,
@@ -167,10 +146,7 @@ class Engine:
                 operation = next(conversation)
                 while True:
                     try:
-                        if type(operation) is operations.Read:
-                            value = await self._read(operation)
-                        else:
-                            value = await self._performers[type(operation)](operation)
+                        value = await self._perform(operation)
                     except _LocalError as local_error:
                         operation = conversation.throw(local_error.error)
                     except SwarmError as error:
@@ -184,6 +160,46 @@ class Engine:
             return answer
         except SwarmError as error:
             return answer_to(error, relayed=error is relayed)
+
+    async def _perform(self, operation: object) -> Any:
+        """Perform one operation, and return its result."""
+        host = self.host
+        match operation:
+            case operations.Read():
+                return await self._read(operation)
+            case operations.Submit():
+                # The node runs in this event loop, so it can be called directly.
+                return await host.member().node.request(operation.body)
+            case operations.SealPayload():
+                return await host.member().seal(operation.data)
+            case operations.OpenSealed():
+                return await host.member().open_sealed(operation.sealed)
+            case operations.CheckDriver():
+                return host.member().node.drivers.check(operation.name)
+            case operations.PrepareSpec(spec=spec):
+                if operation.auth and spec.task.container is not None:
+                    spec = with_container(spec, registry_auth=operation.auth)
+                return await seal_credentials(host.member(), spec, operation.current)
+            case operations.ListWarnings(spec=spec):
+                member = host.member()
+                return await member.loop.evaluate(lambda: member.ignored_settings(spec))
+            case operations.ChangeSwarm():
+                return await replace_settings(
+                    host.member(), **attrs.asdict(operation, recurse=False)
+                )
+            case operations.ShowUnlockKey():
+                return await unlock_key(host.member())
+            case operations.ResolveImage():
+                return await self._resolve_image(operation)
+            case operations.LogIn():
+                if not isinstance(self.images, LoginResolver):
+                    raise Unavailable("this node has no image resolver")
+                return await self.images.login(operation.server, operation.auth)
+            case operations.HostOperation():
+                return await self._call_host(operation)
+            case operations.LocalOperation():
+                return await self._local.answer(operation)
+        raise AssertionError(f"unknown operation {type(operation).__name__}")
 
     # -- operations of the swarm
 
@@ -209,45 +225,6 @@ class Engine:
             outdated=Outdated,
             rendered=self._rendered,
         )
-
-    async def _submit(self, operation: operations.Submit) -> Any:
-        # The node runs in this event loop, so it can be called directly.
-        return await self.host.member().node.request(operation.body)
-
-    async def _seal(self, operation: operations.SealPayload) -> Any:
-        return await self.host.member().seal(operation.data)
-
-    async def _open_sealed(self, operation: operations.OpenSealed) -> bytes:
-        return await self.host.member().open_sealed(operation.sealed)
-
-    async def _check_driver(self, operation: operations.CheckDriver) -> None:
-        self.host.member().node.drivers.check(operation.name)
-
-    async def _prepare(self, operation: operations.PrepareSpec) -> ServiceSpec:
-        spec = operation.spec
-        if operation.auth and spec.task.container is not None:
-            spec = with_container(spec, registry_auth=operation.auth)
-        return await seal_credentials(self.host.member(), spec, operation.current)
-
-    async def _list_warnings(self, operation: operations.ListWarnings) -> tuple[str, ...]:
-        member = self.host.member()
-        return await member.loop.evaluate(lambda: member.ignored_settings(operation.spec))
-
-    async def _change_swarm(self, operation: operations.ChangeSwarm) -> Any:
-        return await replace_settings(
-            self.host.member(),
-            operation.version,
-            operation.spec,
-            rotate_worker_token=operation.rotate_worker_token,
-            rotate_manager_token=operation.rotate_manager_token,
-            rotate_unlock_key=operation.rotate_unlock_key,
-        )
-
-    async def _show_unlock_key(self, operation: operations.ShowUnlockKey) -> str:
-        return await unlock_key(self.host.member())
-
-    def _follow(self, operation: operations.FollowCommits) -> AsyncIterator[Any]:
-        return CommitFeed(self.host.member, operation, self.clock)
 
     def _read_logs(self, operation: operations.ReadLogs) -> AsyncIterator[Any]:
         request = operation.options
@@ -275,11 +252,6 @@ class Engine:
         return ImageDescriptor(
             resolved.media_type, resolved.digest, resolved.size, resolved.platforms
         )
-
-    async def _log_in(self, operation: operations.LogIn) -> str:
-        if not isinstance(self.images, LoginResolver):
-            raise Unavailable("this node has no image resolver")
-        return await self.images.login(operation.server, operation.auth)
 
     async def _call_host(self, operation: operations.HostOperation) -> Any:
         host, arguments = self.host, operation.arguments
@@ -328,27 +300,15 @@ def _is_relayed(operation: Any, error: SwarmError) -> bool:
     return not is_local
 
 
-class _Reachability(Mapping[str, str]):
-    """The managers' reachability, looked up on first use."""
+class _Reachability(UserDict[str, str]):
+    """The managers' reachability by node id, looked up on first use."""
 
     def __init__(self, member: sdk.Member) -> None:
         self._member = member
-        self._by_node_id: dict[str, str] | None = None
 
-    def _all(self) -> dict[str, str]:
-        if self._by_node_id is None:
-            managers = managers_of(self._member.node)
-            self._by_node_id = {manager.node_id: manager.reachability for manager in managers}
-        return self._by_node_id
-
-    def __getitem__(self, node_id: str) -> str:
-        return self._all()[node_id]
-
-    def __iter__(self) -> Any:
-        return iter(self._all())
-
-    def __len__(self) -> int:
-        return len(self._all())
+    @cached_property
+    def data(self) -> dict[str, str]:  # type: ignore[override]
+        return {manager.node_id: manager.reachability for manager in managers_of(self._member.node)}
 
 
 # -- serving

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from pyswarm._api.sdk.backends.protocols import supports
@@ -67,15 +68,8 @@ async def _networks(cluster: Cluster, stale: bool) -> list[Row]:
     return rows
 
 
-async def _secrets(cluster: Cluster, stale: bool) -> list[Row]:
-    return await _payload_rows(cluster, await _list(cluster, cluster.secrets))
-
-
-async def _configs(cluster: Cluster, stale: bool) -> list[Row]:
-    return await _payload_rows(cluster, await _list(cluster, cluster.configs))
-
-
-async def _payload_rows(cluster: Cluster, handles: Iterable[Any]) -> list[Row]:
+async def _payloads(collection: str, cluster: Cluster, stale: bool) -> list[Row]:
+    handles = await _list(cluster, getattr(cluster, collection))
     users = await _users(
         cluster, lambda spec: (reference_parts(reference).id for reference in references(spec))
     )
@@ -147,8 +141,8 @@ async def _credentials(cluster: Cluster, stale: bool) -> list[Row]:
 
 TABLES: dict[str, tuple[tuple[str, ...], Callable[[Cluster, bool], Awaitable[list[Row]]]]] = {
     "networks": (("Name", "Driver", "Subnets", "Used by"), _networks),
-    "secrets": (("Name", "Used by", "Created"), _secrets),
-    "configs": (("Name", "Used by", "Created"), _configs),
+    "secrets": (("Name", "Used by", "Created"), partial(_payloads, "secrets")),
+    "configs": (("Name", "Used by", "Created"), partial(_payloads, "configs")),
     "objects": (("Name", "Kind", "State", "Labels", "Changed"), _objects),
     "locks": (("Name", "State", "Partitions", "Process", "Lease", "Since", "Problem"), _locks),
     "credentials": (("Name", "Grants", "Created"), _credentials),

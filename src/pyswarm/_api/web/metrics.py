@@ -158,7 +158,7 @@ def metrics_of(status: Status, contents: Contents | None = None) -> Iterator[Met
         yield _gauge("pyswarm_backup_lag_seconds", text, status.backup_lag_s)
     if status.backup_failures is not None:
         text = "Failed attempts to write the backup."
-        yield _counter("pyswarm_backup_failures", text, status.backup_failures)
+        yield CounterMetricFamily("pyswarm_backup_failures", text, status.backup_failures)
     if is_manager:
         yield from _manager_metrics(status)
     if contents is not None:
@@ -253,7 +253,8 @@ leader handles one batch of changes at a time, so three of Docker's durations ar
 
 def _log_metrics(log: LogStatus) -> Iterator[Metric]:
     yield _gauge("pyswarm_raft_term", "The term of the managers' log.", log.term)
-    yield _counter("pyswarm_raft_elections", "Elections that this manager began.", log.elections)
+    text = "Elections that this manager began."
+    yield CounterMetricFamily("pyswarm_raft_elections", text, log.elections)
     yield _gauge("pyswarm_raft_commit_index", "The last committed entry.", log.commit_index)
     yield _gauge("pyswarm_raft_applied_index", "The last applied entry.", log.applied_index)
     yield _gauge("pyswarm_disk_failed", "Whether the log cannot be written.", bool(log.disk_error))
@@ -302,10 +303,6 @@ def _gauge(name: str, text: str, value: float, labels: Mapping[str, str] | None 
     family = GaugeMetricFamily(name, text, labels=tuple(labels))
     family.add_metric(tuple(labels.values()), float(value))
     return family
-
-
-def _counter(name: str, text: str, value: float) -> Metric:
-    return CounterMetricFamily(name, text, value=value)
 
 
 def _by_state(

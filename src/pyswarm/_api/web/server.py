@@ -9,14 +9,12 @@ DNS rebinding, and responses have no CORS headers.
 
 from __future__ import annotations
 
-import ssl
 from base64 import urlsafe_b64encode
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from functools import cache, partial
 from hmac import compare_digest
 from importlib.resources import files
-from ipaddress import ip_address
 from os.path import splitext
 from socket import gethostname
 from typing import Any
@@ -36,7 +34,7 @@ from pyswarm._base.env import system_entropy
 from pyswarm._core.docker_api.errors import answer_to, failure
 from pyswarm._core.docker_api.messages import Response, Streamed
 from pyswarm._core.docker_api.rendering import document
-from pyswarm._io.ioutil.addresses import HostPort, advertise_address, split
+from pyswarm._io.ioutil.addresses import HostPort, advertise_address, is_ip, is_loopback, split
 from pyswarm._io.ioutil.clock import SystemClock
 from pyswarm._io.ioutil.httpserver import HttpServer, Streaming
 from pyswarm._io.ioutil.listener import ListenAddress, SocketStream, accept_all, listening
@@ -113,11 +111,7 @@ class WebServer:
             name = urlsplit(f"//{host}").hostname or ""
         except ValueError:
             return False
-        try:
-            ip_address(name)
-        except ValueError:
-            return name in ("localhost", self._host)
-        return True
+        return is_ip(name) or name in ("localhost", self._host)
 
     async def _route(self, path: str, query: Mapping[str, Sequence[str]]) -> Response | Streaming:
         head, _, id = path.partition("/")
@@ -210,11 +204,6 @@ class WebOptions:
     """The paths of the PEM files with the certificate chain and its key. If None, a self-signed
     certificate is used."""
 
-    @property
-    def is_local(self) -> bool:
-        """Whether only this host can reach the dashboard."""
-        return ip_address(self.address.host).is_loopback
-
 
 def options(
     address: str, *, token: str | None = None, certificate: tuple[Any, Any] | None = None
@@ -226,10 +215,9 @@ def options(
     """
     try:
         host_port = split(address, DEFAULT_PORT)
-        host_port = attrs.evolve(
-            host_port, host="127.0.0.1" if host_port.host == "localhost" else host_port.host
-        )
-        is_local = ip_address(host_port.host).is_loopback
+        if host_port.host == "localhost":
+            host_port = attrs.evolve(host_port, host="127.0.0.1")
+        is_local = is_loopback(host_port)
     except (InvalidArgument, ValueError):
         raise InvalidArgument(
             f"cannot serve the dashboard at {address!r}",
@@ -243,11 +231,8 @@ def options(
         )
     files = None
     if certificate is not None:
-        cert, key = (
-            absolute_path(certificate[0], "the certificate"),
-            absolute_path(certificate[1], "the key"),
-        )
-        files = str(cert), str(key)
+        cert = absolute_path(certificate[0], "the certificate")
+        files = str(cert), str(absolute_path(certificate[1], "the key"))
     return WebOptions(address=host_port, token=token, certificate=files)
 
 
@@ -261,17 +246,20 @@ async def served(find: FindCluster, where: WebOptions) -> AsyncIterator[Dashboar
     host_port = where.address
     name = _public_host(host_port)
     context = None
-    if not where.is_local or where.certificate is not None:
+    if not is_loopback(host_port) or where.certificate is not None:
         context = server_context(where.certificate, name)
     web = WebServer(find, where.token, name)
     server = HttpServer(web.respond, HEADERS, clock=SystemClock().realtime)
+    serve: Callable[[SocketStream], Any] = server.serve
+    if context is not None:
+        serve = partial(TlsAcceptor(context, CONNECTIONS_MAX).serve, server.serve)
     async with (
         listening([ListenAddress(host=host_port.host, port=host_port.port)]) as (sock,),
         trio.open_nursery() as nursery,
     ):
         nursery.start_soon(web.feed.run)
         limit = trio.CapacityLimiter(CONNECTIONS_MAX)
-        nursery.start_soon(accept_all, sock, _connection_handler(server, context), limit)
+        nursery.start_soon(accept_all, sock, serve, limit)
         port = sock.getsockname()[1]
         scheme = "http" if context is None else "https"
         prefix = f"{where.token}/" if where.token else ""
@@ -286,12 +274,3 @@ def _public_host(host_port: HostPort) -> str:
         return advertise_address(None, host_port).host
     except InvalidArgument:
         return gethostname()  # the host has several addresses, or none
-
-
-def _connection_handler(
-    server: HttpServer, context: ssl.SSLContext | None
-) -> Callable[[SocketStream], Any]:
-    """Return the function that serves a connection, over TLS if there is a ``context``."""
-    if context is None:
-        return server.serve
-    return partial(TlsAcceptor(context, CONNECTIONS_MAX).serve, server.serve)

@@ -24,7 +24,7 @@ import trio
 
 from pyswarm._base.exports import exported_by
 from pyswarm._io.docker_client.ssh import dial_ssh, ssh_command
-from pyswarm._io.ioutil.paths import absolute_path, absolute_socket_path
+from pyswarm._io.ioutil.paths import absolute_path, absolute_socket_path, is_socket
 from pyswarm._io.ioutil.resolver import connect_any, resolve
 from pyswarm.errors import InvalidArgument, Unavailable
 
@@ -196,7 +196,8 @@ def find_engine(
             f"there is no docker context {name!r}", hint="list them with ``docker context ls``"
         )
     tried = list(_default_socket_paths(env))
-    existing = [path for path in tried if _is_socket(path)]
+    # The socket of root's Podman is in a directory that other users may not enter.
+    existing = [path for path in tried if is_socket(path)]
     accessible = [path for path in existing if os.access(path, os.R_OK | os.W_OK)]
     for path in (*accessible, *existing):
         return EngineAddress(f"unix://{path}")
@@ -248,15 +249,6 @@ def _read_json(path: Path) -> dict[str, object]:
     except (OSError, ValueError):
         return {}
     return document if isinstance(document, dict) else {}
-
-
-def _is_socket(path: Path) -> bool:
-    """Return whether ``path`` is a socket that this user can see. The socket of root's Podman is in
-    a directory that other users may not enter."""
-    try:
-        return path.is_socket()
-    except OSError:
-        return False
 
 
 def _default_socket_paths(env: Mapping[str, str]) -> Iterator[Path]:

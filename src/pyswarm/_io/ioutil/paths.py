@@ -68,12 +68,13 @@ def absolute_url(url: str | os.PathLike[str]) -> str | os.PathLike[str]:
         return Path(absolute_socket_path(url, "the socket"))
     text = trimmed(url) if isinstance(url, str) else ""
     path = text.removeprefix("unix://")
-    if not path or "://" in path or not ("/" in text or _is_socket(path)):
+    if not path or "://" in path or not ("/" in text or is_socket(path)):
         return url
     return text.removesuffix(path) + absolute_socket_path(path, "the socket")
 
 
-def _is_socket(path: str) -> bool:
+def is_socket(path: str | Path) -> bool:
+    """Return whether ``path`` is a socket that this user can see."""
     try:
         return Path(path).is_socket()
     except OSError:

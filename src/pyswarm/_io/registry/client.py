@@ -132,11 +132,6 @@ class RegistryClient:
         ``Unavailable`` (no answer in time) and ``InvalidArgument`` (``auth``).
         """
         credentials = Credentials.parse(auth)
-        with trio.move_on_after(self._timeout_s):
-            return await self._resolve(image, credentials)
-        raise Unavailable(f"{image.domain} did not answer within {self._timeout_s:g} s")
-
-    async def _resolve(self, image: ImageReference, credentials: Credentials) -> ResolvedImage:
         host = HUB_ADDRESS if image.domain == HUB else image.domain
         is_insecure = self._is_insecure(host)
         path = f"/v2/{image.path}/manifests/{image.digest or image.tagged.tag}"
@@ -149,10 +144,12 @@ class RegistryClient:
             with _with_url_in_errors("Head", url):
                 return await self._manifest(request, url)
 
-        result = await _over_tls_first(ask, host + path, is_insecure)
-        if isinstance(result, SwarmError):
-            raise result
-        return result
+        with trio.move_on_after(self._timeout_s):
+            result = await _over_tls_first(ask, host + path, is_insecure)
+            if isinstance(result, SwarmError):
+                raise result
+            return result
+        raise Unavailable(f"{image.domain} did not answer within {self._timeout_s:g} s")
 
     async def _manifest(self, request: _RegistryRequest, url: str) -> ResolvedImage | SwarmError:
         """Return the image at ``url``. The error for a bad answer is returned and not raised, since

@@ -19,8 +19,7 @@ from pyswarm._core.docker_api.container_view import container_details, show_endp
 from pyswarm._core.docker_api.errors import Refused
 from pyswarm._core.docker_api.filters import Filters, strict_bool
 from pyswarm._core.docker_api.local import Container
-from pyswarm._io.docker_client.engine import EngineClient, NoSuchObject, fields, items
-from pyswarm._runtime.node import RunningNode
+from pyswarm._io.docker_client.engine import NoSuchObject, fields, items
 from pyswarm.errors import SwarmError
 from pyswarm.executors.container.mutations import find
 from pyswarm.executors.container.namespaces import REPOSITORY
@@ -41,14 +40,9 @@ _PORTS = re.compile(r"(\d{1,5})(?:-(\d{1,5}))?(?:/(tcp|udp|sctp))?")
 class ContainerViews:
     """Rewrites the engine's answers about containers."""
 
-    def __init__(
-        self,
-        client: EngineClient,
-        node: Callable[[], RunningNode | None],
-        standalone: StandaloneContainers,
-    ) -> None:
-        self._client = client
-        self._node = node
+    def __init__(self, standalone: StandaloneContainers) -> None:
+        self._client = standalone.client
+        self._node = standalone.node
         self._standalone = standalone
         self._image_ports: dict[str, Sequence[str]] = {}
         self._owners: dict[str, str] = {}  # holder id → its container's id, for events

@@ -18,7 +18,6 @@ from pyswarm._api.docker_server.combined.containers import (
     row_filter,
     without_holder_image,
 )
-from pyswarm._api.docker_server.combined.records import ContainerRecords
 from pyswarm._api.docker_server.combined.standalone import StandaloneContainers
 from pyswarm._api.docker_server.combined.wiring import GATEWAY
 from pyswarm._core.docker_api.errors import Refused
@@ -99,10 +98,8 @@ class CombinedRoutes:
         self, client: EngineClient, node: Callable[[], RunningNode | None], state_dir: Path
     ) -> None:
         self._client = client
-        self.standalone: StandaloneContainers = StandaloneContainers(
-            client, node, ContainerRecords(state_dir)
-        )
-        self.views: ContainerViews = ContainerViews(client, node, self.standalone)
+        self.standalone: StandaloneContainers = StandaloneContainers(client, node, state_dir)
+        self.views: ContainerViews = ContainerViews(self.standalone)
 
     async def respond(self, call: Exchange) -> Response:
         """Answer a request. Raises the engine's refusals."""

@@ -12,6 +12,7 @@ import logging
 import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import aclosing, asynccontextmanager, suppress
+from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 from weakref import WeakValueDictionary
@@ -56,14 +57,11 @@ class StandaloneContainers:
     """The stand-alone containers of one engine that use overlay networks."""
 
     def __init__(
-        self,
-        client: EngineClient,
-        node: Callable[[], RunningNode | None],
-        records: ContainerRecords,
+        self, client: EngineClient, node: Callable[[], RunningNode | None], state_dir: Path
     ) -> None:
-        self._client = client
-        self._node = node
-        self.records: ContainerRecords = records
+        self.client = client
+        self.node = node
+        self.records: ContainerRecords = ContainerRecords(state_dir)
         self.wiring: Wiring = Wiring(client, node)
         self._locks: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()
         # Each container's state at its last reconciliation.
@@ -81,7 +79,7 @@ class StandaloneContainers:
         if mode not in ENGINE_MODES or (mode == "bridge" and requested):
             requested = {mode: None, **requested}
         is_shared = mode in ("host", "none") or ":" in mode
-        if is_shared or self._node() is None or requested.keys() <= {*ENGINE_MODES}:
+        if is_shared or self.node() is None or requested.keys() <= {*ENGINE_MODES}:
             return None
         record, warnings = ContainerRecord("", token=secrets.token_hex(12)), list[str]()
         has_overlay = False
@@ -109,7 +107,7 @@ class StandaloneContainers:
         try:
             # Podman requires the holder to exist when the container is created, and does not give
             # the container the holder's host name.
-            if self._client.is_podman:
+            if self.client.is_podman:
                 await self.wiring.create_holder(record, {}, {})
                 body["Hostname"] = record.config.get("Hostname", "")
             created = await create(body)
@@ -119,7 +117,7 @@ class StandaloneContainers:
         except SwarmError:
             self.records.all.pop(record.id, None)
             for container in filter(None, (record.id, record.holder)):
-                await delete(self._client, container)
+                await delete(self.client, container)
             raise
         return created
 
@@ -139,7 +137,7 @@ class StandaloneContainers:
             except SwarmError:
                 is_new = fields(details, "State").get("Status") not in RUNNING
                 if is_new and fields(details, "HostConfig").get("AutoRemove"):
-                    await delete(self._client, record.id)  # the client waits for this
+                    await delete(self.client, record.id)  # the client waits for this
                 raise
             yield
             if not record.holder:
@@ -214,7 +212,7 @@ class StandaloneContainers:
     async def _inspect(self, reference: str) -> Mapping[str, Any] | None:
         with suppress(NoSuchObject):
             if reference:
-                return fields(await self._client.ask("GET", f"/containers/{quote(reference)}/json"))
+                return fields(await self.client.ask("GET", f"/containers/{quote(reference)}/json"))
         return None
 
     # -- in the background
@@ -243,7 +241,7 @@ class StandaloneContainers:
     async def _listen(self) -> None:
         while True:
             with suppress(SwarmError):
-                events = engine_events(self._client, {"filters": json.dumps(EVENTS)})
+                events = engine_events(self.client, {"filters": json.dumps(EVENTS)})
                 async with aclosing(events):
                     async for event in events:
                         actor = fields(event, "Actor")
@@ -258,7 +256,7 @@ class StandaloneContainers:
 
     async def _reconcile_changed(self, is_chosen: Callable[[str, str], bool]) -> None:
         """Reconcile the chosen containers whose state or attachments have changed."""
-        node = self._node()
+        node = self.node()
         ids = [
             *dict.fromkeys([*self.records.all, *(node.attachments.containers() if node else ())])
         ]
@@ -266,8 +264,7 @@ class StandaloneContainers:
             return
         query = {"all": True, "filters": {"id": ids}}
         rows = {
-            row["Id"]: row
-            for row in items(await self._client.ask("GET", "/containers/json", query))
+            row["Id"]: row for row in items(await self.client.ask("GET", "/containers/json", query))
         }
         async with trio.open_nursery() as nursery:
             for container_id in ids:
@@ -277,7 +274,7 @@ class StandaloneContainers:
 
     async def _reconcile_if_changed(self, container_id: str, row: Mapping[str, Any]) -> None:
         def state() -> object:
-            node = self._node()
+            node = self.node()
             tasks = [task.id for task in node.attachments.of(container_id)] if node else None
             # The exit code changes when the engine fails to restart a container.
             code = row.get("State") == "exited" and str(row.get("Status")).partition(")")[0]
@@ -320,14 +317,14 @@ class StandaloneContainers:
         record = self.records.all.get(container_id) or ContainerRecord(container_id)
         details = await self._inspect(container_id)
         status = fields(details, "State").get("Status")
-        if self._client.is_podman and status in ("created", "initialized"):
+        if self.client.is_podman and status in ("created", "initialized"):
             return  # a client may have attached to it, and be about to start it
         if details is not None and status in RUNNING:
-            if self._node() is not None:
+            if self.node() is not None:
                 await self._set_up_networks(record, details)
         elif details is not None and _restart_failed_without_holder(record, details):
             await self._set_up_networks(record, details)
-            await self._client.ask("POST", f"/containers/{container_id}/start")
+            await self.client.ask("POST", f"/containers/{container_id}/start")
         else:
             await self.wiring.tear_down(record, is_removed=details is None)
         is_over = details is None or not (record.holder or record.endpoints)
