@@ -200,9 +200,10 @@ class EngineRelay:
         """Merge the events of the swarm and of the engine, each as soon as it is known."""
 
         async def swarm() -> None:
-            async for item in swarm_answer.items:
-                if data := swarm_answer.head.encode(item):
-                    await merged.put(data)
+            async with aclosing(swarm_answer.items) as commits:  # type: ignore[type-var]
+                async for commit in commits:
+                    if data := swarm_answer.head.encode(commit):
+                        await merged.put(data)
 
         async def engine() -> None:
             # The swarm's handler has validated the first value of each parameter, so use that.

@@ -1,0 +1,35 @@
+"""The answers that the relay merges from the swarm and from a container engine."""
+
+from __future__ import annotations
+
+from contextlib import aclosing, asynccontextmanager
+
+import trio
+import trio.testing
+
+from pyswarm._api.docker_server.relay import EngineRelay
+from pyswarm._api.docker_server.server import Engine
+from pyswarm._core.docker_api.host_operations import InitSwarm
+from unit._core.docker_api.test_recorded_errors import hosted
+
+
+class SilentEngine:
+    """An engine on which nothing happens."""
+
+    @asynccontextmanager
+    async def open(self, method, path, query):
+        yield await trio.sleep_forever()
+
+
+async def test_a_closed_stream_of_events_ends_its_watch_of_the_store(tmp_path):
+    async with hosted(tmp_path) as host:
+        await host.init(InitSwarm(listen_addr="0.0.0.0:2377"))
+        watches = host.member().node.store._history._watches
+        before = len(watches)
+        relay = EngineRelay(SilentEngine(), Engine(host).respond, combined=None)
+        answer = await relay.respond("GET", "/events?since=1", {}, b"")
+        async with aclosing(answer.items) as events:
+            await anext(events)
+            assert len(watches) == before + 1
+        await trio.testing.wait_all_tasks_blocked()
+        assert len(watches) == before
