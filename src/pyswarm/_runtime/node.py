@@ -717,8 +717,7 @@ class RunningNode:
                     bridge.attachments = self.attachments
                     if self.mesh.is_on:
                         bridge.host_ports, bridge.drain = HostPorts(), self.mesh.drain
-                        bridge.make_way, bridge.open_ports = self.mesh.make_way, self.mesh.open_for
-                        bridge.publish, bridge.withdraw = self.mesh.publish, self.mesh.withdraw
+                        bridge.mesh = self.mesh
                         bridge.health.expected_address = self.mesh.expected_address
                     await self._hand_over_tasks(executor, is_lasting=self.disk.is_persistent)
                     bridge.adopt()

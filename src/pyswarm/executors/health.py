@@ -135,11 +135,7 @@ class HealthWatch:
         check = self._check_of(task)
         if check is None:
             return None
-        health = self._health.get(task.id)
-        if health is None:
-            health = Health(check, trio.current_time(), healthy=healthy)
-            self._health[task.id] = health
-        return health
+        return self._health.setdefault(task.id, Health(check, trio.current_time(), healthy=healthy))
 
     async def _probe_until_decided(
         self, task_id: str, health: Health, report: Callable[[str], None]

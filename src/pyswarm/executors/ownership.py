@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, Self
 
 from pyswarm._core.agent.abilities import TellsWhetherClosed
+from pyswarm._io.ioutil.recreatable import Recreatable
 from pyswarm.errors import InvalidArgument
 
 _HINT = "each node needs an executor of its own"
@@ -18,6 +19,26 @@ _HINT = "each node needs an executor of its own"
 _in_use: list[Any] = []
 """The executors in use, one for each node in this process. They are compared by identity, since an
 executor need not be hashable."""
+
+
+class ClosableExecutor(Recreatable):
+    """The base class of the built-in executors."""
+
+    _closed = False
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the executor was closed, with its node."""
+        return self._closed
+
+    async def aclose(self) -> None:
+        raise NotImplementedError
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.aclose()
 
 
 def check_unused(executor: Any) -> None:

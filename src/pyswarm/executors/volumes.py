@@ -13,7 +13,7 @@ import json
 import os
 import re
 import stat
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -117,16 +117,13 @@ class Volumes:
             directory.chmod(0o711 if info.st_mode & stat.S_IXGRP else 0o710)
 
     @staticmethod
-    def below(volume: Volume, subpath: str) -> Path:
-        """Return a directory in a volume, never outside of it. Raises :class:`TaskRejected`."""
+    def check_subpath(volume: Volume, subpath: str) -> None:
+        """Raise :class:`TaskRejected` unless the path exists, and lies inside the volume."""
         data = Path(volume.path)
-        if not subpath:
-            return data
         path = (data / subpath.lstrip("/")).resolve()
         if not path.is_relative_to(data.resolve()) or not path.exists():
             where = f"cannot access path {subpath} in volume {volume.name}"
             raise TaskRejected(f"{where}: no such directory")
-        return path
 
     def all(self) -> list[Volume]:
         """Return all volumes by name."""
@@ -152,7 +149,7 @@ class Volumes:
 
     def _read_metadata(self, name: str) -> dict[str, Any]:
         try:
-            metadata: Any = json.loads(
+            metadata: dict[str, Any] = json.loads(
                 (self._root / name / "volume.json").read_text(encoding="utf-8")
             )
         except (OSError, ValueError):
@@ -161,8 +158,7 @@ class Volumes:
             raise FailedPrecondition(
                 f"volume {name} has an unsupported format: {metadata.get('format')}"
             )
-        found: dict[str, Any] = metadata
-        return found
+        return metadata
 
     def remove(self, name: str, in_use: Iterable[str] = ()) -> None:
         """Remove a volume. Raises ``NotFound``, and ``FailedPrecondition`` while a task uses it."""
@@ -190,15 +186,8 @@ class Volumes:
                 hint=f"look for mounts and files of other users in {self._root / name}",
             )
 
-    def remove_anonymous(self, task_id: str) -> None:
-        """Remove the volumes that a task's unnamed mounts created."""
-        self._remove_anonymous(lambda owner: owner == task_id)
-
-    def remove_all_anonymous(self, running: Container[str] = ()) -> None:
-        """Remove the unnamed volumes of every task that is not among ``running``."""
-        self._remove_anonymous(lambda owner: owner not in running)
-
-    def _remove_anonymous(self, is_owner_selected: Callable[[str], bool]) -> None:
+    def remove_anonymous(self, is_owner_selected: Callable[[str], bool]) -> None:
+        """Remove the volumes that unnamed mounts created, for the tasks whose ids are selected."""
         for path in self._root.iterdir() if self._root.is_dir() else ():
             match = _ANONYMOUS.fullmatch(path.name)
             if match and is_owner_selected(match[1]):

@@ -25,10 +25,9 @@ from pyswarm._core.agent.health import (
 )
 from pyswarm._io.docker_client.engine import EngineClient, fields, items
 from pyswarm.errors import SwarmError, Unavailable
+from pyswarm.model.resources import NANO
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
-
-NANO = 1_000_000_000
 
 POLL_S = 2.0  # the interval between two polls of a starting container
 

@@ -20,11 +20,10 @@ from pyswarm.errors import InvalidArgument
 from pyswarm.executors.container.pulls import Pulls
 from pyswarm.model.engine import Image
 from pyswarm.model.images import ImageReference
+from pyswarm.model.resources import NANO
 from pyswarm.model.specs import Healthcheck
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
-
-NANO = 1_000_000_000
 
 LOCAL_REGISTRY = "localhost"
 

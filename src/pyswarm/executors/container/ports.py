@@ -21,11 +21,6 @@ from pyswarm.model.states import Protocol, PublishMode
 LOOPBACK = "127.0.0.1"
 
 
-def port_key(port: PortConfig) -> str:
-    """Return a container's port as engines write it: ``80/tcp``."""
-    return f"{port.target_port}/{port.protocol}"
-
-
 def port_variables(task: TaskContext, *, is_on_host: bool) -> dict[str, str]:
     """Return the variables that tell a container to listen on its target ports, unless the service
     sets them. In the host's network, nothing forwards a port in ``host`` mode, so its variable
@@ -48,7 +43,7 @@ def bindings(task: TaskContext) -> dict[str, list[dict[str, str]]]:
             binding = {"HostIp": LOOPBACK, "HostPort": ""}
         else:
             binding = {"HostPort": str(port.published_port or "")}
-        by_port.setdefault(port_key(port), []).append(binding)
+        by_port.setdefault(f"{port.target_port}/{port.protocol}", []).append(binding)
     return by_port
 
 

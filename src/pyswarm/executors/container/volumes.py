@@ -1,4 +1,4 @@
-"""Manages the volumes of an engine, and prepares them for containers."""
+"""Reads the volumes of an engine, and prepares them for containers."""
 
 from __future__ import annotations
 
@@ -10,20 +10,12 @@ import tarfile
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any
-from urllib.parse import quote
 
 import trio
 
 from pyswarm._core.agent import TaskRejected
-from pyswarm._io.docker_client.engine import (
-    EngineClient,
-    EngineRefusal,
-    NoSuchObject,
-    fields,
-    items,
-)
+from pyswarm._io.docker_client.engine import EngineClient, NoSuchObject, fields, items
 from pyswarm._io.docker_client.output import seconds
-from pyswarm.errors import FailedPrecondition, NotFound
 from pyswarm.executors.credentials import User
 from pyswarm.executors.volumes import Volumes
 from pyswarm.model.engine import Volume
@@ -31,40 +23,6 @@ from pyswarm.model.specs import ContainerSpec, Mount
 from pyswarm.model.states import MountType
 
 _GENERATED_NAME = re.compile("[0-9a-f]{64}")
-
-
-class EngineVolumes:
-    """All volumes of the engine, including those of containers that are not tasks."""
-
-    def __init__(self, client: EngineClient) -> None:
-        self._client = client
-
-    async def list(self) -> list[Volume]:
-        """Return the volumes by name."""
-        response = await self._client.ask("GET", "/volumes")
-        volumes = map(volume_of, items(fields(response).get("Volumes")))
-        return sorted(volumes, key=lambda volume: volume.name)
-
-    async def create(
-        self, name: str, labels: Mapping[str, str], options: Mapping[str, str]
-    ) -> None:
-        """Create a volume. Raises :class:`TaskRejected`."""
-        body = {"Name": name, "Labels": dict(labels), "DriverOpts": dict(options)}
-        try:
-            await self._client.ask("POST", "/volumes/create", None, body)
-        except EngineRefusal as refusal:
-            raise TaskRejected(refusal.message) from None
-
-    async def remove(self, name: str) -> None:
-        """Remove a volume. Raises ``NotFound``, and ``FailedPrecondition`` while it is in use."""
-        path = f"/volumes/{quote(name, safe='')}"
-        try:
-            await self._client.ask("GET", path)  # Podman would take the name as a prefix
-            await self._client.ask("DELETE", path)
-        except NoSuchObject as refusal:
-            raise NotFound(refusal.message) from None
-        except EngineRefusal as refusal:
-            raise FailedPrecondition(refusal.message) from None
 
 
 def volume_of(row: Mapping[str, Any]) -> Volume:

@@ -100,9 +100,8 @@ class EngineWatch:
             notifier.set()
 
     def _notify_all(self) -> None:
-        for notifiers in self._notifiers.values():
-            for notifier in notifiers:
-                notifier.set()
+        for container_id in self._notifiers:
+            self.notify(container_id)
 
     async def _run(self, scope: trio.CancelScope) -> None:
         pauses = backoffs(RETRY_FIRST_S, RETRY_MAX_S)

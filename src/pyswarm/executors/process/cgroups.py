@@ -147,12 +147,9 @@ class Cgroups:
     def _memory_limit_files(self, memory: int, wanted: ResourceRequirements) -> dict[str, str]:
         """Return the memory limits. Docker's default for swap: as much as memory."""
         swap = memory if wanted.swap_bytes is None else wanted.swap_bytes
-        files: dict[str, str] = {}
         if self.version == 2:
-            files["memory.max"] = str(memory)
-            files["?memory.swap.max"] = "max" if swap < 0 else str(swap)
-            return files
-        files["memory.limit_in_bytes"] = str(memory)
+            return {"memory.max": str(memory), "?memory.swap.max": "max" if swap < 0 else str(swap)}
+        files = {"memory.limit_in_bytes": str(memory)}
         files["?memory.memsw.limit_in_bytes"] = "-1" if swap < 0 else str(memory + swap)
         if wanted.memory_swappiness is not None and wanted.memory_swappiness >= 0:
             files["?memory.swappiness"] = str(wanted.memory_swappiness)

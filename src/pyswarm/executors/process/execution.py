@@ -87,9 +87,8 @@ class Execution:
         self._stdin = -1
         self._outputs: dict[str, int] = {}
         self._bytes_after_exit = AFTER_EXIT_BYTES_MAX
-        self._child_fds: list[int] = []
         self._socket, theirs = fork.socket_pair()
-        self._child_fds.append(theirs.detach())
+        self._child_fds = [theirs.detach()]
         try:
             if command.tty:
                 self._open_terminal(command)

@@ -77,12 +77,9 @@ def allow(ruleset: int, path: str, access: int) -> None:
     except OSError:
         return  # it was removed meanwhile, or is out of this user's reach
     if not stat.S_ISLNK(os.fstat(fd).st_mode):  # the rule for a link's target applies
-        check_result(libc.syscall(SYS_ADD_RULE, ruleset, RULE_PATH_BENEATH, rule(access, fd), 0))
+        rule = struct.pack("=Qi", access, fd)
+        check_result(libc.syscall(SYS_ADD_RULE, ruleset, RULE_PATH_BENEATH, rule, 0))
     os.close(fd)
-
-
-def rule(access: int, fd: int) -> bytes:
-    return struct.pack("=Qi", access, fd)
 
 
 def create(access: int, scopes: int) -> int:

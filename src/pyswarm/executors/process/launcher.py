@@ -144,10 +144,7 @@ class Launcher:
     async def start(
         self, frame: bytes, mount_fds: Sequence[int] = ()
     ) -> tuple[ZygoteClient, int, socket.socket]:
-        """Start a supervisor; return its zygote, its process id, and our end of its socket.
-
-        ``mount_fds`` are descriptors of mounts for its task.
-        """
+        """Start a supervisor as :meth:`ZygoteClient.start` does, and also return its zygote."""
         return await self.thread.run(self._start, frame, mount_fds)
 
     def keep(self, zygote: ZygoteClient, pid: int, connection: socket.socket) -> bool:

@@ -34,7 +34,7 @@ from pyswarm.executors.process.volume_mounts import VolumeMount
 from pyswarm.executors.volume_options import needs_mount
 from pyswarm.executors.volumes import Volumes, anonymous_name
 from pyswarm.model.parse import tmpfs_options
-from pyswarm.model.specs import ContainerSpec, DNSConfig, Mount, VolumeOptions
+from pyswarm.model.specs import BindOptions, ContainerSpec, DNSConfig, Mount, VolumeOptions
 from pyswarm.model.states import MountType
 
 WORK = "/run/pyswarm/work"
@@ -161,8 +161,8 @@ def _volume_mounts(mounts: list[PlannedMount], volumes: Volumes) -> tuple[Volume
         if needs_mount(volume.options):
             mount["given"] = len(uses)
             uses.append(VolumeMount(volume.name, volume.path, volume.options, subpath))
-        else:
-            volumes.below(volume, subpath)
+        elif subpath:
+            volumes.check_subpath(volume, subpath)
     if len(uses) > MOUNTED_MAX:
         raise TaskRejected(f"a task can have {MOUNTED_MAX} volumes with something mounted there")
     return tuple(uses)
@@ -258,16 +258,14 @@ def _error_prefix(mount: Mount) -> str:
 
 
 def _bind_options(mount: Mount) -> PlannedMount:
-    options, problem = mount.bind, _error_prefix(mount)
-    follows = options.propagation if options is not None else ""
+    options, problem = mount.bind or BindOptions(), _error_prefix(mount)
+    follows = options.propagation
     if follows not in (*PRIVATE_PROPAGATIONS, *FOLLOWING_PROPAGATIONS):
         raise TaskRejected(f"{problem}: invalid propagation mode: {follows}")
     if not os.path.exists(mount.source):
-        if options is None or not options.create_mountpoint:
+        if not options.create_mountpoint:
             raise TaskRejected(f"{problem}: bind source path does not exist: {mount.source}")
         make_directory(Path(mount.source), 0o755)
-    if options is None:
-        return {}
     recursive = "must" if options.read_only_force_recursive else "try"
     if options.read_only_non_recursive:
         recursive = ""

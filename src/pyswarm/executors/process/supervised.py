@@ -11,7 +11,7 @@ import re
 import signal
 import socket
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 
 import attrs
@@ -70,9 +70,9 @@ class Launch:
     argv: tuple[str, ...]
     env: Mapping[str, str] = attrs.field(repr=False)
     directory: str
-    log_dir: str
-    log_size_max: int
-    log_files_max: int
+    log_dir: str = ""
+    log_size_max: int = 0
+    log_files_max: int = 0
     secrets_dir: str = ""
     uid: int = -1
     gid: int = -1
@@ -141,13 +141,13 @@ class Launch:
         return encode_frame(fields)
 
 
+@attrs.define(eq=False)
 class _Probe:
     """A health check in progress. It counts as failed until the supervisor reports a result."""
 
-    def __init__(self) -> None:
-        self.answered = trio.Event()
-        self.code = 1
-        self.output = ""
+    answered: trio.Event = attrs.field(factory=trio.Event)
+    code: int = 1
+    output: str = ""
 
 
 class SupervisedTask:
@@ -162,7 +162,10 @@ class SupervisedTask:
         line: socket.socket,
         on_end: Callable[[], object] = lambda: None,
     ) -> None:
-        """Begin to read from the supervisor ``pid``. An adopted supervisor has no ``zygote``."""
+        """Begin to read from the supervisor ``pid``. An adopted supervisor has no ``zygote``.
+        ``on_end`` is called when no process of the task is left."""
+        self._launch = launch
+        self._launcher = launcher
         self._outlives_node = zygote is None or bool(launch.live_dir)
         self._is_detached = self._is_idle = False
         self._on_end = on_end
@@ -181,27 +184,7 @@ class SupervisedTask:
         self.probe_output: str = ""  # the end of what the last health check printed
         self._executions: dict[int, Execution] = {}
         self._execution_count = 0
-        self._program = launch.argv[0]
-        self._check = "".join(launch.check[:1])
-        self._token = f"{TASK_TOKEN_VARIABLE}={launch.env.get(TASK_TOKEN_VARIABLE)}"
-        trio.lowlevel.spawn_system_task(self._read, launcher, launch.directory)
-
-    @classmethod
-    async def launch(
-        cls,
-        launch: Launch,
-        launcher: Launcher,
-        mount_fds: Sequence[int] = (),
-        on_end: Callable[[], object] = lambda: None,
-    ) -> SupervisedTask:
-        """Start a supervisor. :meth:`wait_started` reports the outcome.
-
-        ``mount_fds`` are the descriptors of the plan's mounts. ``on_end`` is called when no process
-        of the task is left.
-        """
-        with exhaustion_is_temporary():
-            zygote, pid, connection = await launcher.start(launch.frame(), mount_fds)
-        return cls(launch, launcher, zygote, pid, connection, on_end)
+        trio.lowlevel.spawn_system_task(self._read)
 
     @classmethod
     def adopt(
@@ -209,7 +192,7 @@ class SupervisedTask:
     ) -> SupervisedTask:
         """Continue with the supervisor of a task that an earlier node started."""
         supervised = cls(launch, launcher, None, supervisor_pid, line)
-        supervised._on_message(["pid", str(pid)], launch.directory)
+        supervised._on_message(["pid", str(pid)])
         return supervised
 
     @classmethod
@@ -299,13 +282,13 @@ class SupervisedTask:
         with suppress(OSError):
             self._socket.shutdown(socket.SHUT_WR)
 
-    async def kill_supervisor(self, launcher: Launcher) -> None:
+    async def kill_supervisor(self) -> None:
         """Kill a supervisor that does not answer, as a last resort."""
         if self._outlives_node and self._socket.fileno() >= 0:  # its zygote may be gone
             with suppress(ProcessLookupError):
                 os.kill(self.supervisor_pid, signal.SIGKILL)
         elif self._zygote is not None:
-            await launcher.thread.run(self._zygote.kill, self.supervisor_pid)
+            await self._launcher.thread.run(self._zygote.kill, self.supervisor_pid)
 
     async def detach(self) -> None:
         """Disconnect from a supervisor that outlives its node, and leave the task running."""
@@ -334,21 +317,21 @@ class SupervisedTask:
         with suppress(OSError):
             self._socket.send(line.encode())
 
-    async def _read(self, launcher: Launcher, directory: str) -> None:
+    async def _read(self) -> None:
         """Read the supervisor's messages to the end; then ensure that no process is left."""
         rest = b""
         try:
             while not self._is_idle and (chunk := await self._stream.receive_some(4096)):
                 *lines, rest = (rest + chunk).split(b"\n")
                 for line in lines:
-                    self._on_message(line.decode().split(), directory)
+                    self._on_message(line.decode().split())
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             pass
         except trio.Cancelled:  # the loop ends, although the executor was not closed
             self._is_detached = self._outlives_node
             raise
         finally:
-            pid, zygote = self.supervisor_pid, self._zygote
+            launcher, pid, zygote = self._launcher, self.supervisor_pid, self._zygote
             if self._is_idle and zygote is not None and launcher.keep(zygote, pid, self._socket):
                 self.supervisor_pid, self._zygote = NO_PROCESS, None
             else:
@@ -358,20 +341,19 @@ class SupervisedTask:
                     await launcher.thread.run(self._reap_supervisor)
             self._finish()
 
-    def _on_message(self, words: list[str], directory: str) -> None:
+    def _on_message(self, words: list[str]) -> None:
         match words:
             case ["pid", pid]:
                 self.pid = int(pid)
                 self._started.set()
             case ["error", step, number, *rest]:
-                why = " ".join(rest)
-                self._error = start_error(step, int(number), self._program, directory, why)
+                self._error = start_error(self._launch, step, int(number), " ".join(rest))
                 self._started.set()
             case ["probed", number, code, *output]:
                 if (probe := self._probes.get(int(number))) is not None:
                     probe.code = int(code)
                     text = bytes.fromhex("".join(output)).decode(errors="replace")
-                    probe.output = probe_output_text(probe.code, text, self._check, directory)
+                    probe.output = probe_output_text(self._launch, probe.code, text)
                     probe.answered.set()
             case ["executing", number, pid]:
                 self._executions[int(number)].forked(int(pid))
@@ -391,7 +373,8 @@ class SupervisedTask:
         if was_killed and self._zygote is not None:
             self._zygote.kill(self.supervisor_pid)
         if was_killed or sys.platform != "linux":
-            kill_rest(self.supervisor_pid, self._token)
+            token = self._launch.env.get(TASK_TOKEN_VARIABLE)
+            kill_rest(self.supervisor_pid, f"{TASK_TOKEN_VARIABLE}={token}")
         if self._zygote is not None:
             self._zygote.reap(self.supervisor_pid)
 
@@ -410,21 +393,20 @@ class SupervisedTask:
             self._executions.popitem()[1].ended(KILLED_CODE)
 
 
-def start_error(
-    step: str, number: int, program: str, directory: str, detail: str = ""
-) -> TaskFailed:
+def start_error(launch: Launch, step: str, number: int, detail: str) -> TaskFailed:
     """Return the error of a task that could not start, with Docker's messages and exit codes."""
     code = DID_NOT_START
     if step == "exec":
         code = NOT_FOUND if number == errno.ENOENT else CANNOT_RUN
-    reason = describe_step_error(step, number, program, directory, detail)
+    reason = describe_step_error(step, number, launch.argv[0], launch.directory, detail)
     return TaskFailed(f"starting container failed: {reason}", exit_code=code)
 
 
-def probe_output_text(code: int, output: str, program: str, directory: str) -> str:
+def probe_output_text(launch: Launch, code: int, output: str) -> str:
     """Return what a health check printed, or why it could not start."""
     if code == NOT_FOUND and (match := UNSTARTED.fullmatch(output)):
-        return describe_step_error(match[1], int(match[2]), program, directory, match[3])
+        program = "".join(launch.check[:1])
+        return describe_step_error(match[1], int(match[2]), program, launch.directory, match[3])
     return output
 
 

@@ -172,7 +172,7 @@ def _running_task(connection: socket.socket, greeting: list[str]) -> RunningTask
     )
     context = task_context(decode_trusted(Task, record["task"]), hostname=record["hostname"])
     context = attrs.evolve(context, env=record["env"])
-    launch = Launch(**record["launch"], log_dir="", log_size_max=0, log_files_max=0)
+    launch = Launch(**record["launch"])
     task = ProcessTask(context, launch, record["stop_signal"], tuple(record["volumes"]))
     task.ports = tuple(decode_trusted(PortConfig, port) for port in record["ports"])
     network, user = (
@@ -187,12 +187,6 @@ def _running_task(connection: socket.socket, greeting: list[str]) -> RunningTask
 def _ended_task(task_id: str, summary: Mapping[str, str]) -> ProcessTask:
     """Return a task that has ended. Its spec was lost with its supervisor, and is not needed."""
     context = task_context(Task(task_id, "", TaskSpec(ContainerSpec("host"))), hostname="")
-    launch = Launch(
-        (summary["program"],),
-        {TASK_TOKEN_VARIABLE: summary["mark"]},
-        summary["directory"],
-        "",
-        0,
-        0,
-    )
+    env = {TASK_TOKEN_VARIABLE: summary["mark"]}
+    launch = Launch((summary["program"],), env, summary["directory"])
     return ProcessTask(context, launch, 0)

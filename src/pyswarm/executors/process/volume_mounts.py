@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 
 import attrs
 
@@ -46,7 +46,7 @@ class VolumeMount:
     subpath: str = ""
 
 
-class _SharedMount:
+class SharedMount:
     """One mount, and the thread whose mount namespace holds it."""
 
     def __init__(self) -> None:
@@ -86,15 +86,17 @@ def _clone_mount(use: VolumeMount) -> int:
 
 
 class MountLease:
-    """Descriptors of one task's mounts, kept at least until they are released."""
+    """Descriptors of one task's mounts, kept at least until they are released. ``live`` has the
+    mounts of all tasks of the executor."""
 
-    def __init__(self, live: dict[str, _SharedMount]) -> None:
+    def __init__(self, live: dict[str, SharedMount]) -> None:
         self._live = live
-        self._held: list[tuple[str, _SharedMount]] = []
+        self._held: list[tuple[str, SharedMount]] = []
         self.descriptors: list[int] = []
 
     async def add(self, use: VolumeMount) -> None:
-        shared = self._live.setdefault(use.name, _SharedMount())
+        """Mount a volume, unless another task has done so. Raises :class:`TaskFailed`."""
+        shared = self._live.setdefault(use.name, SharedMount())
         shared.users += 1
         self._held.append((use.name, shared))
         self.descriptors.append(await shared.copy(use))
@@ -112,25 +114,6 @@ class MountLease:
             if not shared.users:
                 del self._live[name]
                 shared.end()
-
-
-class VolumeMounts:
-    """The mounts of one executor."""
-
-    def __init__(self) -> None:
-        self._live: dict[str, _SharedMount] = {}
-
-    async def hold(self, uses: Sequence[VolumeMount]) -> MountLease:
-        """Mount what a starting task needs. Raises :class:`TaskFailed`."""
-        lease = MountLease(self._live)
-        try:
-            for use in uses:
-                await lease.add(use)
-        except BaseException:
-            lease.close()
-            lease.release()
-            raise
-        return lease
 
 
 def mount(use: VolumeMount) -> None:
