@@ -125,7 +125,7 @@ def hosts(*given: list[Rule], keys: tuple[str, ...] = ("", "")) -> Iterator[tupl
             stack.callback(lambda t=thread, k=kernel: t.submit(k.close).result())
             thread.submit(kernel.apply, [], given[own]).result()
             for address in (TASKS[own], NEAR)[: 2 - own]:
-                plug = kernel.plug_of("net", "eth0", mac_of(address), (f"{address}/16",))
+                plug = kernel.plug_of("net", mac_of(address), (f"{address}/16",))
                 made = thread.submit(kernel.plug, [plug], (), None, has_default_route=True).result()
                 tasks[address] = made[0]
             kernels.append((thread, kernel))

@@ -223,7 +223,7 @@ MODULES = {
     "runtime.local": "_api.docker_server.local",
     "runtime.mesh": "_io.dataplane.mesh",
     "runtime.mesh.datagrams": "_io.dataplane.mesh.udp_proxy",
-    "runtime.mesh.doorways": "_io.dataplane.mesh.loopback_proxy",
+    "runtime.mesh.doorways": "_core.network.loopback_rules",
     "runtime.mesh.gate": "_io.dataplane.mesh.tcp_proxy",
     "runtime.node_options": "_api.sdk.node_options",
     "runtime.observe": "_io.ioutil.observe",

@@ -4,18 +4,22 @@ Tasks that share their host's network connect to loopback addresses
 (:mod:`pyswarm._core.network.loopback`). The node listens at the loopback address of each service's
 virtual IP, on every port that a task of the service uses. It also listens at the loopback address
 of each task on another node. A task of this node listens at its loopback address itself.
+
+Such a listener prevents programs of this host from binding the same port at the wildcard address.
+So if a service is known to bind the wildcard address, the listeners at its ports are closed briefly
+while one of its tasks starts, which lets the task bind first.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 import attrs
 
 from pyswarm._core.network.forwarding import Forward, Port, Target
 from pyswarm._core.network.loopback import loopback_of
 from pyswarm._core.network.topology import NetworksView, NetworkView, Subject
-from pyswarm.model.session import NetworkMember
+from pyswarm.model.session import WIDE, NetworkMember
 from pyswarm.model.specs import PortConfig
 from pyswarm.model.states import PublishMode
 
@@ -26,6 +30,43 @@ class LoopbackListener:
 
     address: str
     port: Port
+
+
+class LoopbackRules:
+    """The listeners in force for ``view``."""
+
+    def __init__(self, view: NetworksView) -> None:
+        self._view = view
+        self._rules: dict[Subject, dict[LoopbackListener, Forward]] = {}
+        self.wildcard_ports: dict[str, set[Port]] = {}
+        """Service → the ports at which its programs listen at all addresses."""
+
+    def update(
+        self, node_id: str, touched: Iterable[Subject], zone: str
+    ) -> Iterator[tuple[LoopbackListener, Forward | None]]:
+        """Yield the listeners that change with these subjects, each with its new rule, or with None
+        if it is to be closed. For ``zone`` see :func:`listener_rules`."""
+        for subject, new in listener_rules(self._view, node_id, touched, zone).items():
+            old = self._rules.pop(subject, {})
+            if new:
+                self._rules[subject] = new
+            yield from ((listener, None) for listener in old if listener not in new)
+            for listener, forward in new.items():
+                if old.get(listener) != forward:
+                    yield listener, forward
+            self._update_wildcard_ports(subject)
+
+    def _update_wildcard_ports(self, subject: Subject) -> None:
+        network_id, kind, id = subject
+        network = self._view.networks.get(network_id)
+        if kind == "service" and (network is None or id not in network.services):
+            self.wildcard_ports.pop(id, None)
+        elif kind == "member" and network is not None and id in network.members:
+            member = network.members[id]
+            for port in member.ports:
+                if port.name == WIDE:
+                    ports = self.wildcard_ports.setdefault(member.service_id, set())
+                    ports.add(Port(str(port.protocol), port.target_port))
 
 
 def listener_rules(
@@ -60,11 +101,9 @@ def _listeners(
         listeners = _rules(
             view, member.addresses[0], member.name, [member], forwarded_only=listens_itself
         )
-        return (
-            listeners
-            if is_here
-            else listeners | _namespace_listeners(listeners, member.addresses[0], zone)
-        )
+        if is_here:
+            return listeners
+        return listeners | _namespace_listeners(listeners, member.addresses[0], zone)
     return {}
 
 

@@ -212,17 +212,13 @@ def _rules(view: NetworkView, node_id: str, subject: Subject) -> Iterable[Rule]:
         tasks = [task for task in view.tasks_of(id) if task.host]
         ready = view.reached([task for task in tasks if task.takes_traffic])
         serving = {task.id: None for task in ready}
-        addresses_by_serving: dict[bool, list[str]] = {True: [], False: []}
+        targets: list[str] = []
+        leaving: list[str] = []
         for task in tasks:
             of_family = [address for address in task.addresses if (":" in address) is is_v6]
-            addresses_by_serving[task.id in serving] += of_family
+            (targets if task.id in serving else leaving).extend(of_family)
         yield OwnAddress(network_id, f"{service.address}/{128 if is_v6 else 32}")
-        yield LoadBalancingRule(
-            network_id,
-            service.address,
-            tuple(addresses_by_serving[True]),
-            tuple(addresses_by_serving[False]),
-        )
+        yield LoadBalancingRule(network_id, service.address, tuple(targets), tuple(leaving))
 
 
 def _segment(view: NetworkView, local_member: NetworkMember) -> Iterable[Rule]:

@@ -13,25 +13,20 @@ SIGNATURE = b"\r\n\r\n\0\r\nQUIT\n"
 _PROXY = 0x21  # version 2, command PROXY
 _STREAM, _DATAGRAM = 1, 2
 _INET, _INET6 = 1, 2
+_MAPPED = bytes(10) + b"\xff\xff"  # the prefix of an IPv4 address in IPv6
 
 Address = tuple[str, int]
 
 
 def proxy_header(client: Address, server: Address, *, datagram: bool = False) -> bytes:
     """Return the header for a connection from ``client`` to the published port at ``server``."""
-    source, destination = ip_address(client[0]), ip_address(server[0])
-    plain = [getattr(address, "ipv4_mapped", None) for address in (source, destination)]
-    if plain[0] is not None and plain[1] is not None:  # IPv4 clients of a dual-stack socket
-        source, destination = plain[0], plain[1]
-    family = _INET if source.version == 4 and destination.version == 4 else _INET6
-    packed = [_packed(address, family) for address in (source, destination)]
-    body = b"".join(packed) + struct.pack(">HH", client[1], server[1])
+    source, destination = ip_address(client[0]).packed, ip_address(server[0]).packed
+    # IPv4 clients of a dual-stack socket
+    if source.startswith(_MAPPED) and destination.startswith(_MAPPED):
+        source, destination = source[-4:], destination[-4:]
+    elif len(source) != len(destination):
+        source, destination = (_MAPPED + source)[-16:], (_MAPPED + destination)[-16:]
+    family = _INET if len(source) == 4 else _INET6
+    body = source + destination + struct.pack(">HH", client[1], server[1])
     kind = family << 4 | (_DATAGRAM if datagram else _STREAM)
     return SIGNATURE + struct.pack(">BBH", _PROXY, kind, len(body)) + body
-
-
-def _packed(address: object, family: int) -> bytes:
-    packed: bytes = address.packed  # type: ignore[attr-defined]
-    if family == _INET6 and len(packed) == 4:
-        return bytes(10) + b"\xff\xff" + packed
-    return packed

@@ -146,8 +146,7 @@ class NetworksView:
             yield from [(id, "service", service) for service in network_view.services]
 
     def _forget(self, network_id: str) -> list[Subject]:
-        old = self.networks.get(network_id)
-        if old is None:
+        if network_id not in self.networks:
             return []
         subjects = [subject for subject in self.subjects() if subject[0] == network_id]
         del self.networks[network_id]

@@ -1,12 +1,6 @@
-"""Service discovery for the tasks of this host, through these environment variables:
-
-======================= ============================================================================
-``PYSWARM_DNS``          ``address:port`` of a DNS server for this task alone, at the task's own
-                         loopback address; at port 53 where the node may open it
-``PYSWARM_HOSTS``        a file like ``/etc/hosts``, which follows every change
-``PYSWARM_HOST_DB``      the address of the service ``db``, for each service with a virtual IP that
-                         existed when the task was created; valid as long as the service exists
-======================= ============================================================================
+"""Service discovery for the tasks of this host, through the variables that
+``docs/reference/networks.md`` lists. Each task has a DNS server at its own loopback address, at
+port 53 where the node may open it.
 
 A task with a mount namespace also finds the DNS server and the hosts file in ``/etc/resolv.conf``
 and ``/etc/hosts``. Tasks on the same networks share one hosts file, so the cost of a change does
@@ -240,8 +234,8 @@ class _TaskEntry:
 
     task: TaskContext
     asker: Asker
-    env: dict[str, str] = attrs.field(factory=dict)
-    reports_ports: bool = False
+    env: dict[str, str]
+    reports_ports: bool
     serving: trio.CancelScope = attrs.field(factory=trio.CancelScope)
 
 
@@ -310,8 +304,7 @@ class TaskNames:
         if self._nursery is None or not address:
             return {}
         if task.id not in self._entries:
-            entry = self._add_entry(task, Asker.of(task.task, on_loopback=True))
-            entry.reports_ports = True
+            entry = self._add_entry(task, Asker.of(task.task, on_loopback=True), reports_ports=True)
             entry.env[ADDRESS] = address
             former = self._former.get(task.id, {}).get(DNS, "").removeprefix(f"{address}:")
             if virtual_clock() is not None:  # nothing can send a query in virtual time
@@ -330,8 +323,7 @@ class TaskNames:
         ``reports_ports``, its ports are reported to the swarm, so that other tasks can reach it at
         those ports."""
         if task.id not in self._entries:
-            entry = self._add_entry(task, Asker.of(task.task))
-            entry.reports_ports = reports_ports
+            entry = self._add_entry(task, Asker.of(task.task), reports_ports=reports_ports)
             entry.env |= {DNS: f"{NAMESPACE_DNS_ADDRESS}:{DNS_PORT}", ADDRESS: "0.0.0.0"}
         return self._variables(task)
 
@@ -409,11 +401,11 @@ class TaskNames:
                     return loopback
         return ""
 
-    def _add_entry(self, task: TaskContext, asker: Asker) -> _TaskEntry:
+    def _add_entry(self, task: TaskContext, asker: Asker, *, reports_ports: bool) -> _TaskEntry:
         # If the service sets the variable, it names the user's file, which must not be overwritten.
         is_set = HOSTS in parse_environment(task.container.env)
         former = "" if is_set else self._former.get(task.id, {}).get(HOSTS, "")
-        entry = _TaskEntry(task, asker, self._hosts.add(task, asker, former))
+        entry = _TaskEntry(task, asker, self._hosts.add(task, asker, former), reports_ports)
         self._entries[task.id] = entry
         return entry
 

@@ -203,5 +203,4 @@ def _assigned_ports(task: TaskContext) -> Mapping[tuple[Protocol, int], int]:
     targets = {
         (port.protocol, task.env.get(port_name(port), "")): port.target_port for port in ports
     }
-    numbers = [(protocol, text, port) for (protocol, text), port in targets.items()]
-    return {(protocol, int(text)): port for protocol, text, port in numbers if text.isdecimal()}
+    return {(kind, int(text)): port for (kind, text), port in targets.items() if text.isdecimal()}

@@ -37,11 +37,6 @@ write its log. If half of the process's limit is less, that half is reserved."""
 Handler = Callable[[int], None]  # called with the events that occurred
 
 
-def _usable_files(limit: int) -> int:
-    """Return the number of this process's open files that clients and tasks may use."""
-    return max(limit - RESERVED_FILES, limit // 2)
-
-
 def _no_router(_: int) -> socket.socket:
     raise OSError("no task here has a network namespace")
 
@@ -70,7 +65,8 @@ class PollLoop:
         self._is_stopping = False
         self._timeout_scale = 1.0 if hasattr(select, "epoll") else 1000.0
         with ExitStack() as undo:  # the process may have no free descriptors
-            self._files_max = _usable_files(raise_limit())
+            limit = raise_limit()
+            self._files_max = max(limit - RESERVED_FILES, limit // 2)  # for clients and tasks
             undo.callback(release_limit)
             self._read_fd, self._write_fd = os.pipe()
             undo.callback(os.close, self._read_fd)

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Container, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
 from ipaddress import ip_address
 from typing import Any, Protocol, runtime_checkable
@@ -27,19 +27,12 @@ import trio
 from pyswarm._core.agent import Agent, Executor
 from pyswarm._core.agent.abilities import ReachesTasks
 from pyswarm._core.network import Forward, Port, Target, TrafficView, data_plane
+from pyswarm._core.network.loopback_rules import LoopbackListener, LoopbackRules
 from pyswarm._core.network.topology import Subject
 from pyswarm._io.dataplane.host_ports import HAS_LOOPBACK_NETWORK, connect_address, free_port
 from pyswarm._io.dataplane.mesh.drain import drain
 from pyswarm._io.dataplane.mesh.loop import PollLoop
-from pyswarm._io.dataplane.mesh.loopback_proxy import LoopbackProxies
-from pyswarm._io.dataplane.mesh.proxy import (
-    PORT_TAKEN_HINT,
-    REBIND_S,
-    Found,
-    Proxy,
-    ProxyCallbacks,
-    occupies,
-)
+from pyswarm._io.dataplane.mesh.proxy import PORT_TAKEN_HINT, REBIND_S, Found, Proxy, occupies
 from pyswarm._io.dataplane.mesh.relay import Relay
 from pyswarm._io.dataplane.mesh.sockets import SocketAddress
 from pyswarm._io.dataplane.mesh.tcp_proxy import TcpProxy
@@ -158,13 +151,11 @@ class Mesh:
         self._on_host: dict[Port, Forward] = {}
         """The rules for ports that tasks publish on this node alone."""
         self._by_service: dict[str, tuple[Port, ...]] = {}
-        self._proxies: dict[Port, Proxy] = {}
+        self._proxies: dict[Port | LoopbackListener, Proxy] = {}
         """Used only in the loop's thread."""
         self.unreachable_nodes: dict[str, float] = {}  # used only in the loop's thread
         self._networks = networks
-        self._loopback_proxies = LoopbackProxies(
-            networks.view, lambda: agent.node_id, self._loop_and_callbacks
-        )
+        self._loopback_rules = LoopbackRules(networks.view)
         self._pending_lookups: dict[tuple[str, StreamRequest], list[Found]] = {}
         """Callbacks that wait for a task's address; used only in the loop's thread."""
         self._tunnels: TunnelPool | None = None
@@ -194,7 +185,8 @@ class Mesh:
             return
         touched = self.view.learn(news)
         if touched and self._loop is not None:
-            self._loop.post(self._clear_addresses)
+            assert self._tunnels is not None
+            self._loop.post(self._tunnels.places.clear)
         new = data_plane(self.view, touched)
         for id in touched:
             for port in self._by_service.pop(id, ()):
@@ -213,7 +205,11 @@ class Mesh:
         """Apply the changes of these subjects in the networks of this node's tasks."""
         if self.is_on and HAS_LOOPBACK_NETWORK:
             zone = ROUTER_ZONE if self._networks.space is not None else ""
-            self._loopback_proxies.follow(touched, self._post, zone)
+            for listener, rule in self._loopback_rules.update(self._agent.node_id, touched, zone):
+                if rule is None:
+                    self._post(self._close, listener)
+                else:
+                    self._post(self._apply_rule, listener, rule, False, (listener.address,))
 
     def publish(self, task: Task) -> tuple[PortConfig, ...]:
         """Forward the ports that a task publishes on its own node alone to its network namespace.
@@ -311,12 +307,12 @@ class Mesh:
         """Close ports for a moment before a task starts, so that the task can bind them. This
         applies to the ports that its service is known to bind, and to published ports that a failed
         task of the service may have tried to bind."""
-        ports = self._loopback_proxies.wildcard_ports(task.service_id) if self.shares_host else ()
+        wildcard_ports = self._loopback_rules.wildcard_ports if self.shares_host else {}
+        ports = frozenset(wildcard_ports.get(task.service_id, ()))
         contested = await self._contested_ports(task)
         if not (ports or contested) or self._loop is None:
             return
-        self._loop.post(self._loopback_proxies.make_way_in_loop, ports)
-        self._loop.post(self._make_way, contested)
+        self._loop.post(self._make_way, contested, ports)
         await self._flush(self._loop)
 
     async def open_for(self, task: Task) -> None:
@@ -403,10 +399,6 @@ class Mesh:
 
     # -- the loop's thread
 
-    def _loop_and_callbacks(self) -> tuple[PollLoop, ProxyCallbacks]:
-        assert self._loop is not None
-        return self._loop, self
-
     def _post(self, function: Callable[..., None], *args: Any) -> None:
         """Call a function in the loop's thread, which the first call starts."""
         if self._loop is not None:
@@ -435,43 +427,44 @@ class Mesh:
             await trio.sleep(START_RETRY_S)
 
     def _apply_rule(
-        self, port: Port, forward: Forward, expects_task: bool, hosts: Sequence[str] = ()
+        self,
+        key: Port | LoopbackListener,
+        forward: Forward,
+        expects_task: bool,
+        hosts: Sequence[str] = (),
     ) -> None:
-        proxy = self._proxies.get(port)
+        proxy = self._proxies.get(key)
         if proxy is None:
             assert self._loop is not None
+            port = key if isinstance(key, Port) else key.port
             proxy_class = TcpProxy if port.protocol == "tcp" else UdpProxy
-            proxy = self._proxies[port] = proxy_class(self._loop, self, hosts or self._hosts, port)
+            proxy = self._proxies[key] = proxy_class(self._loop, self, hosts or self._hosts, port)
+            proxy.is_published = isinstance(key, Port)
         proxy.use(forward, expects_task=expects_task)
 
     def _open(self, port: Port) -> None:
         if proxy := self._proxies.get(port):
             proxy.open()
 
-    def _close(self, port: Port) -> None:
-        proxy = self._proxies.pop(port, None)
-        if proxy is not None:
+    def _close(self, key: Port | LoopbackListener) -> None:
+        if proxy := self._proxies.pop(key, None):
             proxy.close()
 
-    def _make_way(self, ports: list[Port]) -> None:
-        for port in ports:
-            if proxy := self._proxies.get(port):
+    def _make_way(self, published: Container[Port], on_loopback: Container[Port]) -> None:
+        for proxy in self._proxies.values():
+            if proxy.port in (published if proxy.is_published else on_loopback):
                 proxy.make_way()
 
     def _accept_tunnel(self, channel: Channel, peer: str, is_valid: Callable[[], bool]) -> None:
         assert self._tunnels is not None
         self._tunnels.serve(channel, peer, is_valid)
 
-    def is_revoked(self, node_id: str) -> bool:
-        """Return whether the node was removed from the swarm."""
-        return self._checks is not None and self._checks.is_revoked(node_id)
-
     def _drain(self, task_id: str, limit: float, done: Callable[[], None]) -> None:
         assert self._loop is not None
         assert self._tunnels is not None
-        all_relays = [
-            proxy.relays for proxy in self._proxies.values() if isinstance(proxy, TcpProxy)
-        ] + [self._tunnels.relays]
+        published = (proxy for proxy in self._proxies.values() if proxy.is_published)
+        all_relays = [proxy.relays for proxy in published if isinstance(proxy, TcpProxy)]
+        all_relays.append(self._tunnels.relays)
 
         def relays() -> list[Relay]:
             return [relay for group in all_relays for relay, id in group.items() if id == task_id]
@@ -482,43 +475,35 @@ class Mesh:
         for callback in self._pending_lookups.pop(key):
             callback(address)
 
-    def _clear_addresses(self) -> None:
-        assert self._tunnels is not None
-        self._tunnels.places.clear()
-
     def _end(self) -> None:
         for proxy in self._proxies.values():
             proxy.end()
-        self._loopback_proxies.end_in_loop()
         if self._tunnels is not None:
             self._tunnels.end()
 
-    # -- the callbacks of proxies and tunnels, in the loop's thread
+    # -- the methods of `MeshCallbacks`, in the loop's thread
 
     def is_here(self, target: Target) -> bool:
-        """Return whether the task runs on this node."""
         return target.node_id == self._agent.node_id
 
+    def is_revoked(self, node_id: str) -> bool:
+        return self._checks is not None and self._checks.is_revoked(node_id)
+
     def locate(self, wanted: StreamRequest, found: Found, *, peer: str = "") -> None:
-        """Ask the executor where a task of this node listens, once for all callers that wait.
-        ``peer`` is the id of the node that asks, or "" for this node.
-        """
+        """Ask the executor where a task of this node listens, once for all callers that wait."""
         waiting = self._pending_lookups.setdefault((peer, wanted), [])
         waiting.append(found)
         if len(waiting) == 1:
             self._post_to_node(self._start, self._find, peer, wanted)
 
     def ask(self, target: Target, question: StreamRequest, answered: Answered) -> None:
-        """Ask the task's node for a stream to the task."""
         assert self._tunnels is not None
         self._tunnels.ask(target, question, answered)
 
     def dial(self, target: Target, opened: Callable[[Channel | None], None]) -> None:
-        """Open a new connection to the node of a task."""
         self._post_to_node(self._start, self._dial, target, opened)
 
     def taken(self, port: Port, error: str, hint: str = PORT_TAKEN_HINT) -> None:
-        """Report a port that cannot be opened, or accepts no more clients."""
         self._post_to_node(self._report_taken, port, error, hint)
 
     def _post_to_node(self, function: Callable[..., None], *args: Any) -> None:
@@ -570,11 +555,9 @@ class Mesh:
     def _shares_network(self, peer: str, wanted: StreamRequest) -> bool:
         """Return whether the task is on a network of the node that asks."""
         task = self._agent.task(wanted.task_id)
-        known = self._loopback_proxies.view.networks
-        networks = (
-            [known.get(network.network_id) for network in task.networks] if task is not None else []
-        )
-        return any(network is not None and peer in network.members for network in networks)
+        known = self._networks.view.networks
+        ids = [network.network_id for network in task.networks] if task is not None else []
+        return any(id in known and peer in known[id].members for id in ids)
 
     def _published_port(self, wanted: StreamRequest, *, is_own: bool) -> PortConfig | None:
         task = self._agent.task(wanted.task_id)

@@ -20,6 +20,7 @@ from pyswarm._io.dataplane.mesh.loop import PollLoop
 from pyswarm._io.dataplane.mesh.sockets import SocketAddress, open_port
 from pyswarm._io.dataplane.mesh.tunnel import Answered, StreamRequest
 from pyswarm._io.ioutil.addresses import is_local_address
+from pyswarm._io.ioutil.channel import Channel
 
 AVOID_REFUSED_S, AVOID_UNREACHABLE_S = 1.0, 10.0
 """How long a task is avoided after it has refused a connection, and after its node has failed to
@@ -35,27 +36,27 @@ PORT_TAKEN_HINT = "other nodes serve the port; stop what has it here, or publish
 Found = Callable[[SocketAddress | None], None]
 
 
-class ProxyCallbacks(Protocol):
-    """The functions of the node that a proxy calls, in the loop's thread."""
+class MeshCallbacks(Protocol):
+    """The parts of the node that proxies and tunnels use, in the loop's thread."""
 
-    @property
-    def shares_host(self) -> bool:
-        """Whether this node's tasks share the host's network with the proxy."""
-        ...
+    shares_host: bool
+    """Whether this node's tasks share the host's network with the proxy."""
+    is_standalone: bool
+    """Whether this node has no network, so that no other node can ever run a task."""
+    unreachable_nodes: dict[str, float]
+    """The nodes that did not answer, each with the time until which all ports avoid it."""
 
-    @property
-    def is_standalone(self) -> bool:
-        """Whether this node has no network, so that no other node can ever run a task."""
-        ...
-
-    @property
-    def unreachable_nodes(self) -> dict[str, float]:
-        """The nodes that did not answer, each with the time until which all ports avoid it."""
-        ...
-
-    def locate(self, wanted: StreamRequest, found: Found, /) -> None:
+    def locate(self, wanted: StreamRequest, found: Found, /, *, peer: str = "") -> None:
         """Find the address at which a task of this node listens, and call ``found`` with it in the
-        loop's thread."""
+        loop's thread. ``peer`` is the id of the node that asks, or "" for this node."""
+        ...
+
+    def dial(self, target: Target, opened: Callable[[Channel | None], None], /) -> None:
+        """Open a new connection to the task's node, and call ``opened`` in the loop's thread."""
+        ...
+
+    def is_revoked(self, node_id: str, /) -> bool:
+        """Return whether the node was removed from the swarm."""
         ...
 
     def ask(self, target: Target, question: StreamRequest, answered: Answered, /) -> None:
@@ -83,13 +84,7 @@ class Proxy(ABC):
     KIND: ClassVar[int]  # the type of its sockets
 
     def __init__(
-        self,
-        loop: PollLoop,
-        callbacks: ProxyCallbacks,
-        hosts: Sequence[str],
-        port: Port,
-        *,
-        is_published: bool = True,
+        self, loop: PollLoop, callbacks: MeshCallbacks, hosts: Sequence[str], port: Port
     ) -> None:
         self.loop = loop
         self.callbacks = callbacks
@@ -99,7 +94,7 @@ class Proxy(ABC):
         self.forward: Forward = Forward("", "")
         self.is_closed: bool = False
         self._hosts = hosts
-        self._is_published = is_published
+        self.is_published: bool = True
         """False for a loopback proxy, which does not report that another program has its port."""
         self._listeners: list[socket.socket] = []
         self._is_opening = False
@@ -144,7 +139,7 @@ class Proxy(ABC):
         try:
             self._listeners = open_port(self.loop, self._hosts, self.port.number, self.KIND)
         except OSError as error:
-            if self._is_published:
+            if self.is_published:
                 self.callbacks.taken(self.port, error.strerror or str(error))
             self.loop.call_later(REBIND_S, self._open_soon)
         for listener in self._listeners:

@@ -235,10 +235,10 @@ class Relay:
 
     __slots__ = ("client", "is_open", "last_active_at", "loop", "on_end", "task")
 
-    def __init__(self, client: RelayEnd, task: RelayEnd, on_end: Callable[[Relay], None]) -> None:
+    def __init__(self, client: RelayEnd, task: RelayEnd, on_end: Callable[[Relay], object]) -> None:
         self.loop: PollLoop = client.loop
         self.last_active_at: float = self.loop.now  # when data was last transferred
-        self.on_end: Callable[[Relay], None] = on_end
+        self.on_end: Callable[[Relay], object] = on_end
         self.is_open: bool = True
         self.client: RelayEnd = client
         self.task: RelayEnd = task

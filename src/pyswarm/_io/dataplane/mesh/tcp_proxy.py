@@ -13,7 +13,7 @@ from typing import ClassVar
 from pyswarm._core.network import Port
 from pyswarm._core.network.proxy_protocol import proxy_header
 from pyswarm._io.dataplane.mesh.loop import IN, PollLoop
-from pyswarm._io.dataplane.mesh.proxy import Proxy, ProxyCallbacks
+from pyswarm._io.dataplane.mesh.proxy import MeshCallbacks, Proxy
 from pyswarm._io.dataplane.mesh.relay import SWEEP_S, Relay, RelayEnd
 from pyswarm._io.dataplane.mesh.sockets import SocketAddress, connect, disable_buffering
 from pyswarm._io.dataplane.mesh.task_search import TaskSearch
@@ -41,15 +41,9 @@ class TcpProxy(Proxy):
     KIND: ClassVar[int] = socket.SOCK_STREAM
 
     def __init__(
-        self,
-        loop: PollLoop,
-        callbacks: ProxyCallbacks,
-        hosts: Sequence[str],
-        port: Port,
-        *,
-        is_published: bool = True,
+        self, loop: PollLoop, callbacks: MeshCallbacks, hosts: Sequence[str], port: Port
     ) -> None:
-        super().__init__(loop, callbacks, hosts, port, is_published=is_published)
+        super().__init__(loop, callbacks, hosts, port)
         self.places: dict[str, SocketAddress] = {}  # task of this node → where it listens
         self.pending_clients: dict[PendingClient, None] = {}  # clients that wait for a task
         self.relays: dict[Relay, str] = {}  # joined connections → task
@@ -77,22 +71,22 @@ class TcpProxy(Proxy):
                     self.loop.forget(sock.fileno())
                 return
             if self.loop.is_full:
-                self._pause(listener, TOO_MANY_FILES, TOO_MANY_FILES_HINT)
+                self._pause(listener, TOO_MANY_FILES)
                 return
             try:
                 client, _address = listener.accept()
             except OSError as error:
                 if error.errno in _EXHAUSTED_ERRNOS:
-                    self._pause(listener, error.strerror or str(error), TOO_MANY_FILES_HINT)
+                    self._pause(listener, error.strerror or str(error))
                 return
             fork.close_on_fork(client).setblocking(False)
             pending = PendingClient(self, client)
             self.pending_clients[pending] = None
             pending.begin()
 
-    def _pause(self, listener: socket.socket, error: str, hint: str) -> None:
+    def _pause(self, listener: socket.socket, error: str) -> None:
         """Stop accepting for a moment; further clients wait in the kernel's backlog."""
-        self.callbacks.taken(self.port, error, hint)
+        self.callbacks.taken(self.port, error, TOO_MANY_FILES_HINT)
         self.loop.forget(listener.fileno())
         self.loop.call_later(ACCEPT_PAUSE_S, lambda: self._serve(listener))
 

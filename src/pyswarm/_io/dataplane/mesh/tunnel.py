@@ -296,7 +296,7 @@ class TunnelStream(RelayEnd):
         super().__init__(tunnel.loop, tunnel.sock, self._send_data)
         self.tunnel: Tunnel = tunnel
         self.number: int = number
-        self.on_answer: Callable[[bool], None] = _ignore
+        self.on_answer: Callable[[bool], None] = lambda _: None  # an answer may match no request
         self.on_lost: Callable[[], None] = lambda: None
         """Called if the other end is lost before a relay has begun."""
         self.on_datagram: Callable[[bytes], None] | None = None
@@ -414,10 +414,6 @@ class TunnelStream(RelayEnd):
     def release(self) -> None:
         self._is_lost = self._is_lost or (self.has_ended and self.is_finished)
         self.drop()
-
-
-def _ignore(_: bool) -> None:
-    """Ignore an answer that matches no request."""
 
 
 Answered = Callable[[TunnelStream | None, bool], None]

@@ -10,11 +10,10 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable
-from typing import Protocol
 
 from pyswarm._core.network import Target
 from pyswarm._io.dataplane.mesh.loop import PollLoop
-from pyswarm._io.dataplane.mesh.proxy import Found
+from pyswarm._io.dataplane.mesh.proxy import MeshCallbacks
 from pyswarm._io.dataplane.mesh.relay import SWEEP_S, Relay, RelayEnd
 from pyswarm._io.dataplane.mesh.sockets import SocketAddress, connect
 from pyswarm._io.dataplane.mesh.tunnel import (
@@ -30,26 +29,10 @@ from pyswarm._io.ioutil.channel import Channel
 IDLE_TUNNEL_S = 300.0  # how long a tunnel without clients is kept
 
 
-class TunnelCallbacks(Protocol):
-    """The functions of the node that tunnels call. Calls and callbacks run in the loop's thread."""
-
-    def dial(self, target: Target, opened: Callable[[Channel | None], None], /) -> None:
-        """Open a connection to the task's node."""
-        ...
-
-    def locate(self, wanted: StreamRequest, found: Found, /, *, peer: str = "") -> None:
-        """Find a task of this node, for the node ``peer``."""
-        ...
-
-    def is_revoked(self, node_id: str, /) -> bool:
-        """Return whether the node was removed from the swarm."""
-        ...
-
-
 class TunnelPool:
     """All tunnels of this node, in both directions. Runs in the loop's thread."""
 
-    def __init__(self, loop: PollLoop, node: TunnelCallbacks) -> None:
+    def __init__(self, loop: PollLoop, node: MeshCallbacks) -> None:
         self.loop = loop
         self.relays: dict[Relay, str] = {}  # connections from other nodes → task of this node
         self.places: dict[tuple[str, StreamRequest], SocketAddress] = {}
@@ -190,11 +173,8 @@ class TunnelPool:
             return
         stream.answer(is_accepted=task is not None)
         if task is not None:
-            relay = Relay(stream, RelayEnd(self.loop, task), self._on_relay_end)
+            relay = Relay(stream, RelayEnd(self.loop, task), on_end=self.relays.pop)
             self.relays[relay] = request.task_id
-
-    def _on_relay_end(self, relay: Relay) -> None:
-        self.relays.pop(relay, None)
 
     # -- both
 

@@ -18,7 +18,7 @@ from typing import ClassVar
 from pyswarm._core.network import Port
 from pyswarm._core.network.proxy_protocol import Address, proxy_header
 from pyswarm._io.dataplane.mesh.loop import IN, PollLoop
-from pyswarm._io.dataplane.mesh.proxy import AVOID_UNREACHABLE_S, Proxy, ProxyCallbacks
+from pyswarm._io.dataplane.mesh.proxy import AVOID_UNREACHABLE_S, MeshCallbacks, Proxy
 from pyswarm._io.dataplane.mesh.sockets import SocketAddress, open_socket
 from pyswarm._io.dataplane.mesh.task_search import TaskSearch
 from pyswarm._io.dataplane.mesh.tunnel import StreamRequest, TunnelStream
@@ -52,15 +52,9 @@ class UdpProxy(Proxy):
     KIND: ClassVar[int] = socket.SOCK_DGRAM
 
     def __init__(
-        self,
-        loop: PollLoop,
-        callbacks: ProxyCallbacks,
-        hosts: Sequence[str],
-        port: Port,
-        *,
-        is_published: bool = True,
+        self, loop: PollLoop, callbacks: MeshCallbacks, hosts: Sequence[str], port: Port
     ) -> None:
-        super().__init__(loop, callbacks, hosts, port, is_published=is_published)
+        super().__init__(loop, callbacks, hosts, port)
         self.flows: dict[FlowKey, Flow] = {}
         self.waiting: set[Flow] = set()  # flows that every task has refused so far
         self.draining: set[Flow] = set()  # flows of stopping tasks, which only forward answers

@@ -72,7 +72,6 @@ class TaskInterface:
     mac: str
     addresses: tuple[str, ...]
     """The addresses, with prefix lengths."""
-    mtu: int = 0
     gateway: str = ""
     """The address of the default route; "" if the route does not use this interface."""
     is_isolated: bool = False
@@ -136,9 +135,9 @@ class Fabric:
         segment = self._segments.get(network_id)
         return _bridge(segment) if segment is not None else ""
 
-    def add_bridge(self, name: str, mtu: int = MTU_USUAL, **fields: Any) -> int:
+    def add_bridge(self, name: str, mtu: int = MTU_USUAL) -> int:
         """Make a bridge that is up; return its index."""
-        self.links.link("add", ifname=name, kind="bridge", br_mcast_snooping=0, **fields)
+        self.links.link("add", ifname=name, kind="bridge", br_mcast_snooping=0)
         index = self._indexes[name] = self._index(name)
         self.links.link("set", index=index, mtu=mtu, state="up")
         self._mtus[name] = mtu
@@ -155,7 +154,7 @@ class Fabric:
         for plug in plugs:
             self._ports += 1
             name = f"p{self._ports}"
-            mtu = plug.mtu or self._mtus[plug.bridge]
+            mtu = self._mtus[plug.bridge]
             peer = {"ifname": plug.name, "net_ns_fd": namespace, "address": plug.mac, "mtu": mtu}
             self.links.link("add", ifname=name, kind="veth", mtu=mtu, peer=peer)
             index = self._index(name)
@@ -205,29 +204,24 @@ class Fabric:
                     self._tunnels = tunnels.WireGuardInterface(rule, self._key, *handles, mtu)
                     namespaces.close_sockets_on_fork(self.namespace)
                 self._tunnels.set_secret(rule.secret)
-            case Peer():
-                if self._tunnels is not None:
-                    self._tunnels.add_peer(rule)
-            case Segment():
-                if rule.network_id not in self._segments:
-                    self._add_segment(rule)
+            case Peer() if self._tunnels is not None:
+                self._tunnels.add_peer(rule)
+            case Segment() if rule.network_id not in self._segments:
+                self._add_segment(rule)
             case OwnAddress() if rule.network_id in self._segments:
                 self._change_own_address("replace", rule)
             case Neighbour() if rule.network_id in self._segments:
                 _check_same_version(self._segments[rule.network_id].host, rule.host)
-                self._change_neighbour("replace", "replace", rule)
+                self._change_neighbour("replace", rule)
 
     def _remove(self, rule: Rule) -> None:
         match rule:
-            case Peer():
-                if self._tunnels is not None:
-                    self._tunnels.remove_peer(rule)
-            case OwnAddress():
-                if rule.network_id in self._segments:
-                    _ignore_errno(errno.EADDRNOTAVAIL, self._change_own_address, "del", rule)
-            case Neighbour():
-                if rule.network_id in self._segments:
-                    _ignore_errno(errno.ENOENT, self._change_neighbour, "del", "del", rule)
+            case Peer() if self._tunnels is not None:
+                self._tunnels.remove_peer(rule)
+            case OwnAddress() if rule.network_id in self._segments:
+                _ignore_errno(errno.EADDRNOTAVAIL, self._change_own_address, "del", rule)
+            case Neighbour() if rule.network_id in self._segments:
+                _ignore_errno(errno.ENOENT, self._change_neighbour, "del", rule)
 
     def _remove_segment(self, rule: Segment, *, keeps_bridge: bool) -> None:
         """Remove a segment. ``keeps_bridge`` keeps its bridge, to which tasks may be attached."""
@@ -283,22 +277,20 @@ class Fabric:
             self.links.link("set", index=index, address=rule.mac)
         self.links.addr(action, index=index, address=plain, prefixlen=int(prefix))
 
-    def _change_neighbour(self, fdb_action: str, neighbour_action: str, rule: Neighbour) -> None:
+    def _change_neighbour(self, action: str, rule: Neighbour) -> None:
         """Add or remove a neighbour's forwarding entry, and its addresses' ARP or NDP entries."""
         index = self._indexes[_tunnel(self._segments[rule.network_id])]
         self.links.fdb(
-            fdb_action,
+            action,
             ifindex=index,
             lladdr=rule.mac,
             dst=rule.host,
             port=rule.port,
             flags=NTF_SELF,
         )
+        fields = {"state": "permanent"} if action != "del" else {}
         for address in rule.addresses:
-            fields = {"state": "permanent"} if neighbour_action != "del" else {}
-            self.links.neigh(
-                neighbour_action, ifindex=index, dst=address, lladdr=rule.mac, **fields
-            )
+            self.links.neigh(action, ifindex=index, dst=address, lladdr=rule.mac, **fields)
 
     def _host_mtu(self, links: IPRoute, host: str) -> int:
         """Return the MTU of the interface with this address, or else of the default route."""

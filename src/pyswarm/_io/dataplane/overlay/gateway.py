@@ -31,7 +31,8 @@ BRIDGE, UPLINK = "gateway", "uplink"
 
 
 class Gateway:
-    """The gateway of one node. Methods run in the fabric's thread."""
+    """The gateway of one node. Methods run in the fabric's thread. ``subnet`` has the addresses at
+    which the host reaches the tasks."""
 
     def __init__(self, fabric: Fabric, node_id: str, peers: Iterable[str] = ()) -> None:
         self._fabric = fabric
@@ -46,34 +47,25 @@ class Gateway:
             filters.sweep()
             pools = configured_pools(os.environ)
             used = _used_networks(links, peers)
-            self._subnet = Subnet(str(free_subnet(pools, used, crc32(node_id.encode()))))
+            self.subnet: Subnet = Subnet(str(free_subnet(pools, used, crc32(node_id.encode()))))
             peer = {"ifname": UPLINK, "net_ns_fd": fabric.namespace}
             links.link("add", ifname=self.name, kind="veth", peer=peer)
             index = links.link_lookup(ifname=self.name)[0]
-            links.addr("add", index=index, address=self._subnet.gateway, prefixlen=PREFIX)
+            links.addr("add", index=index, address=self.subnet.gateway, prefixlen=PREFIX)
             links.link("set", index=index, state="up")
-            filters.apply(filters.gateway(self.name, self._subnet.cidr))
+            filters.apply(filters.gateway(self.name, self.subnet.cidr))
             forwarding.enable()
         fabric.adopt(UPLINK, BRIDGE)
-        self.address: str = self._subnet.gateway
 
     def plug(
         self, name: str, address: str, *, has_default_route: bool, more: Iterable[str] = ()
     ) -> TaskInterface:
         """Return a task's interface, with its leased ``address`` and ``more`` addresses."""
-        gateway = self._subnet.gateway if has_default_route else ""
+        gateway = self.subnet.gateway if has_default_route else ""
         addresses = (f"{address}/{PREFIX}", *more)
         return TaskInterface(
             BRIDGE, name, mac_of(address), addresses, gateway=gateway, is_isolated=True
         )
-
-    def lease(self) -> str:
-        """Return a free address, at which the host will reach a task."""
-        return self._subnet.allocate()
-
-    def release(self, address: str) -> None:
-        """Free the address of an ended task."""
-        self._subnet.release(address)
 
     def exempt_from_tracking(self, ports: Iterable[int]) -> None:
         """Exempt packets between hosts to these UDP ports from connection tracking."""

@@ -6,10 +6,9 @@ It combines the overlay networks (:mod:`.fabric`) with the route to the host (:m
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable, Sequence
-from functools import wraps
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from itertools import count
-from typing import ParamSpec, TypeVar
 
 import attrs
 from pyroute2.netlink.exceptions import NetlinkError
@@ -21,21 +20,14 @@ from pyswarm._io.dataplane.overlay.gateway import Gateway
 from pyswarm._io.dataplane.overlay.pings import Pings
 from pyswarm._io.ioutil import fork
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
-
-def _raises_os_error(function: Callable[P, T]) -> Callable[P, T]:
-    """Convert the function's netlink errors to ``OSError``."""
-
-    @wraps(function)
-    def call(*args: P.args, **kwargs: P.kwargs) -> T:
-        try:
-            return function(*args, **kwargs)
-        except NetlinkError as error:
-            raise OSError(error.code, os.strerror(error.code).lower()) from error
-
-    return call
+@contextmanager
+def _raises_os_error() -> Iterator[None]:
+    """Convert netlink errors to ``OSError``."""
+    try:
+        yield
+    except NetlinkError as error:
+        raise OSError(error.code, os.strerror(error.code).lower()) from error
 
 
 class Kernel:
@@ -43,7 +35,7 @@ class Kernel:
     fabric's namespace; only ``pings`` may be used from any thread. All methods raise
     ``OSError``."""
 
-    @_raises_os_error
+    @_raises_os_error()
     def __init__(self, node_id: str, key: str, peers: Iterable[str] = ()) -> None:
         self._fabric = Fabric(key)
         self.pings: Pings = self._fabric.pings
@@ -52,9 +44,9 @@ class Kernel:
         except BaseException:
             self._fabric.close()
             raise
-        self.host_address: str = self._gateway.address
+        self.host_address: str = self._gateway.subnet.gateway
 
-    @_raises_os_error
+    @_raises_os_error()
     def close(self) -> None:
         """Remove the gateway and the fabric."""
         try:
@@ -62,7 +54,7 @@ class Kernel:
         finally:
             self._fabric.close()
 
-    @_raises_os_error
+    @_raises_os_error()
     def apply(self, gone: Sequence[Rule], new: Sequence[Rule]) -> None:
         """Apply a difference between rules."""
         self._fabric.apply(gone, new)
@@ -72,13 +64,11 @@ class Kernel:
             if isinstance(rule, Tunnels) or (isinstance(rule, Segment) and not rule.is_encrypted)
         )
 
-    def plug_of(
-        self, network_id: str, name: str, mac: str, addresses: tuple[str, ...]
-    ) -> TaskInterface:
-        """Return a task's interface on a network."""
-        return TaskInterface(self._fabric.bridge_of(network_id), name, mac, addresses)
+    def plug_of(self, network_id: str, mac: str, addresses: tuple[str, ...]) -> TaskInterface:
+        """Return a task's interface on a network. It gets its name when it is plugged in."""
+        return TaskInterface(self._fabric.bridge_of(network_id), "", mac, addresses)
 
-    @_raises_os_error
+    @_raises_os_error()
     def plug(
         self,
         plugs: Iterable[TaskInterface],
@@ -93,7 +83,7 @@ class Kernel:
         Return the task's namespace, the indexes of the veth peers in the fabric, and the address at
         which the host reaches the task.
         """
-        address = self._gateway.lease()
+        address = self._gateway.subnet.allocate()
         descriptor = (
             namespaces.new() if namespace is None else fork.close_on_fork(os.dup(namespace))
         )
@@ -107,10 +97,10 @@ class Kernel:
             return descriptor, self._fabric.plug(descriptor, [*plugs, gateway_interface]), address
         except BaseException:
             os.close(descriptor)
-            self._gateway.release(address)
+            self._gateway.subnet.release(address)
             raise
 
-    @_raises_os_error
+    @_raises_os_error()
     def plug_one(self, plug: TaskInterface, namespace: int) -> tuple[int, list[int], str]:
         """Add one overlay interface to a stand-alone container. It needs no gateway interface,
         because its engine provides one. The name is not ``ethN``, which the engine may need later.
@@ -120,9 +110,9 @@ class Kernel:
         ports = self._fabric.plug(namespace, [plug])
         return fork.close_on_fork(os.dup(namespace)), ports, ""
 
-    @_raises_os_error
+    @_raises_os_error()
     def unplug(self, ports: Iterable[int], address: str) -> None:
         """Remove the interfaces of an ended task, and free its address."""
         self._fabric.unplug(ports)
         if address:
-            self._gateway.release(address)
+            self._gateway.subnet.release(address)

@@ -32,6 +32,7 @@ from pyswarm._io.dataplane.overlay.gateway_subnet import configured_pools
 from pyswarm._io.ioutil import fork
 from pyswarm._io.ioutil.capabilities import NAMES, can_make_namespaces, effective
 from pyswarm._io.ioutil.thread import DedicatedThread
+from pyswarm._io.ioutil.waiter import RepeatingEvent
 from pyswarm.errors import TaskFailed, TaskRejected, TemporaryFailure
 from pyswarm.model import Network, Task
 from pyswarm.model.session import is_loopback
@@ -111,7 +112,7 @@ class TaskNetworks:
         self._observe = observe
         self._touched: dict[Subject, None] = {}
         self._is_following = False  # whether `_follow` runs; nothing else empties `_touched`
-        self._changed = trio.Event()
+        self._changed = RepeatingEvent()
         self._applied = trio.Event()
         self._leader_responded = trio.Event()
         self._leader_sends_networks: bool | None = None
@@ -288,7 +289,6 @@ class TaskNetworks:
         self._is_following, self._touched = True, dict.fromkeys(self.view.subjects())
         while True:
             await self._changed.wait()
-            self._changed = trio.Event()
             touched, self._touched = self._touched, {}
             wanted = overlay_rules(
                 self.view, self._agent.node_id, touched, encrypts=bool(self._key)
@@ -403,31 +403,25 @@ class TaskNetworks:
         return is_here or not attachment.addresses or self._is_ingress(id)
 
     def _is_ingress(self, network_id: str) -> bool:
-        networks = [network for network in self._agent.networks if network.id == network_id]
-        return any(network.spec.ingress for network in networks)
+        return any(known.id == network_id and known.spec.ingress for known in self._agent.networks)
 
     def _plug(self, kernel: Kernel, task: Task, namespace: int | None) -> _TaskAttachment:
         """Add the interfaces of a task. Runs in the thread."""
         plugs: list[TaskInterface] = []
-        networks: list[Network] = []
+        has_default_route = not task.networks
         ingress_addresses: list[str] = []
         for network in task.networks:
             view = self.view.networks.get(network.network_id)
-            if view is None:  # ingress, whose traffic arrives through the gateway
-                ingress_addresses += [
-                    f"{address.partition('/')[0]}/32" for address in network.addresses
-                ]
-                continue
-            networks.append(view.network)
             plain = [address.partition("/")[0] for address in network.addresses]
+            if view is None:  # ingress, whose traffic arrives through the gateway
+                ingress_addresses += [f"{address}/32" for address in plain]
+                continue
+            has_default_route = has_default_route or not view.network.spec.internal
             addresses = tuple([with_prefix(view.network, address) for address in plain])
-            name = f"eth{len(plugs)}"
-            plugs.append(kernel.plug_of(network.network_id, name, mac_of(plain[0]), addresses))
+            plugs.append(kernel.plug_of(network.network_id, mac_of(plain[0]), addresses))
         if task.spec.attachment is not None and namespace is not None:
             return _TaskAttachment(*kernel.plug_one(plugs[0], namespace))
-        has_default_route = bool(ingress_addresses) or not all(
-            joined.spec.internal for joined in networks
-        )
+        has_default_route = has_default_route or bool(ingress_addresses)
         return _TaskAttachment(
             *kernel.plug(plugs, ingress_addresses, namespace, has_default_route=has_default_route)
         )

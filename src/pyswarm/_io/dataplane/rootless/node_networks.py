@@ -9,7 +9,6 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import ExitStack, asynccontextmanager
 from functools import partial
 from ipaddress import ip_address, ip_network
-from typing import TYPE_CHECKING
 
 import trio
 
@@ -20,20 +19,12 @@ from pyswarm._core.network import NetworksView
 from pyswarm._io.dataplane import overlay
 from pyswarm._io.dataplane.hosts_files import NAMESPACE_DNS_ADDRESS, open_dns_sockets
 from pyswarm._io.dataplane.overlay import filters
-from pyswarm._io.dataplane.overlay.task_networks import (
-    HOST_NETWORK,
-    KNOWN_WITHIN_S,
-    Observe,
-    _TaskAttachment,
-)
+from pyswarm._io.dataplane.overlay.task_networks import HOST_NETWORK, KNOWN_WITHIN_S, Observe
 from pyswarm._io.dataplane.rootless.userns import HIDDEN_PORT, UserNamespace, hiding_script, missing
 from pyswarm._io.ioutil.capabilities import can_make_namespaces
 from pyswarm.errors import TaskFailed, TemporaryFailure
 from pyswarm.model import PublishMode, Task
 from pyswarm.model.objects import NetworkAttachment
-
-if TYPE_CHECKING:
-    from pyswarm._io.dataplane.overlay.kernel import Kernel
 
 ROUTER_ZONE = "%router"  # appended to an address of the router namespace (see ``userns``)
 
@@ -72,7 +63,7 @@ class NodeNetworks(overlay.TaskNetworks):
         """Whether this node forwards ports of mode ``host`` to tasks; container engines do that
         themselves."""
         self._plugged: dict[str, tuple[int, str]] = {}
-        self._subnets: dict[str, tuple[str, ...]] = {}
+        self._subnets: dict[str, str] = {}  # by network
 
     @asynccontextmanager
     async def running(self, executor: object) -> AsyncIterator[None]:
@@ -180,17 +171,11 @@ class NodeNetworks(overlay.TaskNetworks):
             bool(attachment.addresses) and id not in self.view.networks and not self._is_ingress(id)
         )
 
-    def _plug(self, kernel: Kernel, task: Task, namespace: int | None) -> _TaskAttachment:
-        if task.networks:
-            return super()._plug(kernel, task, namespace)
-        return _TaskAttachment(*kernel.plug([], (), namespace, has_default_route=True))
-
     def _plug_in(self, space: UserNamespace, task: Task, namespace: int | None) -> tuple[int, str]:
         """Make a task's interface, and its namespace unless it has one. Runs in the thread. IPv4
         only, as between nodes."""
         for id in [id for id in self._subnets if id not in self.view.networks]:
-            for subnet in self._subnets.pop(id):
-                space.forget(subnet)
+            space.forget(self._subnets.pop(id))
         networks: list[tuple[str, str]] = []
         has_default_route = not task.networks
         for network in task.networks:
@@ -202,5 +187,5 @@ class NodeNetworks(overlay.TaskNetworks):
                 containing = [str(subnet) for subnet in subnets if address in subnet]
                 if containing and address.version == 4:
                     networks.append((str(address), containing[0]))
-                    self._subnets[network.network_id] = (containing[0],)
+                    self._subnets[network.network_id] = containing[0]
         return space.plug(networks, has_default_route=has_default_route, existing=namespace)

@@ -64,18 +64,6 @@ LINK_SUBNET = "169.254.0.0/16"
 """Link-local addresses, at which the router and its tasks reach each other."""
 
 HIDDEN_PORT = 50_053
-_REDIRECT_DNS = """
-add table ip pyswarm
-flush table ip pyswarm
-table ip pyswarm {{
-  chain asking {{
-    type nat hook output priority -100;
-    ip daddr 127.0.0.11 meta l4proto {{ tcp, udp }} th dport 53 dnat to 127.0.0.11:{port}
-  }}
-}}
-"""
-"""Redirects DNS questions in a task's namespace to the server's hidden port, so that the task's
-program may listen at port 53 itself."""
 
 MTU = 65_520  # safe, because the user-mode stack builds new packets for the host's network
 
@@ -146,8 +134,18 @@ POLL_S = 0.02
 
 
 def hiding_script(port: int) -> str:
-    """Return the nftables script that redirects a task's DNS questions to ``port``."""
-    return _REDIRECT_DNS.format(port=port)
+    """Return the nftables script that redirects DNS questions in a task's namespace to the server's
+    hidden ``port``, so that the task's program may listen at port 53 itself."""
+    return f"""
+add table ip pyswarm
+flush table ip pyswarm
+table ip pyswarm {{
+  chain asking {{
+    type nat hook output priority -100;
+    ip daddr 127.0.0.11 meta l4proto {{ tcp, udp }} th dport 53 dnat to 127.0.0.11:{port}
+  }}
+}}
+"""
 
 
 def _env() -> dict[str, str]:
