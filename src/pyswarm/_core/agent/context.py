@@ -1,29 +1,9 @@
 """Builds the context that an executor gets for a task: its environment and files.
 
-The swarm sets these variables in the environment of each task:
-
-========================= ==========================================================================
-``PYSWARM_TASK_ID``       the task's id
-``PYSWARM_TASK_NAME``     ``service.slot.id``
-``PYSWARM_TASK_SLOT``     the slot from 1, of a job from 0; 0 for a global service
-``PYSWARM_SERVICE_ID``    the service's id
-``PYSWARM_SERVICE_NAME``  the service's name
-``PYSWARM_NODE_ID``       the node's id
-``PYSWARM_NODE_HOSTNAME`` the node's host name
-``PYSWARM_TASK_ADDR``     the task's first address on its service's networks, without prefix length
-``PYSWARM_TASK_ADDRS``    all its addresses, separated by commas
-``PYSWARM_TASK_PORTS``    published ports as ``published:target/protocol@mode``, separated by commas
-``PYSWARM_PORT_80_TCP``   the published port of target port 80/tcp; one variable for each port
-                          (replaced by a free port where ``TaskContext.host_env`` names one, and by
-                          the target port in a container)
-``DOCKER_RESOURCE_GPU``   the task's units of the generic resource ``gpu``: names or a number;
-                          for a share, the name of its unit
-``PYSWARM_UNITS_GPU``     the names of those units, separated by commas; counted units are named
-                          ``0``, ``1`` and so on
-``PYSWARM_SHARE_GPU``     the task's share of its unit, such as ``0.25``; not set for whole units
-========================= ==========================================================================
-
-A variable of the same name in the service's spec takes precedence.
+``docs/reference/executors.md`` lists the variables. Those of ports hold the published ports here,
+and an executor replaces them where the task must listen elsewhere (``TaskContext.host_env``).
+A task's share of a generic resource is a fraction, such as ``0.25``, and is not set for whole
+units. ``DOCKER_RESOURCE_*`` has the units' names or their number; for a share, the unit's name.
 """
 
 from __future__ import annotations

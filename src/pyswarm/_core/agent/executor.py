@@ -114,7 +114,7 @@ class _Contents(dict[str, bytes]):
 class TaskContext:
     """One task with its environment and files, as its function or its executor receives it.
 
-    ``env`` is final: the swarm's variables (see :mod:`pyswarm._core.agent.context`), overridden by
+    ``env`` is final: the swarm's variables (see ``docs/reference/executors.md``), overridden by
     the service's. Both take precedence over the image's defaults. ``files`` maps absolute paths to
     the contents of secrets and configs.
     """

@@ -7,8 +7,6 @@ one is used as it is, and ``..`` cannot leave the root.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
 from pyswarm._core.agent.events import FileSource
 from pyswarm.errors import TaskRejected
 from pyswarm.model.objects import Task
@@ -58,13 +56,10 @@ class Dependencies:
             for reference in references(task.spec)
             if reference_parts(reference).file
         ]
-        return (*files, *self._credentials(task.id))
-
-    def _credentials(self, task_id: str) -> Iterable[FileSource]:
-        """Yield the registry credentials, which are sent like a file but not written as one."""
-        dependency = self._by_key.get(("registry", task_id))
-        if dependency is not None:
-            yield FileSource("registry", task_id, "", "", dependency.payload)
+        # The registry credentials are sent like a file, but not written as one.
+        if (credentials := self._by_key.get(("registry", task.id))) is not None:
+            files.append(FileSource("registry", task.id, "", "", credentials.payload))
+        return tuple(files)
 
     def _file(self, ref: Reference, task_id: str) -> FileSource:
         kind, id, name, file = reference_parts(ref)

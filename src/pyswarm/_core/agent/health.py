@@ -115,10 +115,10 @@ class Health:
     """The health of one task. ``due`` is when the next probe begins, in monotonic seconds."""
 
     __slots__ = (
-        "_check",
         "_interval",
         "_start_interval",
         "_start_until",
+        "check",
         "due",
         "failures",
         "state",
@@ -126,7 +126,7 @@ class Health:
     )
 
     def __init__(self, check: Healthcheck, now: float, *, healthy: bool = False) -> None:
-        self._check = check
+        self.check: Healthcheck = check
         self._interval = check.interval or INTERVAL_SECONDS
         self._start_interval = check.start_interval or START_INTERVAL_SECONDS
         self._start_until = now if healthy else now + check.start_period
@@ -140,17 +140,12 @@ class Health:
         """Describe the failed probes for display; "" while the task is healthy."""
         if not self.why or self.state is HealthState.HEALTHY:
             return ""
-        return health_note(self.state, self.failures, self._check.retries, self.why)
-
-    @property
-    def check(self) -> Healthcheck:
-        """The check that is applied."""
-        return self._check
+        return health_note(self.state, self.failures, self.check.retries, self.why)
 
     @property
     def timeout(self) -> float:
         """Seconds after which a probe has failed."""
-        return self._check.timeout or TIMEOUT_SECONDS
+        return self.check.timeout or TIMEOUT_SECONDS
 
     def probed(self, now: float, code: int, why: str = "") -> HealthState:
         """Record the result of a probe: 0 is a success, any other code or a timeout is not.
@@ -164,7 +159,7 @@ class Health:
                 self.failures = 0
             elif self.state is HealthState.HEALTHY or now >= self._start_until:
                 self.failures += 1
-                if self.failures >= (self._check.retries or RETRIES):
+                if self.failures >= (self.check.retries or RETRIES):
                     self.state = HealthState.UNHEALTHY
         self.due = now + self._pause(now)
         return self.state

@@ -21,12 +21,11 @@ class Outage:
     """Measures the time without a session, and decides when to warn."""
 
     def __init__(self) -> None:
-        self.warning: SessionMissing | None = None  # the last warning, while there is no session
         self.reset()
 
     def reset(self) -> None:
         """Forget the outage: there is a session, or none is wanted any more."""
-        self.warning = None
+        self.warning: SessionMissing | None = None  # the last warning, while there is no session
         self._since: float | None = None
         self._warn_at, self._warning_count = 0.0, 0
         self._asked: dict[str, None] = {}

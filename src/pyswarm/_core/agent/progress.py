@@ -129,11 +129,6 @@ def with_progress(status: TaskStatus, message: str) -> TaskStatus:
     return replace(status, message=f"{STEPS[before].message}: {message}")
 
 
-def with_temporary_error(status: TaskStatus, error: SwarmError) -> TaskStatus:
-    """Return the status of a task whose step failed temporarily; the next step clears the error."""
-    return replace(status, err=format_error(error))
-
-
 def after_stop(status: TaskStatus, step: TaskStep, result: Started | Exited | None) -> TaskStatus:
     """Return the status of a task that stopped on request; ``result`` may have its exit code."""
     status = after_step(status, step)

@@ -42,7 +42,6 @@ from pyswarm._core.agent.progress import (
     mark_unhealthy,
     next_step,
     with_progress,
-    with_temporary_error,
 )
 from pyswarm._core.agent.reporter import Reporter
 from pyswarm.errors import SwarmError, TaskFailed, TaskGone, TaskRejected, TemporaryFailure
@@ -60,6 +59,8 @@ FILES_TIMEOUT_SECONDS = 20.0
 
 LONG_OPERATIONS = (Operation.PREPARE, Operation.START)
 """Operations that can take long, and so report their progress."""
+
+STOP_OPERATIONS = (Operation.SHUTDOWN, Operation.TERMINATE)
 
 
 @attrs.define(eq=False)
@@ -237,11 +238,7 @@ class Worker:
         for local in self._tasks.values():
             local.retry_at = None
             is_live = local.status.state in (TaskState.STARTING, TaskState.RUNNING)
-            is_stopping = local.operation in (
-                Operation.SHUTDOWN,
-                Operation.TERMINATE,
-                Operation.REMOVE,
-            )
+            is_stopping = local.operation in (*STOP_OPERATIONS, Operation.REMOVE)
             if not is_stopping and keep_tasks:
                 local.operation = None  # the node's next run repeats the operation
             elif not is_stopping and (is_live or local.operation is not None):
@@ -310,7 +307,7 @@ class Worker:
     ) -> None:
         """Request ``operation``, unless it or a more forceful one is in progress or scheduled."""
         if operation is Operation.SHUTDOWN:
-            if local.operation in (Operation.SHUTDOWN, Operation.TERMINATE):
+            if local.operation in STOP_OPERATIONS:
                 return
             if local.stop_failed:
                 operation = Operation.TERMINATE
@@ -348,7 +345,7 @@ class Worker:
         step = STEPS.get(before.state)
         if answer.operation is Operation.PREPARE:
             local.prepared = True
-        if answer.operation in (Operation.SHUTDOWN, Operation.TERMINATE):
+        if answer.operation in STOP_OPERATIONS:
             local.stop_failed = False
             if is_interrupted(before) and local.task.desired_state < TaskState.SHUTDOWN:
                 local.status = after_interruption(before)
@@ -368,7 +365,7 @@ class Worker:
         out: list[Effect],
     ) -> None:
         before = local.status
-        if operation in (Operation.SHUTDOWN, Operation.TERMINATE):
+        if operation in STOP_OPERATIONS:
             if isinstance(error, TaskGone):
                 self._advance(now, local, OperationDone(local.task.id, operation), out)
             else:
@@ -380,7 +377,7 @@ class Worker:
         if isinstance(error, TemporaryFailure):
             self._retry_after(now, local, RETRY_SECONDS)
             if operation is not Operation.WAIT:  # a task that runs has no error
-                local.status = with_temporary_error(before, error)
+                local.status = attrs.evolve(before, err=format_error(error))  # until the next step
                 self._reporter.add(local.task.id, local.status)
             return
         never_ran = isinstance(error, TaskGone) and error.details.get("started") is False

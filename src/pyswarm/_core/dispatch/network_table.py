@@ -209,10 +209,8 @@ class NetworkTable:
 
     def full(self, node: Node, view: Reader) -> tuple[NetworkNews, ...]:
         """Return the full network state for a node's new session."""
-        ids = [attachment.network_id for attachment in node.attachments]
-        return tuple(
-            [self.full_state(id, view) for id in ids if node.id in self._nodes.get(id, {})]
-        )
+        ids = [id for id in _networks(node) if node.id in self._nodes.get(id, {})]
+        return tuple([self.full_state(id, view) for id in ids])
 
     def full_state(self, network_id: str, view: Reader) -> NetworkNews:
         """Return a network with all its services, tasks and nodes."""
@@ -237,15 +235,12 @@ class NetworkTable:
         )
 
     def _difference(self, network_id: str, keys: Iterable[Key], view: Reader) -> NetworkNews:
-        services = {
-            id: service_on(network_id, view.service(id)) for id in _ids_of_kind("service", keys)
-        }
-        members = {
-            id: task_on(network_id, view.task(id), view) for id in _ids_of_kind("task", keys)
-        }
-        members |= {
-            id: node_on(network_id, view.node(id), view) for id in _ids_of_kind("node", keys)
-        }
+        ids: dict[str, list[str]] = {"network": [], "service": [], "task": [], "node": []}
+        for kind, id in keys:
+            ids[kind].append(id)
+        services = {id: service_on(network_id, view.service(id)) for id in ids["service"]}
+        members = {id: task_on(network_id, view.task(id), view) for id in ids["task"]}
+        members |= {id: node_on(network_id, view.node(id), view) for id in ids["node"]}
         return NetworkNews(
             network_id,
             services=tuple([service for service in services.values() if service is not None]),
@@ -292,10 +287,6 @@ def _has_moved(old: Node, new: Node, view: Reader) -> bool:
 def _networks(node: Node | None) -> list[str]:
     """Return the networks that a node has an address on."""
     return [attachment.network_id for attachment in node.attachments] if node is not None else []
-
-
-def _ids_of_kind(kind: str, keys: Iterable[Key]) -> list[str]:
-    return [id for key_kind, id in keys if key_kind == kind]
 
 
 def _is_ingress(network: Network | None) -> bool:
