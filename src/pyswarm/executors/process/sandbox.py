@@ -51,6 +51,7 @@ AT_FDCWD, AT_EMPTY_PATH, AT_RECURSIVE, ATTR_RDONLY = -100, 0x1000, 0x8000, 1
 RESOLVE_NO_MAGICLINKS, RESOLVE_BENEATH = 2, 8
 PR_CAPBSET_DROP, SIGKILL = 24, 9
 ENTRIES_MAX = 4096  # the most entries of a covered directory; each needs a mount
+MOUNTINFO_ESCAPES = {"\\040": " ", "\\011": "\t", "\\012": "\n", "\\134": "\\"}
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -398,12 +399,7 @@ def mount_points() -> "list[tuple[str, list[str]]]":
         for line in file:
             fields = [os.fsdecode(field) for field in line.split()]
             point = fields[4]
-            for code, character in (
-                ("\\040", " "),
-                ("\\011", "\t"),
-                ("\\012", "\n"),
-                ("\\134", "\\"),
-            ):
+            for code, character in MOUNTINFO_ESCAPES.items():
                 point = point.replace(code, character)
             points.append((point, fields[6 : fields.index("-")]))
     return points
