@@ -306,10 +306,10 @@ class Cluster(ApiObject, Closeable, target="cluster"):
                     "a secret or certificates were given, but no URL",
                     hint="pass the swarm's address; a task with grants needs no arguments",
                 )
-            from pyswarm._api.sdk.backends.network import open_task_connection
+            from pyswarm._api.sdk.backends.network import open_connection
             from pyswarm._io.ioutil.virtual_threads import loop_of_virtual_thread
 
-            connection = open_task_connection(write=write is not False)
+            connection = open_connection(None, write=write is not False)
             return Startable("Cluster", _as_cluster(cls, connection), loop_of_virtual_thread())
         if certificates is not None:
             certificates = absolute_path(certificates, "certificates")
@@ -497,7 +497,8 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     @reads(in_any_loop=True)
     async def ca_rotation(self) -> sdk.authority.RotationProgress:
         """Return the progress of the root's rotation; ``is_done`` is true if there is none."""
-        return await sdk.authority.rotation_progress(self._store_backend)
+        require(self._backend, "ca_rotation")
+        return await self._store_backend.read(sdk.authority.progress_of)
 
     @writes(in_any_loop=True)
     async def update(self, **settings: Unpack[sdk.SwarmSettings]) -> sdk.Swarm:
@@ -683,7 +684,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """
         work = sdk.singletons.work_of(function, command)
         seconds = sdk.locks.checked_ttl(self, name, ttl)
-        block = sdk.singletons.singleton(self, name, work, seconds)
+        block = sdk.singletons.singleton(self, name, work, seconds)._taking_part()
         return limited_block(self._backend, "Singleton", block)
 
     @checks_keywords
@@ -708,8 +709,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """
         check_function("the function of partitions", function, "partition", "lease")
         seconds = sdk.locks.checked_ttl(self, name, ttl)
-        sdk.partitions.check_count(self, count)
-        block = sdk.partitions.partitions(self, name, count, function, seconds)
+        block = sdk.Partitions(self, name, count, function, seconds)._taking_part()
         return limited_block(self._backend, "Partitions", block)
 
     def controller(
@@ -722,7 +722,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         concurrency: int = 16,
         ttl: float | str = 10.0,
         timeout: float | str | None = None,
-        watches: sdk.controllers.Watches | None = None,
+        watches: sdk.controller_watches.Watches | None = None,
     ) -> Startable[sdk.controllers.Controller]:
         """Call ``await reconcile(obj, cluster)`` for the :meth:`objects` of a kind, during a block.
 
@@ -745,7 +745,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         active; a tie goes to one that has a ``finalize`` function. See docs/how-to/controllers.md.
         """
         objects = self.objects(cls, kind=kind)
-        watched = sdk.controllers.parse_watches(self, watches)
+        watched = sdk.controller_watches.parse_watches(self, watches)
         options = sdk.controllers.ControllerOptions(
             objects, reconcile, finalize, concurrency, timeout, watched
         )

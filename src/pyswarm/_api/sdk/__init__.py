@@ -29,6 +29,7 @@ from pyswarm._base.exports import on_first_use
 if TYPE_CHECKING:
     from pyswarm._api.sdk import (
         authority as authority,
+        controller_watches as controller_watches,
         controllers as controllers,
         events as events,
         health_checks as health_checks,
@@ -187,8 +188,8 @@ else:
             "pyswarm._runtime.recovery": "resuming",
             "pyswarm.scheduler": "Explanation",
             "pyswarm._api.sdk": """
-                authority controllers events health_checks holds jobs locks partitions resolution
-                scaling singletons swarm
+                authority controller_watches controllers events health_checks holds jobs locks
+                partitions resolution scaling singletons swarm
             """,
             "pyswarm._api.sdk.addresses": "address",
             "pyswarm._api.sdk.autolock": "rotate_unlock_key unlock_key",

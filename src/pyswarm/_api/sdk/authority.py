@@ -14,13 +14,7 @@ import attrs
 
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.autolock import change_swarm
-from pyswarm._api.sdk.backends.protocols import (
-    Backend,
-    NodeBackend,
-    StoreBackend,
-    require,
-    require_node,
-)
+from pyswarm._api.sdk.backends.protocols import Backend, NodeBackend, StoreBackend, require_node
 from pyswarm._api.sdk.operations import ApiObject, reads
 from pyswarm._base.env import system_entropy
 from pyswarm._base.exports import exported_by
@@ -152,12 +146,6 @@ def progress_of(store: Store) -> RotationProgress:
     return RotationProgress(False, root.rotation.cert, total - len(behind), total, behind)
 
 
-async def rotation_progress(backend: StoreBackend) -> RotationProgress:
-    """See ``cluster.ca_rotation``."""
-    require(backend, "ca_rotation")
-    return await backend.read(progress_of)
-
-
 async def rotate_ca(
     backend: StoreBackend,
     cert: Pem | None = None,
@@ -201,10 +189,15 @@ def _with_other_keys(request: UpdateSwarm) -> UpdateSwarm:
     # The tokens change again with the root, but the old ones must not admit anyone until then.
     return attrs.evolve(
         request,
-        rotate_worker_token=str(core.JoinToken.parse(root.worker_token).rotated()),
-        rotate_manager_token=str(core.JoinToken.parse(root.manager_token).rotated()),
+        rotate_worker_token=rotated_token(root.worker_token),
+        rotate_manager_token=rotated_token(root.manager_token),
         rotate_sealing_key=system_entropy(SEALING_KEY_BYTES),
     )
+
+
+def rotated_token(token: str) -> str:
+    """Return a join token for the same root, with a new secret."""
+    return str(core.JoinToken.parse(token).rotated())
 
 
 def with_root(

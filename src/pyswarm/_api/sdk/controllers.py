@@ -28,12 +28,7 @@ import trio
 
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.callbacks import Callback
-from pyswarm._api.sdk.controller_watches import (
-    ControllerWatch,
-    Names,
-    Watches as Watches,
-    parse_watches as parse_watches,
-)
+from pyswarm._api.sdk.controller_watches import ControllerWatch, Names
 from pyswarm._api.sdk.locks import Lease, unfenced_locks
 from pyswarm._api.sdk.object_requests import ObjectRequests, ObjectUpdates
 from pyswarm._api.sdk.objects import ObjectHandle, Objects, S
@@ -518,11 +513,8 @@ class Controller(Singleton):
         """The state of the queue, and the counts of calls. Any thread may read this."""
         with suppress(Unavailable):  # the cluster was closed, so nothing changes any more
             if self._active is not None:
-                return self._backend.loop.ask(self._metrics)
+                return self._backend.loop.ask(lambda: self._metrics_of(self._active))
         return self._metrics_of(None)
-
-    def _metrics(self) -> ControllerMetrics:
-        return self._metrics_of(self._active)
 
     def _metrics_of(self, active: _ActiveController[Any] | None) -> ControllerMetrics:
         durations = self._durations.histogram()
@@ -551,7 +543,7 @@ class Controller(Singleton):
 
     async def _run_active(self, lease: Lease) -> None:
         """Run the controller until a newer one waits for the lock."""
-        locks = unfenced_locks(self._cluster)
+        locks = lease._locks
         knows_ranks = self._backend.peer_format >= core.RELEASES_FORMAT
 
         async def yield_when_outranked() -> None:

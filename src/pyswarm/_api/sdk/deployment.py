@@ -49,10 +49,10 @@ from pyswarm._io.registry.dockerconfig import docker_credentials
 from pyswarm._io.registry.resolver import keep_pinned
 from pyswarm.compose import Stack
 from pyswarm.compose.normalize import DROPPED_BY_DOCKER
+from pyswarm.compose.stack import Kind as ObjectKind
 from pyswarm.compose.variables import USE_COMPOSE, Dialect
 from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.model import ServiceSpec
-from pyswarm.model.differences import Difference
 from pyswarm.model.images import ImageReference
 from pyswarm.model.references import with_container
 from pyswarm.model.requests import CreateConfig, CreateSecret, Step, Together
@@ -91,32 +91,25 @@ async def read_stack(
     check_type("env", env or {}, Mapping, "a dict of strings")
     paths = [os.fspath(path) for path in listed]
     variables = dict(os.environ if env is None else env)
-    return await trio.to_thread.run_sync(_load, name, paths, variables, dialect, profiles)
+
+    def load() -> Stack:
+        return compose.load_stack(
+            name,
+            paths,
+            env=variables,
+            read=_read_file,
+            folder=os.path.abspath(os.path.dirname(paths[0]) if paths else ""),
+            rules=stack_rules.RULES,
+            dialect=dialect,
+            profiles=profiles,
+        )
+
+    return await trio.to_thread.run_sync(load)
 
 
-def _load(
-    name: str,
-    paths: list[str],
-    env: Mapping[str, str],
-    dialect: Dialect,
-    profiles: Sequence[str] | None,
-) -> Stack:
-    folder = os.path.abspath(os.path.dirname(paths[0]) if paths else "")
-
-    def read(path: str) -> bytes:
-        with open(path, "rb") as file:
-            return file.read(SIZE_MAX + 1)  # one byte more than allowed
-
-    return compose.load_stack(
-        name,
-        paths,
-        env=env,
-        read=read,
-        folder=folder,
-        rules=stack_rules.RULES,
-        dialect=dialect,
-        profiles=profiles,
-    )
+def _read_file(path: str) -> bytes:
+    with open(path, "rb") as file:
+        return file.read(SIZE_MAX + 1)  # one byte more than allowed
 
 
 @attrs.frozen
@@ -258,7 +251,9 @@ async def draft_deployment(
 
     def decide(view: Reader) -> StackDraft:
         for name, setting in unapplied_network_changes(view, stack):
-            warnings.append(_unchanged_network_warning(stack, name, setting))
+            problem = f"network {name} already exists and is left unchanged, without {setting}"
+            advice = "give it another name, or remove the stack first"
+            warnings.append(f"{_located(stack, 'network', name, problem)}; {advice}")
         wanted = {name: _keep_replicas(view, stack, spec) for name, spec in services.items()}
         steps = deployment_steps(view, stack, wanted, chosen, prune=prune)
         draft = StackDraft(stack.name, steps, inverse_steps(view, steps), tuple(warnings))
@@ -306,16 +301,14 @@ def _start_order_warnings(backend: StoreBackend, stack: Stack) -> Iterator[str]:
     """Yield a warning for each service that should start after others, if the swarm cannot do
     that."""
     for name in () if supports(backend, "start_order") else stack.after:
-        location = stack.places.get(("service", name))
         problem = f"{name} starts at once: a Docker swarm does not let services wait for others"
-        yield location.refuse(problem).message if location is not None else problem
+        yield _located(stack, "service", name, problem)
 
 
-def _unchanged_network_warning(stack: Stack, name: str, setting: Difference) -> str:
-    location = stack.places.get(("network", name))
-    problem = f"network {name} already exists and is left unchanged, without {setting}"
-    description = location.refuse(problem).message if location is not None else problem
-    return f"{description}; give it another name, or remove the stack first"
+def _located(stack: Stack, kind: ObjectKind, name: str, problem: str) -> str:
+    """Return ``problem`` with the file and line that define an object, if they are known."""
+    location = stack.places.get((kind, name))
+    return location.refuse(problem).message if location is not None else problem
 
 
 def _check_external(view: Reader, stack: Stack) -> None:
@@ -431,8 +424,7 @@ async def unknown_secrets(backend: StoreBackend, stack: Stack) -> tuple[str, ...
         existing = await backend.read(partial(_secret_versions, name, stack))
         if _is_incomparable(backend, existing):
             problem = f"whether secret {name} changes is not known before it is deployed"
-            location = stack.places.get(("secret", name))
-            description = location.refuse(problem).message if location is not None else problem
+            description = _located(stack, "secret", name, problem)
             warnings.append(
                 f"{description}; Docker never returns secret data, so it is assumed not to"
             )

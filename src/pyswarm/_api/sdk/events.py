@@ -76,10 +76,8 @@ After = int | str | Position | None
 on)."""
 
 
-def version_of(after: After, epoch: int) -> int | None:
+def _version_of(after: int | Position | None, epoch: int) -> int | None:
     """Return the version to resume after. Raises ``Compacted`` for a position of another epoch."""
-    if isinstance(after, str):
-        after = Position.parse(after)
     if not isinstance(after, Position):
         return after
     if after.epoch != epoch:
@@ -268,9 +266,9 @@ class _EventSource:
     def __init__(
         self,
         backend: StoreBackend,
-        after: After,
+        after: int | Position | None,
         kinds: Collection[str],
-        called_at: float | None = None,
+        called_at: float | None,
     ) -> None:
         self._backend = backend
         self._called_at = called_at
@@ -313,7 +311,7 @@ class _EventSource:
     async def _start(self) -> None:
         store = self._backend.store if self._can_resume_locally() else await self._backend.barrier()
         self._epoch = self._backend.epoch
-        after = version_of(self._after, self._epoch)
+        after = _version_of(self._after, self._epoch)
         if self._called_at is not None and after is not None:
             self._caught_up = store.version
             if after < store.compacted and _oldest_stamp(store) < self._called_at:

@@ -104,17 +104,14 @@ class Handle(ApiObject, Generic[T]):
         obj: T = store.need(self.kind, self.id)
         return obj
 
-    async def _send_request(self, body: Any) -> None:
-        """Send one request that writes this object."""
-        self.value = await self._store_backend.request(body)
-
     async def _change(self, make: Callable[[T], Any]) -> None:
         """Send the request that ``make``, which may be async, builds from the current object. Retry
         if another request changed the object meanwhile."""
 
         async def attempt() -> None:
             body = make(await self.refresh())
-            await self._send_request(await body if inspect.isawaitable(body) else body)
+            body = await body if inspect.isawaitable(body) else body
+            self.value = await self._store_backend.request(body)
 
         await retry_on_conflict(attempt)
 

@@ -25,15 +25,7 @@ import trio
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import StoreBackend, require, with_timeout
 from pyswarm._api.sdk.code import with_uploaded_code
-from pyswarm._api.sdk.locks import (
-    RETRY_S,
-    Lease,
-    Locks,
-    hold_lease,
-    hold_lock,
-    release,
-    unfenced_locks,
-)
+from pyswarm._api.sdk.locks import RETRY_S, Lease, hold_lease, hold_lock, release
 from pyswarm._api.sdk.object_requests import check_not_worker
 from pyswarm._api.sdk.operations import ApiObject, local, writes
 from pyswarm._api.sdk.pinning import pin_image
@@ -207,14 +199,12 @@ class _Attempt:
         if isinstance(labels := options.get("labels", {}), Mapping):
             options["labels"] = {**labels, KEEP_OUTPUT: ""}
         options = await self._upload_code(options)
-        spec, locks = spec_from_arguments(name, "", options), unfenced_locks(self.cluster)
-        if backend.peer_format < ONE_COMMIT_FORMAT or not (
-            started := await self._start(locks, spec)
-        ):
+        spec = spec_from_arguments(name, "", options)
+        if backend.peer_format < ONE_COMMIT_FORMAT or not (started := await self._start(spec)):
             return await self._run_stepwise(spec)
         lease, version = started
         with _may_have_run():
-            async with hold_lease(locks, lease, releases_later=True):
+            async with hold_lease(lease, releases_later=True):
                 return await self._wait(name, version)
 
     async def _upload_code(self, options: Mapping[str, Any]) -> Any:
@@ -229,7 +219,7 @@ class _Attempt:
                 await trio.sleep(RETRY_S)
         raise _not_started_error()
 
-    async def _start(self, locks: Locks, spec: ServiceSpec) -> tuple[Lease, int] | None:
+    async def _start(self, spec: ServiceSpec) -> tuple[Lease, int] | None:
         """Acquire the lock and create the job, as soon as the swarm has a leader. Return the lease
         and the version of that commit, or None if some manager is too old for this."""
         cluster, jobs = self.cluster, JobRequests(self.cluster._backend)
@@ -239,7 +229,7 @@ class _Attempt:
                 lock = await jobs._start(lease._id, lease.ttl, os.getpid(), spec, self.job.files)
             except SwarmError as error:
                 if error.details.get("outcome") == "unknown":  # the job may be running
-                    await release(locks, lease)
+                    await release(lease)
                     raise
                 # If a step of the request was refused, for example by an admission function, the
                 # error's details have the key "kind". Such an error is not retried.
@@ -248,7 +238,7 @@ class _Attempt:
                     raise
                 await trio.sleep(RETRY_S)
             except BaseException:
-                await release(locks, lease)
+                await release(lease)
                 raise
             else:
                 if lock is None:

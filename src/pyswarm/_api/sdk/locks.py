@@ -305,6 +305,10 @@ class Lease(ApiObject):
         return self._fenced
 
     @cached_property
+    def _locks(self) -> Locks:
+        return unfenced_locks(self._cluster)
+
+    @cached_property
     def _fenced(self) -> Cluster:
         return self._cluster_for(self._outer_scope.owner)
 
@@ -435,10 +439,45 @@ async def hold_lock(
     partitions: int = 0,
     overdue: Overdue | None = None,
 ) -> AsyncIterator[Lease]:
-    """Hold a lock during this block; see :meth:`Cluster.lock`. A singleton passes ``overdue``."""
-    locks = unfenced_locks(cluster)
-    lease = await _acquire(cluster, locks, name, ttl, limit, rank, partitions, timeout, overdue)
-    async with hold_lease(locks, lease):
+    """Hold a lock during this block; see :meth:`Cluster.lock`. A singleton passes ``overdue``.
+
+    If the caller loses its place in the queue, as in a network partition, it joins the queue again.
+    """
+    wait = timeout is None or checked_timeout(timeout) > 0
+    time_limit = timeout if wait else TRY_TIMEOUT_S
+    leave = partial(release, timeout=CLEAN_UP_S)
+
+    async def acquire_with_retries() -> Lease:
+        while True:
+            if cluster._closed.is_set():
+                raise Unavailable(f"lock {name} was not acquired, because its cluster was closed")
+            lease = Lease(cluster, name, ttl, limit)
+            lease._overdue = overdue
+            try:
+                if await _join_queue(lease, rank, partitions, wait=wait):
+                    return lease
+            except (Unavailable, DeadlineExceeded) as error:
+                if error.details.get("outcome") == "unknown":
+                    await leave(lease)
+                if not wait or cluster._backend.has_stopped:
+                    raise
+                await trio.sleep(RETRY_S)
+            except BaseException:
+                await leave(lease)
+                raise
+            else:
+                await leave(lease)
+
+    def timeout_error() -> SwarmError:
+        if not wait:  # DeadlineExceeded would mean that the lock is held
+            return Unavailable(
+                f"lock {name} was not acquired: the swarm did not answer within {time_limit:g} s",
+                hint="check that the swarm has a leader and that this node's process is running",
+            )
+        return DeadlineExceeded(f"lock {name} was not acquired within {timeout:g} s")
+
+    lease = await with_timeout(acquire_with_retries, time_limit, timeout_error)
+    async with hold_lease(lease):
         yield lease
 
 
@@ -449,13 +488,11 @@ def unfenced_locks(cluster: Cluster) -> Locks:
 
 
 @asynccontextmanager
-async def hold_lease(
-    locks: Locks, lease: Lease, *, releases_later: bool = False
-) -> AsyncIterator[None]:
+async def hold_lease(lease: Lease, *, releases_later: bool = False) -> AsyncIterator[None]:
     """Renew a granted lease during this block, and release it at the end. With ``releases_later``,
     a block that ends normally does not wait for the release."""
     block, is_complete = trio.CancelScope(), False
-    async with _keep_renewed(locks, lease, block) as renewing:
+    async with _keep_renewed(lease, block) as renewing:
         try:
             with plain_errors(), block:
                 yield
@@ -476,111 +513,57 @@ async def hold_lease(
                 # block. The swarm frees the lock when the lease expires there.
                 lease._announce_loss()
             elif is_complete and releases_later:
-                locks._backend.clean_up_later(partial(release, locks, lease))
+                lease._backend.clean_up_later(partial(release, lease))
             else:
                 is_interrupted = not isinstance(sys.exception(), Exception | None)
-                await release(locks, lease, waits_for_retries=not is_interrupted)
+                await release(lease, waits_for_retries=not is_interrupted)
     if is_lost or lease._is_revoked:
         raise lease._lost_error()
 
 
-async def _acquire(
-    cluster: Cluster,
-    locks: Locks,
-    name: str,
-    ttl: float,
-    limit: int,
-    rank: int,
-    partitions: int,
-    timeout: float | None,
-    overdue: Overdue | None,
-) -> Lease:
-    """Wait for a lock. If the caller loses its place in the queue, as in a network partition, it
-    joins the queue again."""
-    wait = timeout is None or checked_timeout(timeout) > 0
-    time_limit = timeout if wait else TRY_TIMEOUT_S
-    leave = partial(release, locks, timeout=CLEAN_UP_S)
-
-    async def acquire_with_retries() -> Lease:
-        while True:
-            if cluster._closed.is_set():
-                raise Unavailable(f"lock {name} was not acquired, because its cluster was closed")
-            lease = Lease(cluster, name, ttl, limit)
-            lease._overdue = overdue
-            try:
-                if await _join_queue(locks, lease, rank, partitions, wait=wait):
-                    return lease
-            except (Unavailable, DeadlineExceeded) as error:
-                if error.details.get("outcome") == "unknown":
-                    await leave(lease)
-                if not wait or locks._backend.has_stopped:
-                    raise
-                await trio.sleep(RETRY_S)
-            except BaseException:
-                await leave(lease)
-                raise
-            else:
-                await leave(lease)
-
-    def timeout_error() -> SwarmError:
-        if not wait:  # DeadlineExceeded would mean that the lock is held
-            return Unavailable(
-                f"lock {name} was not acquired: the swarm did not answer within {time_limit:g} s",
-                hint="check that the swarm has a leader and that this node's process is running",
-            )
-        return DeadlineExceeded(f"lock {name} was not acquired within {timeout:g} s")
-
-    return await with_timeout(acquire_with_retries, time_limit, timeout_error)
-
-
-async def _join_queue(
-    locks: Locks, lease: Lease, rank: int, partitions: int, *, wait: bool
-) -> bool:
+async def _join_queue(lease: Lease, rank: int, partitions: int, *, wait: bool) -> bool:
     """Join a lock's queue; return whether the lock was granted before the lease expired."""
     options: dict[str, Any] = {}  # older daemons lack these
     if lease._limit > 1:
         options["limit"] = lease._limit
-    if _overdue_of(locks, lease) is not None:
+    if _overdue_of(lease) is not None:
         options["is_singleton"] = True
-    if rank and locks._backend.peer_format >= core.RELEASES_FORMAT:
+    if rank and lease._backend.peer_format >= core.RELEASES_FORMAT:
         options["rank"] = rank
     if partitions:
         options["partitions"] = partitions
+    locks = lease._locks
     lock = await locks._acquire(lease._id, lease.name, lease.ttl, os.getpid(), wait, **options)
     if lock is None:
         return False
     lease._token = lock.token
     if not lock.is_held:
         waiting = trio.CancelScope()
-        async with _keep_renewed(locks, lease, waiting):
+        async with _keep_renewed(lease, waiting):
             with waiting:
                 lease._token = await locks._wait_granted(lock.id, lock.version)
     return bool(lease.token) and lease.is_held
 
 
 async def release(
-    locks: Locks,
-    lease: Lease,
-    *,
-    waits_for_retries: bool = False,
-    timeout: float = RELEASE_TIMEOUT_S,
+    lease: Lease, *, waits_for_retries: bool = False, timeout: float = RELEASE_TIMEOUT_S
 ) -> None:
     """Release a lock, or leave its queue.
 
     The caller waits for the first attempt and, with ``waits_for_retries``, for further attempts
     too, but at most ``timeout`` seconds. After that, the retries continue in the background.
     """
-    attempt = partial(_release, locks, lease, waits_for_retries, timeout)
+    attempt = partial(_release, lease, waits_for_retries, timeout)
     try:
-        await run_shielded(locks._backend, attempt)
+        await run_shielded(lease._backend, attempt)
     except (DeadlineExceeded, Unavailable):
         lease._refuse_writes()
 
 
-async def _release(locks: Locks, lease: Lease, waits_for_retries: bool, timeout: float) -> None:
+async def _release(lease: Lease, waits_for_retries: bool, timeout: float) -> None:
     with trio.move_on_after(min(lease.ttl, timeout)):
         try:
-            await locks._release(lease._id, lease._release_error)
+            await lease._locks._release(lease._id, lease._release_error)
             return
         except LeaseLost:
             lease._mark_lost()
@@ -590,22 +573,22 @@ async def _release(locks: Locks, lease: Lease, waits_for_retries: bool, timeout:
                 return  # the request to join the queue was refused for the same reason
         if waits_for_retries:
             lease._refuse_writes()
-            await _retry_release(locks, lease)
+            await _retry_release(lease)
             return
     lease._refuse_writes()
-    locks._backend.loop.spawn(_retry_release, locks, lease, on_done=nothing)
+    lease._backend.loop.spawn(_retry_release, lease, on_done=nothing)
 
 
-async def _retry_release(locks: Locks, lease: Lease) -> None:
+async def _retry_release(lease: Lease) -> None:
     """Repeat a release until it is applied, the lease has expired, or the cluster has stopped."""
     pauses, expires_at = backoffs(RETRY_S, RETRY_MAX_S), lease._now() + lease.ttl
     while lease._now() < expires_at:
         await lease._sleep_until(lease._now() + next(pauses))
-        if locks._backend.has_stopped or lease._cluster._closed.is_set():
+        if lease._backend.has_stopped or lease._cluster._closed.is_set():
             return
         try:
             with suppress(LeaseLost):  # it has expired, or an earlier attempt was applied
-                await locks._release(lease._id, lease._release_error)
+                await lease._locks._release(lease._id, lease._release_error)
             return
         except SwarmError as problem:
             if lease.token and isinstance(problem, Unavailable | DeadlineExceeded):
@@ -613,9 +596,7 @@ async def _retry_release(locks: Locks, lease: Lease) -> None:
 
 
 @asynccontextmanager
-async def _keep_renewed(
-    locks: Locks, lease: Lease, block: trio.CancelScope
-) -> AsyncIterator[trio.CancelScope]:
+async def _keep_renewed(lease: Lease, block: trio.CancelScope) -> AsyncIterator[trio.CancelScope]:
     """Renew a lease in the background, and cancel ``block`` if it is lost. Yields the scope that
     stops the renewals early."""
     # The shield keeps the lease alive while a cancelled block cleans up.
@@ -623,7 +604,7 @@ async def _keep_renewed(
 
     async def renew() -> None:
         with renewing:
-            await _renew_until_lost(locks, lease, block)
+            await _renew_until_lost(lease)
             lease._announce_loss()
 
     async def end_with_node(replaced: trio.Event) -> None:
@@ -647,13 +628,13 @@ async def _keep_renewed(
                 block.deadline = inf
 
 
-def _overdue_of(locks: Locks, lease: Lease) -> tuple[int, ...] | None:
+def _overdue_of(lease: Lease) -> tuple[int, ...] | None:
     """Return what a singleton reports; None for another lock, or for an older server."""
-    is_known = locks._backend.peer_format >= WORK_FORMAT
+    is_known = lease._backend.peer_format >= WORK_FORMAT
     return lease._overdue() if lease._overdue is not None and is_known else None
 
 
-async def _renew_until_lost(locks: Locks, lease: Lease, block: trio.CancelScope) -> None:
+async def _renew_until_lost(lease: Lease) -> None:
     async def cancel_at(attempt: trio.CancelScope, at: float) -> None:
         await lease._sleep_until(at)
         attempt.cancel()
@@ -668,15 +649,15 @@ async def _renew_until_lost(locks: Locks, lease: Lease, block: trio.CancelScope)
         try:
             with trio.CancelScope() as attempt:
                 async with run_alongside(partial(cancel_at, attempt, attempt_deadline)):
-                    await locks._renew(lease._id, _overdue_of(locks, lease))
+                    await lease._locks._renew(lease._id, _overdue_of(lease))
                     if not lease._has_expired():
                         lease._renewed_at = sent_at
-                        block.deadline = lease._deadline
+                        lease._block.deadline = lease._deadline
                         lease._on_renewal()
         except LeaseLost:
             lease._mark_lost()
             return
         except SwarmError:
-            if locks._backend.has_stopped:
+            if lease._backend.has_stopped:
                 return
             await trio.sleep(RETRY_S)

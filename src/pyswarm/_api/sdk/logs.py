@@ -7,6 +7,7 @@ other tasks. Without ``follow``, the stream ends with an error that says which l
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from datetime import UTC, datetime
 from math import isfinite
 from typing import TYPE_CHECKING, Any, TypedDict
@@ -85,10 +86,8 @@ def since_time(since: Since, now: float) -> float:
 
 
 def _parse_since(text: str, now: float) -> float:
-    try:
+    with suppress(ValueError):
         return float(text)
-    except ValueError:
-        pass
     try:
         when = datetime.fromisoformat(text)
     except ValueError:
@@ -99,7 +98,7 @@ def _parse_since(text: str, now: float) -> float:
                 f'invalid value for "since": {text!r}',
                 hint='a date and time ("2026-11-22T21:00:00Z"), or how long ago ("10m")',
             ) from None
-    return (when if when.tzinfo is not None else when.astimezone()).timestamp()
+    return since_time(when, now)
 
 
 def rfc3339(time: float) -> str:
@@ -173,13 +172,12 @@ class _LogStreamSource:
         backend: StoreBackend,
         select_tasks: TaskSelector,
         query: core.LogQuery,
-        is_single_task: bool,
         display: dict[str, bool],
     ) -> None:
         self._backend = backend
         self._select_tasks = select_tasks
         self._log_query = query
-        self._is_single_task = is_single_task
+        self._is_single_task = bool(query.task_id)
         self._display = display
         self._scope = trio.CancelScope()
         self._send, self._receive = trio.open_memory_channel[list[TaskLine]](BATCHES_AHEAD)
@@ -320,6 +318,4 @@ def read_logs(
     remaining: dict[str, Any] = dict(options)
     display = {name: bool(remaining.pop(name, False)) for name in ("timestamps", "details")}
     query = log_query(task_id, now=backend.now(), **remaining)
-    return Stream(
-        backend.loop, _LogStreamSource(backend, select_tasks, query, bool(task_id), display)
-    )
+    return Stream(backend.loop, _LogStreamSource(backend, select_tasks, query, display))

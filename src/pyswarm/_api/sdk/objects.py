@@ -274,15 +274,6 @@ class ObjectHandle(ApiObject, Generic[S]):
         optional = optional_arguments(self._backend, form.version, stored.version, ttl)
         return self.id, self.generation, form.payload, labels, *optional
 
-    def _check_version(self, expected: int) -> None:
-        """Raise ``OutOfSequence`` unless this handle has read the ``expected`` version."""
-        if self.version != expected:
-            raise OutOfSequence(
-                f"{self.kind} {self.name} has version {self.version}, not {expected}",
-                hint="another writer has changed it; read the object again",
-                details={"version": self.version},
-            )
-
     @local(in_any_loop=True, may_write=True)
     async def remove(self, *, force: bool = False, if_unchanged: bool = False) -> None:
         """Remove the object and everything that it owns.
@@ -541,7 +532,12 @@ class Objects(ApiObject, Generic[S]):
                 hint="use create() to write an object only if it does not exist",
             )
         handle = await self.get(name)
-        handle._check_version(version)
+        if handle.version != version:
+            raise OutOfSequence(
+                f"{handle.kind} {handle.name} has version {handle.version}, not {version}",
+                hint="another writer has changed it; read the object again",
+                details={"version": handle.version},
+            )
         return handle
 
     @overload

@@ -5,15 +5,7 @@ async methods has one of the decorators below. A method that only reads and send
 declared ``in_any_loop``, and stays with its caller. The body of any other is plain trio code, which
 the decorator takes to the backend's loop. A forwarding backend sends either to the node's process.
 :mod:`pyswarm.blocking` and the control server find the methods by their declarations.
-
-========== ======================================================================================
-decorator  for a method that
-========== ======================================================================================
-`reads`    changes nothing, so that read-only connections may call it
-`writes`   may change the swarm
-`streams`  is a plain function that returns a ``Stream``
-`local`    takes or returns functions or live objects, and so runs in the caller's process
-========== ======================================================================================
+The ``README.md`` of this package says which decorator suits which method.
 """
 
 from __future__ import annotations
@@ -35,7 +27,6 @@ from pyswarm._api.sdk.backends.protocols import (
     Prepare,
     StoreBackend,
     forwards,
-    has_store,
 )
 from pyswarm._api.sdk.backends.support import Unsupported
 from pyswarm._api.sdk.deadlines import run_limited
@@ -76,9 +67,8 @@ class ApiObject:
     @property
     def _store_backend(self) -> StoreBackend:
         """The backend, for the body of a declared method, which runs only where the store is."""
-        backend = self._backend
-        assert has_store(backend), "code that runs in a client must use _backend"
-        return backend
+        assert not self._backend.forwards, "code that runs in a client must use _backend"
+        return cast("StoreBackend", self._backend)
 
     def __init_subclass__(cls, target: str = "", **options: Any) -> None:
         super().__init_subclass__(**options)

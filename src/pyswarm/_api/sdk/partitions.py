@@ -8,8 +8,8 @@ Both continue while the process stops, so that one slow clean-up delays only its
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Collection
-from contextlib import asynccontextmanager, suppress
+from collections.abc import Callable, Collection
+from contextlib import suppress
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, cast
@@ -18,7 +18,7 @@ import trio
 
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.callbacks import Callback
-from pyswarm._api.sdk.locks import RETRY_S, Lease, unfenced_locks
+from pyswarm._api.sdk.locks import RETRY_S, Lease
 from pyswarm._api.sdk.object_requests import require_current_daemon
 from pyswarm._api.sdk.singletons import BACKOFF_FIRST_S, BACKOFF_MAX_S, Singleton
 from pyswarm._base.backoff import backoff
@@ -59,6 +59,8 @@ class Partitions(Singleton):
         function: Callable[[int, Lease], object],
         ttl: float,
     ) -> None:
+        core.check_partitions(count)
+        require_current_daemon(cluster._backend, "partitions")
         super().__init__(cluster, name, lambda lease: _Share(self, lease).run(), ttl)
         self._partitions = count
         self._function = function
@@ -107,7 +109,7 @@ class _Share:
         self._lease = lease
         # Every process of an application holds such a lease all the time, so it has to be cheap.
         lease._renews_in_step, lease._suspend_check_s = True, SUSPEND_CHECK_S
-        self._locks = unfenced_locks(owner._cluster)
+        self._locks = lease._locks
         self._lock = Lock(lease._id, lease.name, lease.ttl)  # as it was last read
         self._tokens: dict[int, int] = {}  # the latest grant of each partition that was acted on
         self._leases: dict[int, _PartitionLease] = {}  # those whose calls have not ended
@@ -261,20 +263,3 @@ class _Share:
                     continue
                 await trio.sleep(RETRY_S)
                 self._changed.set()
-
-
-def check_count(cluster: Cluster, count: int) -> None:
-    """Raise unless ``cluster`` can share out this number of partitions."""
-    core.check_partitions(count)
-    require_current_daemon(cluster._backend, "partitions")
-
-
-@asynccontextmanager
-async def partitions(
-    cluster: Cluster, name: str, count: int, function: Callable[[int, Lease], object], ttl: float
-) -> AsyncIterator[Partitions]:
-    """Take a share of the partitions during this block; see :meth:`Cluster.partitions`."""
-    member = Partitions(cluster, name, count, function, ttl)
-    await member._check_grant()
-    async with run_alongside(member._serve):
-        yield member

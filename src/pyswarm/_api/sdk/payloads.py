@@ -7,10 +7,11 @@ No call returns a secret: only the tasks that refer to it see its payload.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 from typing import Any, ClassVar
 
 from pyswarm._api.sdk import core
-from pyswarm._api.sdk.backends.protocols import require_node
+from pyswarm._api.sdk.backends.protocols import require_node, with_timeout
 from pyswarm._api.sdk.handles import Collection, H, Handle
 from pyswarm._api.sdk.operations import reads, writes
 from pyswarm._api.sdk.rotation import rotate
@@ -18,7 +19,7 @@ from pyswarm._api.sdk.sources import Source, read_payload
 from pyswarm._base.arguments import check_type
 from pyswarm._base.exports import exported_by
 from pyswarm._io.ioutil.waiter import optional_timeout
-from pyswarm.errors import FailedPrecondition, InvalidArgument
+from pyswarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument
 from pyswarm.model import Config, ConfigSpec, Driver, Sealed, Secret, SecretSpec
 from pyswarm.model.labels import no_labels, with_user_labels
 from pyswarm.model.requests import (
@@ -198,16 +199,16 @@ class _Payloads(Collection[H]):
         check_type("name", name, str, "a string")
         kind: Any = self.handle.kind
         sealed = await self._seal_payload(data)
-        return self._wrap(
-            await rotate(
-                self._store_backend,
-                kind,
-                trimmed(name),
-                sealed,
-                timeout=optional_timeout(timeout),
-                remove_old=remove_old,
+        name, timeout = trimmed(name), optional_timeout(timeout)
+
+        def timeout_error() -> DeadlineExceeded:
+            return DeadlineExceeded(
+                f"the rotation of {kind} {name} did not end within {timeout:g} s",
+                hint="the running updates continue, and the old version still exists",
             )
-        )
+
+        run = partial(rotate, self._store_backend, kind, name, sealed, remove_old)
+        return self._wrap(await with_timeout(run, timeout, timeout_error))
 
 
 @exported_by("pyswarm")

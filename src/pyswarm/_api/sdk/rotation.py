@@ -16,34 +16,18 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from contextlib import suppress
-from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import attrs
 import trio
 
 from pyswarm._api.sdk import core
-from pyswarm._api.sdk.backends.protocols import StoreBackend, supports, with_timeout
+from pyswarm._api.sdk.backends.protocols import StoreBackend, supports
 from pyswarm._api.sdk.handles import retry_on_conflict
 from pyswarm._api.sdk.object_requests import has_format
 from pyswarm._io.ioutil.errorgroups import first_error
-from pyswarm.errors import (
-    DeadlineExceeded,
-    FailedPrecondition,
-    InvalidArgument,
-    NotFound,
-    SwarmError,
-)
-from pyswarm.model import (
-    FailureAction,
-    Sealed,
-    Secret,
-    Service,
-    ServiceSpec,
-    Task,
-    TaskSpec,
-    UpdateState,
-)
+from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
+from pyswarm.model import FailureAction, Sealed, Secret, Service, ServiceSpec, TaskSpec, UpdateState
 from pyswarm.model.references import (
     Reference,
     names_in,
@@ -119,29 +103,9 @@ def kind_of(obj: core.Payload) -> core.Kind:
 
 
 async def rotate(
-    backend: StoreBackend,
-    kind: core.Kind,
-    name: str,
-    sealed: Sealed,
-    *,
-    timeout: float | None = None,
-    remove_old: bool = True,
-) -> core.Payload:
-    """See ``cluster.secrets.rotate``."""
-
-    def timeout_error() -> DeadlineExceeded:
-        return DeadlineExceeded(
-            f"the rotation of {kind} {name} did not end within {timeout:g} s",
-            hint="the running updates continue, and the old version still exists",
-        )
-
-    run = partial(_run_rotation, backend, kind, name, sealed, remove_old)
-    return await with_timeout(run, timeout, timeout_error)
-
-
-async def _run_rotation(
     backend: StoreBackend, kind: core.Kind, name: str, sealed: Sealed, remove_old: bool
 ) -> core.Payload:
+    """See ``cluster.secrets.rotate``."""
     versions, next_name = await backend.read(lambda view: find_versions(view, kind, name))
     old, ids = versions[0], tuple(version.id for version in versions)
     core.check_name(next_name)
@@ -235,16 +199,15 @@ async def _migrate_service(
 async def _update(
     backend: StoreBackend, service_id: str, old: Collection[str], new: core.Payload
 ) -> Service | None:
-    async def attempt() -> Any:
+    async def attempt() -> Service | None:
         current = await backend.read(lambda view: view.service(service_id))
-        spec = with_new_version(current.spec, old, new) if current is not None else None
-        if current is None or spec is None or spec == current.spec:
+        if current is None or (spec := with_new_version(current.spec, old, new)) == current.spec:
             return None
-        return await backend.request(UpdateService(current.id, current.version, spec))
+        written: Service = await backend.request(UpdateService(current.id, current.version, spec))
+        return written
 
     with suppress(NotFound):
-        written: Service | None = await retry_on_conflict(attempt)
-        return written
+        return await retry_on_conflict(attempt)
     return None
 
 
@@ -254,17 +217,12 @@ async def _remove(backend: StoreBackend, kind: core.Kind, old: core.Payload) -> 
     def is_free(view: Reader) -> bool | None:
         if view.services_using(kind, old.id):
             return False
-        return None if any(_task_needs(task, old) for task in view.tasks()) else True
+        wanted = filter(core.is_wanted, view.tasks())
+        return None if any(_refers_to(task.spec, old) for task in wanted) else True
 
     if await backend.wait_until(is_free):
-        try:
+        with suppress(InvalidArgument, NotFound):  # it is in use again, or was removed concurrently
             await backend.request((RemoveSecret if kind == "secret" else RemoveConfig)(old.id))
-        except (InvalidArgument, NotFound):
-            return  # it is in use again, or was removed concurrently
-
-
-def _task_needs(task: Task, old: core.Payload) -> bool:
-    return core.is_wanted(task) and _refers_to(task.spec, old)
 
 
 def _refers_to(spec: TaskSpec, old: core.Payload) -> bool:

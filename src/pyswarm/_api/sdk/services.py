@@ -196,7 +196,7 @@ class ServiceHandle(Handle[Service], target="service"):
                     hint="the service was changed concurrently: call refresh() on the handle and "
                     "retry",
                 )
-            await self._send_request(_update(current, spec))
+            self.value = await self._store_backend.request(_update(current, spec))
 
         await retry_on_conflict(attempt)
 

@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from subprocess import CalledProcessError
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Self
 
 import trio
 
@@ -81,6 +81,13 @@ class Singleton(ApiObject):
         """Whether this process currently holds the lock and runs the function."""
         lease = self._lease
         return lease is not None and lease.is_held
+
+    @asynccontextmanager
+    async def _taking_part(self) -> AsyncIterator[Self]:
+        """Compete for the lock during this block."""
+        await self._check_grant()
+        async with run_alongside(self._serve):
+            yield self
 
     async def _check_grant(self) -> None:
         """Refuse a limited caller that could never take the lock, before its block begins."""
@@ -226,17 +233,12 @@ async def _run_command(arguments: Sequence[str], owner: Singleton, lease: Lease)
         raise CalledProcessError(code, arguments[0])  # the others may hold a secret
 
 
-@asynccontextmanager
-async def singleton(
-    cluster: Cluster, name: str, work: Work, ttl: float
-) -> AsyncIterator[Singleton]:
-    """Take part in a singleton during this block; see :meth:`Cluster.singleton`."""
+def singleton(cluster: Cluster, name: str, work: Work, ttl: float) -> Singleton:
+    """Return a singleton whose holder does ``work``; see :meth:`Cluster.singleton`."""
 
     async def run(lease: Lease) -> None:
         await work(candidate, lease)
         await trio.sleep_forever()  # the work is done, and no other node repeats it
 
     candidate = Singleton(cluster, name, run, ttl)
-    await candidate._check_grant()
-    async with run_alongside(candidate._serve):
-        yield candidate
+    return candidate

@@ -98,17 +98,12 @@ def with_host_paths(arguments: T) -> T:
         if mounts != arguments.task.container.mounts:
             result = with_container(arguments, mounts=mounts)
     elif isinstance(arguments, Mapping):
-        given: Mapping[str, Any] = arguments
-        for key in ("mount_add", "mount_rm"):
-            if isinstance(single := given.get(key), (str, Mount)):
-                given = {**given, key: [single]}
-        mount_lists = {
-            key: given[key] for key in MOUNT_KEYWORDS if isinstance(given.get(key), (list, tuple))
-        }
-        result = {
-            **given,
-            **{key: [*map(_with_absolute_source, values)] for key, values in mount_lists.items()},
-        }
+        result = dict(arguments)
+        for key in MOUNT_KEYWORDS:
+            if key != "mounts" and isinstance(result.get(key), (str, Mount)):
+                result[key] = [result[key]]
+            if isinstance(result.get(key), (list, tuple)):
+                result[key] = [*map(_with_absolute_source, result[key])]
     return result  # type: ignore[no-any-return]
 
 

@@ -186,9 +186,7 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
         outcomes = await wait_stable(
             self._store_backend,
             stack_watcher.check,
-            lambda outcomes: stack_watcher.monitor_time_left(
-                outcomes, self._store_backend.cluster_time()
-            ),
+            stack_watcher.monitor_time_left,
             timeout=timeout,
             timeout_error=lambda: stack_watcher.timeout_error(self.name, timeout or 0.0),
         )
@@ -227,8 +225,24 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
         its networks, secrets or configs, and ``DeadlineExceeded`` after ``timeout`` seconds. After
         a timeout, call ``remove`` again to remove the rest.
         """
-        timeout = optional_timeout(timeout)
-        await remove_stack(self._store_backend, self.name, timeout)
+        backend, timeout = self._store_backend, optional_timeout(timeout)
+        stack = await backend.read(self._current)
+        services = [RemoveService(service.id) for service in stack.services]
+        secrets = [RemoveSecret(secret.id) for secret in stack.secrets]
+        configs = [RemoveConfig(config.id) for config in stack.configs]
+        if services or secrets or configs:
+            await backend.request(Together((*services, *secrets, *configs)))
+
+        def timeout_error() -> SwarmError:
+            return DeadlineExceeded(
+                f"tasks of stack {self.name} did not end within {timeout:g} s",
+                hint="they are being stopped; remove the stack again for its networks",
+            )
+
+        service_ids = [service.id for service in stack.services]
+        await wait_tasks_gone(backend, service_ids, timeout, timeout_error)
+        if networks := tuple(RemoveNetwork(network.id) for network in stack.networks):
+            await backend.request(Together(networks))
 
 
 class _StackWatcher:
@@ -241,6 +255,7 @@ class _StackWatcher:
             service.spec.name: backend.convergence_watcher(service, monitored=monitored)
             for service in services
         }
+        self._backend = backend
         self._monitored = monitored
         self._outcomes: dict[str, core.Outcome | None] = {}
 
@@ -263,10 +278,11 @@ class _StackWatcher:
         outcomes = tuple(result for result in by_service.values() if result is not None)
         return outcomes if len(outcomes) == len(by_service) else None
 
-    def monitor_time_left(self, outcomes: tuple[core.Outcome, ...], now: float) -> float:
+    def monitor_time_left(self, outcomes: tuple[core.Outcome, ...]) -> float:
         """Return the seconds until all tasks have run long enough. If a service has failed, the
         other services are still watched briefly, so that their early failures are reported too."""
         converged = [outcome for outcome in outcomes if isinstance(outcome, core.Converged)]
+        now = self._backend.cluster_time()
         monitored = self._monitored and len(converged) == len(outcomes)
         times_left = (
             core.monitor_time_left(outcome, now, None if monitored else _min_uptime(outcome))
@@ -331,30 +347,6 @@ async def remove_unused_networks(backend: StoreBackend, request: Together) -> No
         if removals.steps:
             with suppress(*CONFLICT_ERRORS):
                 await backend.request(removals)
-
-
-async def remove_stack(backend: StoreBackend, name: str, timeout: float | None) -> None:
-    """See :meth:`StackHandle.remove`."""
-    stack = await backend.read(lambda store: core.deployed_stack(store, name))
-    services = [RemoveService(service.id) for service in stack.services]
-    secrets = [RemoveSecret(secret.id) for secret in stack.secrets]
-    configs = [RemoveConfig(config.id) for config in stack.configs]
-    if services or secrets or configs:
-        await backend.request(Together((*services, *secrets, *configs)))
-
-    def timeout_error() -> SwarmError:
-        return DeadlineExceeded(
-            f"tasks of stack {name} did not end within {timeout:g} s",
-            hint="they are being stopped; remove the stack again for its networks",
-        )
-
-    await wait_tasks_gone(
-        backend, [service.id for service in stack.services], timeout, timeout_error
-    )
-    if stack.networks:
-        await backend.request(
-            Together(tuple(RemoveNetwork(network.id) for network in stack.networks))
-        )
 
 
 async def _read_files(stacks: Stacks, arguments: dict[str, Any]) -> None:

@@ -11,7 +11,7 @@ import attrs
 import trio
 
 from pyswarm._api.sdk import core
-from pyswarm._api.sdk.authority import check_external, with_root
+from pyswarm._api.sdk.authority import check_external, rotated_token, with_root
 from pyswarm._api.sdk.autolock import change_swarm, with_fresh_key
 from pyswarm._api.sdk.backends.protocols import (
     Backend,
@@ -39,7 +39,7 @@ from pyswarm.model.validate import check_heartbeat_period
 from pyswarm.model.value import INT_MAX
 
 if TYPE_CHECKING:
-    from pyswarm._core.store import Reader, Store
+    from pyswarm._core.store import Store
 
 
 def own_node(member: Backend) -> NodeHandle:
@@ -88,22 +88,20 @@ def _role(role: Role | str) -> Role:
     raise InvalidArgument(f"unknown role {role}", hint="worker or manager")
 
 
+def _token_of(swarm: Swarm, role: Role) -> str:
+    return swarm.root_ca.manager_token if role is Role.MANAGER else swarm.root_ca.worker_token
+
+
 async def join_token(member: StoreBackend, role: Role | str) -> str:
     """Return the token with which a node joins as ``role``."""
     wanted = _role(role)
-
-    def read_token(store: Reader) -> str:
-        root = store.swarm.root_ca
-        return root.manager_token if wanted is Role.MANAGER else root.worker_token
-
-    return await member.read(read_token)
+    return await member.read(lambda store: _token_of(store.swarm, wanted))
 
 
 async def rotate_join_token(member: StoreBackend, role: Role | str) -> str:
     """Replace the join token for ``role``; the old one becomes invalid."""
     wanted = _role(role)
-    token = core.JoinToken.parse(await join_token(member, wanted)).rotated()
-    new_token = str(token)
+    new_token = rotated_token(await join_token(member, wanted))
 
     def make_request(swarm: Swarm) -> UpdateSwarm:
         if wanted is Role.MANAGER:
@@ -111,8 +109,7 @@ async def rotate_join_token(member: StoreBackend, role: Role | str) -> str:
         return UpdateSwarm(swarm.version, swarm.spec, rotate_worker_token=new_token)
 
     # Docker's managers generate their own token.
-    root = (await change_swarm(member, make_request)).root_ca
-    return root.manager_token if wanted is Role.MANAGER else root.worker_token
+    return _token_of(await change_swarm(member, make_request), wanted)
 
 
 RAFT_SETTINGS = ("snapshot_interval", "keep_old_snapshots", "log_entries_for_slow_followers")
@@ -265,16 +262,12 @@ async def replace_settings(
     request = with_root(backend, with_fresh_key(UpdateSwarm(version, spec), current), current)
     root = current.root_ca
     if rotate_worker_token:
-        request = attrs.evolve(request, rotate_worker_token=_rotate_token(root.worker_token))
+        request = attrs.evolve(request, rotate_worker_token=rotated_token(root.worker_token))
     if rotate_manager_token:
-        request = attrs.evolve(request, rotate_manager_token=_rotate_token(root.manager_token))
+        request = attrs.evolve(request, rotate_manager_token=rotated_token(root.manager_token))
     if rotate_unlock_key and spec.autolock:
         request = attrs.evolve(request, rotate_unlock_key=core.UnlockKey.generate().key)
     written: Swarm = await backend.request(request)
     if written.unlock_key != current.unlock_key:
         await backend.wait_unlock_key_in_use(written)
     return written
-
-
-def _rotate_token(token: str) -> str:
-    return str(core.JoinToken.parse(token).rotated())

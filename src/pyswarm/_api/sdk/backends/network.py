@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, ClassVar, cast
 
 from pyswarm._api.control.client import Connection
-from pyswarm._api.control.failover import Failover, UrlFailover
+from pyswarm._api.control.failover import UrlFailover
 from pyswarm._api.control.task_failover import TaskFailover
 from pyswarm._api.sdk.backends import support
 from pyswarm._api.sdk.backends.protocols import Operation, Target, require
@@ -43,28 +43,15 @@ class NetworkBackend(RemoteBackend):
 
 @asynccontextmanager
 async def open_connection(
-    url: str, secret: str | Sequence[str], *, write: bool = True
+    url: str | None, secret: str | Sequence[str] = (), *, write: bool
 ) -> AsyncIterator[NetworkBackend]:
-    """Connect to the replicas at ``url`` for the duration of the block.
+    """Connect to the replicas at ``url`` for the duration of the block. Without a URL, connect as
+    the task that calls this.
 
-    Raises ``InvalidArgument``, ``WrongSecret`` and ``PeerUnreachable``.
+    Raises ``InvalidArgument``, ``WrongSecret``, ``PeerUnreachable``, and without a URL
+    ``FailedPrecondition`` outside a task with grants.
     """
-    async with _connected(UrlFailover(url, secret), write) as backend:
-        yield backend
-
-
-@asynccontextmanager
-async def open_task_connection(*, write: bool = True) -> AsyncIterator[NetworkBackend]:
-    """Connect as the task that calls this, for the duration of the block.
-
-    Raises ``FailedPrecondition`` outside a task with grants, and ``PeerUnreachable``.
-    """
-    async with _connected(TaskFailover(own_credential()), write) as backend:
-        yield backend
-
-
-@asynccontextmanager
-async def _connected(failover: Failover, write: bool) -> AsyncIterator[NetworkBackend]:
+    failover = TaskFailover(own_credential()) if url is None else UrlFailover(url, secret)
     connection = Connection(repeats_calls=True, lost=LOST)
     async with connection.kept_by(partial(failover.run, connection)):
         backend = NetworkBackend(connection, write=write)

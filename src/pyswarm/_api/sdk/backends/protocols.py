@@ -456,11 +456,6 @@ def forwards(backend: Backend) -> TypeGuard[ForwardingBackend]:
     return backend.forwards
 
 
-def has_store(backend: Backend) -> TypeGuard[StoreBackend]:
-    """Return whether methods run in this process."""
-    return not backend.forwards
-
-
 def has_node(backend: Backend) -> TypeGuard[NodeBackend]:
     """Return whether the backend's node runs in this process."""
     return supports(backend, "node")

@@ -56,7 +56,6 @@ class RemoteBackend(ForwardingBackend):
 
     @property
     def addr(self) -> str:
-        """The node's address for other nodes."""
         return str(self.connection.node_info[1]) if self.connection.node_info is not None else ""
 
     @property
@@ -73,16 +72,12 @@ class RemoteBackend(ForwardingBackend):
 
     @property
     def own_node(self) -> Node:
-        """The node as the daemon last saw it."""
-        return (
-            Node("")
-            if self.connection.node_info is None
-            else cast("Node", self.wire.decode(self.connection.node_info[4]))
-        )
+        if (info := self.connection.node_info) is None:
+            return Node("")
+        return cast("Node", self.wire.decode(info[4]))
 
     @property
     def has_stopped(self) -> bool:
-        """Whether the connection has ended, so that no further call can succeed."""
         return self.connection.is_closed
 
     @property
@@ -91,7 +86,6 @@ class RemoteBackend(ForwardingBackend):
 
     @property
     def peer_format(self) -> int:
-        """The daemon's data format version (see :mod:`pyswarm.model.formats`)."""
         return self.connection.peer_format
 
     def cluster_time(self) -> float:
@@ -112,7 +106,6 @@ class RemoteBackend(ForwardingBackend):
     async def call(
         self, operation: Operation, target: Target, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> Any:
-        """Run a method in the daemon and return its result."""
         bound = _signature(operation).bind(target, *args, **kwargs)
         if operation.prepare is not None:
             await operation.prepare(target, bound.arguments)
@@ -138,7 +131,6 @@ class RemoteBackend(ForwardingBackend):
     def open(
         self, operation: Operation, target: Target, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> Stream[Any]:
-        """Open a stream in the daemon and return it. Any thread may call this."""
         bound = _signature(operation).bind(target, *args, **kwargs)
         return Stream(self.loop, _RemoteSource(self, self._encode_call(operation, target, bound)))
 

@@ -26,7 +26,7 @@ from pyswarm._api.control.client import Connection
 from pyswarm._api.sdk.backends import support
 from pyswarm._api.sdk.backends.child.description import NodeLaunch, pack
 from pyswarm._api.sdk.backends.child.launch import ChildProcess, ends_container, server_pid
-from pyswarm._api.sdk.backends.child.methods import SOCKET, ProcessMethods, Report, Updates
+from pyswarm._api.sdk.backends.child.methods import SOCKET, ProcessMethods, Updates
 from pyswarm._api.sdk.backends.protocols import Operation, Target
 from pyswarm._api.sdk.backends.remote import RemoteBackend
 from pyswarm._base.backoff import backoffs
@@ -93,13 +93,8 @@ class ProcessSupervisor:
         self._shared_directory = meeting.directory_of(state_dir) if shared else None
         timeout = options.get("timeout")
         self._timeout = math.inf if timeout is None else checked_timeout(timeout)
-        packed, self._module_path = pack(options)
-        self._make_launch = partial(
-            NodeLaunch,
-            constructor=constructor,
-            arguments=packed,
-            has_observer=observer is not None,
-        )
+        self._constructor = constructor
+        self._arguments, self._module_path = pack(options)
         self._cwd = "/"
         with suppress(OSError):  # it may have been removed
             self._cwd = os.getcwd()
@@ -252,7 +247,10 @@ class ProcessSupervisor:
         return True
 
     def _launch(self) -> NodeLaunch:
-        return self._make_launch(
+        return NodeLaunch(
+            constructor=self._constructor,
+            arguments=self._arguments,
+            has_observer=self._observer is not None,
             directory=str(self._directory),
             is_temporary=self._shared_directory is None,
             uses_asyncio=isinstance(user_loop(), AsyncioLoop),
@@ -302,17 +300,13 @@ class ProcessSupervisor:
         number, unlock_key, reports = updates
         if number:  # it is 0 until the node runs
             self._unlock_key = unlock_key
-        for report in reports:
-            self._deliver(report)
-
-    def _deliver(self, report: Report) -> None:
-        kind, arguments = report
-        if kind == "log":
-            record = logging.makeLogRecord(arguments[0])
-            if (target := logging.getLogger(record.name)).isEnabledFor(record.levelno):
-                target.handle(record)
-        elif self._observer is not None:
-            getattr(self._observer, kind)(*arguments)
+        for kind, arguments in reports:
+            if kind == "log":
+                record = logging.makeLogRecord(arguments[0])
+                if (target := logging.getLogger(record.name)).isEnabledFor(record.levelno):
+                    target.handle(record)
+            elif self._observer is not None:
+                getattr(self._observer, kind)(*arguments)
 
     async def _leave(self) -> None:
         """Stop being a client. If the node stops as a result, wait until it has."""

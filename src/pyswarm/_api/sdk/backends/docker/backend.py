@@ -20,7 +20,7 @@ from pyswarm._api.sdk.backends.docker.engine import SwarmEngine
 from pyswarm._api.sdk.backends.docker.watch import ChangeWatcher
 from pyswarm._api.sdk.backends.protocols import StoreBackend, require, with_timeout
 from pyswarm._api.sdk.backends.support import DOCKER, MAY_WRITE, READ_ONLY
-from pyswarm._api.sdk.handles import CHANGE_ATTEMPTS, retry_on_conflict
+from pyswarm._api.sdk.handles import retry_on_conflict
 from pyswarm._api.sdk.status import ManagerState, Status
 from pyswarm._api.sdk.swarm import plan
 from pyswarm._base.env import Rng, system_entropy
@@ -89,7 +89,6 @@ from pyswarm.model.requests import (
     Together,
 )
 from pyswarm.scheduler import Constraint, Scheduler
-from pyswarm.scheduler.policy import MakeScheduler
 
 T = TypeVar("T")
 
@@ -117,6 +116,9 @@ class DockerBackend(StoreBackend):
 
     unsupported = DOCKER
     health_timeout_s: ClassVar[float | None] = 8.0  # enough to list the tasks of a large swarm
+    is_manager = True
+    has_stopped = is_catching_up = False
+    make_scheduler = Scheduler
 
     def __init__(
         self,
@@ -147,7 +149,7 @@ class DockerBackend(StoreBackend):
     # -- the manager
 
     def describe(self) -> str:
-        return f"on Docker's swarm at {self.engine.address}"
+        return f"on Docker's swarm at {self.engine.client.address}"
 
     @property
     def node_id(self) -> str:
@@ -156,10 +158,6 @@ class DockerBackend(StoreBackend):
     @property
     def addr(self) -> str:
         return str(self.info.get("NodeAddr", ""))
-
-    @property
-    def is_manager(self) -> bool:
-        return True
 
     @property
     def is_leader(self) -> bool:
@@ -171,14 +169,6 @@ class DockerBackend(StoreBackend):
     @property
     def own_node(self) -> Node:
         return self.mirror.store.node(self.node_id) or Node(self.node_id, addr=self.addr)
-
-    @property
-    def make_scheduler(self) -> MakeScheduler:
-        return Scheduler
-
-    @property
-    def is_catching_up(self) -> bool:
-        return False
 
     @property
     def admission(self) -> Admission:
@@ -236,10 +226,6 @@ class DockerBackend(StoreBackend):
     @property
     def epoch(self) -> int:
         return self.watcher.epoch
-
-    @property
-    def has_stopped(self) -> bool:
-        return False
 
     def check_alive(self) -> None:
         """Do nothing: an engine that does not answer may come back."""
@@ -319,20 +305,17 @@ class DockerBackend(StoreBackend):
         async def wait() -> T:
             answered_at = self.clock.monotonic()
             while True:
-                began = self.clock.monotonic()
-                with self.watcher.listening() as changed:
-                    try:
-                        result = await self._evaluate(look)
-                        answered_at = self.clock.monotonic()
-                    except Unavailable:
-                        if self.clock.monotonic() - answered_at > OUTAGE_TOLERANCE_S:
-                            raise
-                        result = None
-                    if result is not None:
+                began, changed = self.clock.monotonic(), self.watcher.changed
+                try:
+                    if (result := await self._evaluate(look)) is not None:
                         return result
-                    elapsed = self.clock.monotonic() - began
-                    with trio.move_on_after(max(POLL_S, elapsed * POLL_SHARE)):
-                        await changed.wait()
+                    answered_at = self.clock.monotonic()
+                except Unavailable:
+                    if self.clock.monotonic() - answered_at > OUTAGE_TOLERANCE_S:
+                        raise
+                elapsed = self.clock.monotonic() - began
+                with trio.move_on_after(max(POLL_S, elapsed * POLL_SHARE)):
+                    await changed.wait()
 
         return await with_timeout(wait, timeout, late)
 
@@ -532,7 +515,8 @@ class DockerBackend(StoreBackend):
         """Ask the engine whether the secret has this payload; see
         :mod:`pyswarm._core.docker_api.client.secret_digests`."""
         self._check_may_write()
-        for tries_left in reversed(range(CHANGE_ATTEMPTS)):
+
+        async def attempt() -> bool:
             await self.fetch((SwarmPart("secret", "id", secret.id), SwarmPart("swarm")))
             current = self.store.secret(secret.id)
             if current is None:
@@ -541,13 +525,10 @@ class DockerBackend(StoreBackend):
                 await self._send(comparison_call(current, payload, self.mirror))
             except InvalidArgument:
                 return False
-            except OutOfSequence:
-                if not tries_left:
-                    raise
-            else:
-                await self.fetch((SwarmPart("secret", "id", secret.id),))
-                return True
-        return False
+            await self.fetch((SwarmPart("secret", "id", secret.id),))
+            return True
+
+        return await retry_on_conflict(attempt)
 
 
 def _counts(objects: Iterable[Any]) -> dict[str, int]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
@@ -49,13 +49,10 @@ async def engine_at(
 
 
 async def _speaks_http(path: str) -> bool:
-    with trio.move_on_after(PROBE_S):
-        try:
-            async with await trio.open_unix_socket(path) as stream:
-                await stream.send_all(PROBE)
-                return bytes(await stream.receive_some(5)) == b"HTTP/"
-        except (OSError, ValueError, trio.BrokenResourceError):
-            pass
+    with trio.move_on_after(PROBE_S), suppress(OSError, ValueError, trio.BrokenResourceError):
+        async with await trio.open_unix_socket(path) as stream:
+            await stream.send_all(PROBE)
+            return bytes(await stream.receive_some(5)) == b"HTTP/"
     return False
 
 

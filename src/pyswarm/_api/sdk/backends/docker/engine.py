@@ -70,11 +70,6 @@ class SwarmEngine:
         )
         self._predefined: dict[str, Any] = {}
 
-    @property
-    def address(self) -> EngineAddress:
-        """The engine's address."""
-        return self.client.address
-
     async def info(self) -> Mapping[str, Any]:
         """Return the ``Swarm`` section of the engine's ``/info``."""
         info = await self.ask("GET", "/info")
@@ -175,19 +170,14 @@ class SwarmEngine:
 
     async def _timeout_error(self) -> SwarmError:
         """Return the error that says why there is no answer."""
+        address = self.client.address
         try:
             await self.client.connect()
-        except SwarmError as problem:
-            return problem
-        with trio.move_on_after(PING_TIMEOUT_S):
-            try:
+            with trio.move_on_after(PING_TIMEOUT_S):
                 async with self.client.open("GET", "/_ping"):
                     pass
-            except SwarmError as problem:
-                return problem
-            return Unavailable(
-                LEADERLESS.format(self.address),
-                hint=NO_LEADER,
-                details={LEADERLESS_MARK: True},
-            )
-        return Unavailable(f"the engine at {self.address} does not answer")
+                message = LEADERLESS.format(address)
+                return Unavailable(message, hint=NO_LEADER, details={LEADERLESS_MARK: True})
+        except SwarmError as problem:
+            return problem
+        return Unavailable(f"the engine at {address} does not answer")

@@ -8,8 +8,7 @@ reopened.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Any
 
 import trio
@@ -47,23 +46,14 @@ class ChangeWatcher:
         self.epoch: int = int.from_bytes(system_entropy(6), "big")
         """Identifies this connection. Versions are counted per connection, so a version from
         another connection is meaningless here."""
-        self._events: dict[trio.Event, None] = {}
+        self.changed: trio.Event = trio.Event()
+        """Set as soon as the engine reports a change, and then replaced by a new event."""
         self._watchers = 0
         self._refresh_requested = trio.Event()
         self._dirty: dict[SwarmPart, None] = {}
         self._error: SwarmError | None = None
         self._answered_at = clock.monotonic()
         self._next_full_read_at = self._answered_at + POLL_S
-
-    @contextmanager
-    def listening(self) -> Iterator[trio.Event]:
-        """Yield an event that is set as soon as the engine reports a change."""
-        event = trio.Event()
-        self._events[event] = None
-        try:
-            yield event
-        finally:
-            del self._events[event]
 
     async def wait_changed(self) -> None:
         """Wait until the mirror has changed. Raises ``Unavailable`` once the engine has not
@@ -73,15 +63,13 @@ class ChangeWatcher:
         self._refresh_requested.set()
         try:
             while self._mirror.store.version == version:
-                if self._error is not None and self._silence_s() > UNREACHABLE_S:
+                silence_s = self._clock.monotonic() - self._answered_at
+                if self._error is not None and silence_s > UNREACHABLE_S:
                     raise self._error
-                with self.listening() as changed, trio.move_on_after(RETRY_PAUSE_S):
-                    await changed.wait()
+                with trio.move_on_after(RETRY_PAUSE_S):
+                    await self.changed.wait()
         finally:
             self._watchers -= 1
-
-    def _silence_s(self) -> float:
-        return self._clock.monotonic() - self._answered_at
 
     async def run(self) -> None:
         """Follow the swarm until cancelled."""
@@ -118,8 +106,8 @@ class ChangeWatcher:
         return max(0.0, self._next_full_read_at - self._answered_at)
 
     def _wake(self) -> None:
-        for event in self._events:
-            event.set()
+        self.changed.set()
+        self.changed = trio.Event()
 
     async def _follow_events(self) -> None:
         query = {"filters": {"type": list(KINDS)}}

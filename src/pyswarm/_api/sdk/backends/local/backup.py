@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import aclosing
 from functools import partial
 from pathlib import Path
 
@@ -27,7 +28,7 @@ from pyswarm._runtime.backup import (
 )
 from pyswarm._runtime.node import RunningNode
 from pyswarm._runtime.node_disk import open_disk
-from pyswarm._runtime.recovery import ReopenOptions, make_new_cluster
+from pyswarm._runtime.recovery import make_new_cluster
 from pyswarm._runtime.tls import TlsEndpoint
 from pyswarm._runtime.tls.credentials import BLOB
 from pyswarm.errors import FailedPrecondition, InvalidArgument, Unavailable
@@ -131,7 +132,7 @@ async def restore(
     with staged_directory(state_dir, "the state directory") as staged:
         with disk_errors("the state directory"):
             copy_files(source, staged)
-        return await make_sole_manager(staged, ReopenOptions(unlock_key, True), advertise_addr)
+        return await make_sole_manager(staged, unlock_key, advertise_addr)
 
 
 def check_source(source: Path) -> None:
@@ -153,10 +154,10 @@ def restored_address(text: str, *, has_certificate: bool) -> str:
     return text
 
 
-async def make_sole_manager(path: Path, how: ReopenOptions, advertise_addr: str | None) -> str:
+async def make_sole_manager(path: Path, key: UnlockKey | None, advertise_addr: str | None) -> str:
     """Make the node at ``path`` the only manager of its swarm, on disk."""
-    disk, recovered = open_disk(path, unlock_key=how.unlock_key)
-    try:
+    disk, recovered = open_disk(path, unlock_key=key)
+    async with aclosing(disk):
         if recovered.record is None:
             raise FailedPrecondition(f"{path} holds no node")
         addr = recovered.record.addr
@@ -166,5 +167,3 @@ async def make_sole_manager(path: Path, how: ReopenOptions, advertise_addr: str 
         assert forced.record is not None
         disk.save(RECORD, forced.record.to_bytes())
         return forced.record.identity.node_id
-    finally:
-        await disk.aclose()

@@ -107,37 +107,16 @@ def _open_or_init(
 
 
 def _form(
-    *,
-    peers: str | Sequence[str],
-    secret: str | Sequence[str],
-    managers: int | None,
-    elastic: bool | None,
-    bootstrap_expect: int | None,
-    timeout: float | None,
-    wait_for_leader: bool,
-    default_addr_pools: Sequence[str],
-    subnet_size: int,
-    unlock_key: str | None,
-    **options: Any,
+    *, default_addr_pools: Sequence[str], subnet_size: int, unlock_key: str | None, **arguments: Any
 ) -> StartPlan:
+    """The ``arguments`` are the node's options, and the keywords of :class:`ReplicaStartup`."""
+    options = {key: arguments.pop(key) for key in OPTIONS if key in arguments}
     if options.get("backup") is not None:
-        options["backup"] = as_policy(options["backup"], secret)
+        options["backup"] = as_policy(options["backup"], arguments["secret"])
     settings = bootstrap.settings({**options, "network": options.get("network") or TlsNetwork()})
     settings = bootstrap.with_listener(settings)
     swarm = bootstrap.new_swarm(default_addr_pools=default_addr_pools, subnet_size=subnet_size)
-    open_options = resuming(unlock_key)
-    replica = ReplicaStartup(
-        settings,
-        swarm,
-        open_options,
-        peers,
-        secret,
-        managers,
-        timeout,
-        elastic,
-        bootstrap_expect,
-        wait_for_leader,
-    )
+    replica = ReplicaStartup(settings, swarm, resuming(unlock_key), **arguments)
     unlimited = replica.without_timeout()
     return StartPlan(
         replica.settings, (replica.prepare, replica.wait), (unlimited.prepare, unlimited.wait)

@@ -127,7 +127,7 @@ class ReplicaStartup:
         timeout: float | None,
         elastic: bool | None,
         bootstrap_expect: int | None,
-        wait_for_leader: bool = True,
+        wait_for_leader: bool,
     ) -> None:
         """Check the arguments. Raises ``InvalidArgument``."""
         check_type("wait_for_leader", wait_for_leader, bool, "True or False")

@@ -23,18 +23,13 @@ from pyswarm.errors import DeadlineExceeded, SwarmError
 RECOVER_S = 120.0  # enough to load a large state again
 
 
+@attrs.frozen
 class Rescuer:
     """Plans and carries out recoveries for one replica. ``drive`` runs a procedure."""
 
-    def __init__(
-        self,
-        supervisor: Supervisor,
-        drive: Callable[[Procedure[Any]], Awaitable[Any]],
-        backup: RunningBackup | None,
-    ) -> None:
-        self._backup = backup
-        self._supervisor = supervisor
-        self._drive = drive
+    _supervisor: Supervisor
+    _drive: Callable[[Procedure[Any]], Awaitable[Any]]
+    _backup: RunningBackup | None
 
     async def plan(self) -> Recovery:
         """Return what a recovery would do now. Raises ``FailedPrecondition``."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import aclosing
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -247,12 +248,10 @@ async def _write_directory(
     with staged_directory(state_dir, "the state directory") as staged:
         unlock_key = UnlockKey(swarm.unlock_key) if swarm.unlock_key else None
         disk, _ = open_disk(staged, unlock_key=unlock_key)
-        try:
+        async with aclosing(disk):
             if has_certificate:
                 disk.certificates.put(await issue_credentials(swarm, record.identity, None))
             await disk.install(record, log)
-        finally:
-            await disk.aclose()
     return record.identity.node_id
 
 
