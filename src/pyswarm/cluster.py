@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple, Unpack, overload
 
 import trio
 
+import pyswarm
 from pyswarm._api import sdk
 from pyswarm._api.sdk.backends.protocols import Backend, require, require_node
 from pyswarm._api.sdk.deadlines import end_within, limited_block
@@ -63,7 +64,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         self._jobs = CallsInProgress()  # the pending calls of `run` and `call`
         self._candidates = CallsInProgress()  # the singletons and controllers
         # The running controllers, whose metrics the collector reports.
-        self._controllers: list[sdk.controllers.Controller] = []
+        self._controllers: list[pyswarm.Controller] = []
 
     def with_timeout(self, timeout: float | str | None) -> Cluster:
         """Return a view of this cluster in which each call ends within ``timeout``, in seconds or
@@ -89,49 +90,49 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     # -- collections, each imported when it is first used
 
     @cached_property
-    def services(self) -> sdk.Services:
+    def services(self) -> pyswarm.Services:
         """The swarm's services."""
-        return sdk.Services(self._backend)
+        return pyswarm.Services(self._backend)
 
     @cached_property
-    def tasks(self) -> sdk.Tasks:
+    def tasks(self) -> pyswarm.Tasks:
         """The swarm's tasks."""
-        return sdk.Tasks(self._backend)
+        return pyswarm.Tasks(self._backend)
 
     @cached_property
-    def nodes(self) -> sdk.Nodes:
+    def nodes(self) -> pyswarm.Nodes:
         """The swarm's nodes."""
-        return sdk.Nodes(self._backend)
+        return pyswarm.Nodes(self._backend)
 
     @cached_property
-    def networks(self) -> sdk.Networks:
+    def networks(self) -> pyswarm.Networks:
         """The swarm's networks."""
-        return sdk.Networks(self._backend)
+        return pyswarm.Networks(self._backend)
 
     @cached_property
-    def secrets(self) -> sdk.Secrets:
+    def secrets(self) -> pyswarm.Secrets:
         """The swarm's secrets."""
-        return sdk.Secrets(self._backend)
+        return pyswarm.Secrets(self._backend)
 
     @cached_property
-    def configs(self) -> sdk.Configs:
+    def configs(self) -> pyswarm.Configs:
         """The swarm's configs."""
-        return sdk.Configs(self._backend)
+        return pyswarm.Configs(self._backend)
 
     @cached_property
-    def stacks(self) -> sdk.Stacks:
+    def stacks(self) -> pyswarm.Stacks:
         """The swarm's stacks."""
-        return sdk.Stacks(self._backend)
+        return pyswarm.Stacks(self._backend)
 
     @cached_property
-    def locks(self) -> sdk.Locks:
+    def locks(self) -> pyswarm.Locks:
         """The swarm's locks."""
-        return sdk.Locks(self._backend)
+        return pyswarm.Locks(self._backend)
 
     @cached_property
-    def credentials(self) -> sdk.Credentials:
+    def credentials(self) -> pyswarm.Credentials:
         """The swarm's credentials with limited rights."""
-        return sdk.Credentials(self._backend)
+        return pyswarm.Credentials(self._backend)
 
     # -- constructors
 
@@ -146,7 +147,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         autolock: bool = False,
         root_cert: sdk.authority.Pem | None = None,
         root_key: sdk.authority.Pem | None = None,
-        **options: Unpack[sdk.NodeOptions],
+        **options: Unpack[pyswarm.NodeOptions],
     ) -> Startable[Cluster]:
         """Create a swarm with this node as its first manager and leader.
 
@@ -165,7 +166,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     @classmethod
     @checks_keywords
     def join(
-        cls, remote_addrs: str | Sequence[str], token: str, **options: Unpack[sdk.JoinOptions]
+        cls, remote_addrs: str | Sequence[str], token: str, **options: Unpack[pyswarm.JoinOptions]
     ) -> Startable[Cluster]:
         """Join the swarm whose managers listen at ``remote_addrs``; the token decides the role.
 
@@ -186,7 +187,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         *,
         unlock_key: str | None = None,
         force_new_cluster: bool = False,
-        **options: Unpack[sdk.NodeOptions],
+        **options: Unpack[pyswarm.NodeOptions],
     ) -> Startable[Cluster]:
         """Restart the node whose state is in ``state_dir``; options as in :meth:`join`. Without
         ``listen_addr``, the node uses the addresses of its last run.
@@ -212,7 +213,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         autolock: bool = False,
         unlock_key: str | None = None,
         shared: bool = False,
-        **options: Unpack[sdk.NodeOptions],
+        **options: Unpack[pyswarm.NodeOptions],
     ) -> Startable[Cluster]:
         """Restart the node of the directory, or create a swarm if the directory holds none. If the
         directory is empty and the ``backup`` location has a backup, restore that backup instead.
@@ -241,7 +242,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         subnet_size: int = 24,
         unlock_key: str | None = None,
         shared: bool = False,
-        **options: Unpack[sdk.NodeOptions],
+        **options: Unpack[pyswarm.NodeOptions],
     ) -> Startable[Cluster]:
         """Start one of several replicas: restart its node, join its peers' swarm, or found one.
 
@@ -338,7 +339,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         return self._backend.is_leader
 
     @property
-    def node(self) -> sdk.NodeHandle:
+    def node(self) -> pyswarm.NodeHandle:
         """This node, as the swarm last described it."""
         return sdk.own_node(self._backend)
 
@@ -351,12 +352,12 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         return self._backend.cluster_time()
 
     @reads(on_workers=True, in_any_loop=True)
-    async def status(self) -> sdk.Status:
+    async def status(self) -> pyswarm.Status:
         """Return this node's view of itself and the swarm, without waiting. Works on workers."""
         return await self._store_backend.status()
 
     @local(in_any_loop=True, skips_cleanups=True)
-    async def health(self) -> sdk.Health:
+    async def health(self) -> pyswarm.Health:
         """Return whether this node is ready, and what is wrong with it or the swarm.
 
         The answer comes from the node's own state, so it never waits for a leader. A worker knows
@@ -367,7 +368,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
             return await self._health()
         return await self._backend.loop.run(self._health_within, timeout_s)
 
-    async def _health_within(self, timeout_s: float) -> sdk.Health:
+    async def _health_within(self, timeout_s: float) -> pyswarm.Health:
         with trio.move_on_after(timeout_s):
             if self._backend.peer_format >= HEALTH_FORMAT:
                 return await self._health()
@@ -380,10 +381,10 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         )
         if not self._backend.forwards:
             message += ", and whether the engine's swarm has a leader"
-        return sdk.Health(False, (sdk.Problem("unresponsive", "error", message),))
+        return pyswarm.Health(False, (pyswarm.Problem("unresponsive", "error", message),))
 
     @reads(on_workers=True, in_any_loop=True)
-    async def _health(self) -> sdk.Health:
+    async def _health(self) -> pyswarm.Health:
         return await sdk.health_checks.stored_health(self._store_backend)
 
     @reads(on_workers=True)
@@ -411,17 +412,17 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     # -- the swarm
 
     @reads(in_any_loop=True)
-    async def swarm(self) -> sdk.Swarm:
+    async def swarm(self) -> pyswarm.Swarm:
         """Return the swarm object: its settings and pools, without keys and tokens."""
         return await sdk.swarm_object(self._store_backend)
 
     @reads(in_any_loop=True)
-    async def join_token(self, role: sdk.Role | str = "worker") -> str:
+    async def join_token(self, role: pyswarm.Role | str = "worker") -> str:
         """Return the token that admits ``"worker"`` or ``"manager"`` nodes. It is a secret."""
         return await sdk.join_token(self._store_backend, role)
 
     @writes(in_any_loop=True)
-    async def rotate_join_token(self, role: sdk.Role | str = "worker") -> str:
+    async def rotate_join_token(self, role: pyswarm.Role | str = "worker") -> str:
         """Replace the token and return the new one; the old one admits no more nodes."""
         return await sdk.rotate_join_token(self._store_backend, role)
 
@@ -444,7 +445,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         cert: sdk.authority.Pem | None = None,
         key: sdk.authority.Pem | None = None,
         cross_signed: sdk.authority.Pem | None = None,
-    ) -> sdk.authority.Rotation:
+    ) -> pyswarm.Rotation:
         """Start rotating the swarm's root CA, to a generated certificate or to ``cert`` with its
         ``key`` (PEM; without a key the network's ``external_ca`` must sign for it).
 
@@ -465,7 +466,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         cert: sdk.authority.Pem | None = None,
         key: sdk.authority.Pem | None = None,
         cross_signed: sdk.authority.Pem | None = None,
-    ) -> sdk.authority.Rotation:
+    ) -> pyswarm.Rotation:
         """Replace the root CA, both join tokens, the managers' data keys, the key that seals
         secrets, and the keys of the continuous backup and of networks. The swarm keeps working.
 
@@ -490,23 +491,23 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         cert: sdk.authority.Pem | None,
         key: sdk.authority.Pem | None,
         cross_signed: sdk.authority.Pem | None,
-    ) -> sdk.authority.Rotation:
+    ) -> pyswarm.Rotation:
         backend = self._store_backend
         return await sdk.authority.rotate_ca(backend, cert, key, cross_signed, all_keys=True)
 
     @reads(in_any_loop=True)
-    async def ca_rotation(self) -> sdk.authority.RotationProgress:
+    async def ca_rotation(self) -> pyswarm.RotationProgress:
         """Return the progress of the root's rotation; ``is_done`` is true if there is none."""
         require(self._backend, "ca_rotation")
         return await self._store_backend.read(sdk.authority.progress_of)
 
     @writes(in_any_loop=True)
-    async def update(self, **settings: Unpack[sdk.SwarmSettings]) -> sdk.Swarm:
+    async def update(self, **settings: Unpack[pyswarm.SwarmSettings]) -> pyswarm.Swarm:
         """Change settings of the swarm (see :class:`SwarmSettings`), and return the new object."""
         return await sdk.update(self._store_backend, settings)
 
     @writes(prepare=_absolute_path)
-    async def backup(self, path: str | os.PathLike[str], *, stale: bool = False) -> sdk.Backup:
+    async def backup(self, path: str | os.PathLike[str], *, stale: bool = False) -> pyswarm.Backup:
         """Write a backup of the swarm to the new directory ``path``, from this running manager.
 
         The backup has everything that was committed before the call. With ``stale``, it has what
@@ -521,7 +522,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         return await sdk.swarm.backup(self._store_backend, path, stale=stale)
 
     @local(may_write=True)
-    async def recover(self, *, dry_run: bool = False) -> sdk.Recovery:
+    async def recover(self, *, dry_run: bool = False) -> pyswarm.Recovery:
         """End a lost quorum among the replicas of :meth:`form`, and return once there is a leader.
 
         The running replica with the most recent log becomes the only voter. The others set their
@@ -534,7 +535,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         return await sdk.recover(self._backend, dry_run=dry_run)
 
     @reads(on_workers=True, in_any_loop=True)
-    async def resolve(self, name: str) -> sdk.resolution.Resolved:
+    async def resolve(self, name: str) -> pyswarm.Resolved:
         """Return the addresses of a service, alias or task, as DNS gives them on its network.
 
         ``tasks.web`` are the addresses of the tasks of ``web``. A worker knows the networks of its
@@ -545,7 +546,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     @streams
     def events(
         self, after: sdk.After = None, *, kinds: Collection[sdk.EventKind] | None = None
-    ) -> sdk.Stream[sdk.Event]:
+    ) -> pyswarm.Stream[pyswarm.Event]:
         """Return a stream of all changes after ``after`` (None: this call), tasks included.
 
         To resume, pass the ``position`` of an event that ``is_last``, or its string form. A plain
@@ -555,12 +556,12 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """
         return sdk.events.events(self._store_backend, after, kinds)
 
-    def objects(self, cls: type[T], *, kind: str | None = None) -> sdk.Objects[T]:
+    def objects(self, cls: type[T], *, kind: str | None = None) -> pyswarm.Objects[T]:
         """Return the collection of objects whose specs are instances of ``cls``, an attrs class, a
         dataclass or a Pydantic model. Their ``kind`` defaults to the name given by
         :func:`pyswarm.kind`, or else to the name of the class. See docs/how-to/objects.md."""
         require(self._backend, "objects")
-        objects = sdk.Objects(self._backend, cls, kind)
+        objects = pyswarm.Objects(self._backend, cls, kind)
         objects._holds = self._holds
         return objects
 
@@ -568,7 +569,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     def _holds(self) -> sdk.holds.Holds:
         return sdk.holds.Holds(self)
 
-    def transaction(self) -> Startable[sdk.ClusterTransaction]:
+    def transaction(self) -> Startable[pyswarm.ClusterTransaction]:
         """Collect changes in a block, and commit them at its end: all of them, or none.
 
         Nothing is sent if the block raises. An update or removal fails the transaction with
@@ -578,7 +579,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         block = end_within(
             self._backend, "the commit did not finish", sdk.transaction(self._backend)
         )
-        loop, error = self._backend.loop, sdk.ClusterTransaction._closed_error
+        loop, error = self._backend.loop, pyswarm.ClusterTransaction._closed_error
         return Startable("Transaction", block, loop, if_closed=error, cancels_body=False)
 
     @checks_keywords
@@ -588,7 +589,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         *,
         token: str | None = None,
         certificate: tuple[str | os.PathLike[str], str | os.PathLike[str]] | None = None,
-    ) -> Startable[sdk.Dashboard]:
+    ) -> Startable[pyswarm.Dashboard]:
         """Serve the web dashboard during the block, at its ``url``.
 
         The dashboard is read-only. On a loopback address, programs of this host can read it. On any
@@ -605,14 +606,14 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     @checks_keywords
     def autoscale(
         self,
-        service: str | sdk.ServiceHandle,
+        service: str | pyswarm.ServiceHandle,
         rule: sdk.Rule | None = None,
         *,
         min: int = 1,
         max: int,
         cooldown: float | str = 60.0,
         every: float | str = 15.0,
-    ) -> Startable[sdk.scaling.Autoscaler]:
+    ) -> Startable[pyswarm.Autoscaler]:
         """Scale a service by a rule, for the duration of the block:
         ``async with cluster.autoscale("web", rule, max=10):``.
 
@@ -637,7 +638,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         ttl: float | str = 10.0,
         timeout: float | str | None = None,
         limit: int = 1,
-    ) -> Startable[sdk.Lease]:
+    ) -> Startable[pyswarm.Lease]:
         """Hold a swarm-wide lock during the block: ``async with cluster.lock("migrate") as lease``.
 
         Callers get the lock in order of arrival; it is not reentrant. Entering raises
@@ -653,18 +654,18 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         timeout = optional_timeout(timeout)
         seconds = sdk.locks.checked_ttl(self, name, ttl, limit)
         block = sdk.locks.hold_lock(self, name, seconds, timeout, limit=limit)
-        failure, error = f"lock {name} was not acquired", sdk.Lease._lost_error
+        failure, error = f"lock {name} was not acquired", pyswarm.Lease._lost_error
         return limited_block(self._backend, "Lease", block, timeout, failure, if_closed=error)
 
     @checks_keywords
     def singleton(
         self,
         name: str,
-        function: Callable[[sdk.Lease], object] | None = None,
+        function: Callable[[pyswarm.Lease], object] | None = None,
         *,
         ttl: float | str = 10.0,
         command: Sequence[str | os.PathLike[str]] | None = None,
-    ) -> Startable[sdk.Singleton]:
+    ) -> Startable[pyswarm.Singleton]:
         """Run ``await function(lease)`` in one of the processes that have entered this block.
 
         The block begins at once. The function runs in the background, under the :meth:`lock`
@@ -692,10 +693,10 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         self,
         name: str,
         count: int,
-        function: Callable[[int, sdk.Lease], object],
+        function: Callable[[int, pyswarm.Lease], object],
         *,
         ttl: float | str = 10.0,
-    ) -> Startable[sdk.Partitions]:
+    ) -> Startable[pyswarm.Partitions]:
         """Spread the partitions 0 to ``count - 1`` over the processes that have entered this block,
         and run ``await function(partition, lease)`` for each one that this process owns.
 
@@ -709,21 +710,21 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """
         check_function("the function of partitions", function, "partition", "lease")
         seconds = sdk.locks.checked_ttl(self, name, ttl)
-        block = sdk.Partitions(self, name, count, function, seconds)._taking_part()
+        block = pyswarm.Partitions(self, name, count, function, seconds)._taking_part()
         return limited_block(self._backend, "Partitions", block)
 
     def controller(
         self,
         cls: type[T],
-        reconcile: Callable[[sdk.ObjectHandle[T], Cluster], object],
+        reconcile: Callable[[pyswarm.ObjectHandle[T], Cluster], object],
         *,
-        finalize: Callable[[sdk.ObjectHandle[T], Cluster], object] | None = None,
+        finalize: Callable[[pyswarm.ObjectHandle[T], Cluster], object] | None = None,
         kind: str | None = None,
         concurrency: int = 16,
         ttl: float | str = 10.0,
         timeout: float | str | None = None,
         watches: sdk.controller_watches.Watches | None = None,
-    ) -> Startable[sdk.controllers.Controller]:
+    ) -> Startable[pyswarm.Controller]:
         """Call ``await reconcile(obj, cluster)`` for the :meth:`objects` of a kind, during a block.
 
         It is called at the start, and after an object or something that it owns has changed. Its
@@ -775,7 +776,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         lose: str | Sequence[str] = (),
         scale: Mapping[str, int] | None = None,
         remove: str | Sequence[str] = (),
-    ) -> sdk.WhatIf:
+    ) -> pyswarm.WhatIf:
         """Predict the effects of ``change``: :class:`Drain`, :class:`Lose`, :class:`Scale`,
         :class:`AddService`, :class:`ChangeService`, :class:`Remove` or :class:`Rebalance`.
 
@@ -793,7 +794,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         max_moves: int | None = None,
         dry_run: bool = False,
         timeout: float | str | None = None,
-    ) -> sdk.Rebalanced:
+    ) -> pyswarm.Rebalanced:
         """Move running tasks to where they would be placed now, as after a node was added.
 
         It covers the named ``services``, or all replicated ones, and begins with the services that
@@ -808,17 +809,18 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         )
 
     @overload
-    async def explain(self, what: sdk.TaskHandle | sdk.Task) -> sdk.Explanation: ...
+    async def explain(self, what: pyswarm.TaskHandle | pyswarm.Task) -> pyswarm.Explanation: ...
     @overload
     async def explain(
-        self, what: sdk.ServiceHandle | sdk.Service
-    ) -> tuple[sdk.Explanation, ...]: ...
+        self, what: pyswarm.ServiceHandle | pyswarm.Service
+    ) -> tuple[pyswarm.Explanation, ...]: ...
     @overload
-    async def explain(self, what: str) -> sdk.Explanation | tuple[sdk.Explanation, ...]: ...
+    async def explain(self, what: str) -> pyswarm.Explanation | tuple[pyswarm.Explanation, ...]: ...
     @reads
     async def explain(
-        self, what: sdk.TaskHandle | sdk.Task | sdk.ServiceHandle | sdk.Service | str
-    ) -> sdk.Explanation | tuple[sdk.Explanation, ...]:
+        self,
+        what: pyswarm.TaskHandle | pyswarm.Task | pyswarm.ServiceHandle | pyswarm.Service | str,
+    ) -> pyswarm.Explanation | tuple[pyswarm.Explanation, ...]:
         """Explain why a task (a handle, ``Task`` or id) was placed on its node, or is pending. For
         a service or a service's name, return one :class:`Explanation` for each task that should
         run."""
@@ -831,29 +833,29 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         Call this after a change to data that a custom filter or strategy reads, because the
         scheduler caches their answers. Running tasks stay where they are.
         """
-        await sdk.reschedule(self._store_backend)
+        await sdk.swarm.reschedule(self._store_backend)
 
     @writes(in_any_loop=True)
     async def remove_plugin(self, name: str) -> None:
         """Remove a plug-in from ``Swarm.plugins``, so that the swarm no longer requires it. Restart
         every manager without the plug-in first."""
-        await sdk.remove_plugin(self._store_backend, name)
+        await sdk.swarm.remove_plugin(self._store_backend, name)
 
     @reads(in_any_loop=True)
-    async def check(self) -> list[sdk.Violation]:
+    async def check(self) -> list[pyswarm.Violation]:
         """Return the invariants that the swarm's state violates; each is a bug in pyswarm."""
         return await sdk.check(self._store_backend)
 
     # -- running and finding an application's own work
 
     @property
-    def call(self) -> sdk.FunctionCaller:
+    def call(self) -> pyswarm.FunctionCaller:
         """Runs a Python function on some node: ``await cluster.call(function, *args)``."""
-        return sdk.FunctionCaller(self)
+        return pyswarm.FunctionCaller(self)
 
     @reads
     async def address(
-        self, task: sdk.TaskHandle | sdk.Task | str, port: int, *, protocol: str = "tcp"
+        self, task: pyswarm.TaskHandle | pyswarm.Task | str, port: int, *, protocol: str = "tcp"
     ) -> tuple[str, int]:
         """Return the host and port at which a client reaches the target ``port`` of one task.
 
@@ -870,8 +872,8 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         *,
         timeout: float | str | None = None,
         retries: int = 0,
-        **options: Unpack[sdk.ServiceOptions],
-    ) -> sdk.CompletedRun:
+        **options: Unpack[pyswarm.ServiceOptions],
+    ) -> pyswarm.CompletedRun:
         """Run a command once on some node, and return its exit code and output.
 
         The keywords are those of a service. The job is removed when this call ends or is cancelled,
@@ -892,7 +894,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         return sorted({resource.spec.kind for resource in resources})
 
     @reads
-    async def _wait_for_job(self, id: str, version: int, error: str) -> tuple[sdk.Task, str]:
+    async def _wait_for_job(self, id: str, version: int, error: str) -> tuple[pyswarm.Task, str]:
         return await sdk.jobs.wait_for_task(self._store_backend, id, version, error)
 
     def __repr__(self) -> str:
@@ -989,7 +991,7 @@ async def _connect(
 @asynccontextmanager
 async def _serve_dashboard(
     cluster: Cluster, address: str, token: str | None, certificate: Any
-) -> AsyncIterator[sdk.Dashboard]:
+) -> AsyncIterator[pyswarm.Dashboard]:
     """Serve the dashboard of ``cluster``."""
     from pyswarm._api.web import options, served
 

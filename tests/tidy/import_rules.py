@@ -150,6 +150,7 @@ HARMLESS = {
 TABLES_OF_NAMES = {"pyswarm._api.sdk"}  # may name anything, since they import it only on first use
 STDLIB_EXCEPTIONS = {
     ("blocking", "pyswarm"): "the public classes, of which it makes blocking versions",
+    ("cluster", "pyswarm"): "the public classes, each of which is imported on first use",
     ("node", "pyswarm"): "for an annotation that must not load the scheduler in a client",
     ("sdk", "pyswarm.Cluster"): "for annotations only: a lease gives access to a cluster",
     ("web", "pyswarm.Cluster"): "for annotations only: the dashboard shows a cluster",

@@ -2,8 +2,8 @@
 
 Start with ``backends`` (the ways to reach a swarm), ``operations`` (how a call gets there) and
 ``handles``. The other modules each implement one collection (``services``, ``tasks`` …) or one
-group of ``Cluster`` methods. The names below are those that ``Cluster`` needs. Each is imported on
-first use, so that a program loads only the parts that it uses.
+group of ``Cluster`` methods. The names below are the private ones that ``Cluster`` needs, and those
+that earlier releases offered. Each is imported on first use, so a program loads only what it uses.
 
 The main modules, by subject:
 
@@ -58,40 +58,26 @@ if TYPE_CHECKING:
         until_joined as until_joined,
         until_ready as until_ready,
     )
-    from pyswarm._api.sdk.credentials import Credentials as Credentials
-    from pyswarm._api.sdk.dashboard import Dashboard as Dashboard
     from pyswarm._api.sdk.events import (
         After as After,
         Event as Event,
         EventKind as EventKind,
         Position as Position,
     )
-    from pyswarm._api.sdk.health import Health as Health, Problem as Problem
-    from pyswarm._api.sdk.jobs import CompletedRun as CompletedRun, FunctionCaller as FunctionCaller
-    from pyswarm._api.sdk.locks import Lease as Lease, Locks as Locks
     from pyswarm._api.sdk.logs import TaskLine as TaskLine
     from pyswarm._api.sdk.networks import NetworkHandle as NetworkHandle, Networks as Networks
-    from pyswarm._api.sdk.node_options import (
-        OPTIONS as OPTIONS,
-        JoinOptions as JoinOptions,
-        NodeOptions as NodeOptions,
-    )
+    from pyswarm._api.sdk.node_options import OPTIONS as OPTIONS
     from pyswarm._api.sdk.nodes import NodeHandle as NodeHandle, Nodes as Nodes
     from pyswarm._api.sdk.object_requests import ObjectRequests as ObjectRequests
-    from pyswarm._api.sdk.objects import ObjectHandle as ObjectHandle, Objects as Objects
-    from pyswarm._api.sdk.options import SwarmSettings as SwarmSettings
-    from pyswarm._api.sdk.partitions import Partitions as Partitions
     from pyswarm._api.sdk.payloads import (
         ConfigHandle as ConfigHandle,
         Configs as Configs,
         SecretHandle as SecretHandle,
         Secrets as Secrets,
     )
-    from pyswarm._api.sdk.rebalancing import Rebalanced as Rebalanced, rebalance as rebalance
-    from pyswarm._api.sdk.recovery_plan import Recovery as Recovery
+    from pyswarm._api.sdk.rebalancing import rebalance as rebalance
     from pyswarm._api.sdk.rescue import recover as recover
     from pyswarm._api.sdk.services import ServiceHandle as ServiceHandle, Services as Services
-    from pyswarm._api.sdk.singletons import Singleton as Singleton
     from pyswarm._api.sdk.stacks import Stacks as Stacks
     from pyswarm._api.sdk.status import ManagerState as ManagerState, Status as Status
     from pyswarm._api.sdk.streams import Stream as Stream
@@ -102,20 +88,14 @@ if TYPE_CHECKING:
         leave as leave,
         own_node as own_node,
         plan as plan,
-        remove_plugin as remove_plugin,
-        reschedule as reschedule,
         rotate_join_token as rotate_join_token,
         swarm_object as swarm_object,
         update as update,
         wait_ready as wait_ready,
     )
     from pyswarm._api.sdk.tasks import TaskHandle as TaskHandle, Tasks as Tasks
-    from pyswarm._api.sdk.transactions import (
-        ClusterTransaction as ClusterTransaction,
-        transaction as transaction,
-    )
+    from pyswarm._api.sdk.transactions import transaction as transaction
     from pyswarm._core.agent import Executor as Executor
-    from pyswarm._core.invariants.state import Violation as Violation
     from pyswarm._core.node.convergence_results import (
         Blocked as Blocked,
         Converged as Converged,
@@ -154,24 +134,14 @@ if TYPE_CHECKING:
     )
     from pyswarm._runtime.network import Network as Network
     from pyswarm._runtime.recovery import resuming as resuming
-    from pyswarm.model import (
-        Role as Role,
-        Service as Service,
-        ServiceOptions as ServiceOptions,
-        Swarm as Swarm,
-        Task as Task,
-    )
     from pyswarm.raft import RaftConfig as RaftConfig
-    from pyswarm.scheduler import Explanation as Explanation
 else:
     __getattr__ = on_first_use(
         __name__,
         {
             "pyswarm._core.agent": "Executor",
-            "pyswarm._core.invariants.state": "Violation",
             "pyswarm._io.ioutil.asyncio_host": "run_in_asyncio",
             "pyswarm._io.ioutil.observe": "Observer",
-            "pyswarm.model": "Role Service ServiceOptions Swarm Task",
             "pyswarm._core.node.convergence_results": "Blocked Converged Failed Outcome Progress",
             "pyswarm._core.node.whatif": """
                 AddService ChangeService Drain Hypothesis Lose Rebalance Remove Scale WhatIf
@@ -186,7 +156,6 @@ else:
             """,
             "pyswarm._runtime.network": "Network",
             "pyswarm._runtime.recovery": "resuming",
-            "pyswarm.scheduler": "Explanation",
             "pyswarm._api.sdk": """
                 authority controller_watches controllers events health_checks holds jobs locks
                 partitions resolution scaling singletons swarm
@@ -199,34 +168,24 @@ else:
             "pyswarm._api.sdk.backends.local.startup": """
                 Wait at_once entered running until_joined until_ready
             """,
-            "pyswarm._api.sdk.credentials": "Credentials",
-            "pyswarm._api.sdk.dashboard": "Dashboard",
             "pyswarm._api.sdk.events": "After Event EventKind Position",
-            "pyswarm._api.sdk.health": "Health Problem",
-            "pyswarm._api.sdk.jobs": "CompletedRun FunctionCaller",
-            "pyswarm._api.sdk.locks": "Lease Locks",
             "pyswarm._api.sdk.logs": "TaskLine",
             "pyswarm._api.sdk.networks": "NetworkHandle Networks",
-            "pyswarm._api.sdk.node_options": "JoinOptions NodeOptions OPTIONS",
+            "pyswarm._api.sdk.node_options": "OPTIONS",
             "pyswarm._api.sdk.nodes": "NodeHandle Nodes",
             "pyswarm._api.sdk.object_requests": "ObjectRequests",
-            "pyswarm._api.sdk.objects": "ObjectHandle Objects",
-            "pyswarm._api.sdk.options": "SwarmSettings",
-            "pyswarm._api.sdk.partitions": "Partitions",
             "pyswarm._api.sdk.payloads": "ConfigHandle Configs SecretHandle Secrets",
-            "pyswarm._api.sdk.rebalancing": "Rebalanced rebalance",
-            "pyswarm._api.sdk.recovery_plan": "Recovery",
+            "pyswarm._api.sdk.rebalancing": "rebalance",
             "pyswarm._api.sdk.rescue": "recover",
             "pyswarm._api.sdk.services": "ServiceHandle Services",
-            "pyswarm._api.sdk.singletons": "Singleton",
             "pyswarm._api.sdk.stacks": "Stacks",
             "pyswarm._api.sdk.status": "ManagerState Status",
             "pyswarm._api.sdk.streams": "Stream",
             "pyswarm._api.sdk.swarm": """
-                check explain join_token leave own_node plan remove_plugin reschedule
-                rotate_join_token swarm_object update wait_ready
+                check explain join_token leave own_node plan rotate_join_token swarm_object update
+                wait_ready
             """,
             "pyswarm._api.sdk.tasks": "TaskHandle Tasks",
-            "pyswarm._api.sdk.transactions": "ClusterTransaction transaction",
+            "pyswarm._api.sdk.transactions": "transaction",
         },
     )

@@ -27,10 +27,7 @@ if TYPE_CHECKING:
     from pyswarm._core.network.answers import TASKS as TASKS
     from pyswarm._core.network.loopback import loopback_of as loopback_of
     from pyswarm._core.node.access import Access as Access, find_access as find_access
-    from pyswarm._core.node.admission import (
-        Admission as Admission,
-        AdmissionFunction as AdmissionFunction,
-    )
+    from pyswarm._core.node.admission import AdmissionFunction as AdmissionFunction
     from pyswarm._core.node.convergence import (
         ConvergenceWatcher as ConvergenceWatcher,
         blocked_by_dependencies as blocked_by_dependencies,
@@ -104,14 +101,11 @@ if TYPE_CHECKING:
     from pyswarm._core.node.stacks import (
         DeployedStack as DeployedStack,
         Payload as Payload,
-        deployed_stack as deployed_stack,
-        deployed_stacks as deployed_stacks,
         next_name as next_name,
         stack_name as stack_name,
         with_autoscaled_replicas as with_autoscaled_replicas,
         with_force_count as with_force_count,
     )
-    from pyswarm._core.node.suspects import Suspects as Suspects
     from pyswarm._core.node.waiting import lasting_obstacles as lasting_obstacles
     from pyswarm._core.node.whatif import (
         Hypothesis as Hypothesis,
@@ -158,7 +152,6 @@ if TYPE_CHECKING:
     )
     from pyswarm._core.orchestrator.work_queue import WorkQueue as WorkQueue
     from pyswarm._core.store import Change as Change, Watch as Watch
-    from pyswarm._io.dataplane.mesh import Mesh as Mesh
     from pyswarm._io.dataplane.rootless.node_networks import ROUTER_ZONE as ROUTER_ZONE
     from pyswarm._io.ioutil.observe import Observer as Observer
     from pyswarm._io.registry.resolver import (
@@ -166,45 +159,26 @@ if TYPE_CHECKING:
         keep_pinned as keep_pinned,
         pin as pin,
     )
-    from pyswarm._runtime.backup import (
-        Image as Image,
-        backup_target as backup_target,
-        write_image as write_image,
-    )
+    from pyswarm._runtime.backup import backup_target as backup_target, write_image as write_image
     from pyswarm._runtime.backup_info import Backup as Backup
     from pyswarm._runtime.backup_transfer import (
         decode_image as decode_image,
         encode_image as encode_image,
     )
     from pyswarm._runtime.bootstrap import StateDir as StateDir
-    from pyswarm._runtime.log_broker import (
-        Lines as Lines,
-        LogQuery as LogQuery,
-        LogSource as LogSource,
-    )
+    from pyswarm._runtime.log_broker import Lines as Lines, LogQuery as LogQuery
     from pyswarm._runtime.network import Network as Network, Transport as Transport
     from pyswarm._runtime.node import REQUEST_TIMEOUT_S as REQUEST_TIMEOUT_S
-    from pyswarm._runtime.secret_drivers import (
-        DriverFunction as DriverFunction,
-        SecretDrivers as SecretDrivers,
-    )
+    from pyswarm._runtime.secret_drivers import DriverFunction as DriverFunction
     from pyswarm._runtime.task_usage import TaskUsage as TaskUsage
-    from pyswarm._runtime.tls import ExternalCA as ExternalCA, TlsNetwork as TlsNetwork
+    from pyswarm._runtime.tls import TlsNetwork as TlsNetwork
     from pyswarm._runtime.tls.external import probe as probe
-    from pyswarm._runtime.usage import UsageBroker as UsageBroker
     from pyswarm.ca import JoinToken as JoinToken, RootCA as RootCA
     from pyswarm.ca.authority import apply_rotation_request as apply_rotation_request
     from pyswarm.ca.rotation import check_desired_root as check_desired_root
     from pyswarm.ipam import IpamDriver as IpamDriver
     from pyswarm.model import Availability as Availability, Node as Node
     from pyswarm.model.formats import FORMAT as FORMAT
-    from pyswarm.model.requests import (
-        CreateNetwork as CreateNetwork,
-        RemoveNetwork as RemoveNetwork,
-        RemoveNode as RemoveNode,
-        RemoveTask as RemoveTask,
-        UpdateNode as UpdateNode,
-    )
     from pyswarm.model.strings import trimmed as trimmed
     from pyswarm.raft import RaftConfig as RaftConfig
     from pyswarm.runner import values as values
@@ -224,7 +198,6 @@ if TYPE_CHECKING:
     from pyswarm.scheduler.rebalance import Move as Move
     from pyswarm.secretstore import (
         Kind as Kind,
-        Sealer as Sealer,
         UnlockKey as UnlockKey,
         check_name as check_name,
         check_payload_size as check_payload_size,
@@ -243,7 +216,6 @@ else:
             "pyswarm.ca": "JoinToken RootCA",
             "pyswarm.ca.authority": "apply_rotation_request",
             "pyswarm.ca.rotation": "check_desired_root",
-            "pyswarm._io.dataplane.mesh": "Mesh",
             "pyswarm._io.dataplane.rootless.node_networks": "ROUTER_ZONE",
             "pyswarm._core.dispatch.network_table": "service_on task_on",
             "pyswarm._io.registry.resolver": "ImageResolver keep_pinned pin",
@@ -253,14 +225,11 @@ else:
             "pyswarm.ipam": "IpamDriver",
             "pyswarm.model": "Availability Node",
             "pyswarm.model.formats": "FORMAT",
-            "pyswarm.model.requests": """
-                CreateNetwork RemoveNetwork RemoveNode RemoveTask UpdateNode
-            """,
             "pyswarm.model.strings": "trimmed",
             "pyswarm._core.network": "Asker Names NetworksView answer",
             "pyswarm._core.network.answers": "TASKS",
             "pyswarm._core.network.loopback": "loopback_of",
-            "pyswarm._core.node.admission": "Admission AdmissionFunction",
+            "pyswarm._core.node.admission": "AdmissionFunction",
             "pyswarm._core.node.convergence": """
                 ConvergenceWatcher blocked_by_dependencies monitor_time_left repeated_failure
             """,
@@ -270,7 +239,6 @@ else:
             "pyswarm._core.node.credentials": "all_credentials check_credential_name credential_of",
             "pyswarm.secretstore.credential_keys": "new_credential_keys",
             "pyswarm._core.node.work_records": "FAILURES_MAX RECORDED all_records",
-            "pyswarm._core.node.suspects": "Suspects",
             "pyswarm._core.node.work_report": "LockRow lock_rows work_problems",
             "pyswarm._core.node.locks": """
                 ERROR_CHARACTERS_MAX HOLD_FRACTION RENEWED RENEW_FRACTION check_lock
@@ -292,8 +260,7 @@ else:
             """,
             "pyswarm._core.node.stack_diff": "StackDiff changes_of",
             "pyswarm._core.node.stacks": """
-                DeployedStack Payload deployed_stack deployed_stacks next_name stack_name
-                with_autoscaled_replicas with_force_count
+                DeployedStack Payload next_name stack_name with_autoscaled_replicas with_force_count
             """,
             "pyswarm._core.node.waiting": "lasting_obstacles",
             "pyswarm._core.orchestrator.budget": "budget_waits",
@@ -314,23 +281,22 @@ else:
             "pyswarm.raft": "RaftConfig",
             "pyswarm.runner": "values",
             "pyswarm._core.backups.policy": "BackupPolicy",
-            "pyswarm._runtime.backup": "Image backup_target write_image",
+            "pyswarm._runtime.backup": "backup_target write_image",
             "pyswarm._runtime.backup_info": "Backup",
             "pyswarm._runtime.backup_transfer": "decode_image encode_image",
             "pyswarm._runtime.bootstrap": "StateDir",
-            "pyswarm._runtime.log_broker": "Lines LogQuery LogSource",
+            "pyswarm._runtime.log_broker": "Lines LogQuery",
             "pyswarm._runtime.network": "Network Transport",
             "pyswarm._runtime.node": "REQUEST_TIMEOUT_S",
-            "pyswarm._runtime.secret_drivers": "DriverFunction SecretDrivers",
+            "pyswarm._runtime.secret_drivers": "DriverFunction",
             "pyswarm._runtime.task_usage": "TaskUsage",
-            "pyswarm._runtime.tls": "ExternalCA TlsNetwork",
+            "pyswarm._runtime.tls": "TlsNetwork",
             "pyswarm._runtime.tls.external": "probe",
-            "pyswarm._runtime.usage": "UsageBroker",
             "pyswarm.scheduler": "Filter FilterFunction Plan Scheduler Strategy",
             "pyswarm.scheduler.explain": "Explanation Explanations show_rejections",
             "pyswarm.scheduler.policy": "MakeScheduler",
             "pyswarm.scheduler.rebalance": "Move",
-            "pyswarm.secretstore": "Kind Sealer UnlockKey check_name check_payload_size version_of",
+            "pyswarm.secretstore": "Kind UnlockKey check_name check_payload_size version_of",
             "pyswarm.secretstore.rules": "DATA_BYTES_LIMIT",
             "pyswarm.storage": "Storage",
             "pyswarm._core.store": "Change Watch",

@@ -18,7 +18,6 @@ import attrs
 import trio
 
 from pyswarm import compose
-from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import ComparesSecrets, StoreBackend, supports
 from pyswarm._api.sdk.pinning import pin_image
 from pyswarm._base.arguments import check_type
@@ -56,7 +55,7 @@ from pyswarm.model import ServiceSpec
 from pyswarm.model.images import ImageReference
 from pyswarm.model.references import with_container
 from pyswarm.model.requests import CreateConfig, CreateSecret, Step, Together
-from pyswarm.secretstore import Kind
+from pyswarm.secretstore import Kind, Sealer
 
 REGISTRY_LOOKUPS_MAX = 8  # concurrent registry lookups
 ONE_FILE = (str, os.PathLike)
@@ -389,7 +388,7 @@ async def _rotated_from(
         return []
     # Each digest was made with the sealing key of its time.
     swarm = await backend.read(lambda view: view.swarm)
-    sealer = core.Sealer(swarm.sealing_keys)
+    sealer = Sealer(swarm.sealing_keys)
     digests = {sealer.digest(payload, key.id) for key in sealer.keys}
     digests |= {hmac.digest(key, payload, "sha256") for key in swarm.inherited_digest_keys}
     return [one for one in rotated if one.predecessors and digests & {*one.predecessors.digests}]

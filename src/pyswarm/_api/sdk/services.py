@@ -499,11 +499,9 @@ class Services(Collection[ServiceHandle], target="services"):
             self._store_backend, core.with_force_count(spec, current.spec)
         )
         wanted, warnings = await pin_image(self._store_backend, wanted, current=current.spec)
-        if self._store_backend.is_unchanged(wanted, current.spec):
-            return self._wrap_with_warnings(current, warnings)
-        return self._wrap_with_warnings(
-            await self._store_backend.request(_update(current, wanted)), warnings
-        )
+        if not self._store_backend.is_unchanged(wanted, current.spec):
+            current = await self._store_backend.request(_update(current, wanted))
+        return self._wrap_with_warnings(current, warnings)
 
 
 def _update(current: Service, spec: ServiceSpec) -> UpdateService:

@@ -34,6 +34,7 @@ from pyswarm._api.sdk.tasks import TaskHandle
 from pyswarm._base.env import Rng
 from pyswarm._base.exports import exported_by
 from pyswarm._core.node.stack_undo import remaining_network_removals, rollback_request
+from pyswarm._core.node.stacks import deployed_stack, deployed_stacks
 from pyswarm._io.ioutil.clock import loop_entropy
 from pyswarm._io.ioutil.waiter import optional_timeout
 from pyswarm.compose import Dialect, ExportedStack, Stack
@@ -146,7 +147,7 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
         return f"<StackHandle {self.name}>"
 
     def _current(self, store: Any) -> core.DeployedStack:
-        return core.deployed_stack(store, self.id)
+        return deployed_stack(store, self.id)
 
     @reads(in_any_loop=True)
     async def services(self) -> list[ServiceHandle]:
@@ -455,7 +456,7 @@ class Stacks(Collection[StackHandle], target="stacks"):
         def read_objects(store: Store) -> tuple[list[Any], ...]:
             services = [*store.services()]
             if not everything:
-                services = [*core.deployed_stack(store, name).services]
+                services = [*deployed_stack(store, name).services]
             kinds = ("network", "config", "node")
             return services, *([*store.all(kind)] for kind in kinds)
 
@@ -487,9 +488,7 @@ class Stacks(Collection[StackHandle], target="stacks"):
         """Return the stack of that name, or else ``default``. Without one, raises ``NotFound``."""
         name = trimmed(str(getattr(reference, "name", reference)))
         return self._wrap(
-            await self._store_backend.read(
-                lambda store: core.deployed_stack(store, name), stale=stale
-            )
+            await self._store_backend.read(lambda store: deployed_stack(store, name), stale=stale)
         )
 
     @reads(in_any_loop=True)
@@ -499,14 +498,14 @@ class Stacks(Collection[StackHandle], target="stacks"):
         """Return all stacks, sorted by name, including those that the docker CLI deployed."""
         if filters:
             raise InvalidArgument("stacks have no filters")
-        stacks = await self._store_backend.read(core.deployed_stacks, stale=stale)
+        stacks = await self._store_backend.read(deployed_stacks, stale=stale)
         return [self._wrap(value) for value in stacks]
 
 
 def _find_deployed(name: str, store: Store) -> core.DeployedStack:
     """Return the deployed stack, or an empty one if the files define no objects."""
     try:
-        return core.deployed_stack(store, name)
+        return deployed_stack(store, name)
     except NotFound:
         return core.DeployedStack(name)
 

@@ -46,8 +46,16 @@ if TYPE_CHECKING:
     from pyswarm._api.sdk.recovery_plan import Recovery
     from pyswarm._api.sdk.status import Status
     from pyswarm._api.sdk.streams import Stream
+    from pyswarm._core.node.admission import Admission
     from pyswarm._core.node.listeners import Interest, Topic
+    from pyswarm._core.node.suspects import Suspects
     from pyswarm._core.store import Store
+    from pyswarm._io.dataplane.mesh import Mesh
+    from pyswarm._runtime.backup import Image
+    from pyswarm._runtime.log_broker import LogSource
+    from pyswarm._runtime.secret_drivers import SecretDrivers
+    from pyswarm._runtime.tls import ExternalCA
+    from pyswarm._runtime.usage import UsageBroker
     from pyswarm.model import Config, NetworkSpec, Node, Sealed, Secret, Service, ServiceSpec, Swarm
     from pyswarm.model.requests import RequestScope
 
@@ -240,7 +248,7 @@ class StoreBackend(Backend, Protocol):
 
     nursery: trio.Nursery
     """For background tasks, which end with the backend."""
-    log_broker: core.LogSource
+    log_broker: LogSource
     images: core.ImageResolver | None
     """Resolves the tag of a service's image to a digest."""
 
@@ -355,7 +363,7 @@ class StoreBackend(Backend, Protocol):
         """The factory of a scheduler that decides as the swarm's does."""
 
     @property
-    def admission(self) -> core.Admission:
+    def admission(self) -> Admission:
         """The admission functions that a request of the current caller would pass through."""
 
     # -- keys and payloads
@@ -381,10 +389,10 @@ class StoreBackend(Backend, Protocol):
 class NodeBackend(StoreBackend, Protocol):
     """A backend with a running node, for the methods that need more than a store."""
 
-    usage_broker: core.UsageBroker
+    usage_broker: UsageBroker
 
     @property
-    def drivers(self) -> core.SecretDrivers:
+    def drivers(self) -> SecretDrivers:
         """The functions that supply payloads of secrets and configs."""
 
     @property
@@ -392,7 +400,7 @@ class NodeBackend(StoreBackend, Protocol):
         """The executor of the node's tasks."""
 
     @property
-    def mesh(self) -> core.Mesh:
+    def mesh(self) -> Mesh:
         """The node's routing mesh."""
 
     @property
@@ -404,11 +412,11 @@ class NodeBackend(StoreBackend, Protocol):
         """The id of the node's swarm."""
 
     @property
-    def external_ca(self) -> core.ExternalCA | None:
+    def external_ca(self) -> ExternalCA | None:
         """The outside CA that signs the nodes' certificates, if there is one."""
 
     @property
-    def suspects(self) -> core.Suspects | None:
+    def suspects(self) -> Suspects | None:
         """What a health check has to examine; None on a worker. Only for the node's loop."""
 
     def current_status(self, *, counts_tasks: bool = True) -> Status:
@@ -418,7 +426,7 @@ class NodeBackend(StoreBackend, Protocol):
     async def backup(self, path: str | os.PathLike[str], *, stale: bool) -> core.Backup:
         """Write a backup to ``path`` with everything that was committed before this call."""
 
-    async def capture(self, *, stale: bool) -> core.Image:
+    async def capture(self, *, stale: bool) -> Image:
         """Return what :meth:`backup` would write."""
 
     async def plan_recovery(self) -> Recovery:
