@@ -12,7 +12,8 @@ from contextlib import asynccontextmanager
 
 import trio
 
-from pyswarm._core.node import Observed, WrapKeys
+from pyswarm._core.node import WrapKeys
+from pyswarm._io.ioutil.waiter import RepeatingEvent
 from pyswarm._runtime.node_disk import Disk
 from pyswarm.errors import SwarmError
 from pyswarm.secretstore import UnlockKey
@@ -27,13 +28,13 @@ class KeyWrapper:
     whether a new snapshot is needed."""
 
     def __init__(
-        self, disk: Disk, answer: Callable[[bool], None], observe: Callable[[Observed], None]
+        self, disk: Disk, answer: Callable[[bool], None], observe: Callable[..., None]
     ) -> None:
         self._disk = disk
         self._answer = answer
         self._observe = observe
         self._wanted: WrapKeys | None = None
-        self._changed = trio.Event()
+        self._changed = RepeatingEvent()
         self._wrapped = trio.Event()
         self._wrapped.set()
 
@@ -66,7 +67,6 @@ class KeyWrapper:
     async def _run(self) -> None:
         while True:
             await self._changed.wait()
-            self._changed = trio.Event()
             if not await self._wrap():
                 await trio.sleep(RETRY_S)
                 self._changed.set()
@@ -80,10 +80,10 @@ class KeyWrapper:
         try:
             needs_snapshot = await self._disk.wrap_keys(key, effect.version, effect.keys_version)
         except DiskFull as error:
-            self._log_error(error, "warning")
+            self._observe("keys.failed", "warning", {"error": str(error)})
             return False
-        except SwarmError as error:
-            self._log_error(error, "error")  # a retry would fail too; the next start tries again
+        except SwarmError as error:  # a retry would fail too; the next start tries again
+            self._observe("keys.failed", "error", {"error": str(error)})
             needs_snapshot = False
         if self._wanted is not effect:
             return await self._wrap()
@@ -91,6 +91,3 @@ class KeyWrapper:
         self._wrapped.set()
         self._answer(needs_snapshot)
         return True
-
-    def _log_error(self, error: SwarmError, level: str) -> None:
-        self._observe(Observed("keys.failed", {"error": str(error)}, level))

@@ -186,7 +186,7 @@ class RunningNode:
         self.began: trio.Event = trio.Event()
         self._halted = trio.Event()
         self.keys: KeyWrapper = KeyWrapper(
-            disk, lambda needs: self.driver.post(KeysWrapped(needs)), self._perform
+            disk, lambda needs: self.driver.post(KeysWrapped(needs)), self.observe
         )
         if machine.manager is None and disk.directory.unlock_key is not None:
             self.keys.request_wrap(WrapKeys(b"", 0))  # a crash interrupted this node's demotion
@@ -553,7 +553,9 @@ class RunningNode:
                 if (waiter := self._waiters.pop(effect.token, None)) is not None:
                     waiter.answer(effect.value, effect.error)
             case SendTo():
-                self._send(f"{effect.node_id} {effect.addr}", effect.message)
+                to = f"{effect.node_id} {effect.addr}"
+                if not self.drivers.hold(to, effect.message):
+                    self._send_now(to, effect.message)
             case PersistLog():
                 self._persist(effect.ready, effect.seat)
             case Published(commit):
@@ -591,12 +593,8 @@ class RunningNode:
             case _:
                 raise AssertionError(f"nobody performs {effect!r}")
 
-    def _send(self, to: str, message: Any) -> None:
-        """Send a message of the machine. ``to`` is a node id and an address, joined by a space."""
-        if not self.drivers.hold(to, message):
-            self._send_now(to, message)
-
     def _send_now(self, to: str, message: Any) -> None:
+        """Send a message of the machine. ``to`` is a node id and an address, joined by a space."""
         node_id, _, addr = to.partition(" ")
         if isinstance(message, Assignments) and message.dependencies:
             message = attrs.evolve(
@@ -616,7 +614,7 @@ class RunningNode:
         if isinstance(payload, Plain):
             return payload
         assert isinstance(payload, Sealed), "drivers were asked before"
-        return Plain(self._current_sealer().open(payload))
+        return Plain(self.open_sealed(payload))
 
     def _current_sealer(self) -> Sealer:
         keys = self.machine.store.swarm.sealing_keys
@@ -702,7 +700,7 @@ class RunningNode:
                 async with (
                     open_bridge(
                         executor,
-                        self._from_executor,
+                        lambda event: self.driver.post(FromExecutor(event)),
                         unseal=self.open_sealed,
                         fetch=self.drivers.fetch,
                     ) as bridge,
@@ -722,7 +720,7 @@ class RunningNode:
                     await self._hand_over_tasks(executor, is_lasting=self.disk.is_persistent)
                     bridge.adopt()
                     for note in self.disk.notes:
-                        self._perform(Observed("disk.repaired", {"what": note}, "warning"))
+                        self.observe("disk.repaired", "warning", {"what": note})
                     self.began.set()
                     task_status.started()
                     await self.driver.run()
@@ -749,9 +747,6 @@ class RunningNode:
 
     def _ends_cleanly(self) -> bool:
         return self.halted is not None and self.halted.reason != CRASHED
-
-    def _from_executor(self, event: Any) -> None:
-        self.driver.post(FromExecutor(event))
 
     def _stop_timeout(self) -> float:
         """Return the timeout for stopping: the longest grace period of this node's tasks, plus
