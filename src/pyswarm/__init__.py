@@ -124,10 +124,7 @@ if TYPE_CHECKING:
     from pyswarm._io.ioutil.observe import JsonFormatter as JsonFormatter, Observer as Observer
     from pyswarm._io.ioutil.startable import Startable as Startable
     from pyswarm._io.registry.client import RegistryClient as RegistryClient
-    from pyswarm._io.registry.resolver import (
-        ImageResolver as ImageResolver,
-        ResolvedImage as ResolvedImage,
-    )
+    from pyswarm._io.registry.resolver import ImageResolver as ImageResolver
     from pyswarm._runtime.backup_info import Backup as Backup
     from pyswarm._runtime.codec import (
         decode_message as decode_message,
@@ -236,6 +233,7 @@ if TYPE_CHECKING:
         service_spec as service_spec,
     )
     from pyswarm.model.differences import Difference as Difference
+    from pyswarm.model.images import ResolvedImage as ResolvedImage
     from pyswarm.model.kinds import kind as kind
     from pyswarm.raft import RaftConfig as RaftConfig
     from pyswarm.raftnode.statemachine import StateMachine as StateMachine
@@ -255,7 +253,7 @@ _NAMES_BY_MODULE = {
     "pyswarm.daemon_client": "Daemon",
     "pyswarm._core.docker_api.host_operations": "HostState HostStatus RemoteManager",
     "pyswarm._io.registry.client": "RegistryClient",
-    "pyswarm._io.registry.resolver": "ImageResolver ResolvedImage",
+    "pyswarm._io.registry.resolver": "ImageResolver",
     "pyswarm._base.durations": "Histogram",
     "pyswarm.errors": """
         AlreadyExists Cancelled Compacted DeadlineExceeded DuplicateIdentity FailedPrecondition
@@ -278,6 +276,7 @@ _NAMES_BY_MODULE = {
         Task TaskSpec TaskState UpdateConfig UpdateOrder UpdateState service_spec
     """,
     "pyswarm.model.differences": "Difference",
+    "pyswarm.model.images": "ResolvedImage",
     "pyswarm.model.kinds": "kind",
     "pyswarm._core.node.admission": "AdmissionFunction AdmissionRequest SwarmView admit",
     "pyswarm._core.node.convergence_results": "Blocked Converged Failed Outcome Progress",

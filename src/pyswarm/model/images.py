@@ -15,6 +15,7 @@ import attrs
 
 from pyswarm._base.exports import exported_by
 from pyswarm.errors import InvalidArgument
+from pyswarm.model.resources import Platform
 
 HUB = "docker.io"
 OFFICIAL = "library/"
@@ -116,6 +117,19 @@ class ImageReference:
     def names_same_as(self, other: ImageReference) -> bool:
         """Return whether both have the same repository and tag, whatever their digests."""
         return attrs.evolve(self.tagged, digest="") == attrs.evolve(other.tagged, digest="")
+
+
+@exported_by("pyswarm")
+@attrs.frozen
+class ResolvedImage:
+    """The current digest of an image, and its platforms (empty: unknown)."""
+
+    digest: str
+    platforms: tuple[Platform, ...] = ()
+    media_type: str = ""
+    """The manifest's media type; "" if the resolver does not know it."""
+    size: int = 0
+    """The manifest's size in bytes."""
 
 
 # Services share few images, and each update checks its image again. An invalid string, which may be

@@ -36,7 +36,6 @@ from pyswarm._base.version import version
 from pyswarm._core.agent import Executor
 from pyswarm._core.docker_api import operations
 from pyswarm._core.docker_api.errors import answer_to, failure
-from pyswarm._core.docker_api.host_info import ImageDescriptor
 from pyswarm._core.docker_api.host_operations import HostStatus, InitSwarm, JoinSwarm
 from pyswarm._core.docker_api.messages import Conversation, Response, Streamed
 from pyswarm._core.docker_api.rendering import RenderCache
@@ -63,7 +62,7 @@ from pyswarm._runtime.node import RunningNode
 from pyswarm.errors import HostRefusal, NotFound, SwarmError, Unavailable
 from pyswarm.executors.api_socket import ApiSockets, offer_sockets
 from pyswarm.model import NodeDescription
-from pyswarm.model.images import ImageReference
+from pyswarm.model.images import ImageReference, ResolvedImage
 from pyswarm.model.references import with_container
 
 logger: logging.Logger = logging.getLogger("pyswarm.api")
@@ -240,7 +239,7 @@ class Engine:
 
     # -- operations of the host
 
-    async def _resolve_image(self, operation: operations.ResolveImage) -> ImageDescriptor:
+    async def _resolve_image(self, operation: operations.ResolveImage) -> ResolvedImage:
         image = ImageReference.parse(operation.image)
         if self._local.defines_image(operation.image):
             raise NotFound(
@@ -248,10 +247,7 @@ class Engine:
             )
         if self.images is None:
             raise Unavailable("this node has no image resolver")
-        resolved = await self.images.resolve(image, operation.auth)
-        return ImageDescriptor(
-            resolved.media_type, resolved.digest, resolved.size, resolved.platforms
-        )
+        return await self.images.resolve(image, operation.auth)
 
     async def _call_host(self, operation: operations.HostOperation) -> Any:
         host, arguments = self.host, operation.arguments

@@ -11,13 +11,12 @@ from urllib.parse import urlsplit
 
 from pyswarm._core.docker_api.bodies import EMPTY_BODY, STRING, Struct, decode
 from pyswarm._core.docker_api.errors import Refused
-from pyswarm._core.docker_api.host_info import ImageDescriptor
 from pyswarm._core.docker_api.messages import Conversation, HttpRequest, Route
 from pyswarm._core.docker_api.operations import LogIn, ResolveImage
 from pyswarm._core.docker_api.rendering import json_response
 from pyswarm._core.docker_api.versions import is_legacy_version
 from pyswarm.errors import InvalidArgument, NotFound, SwarmError, Unauthenticated
-from pyswarm.model.images import ImageReference
+from pyswarm.model.images import ImageReference, ResolvedImage
 
 
 def inspect(request: HttpRequest, name: str) -> Conversation:
@@ -27,9 +26,7 @@ def inspect(request: HttpRequest, name: str) -> Conversation:
     except InvalidArgument:
         raise Refused(400, _reference_error(name)) from None
     try:
-        image: ImageDescriptor = yield ResolveImage(
-            name, request.headers.get("x-registry-auth", "")
-        )
+        image: ResolvedImage = yield ResolveImage(name, request.headers.get("x-registry-auth", ""))
     except NotFound:
         raise Refused(404, "manifest unknown") from None
     except SwarmError as error:

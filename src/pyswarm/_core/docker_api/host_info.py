@@ -1,11 +1,11 @@
-"""The values that describe a host (for ``info`` and ``version``) and an image in a registry."""
+"""The description of a host, for ``info`` and ``version``."""
 
 from __future__ import annotations
 
 import attrs
 
 from pyswarm.model.objects import Plugin
-from pyswarm.model.resources import GenericResource, Platform
+from pyswarm.model.resources import GenericResource
 
 
 @attrs.frozen(kw_only=True)
@@ -39,13 +39,3 @@ class HostInfo:
     """The number of this node's tasks in each state."""
     images: int = 0
     live_restore: bool = False
-
-
-@attrs.frozen
-class ImageDescriptor:
-    """An image in a registry; ``size`` is the size of its manifest in bytes."""
-
-    media_type: str
-    digest: str
-    size: int
-    platforms: tuple[Platform, ...] = ()

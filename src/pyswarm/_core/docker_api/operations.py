@@ -251,7 +251,7 @@ class WaitForExit:
 
 @frozen
 class ResolveImage:
-    """Look an image up in its registry; returns an ``ImageDescriptor``."""
+    """Look an image up in its registry; returns a ``ResolvedImage``."""
 
     image: str
     auth: str = attrs.field(default="", repr=False)

@@ -31,7 +31,6 @@ import trio
 from pyswarm._base.exports import exported_by
 from pyswarm._io.registry.certificates import registry_context
 from pyswarm._io.registry.http import RegistryResponse, fetch
-from pyswarm._io.registry.resolver import ResolvedImage
 from pyswarm.errors import (
     InvalidArgument,
     NotFound,
@@ -40,7 +39,7 @@ from pyswarm.errors import (
     Unauthenticated,
     Unavailable,
 )
-from pyswarm.model.images import HUB, ImageReference
+from pyswarm.model.images import HUB, ImageReference, ResolvedImage
 from pyswarm.model.resources import Platform
 
 T = TypeVar("T")

@@ -12,13 +12,11 @@ from __future__ import annotations
 import logging
 from typing import Protocol, runtime_checkable
 
-import attrs
-
 from pyswarm._base.exports import exported_by
 from pyswarm.errors import InvalidArgument, SwarmError
 from pyswarm.model import ServiceSpec
 from pyswarm.model.image_platforms import image_platforms, with_platforms
-from pyswarm.model.images import HOST_IMAGE, ImageReference
+from pyswarm.model.images import HOST_IMAGE, ImageReference, ResolvedImage
 from pyswarm.model.references import with_container
 from pyswarm.model.resources import Platform
 
@@ -27,19 +25,6 @@ logger: logging.Logger = logging.getLogger("pyswarm.images")
 WARNING = "warning"
 """A key in the details of a resolver's error. Its value replaces the usual warning, and nothing is
 logged. It is for resolvers that run in the user's own process."""
-
-
-@exported_by("pyswarm")
-@attrs.frozen
-class ResolvedImage:
-    """The current digest of an image, and its platforms (empty: unknown)."""
-
-    digest: str
-    platforms: tuple[Platform, ...] = ()
-    media_type: str = ""
-    """The manifest's media type; "" if the resolver does not know it."""
-    size: int = 0
-    """The manifest's size in bytes."""
 
 
 @exported_by("pyswarm")

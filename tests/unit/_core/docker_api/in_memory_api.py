@@ -17,9 +17,9 @@ from pyswarm._core.docker_api.local import AttachedNetworks, Container, Containe
 from pyswarm._core.docker_api.messages import Response
 from pyswarm._core.docker_api.rendering import RenderCache
 from pyswarm._core.docker_api.routes import request_of, route
+from pyswarm._core.node.unmet_limits import unmet_limits
 from pyswarm.errors import HostRefusal, NotFound, SwarmError, Unavailable
 from pyswarm.model import Sealed
-from pyswarm.model.unmet_limits import unmet_limits
 from unit._core.node.control_harness import ControlHarness
 
 SELF = "h7x8vzgl1229e6lmu406qc7km"

@@ -8,9 +8,10 @@ from typing import Any
 
 import pytest
 
+from pyswarm import ResolvedImage
 from pyswarm._base.machine import Reason
 from pyswarm._core.docker_api.events import encode
-from pyswarm._core.docker_api.host_info import HostInfo, ImageDescriptor
+from pyswarm._core.docker_api.host_info import HostInfo
 from pyswarm._core.docker_api.host_operations import (
     HostState,
     HostStatus,
@@ -354,8 +355,8 @@ def inspected(name: str, answer: Any) -> Any:
 def test_distribution_inspect_returns_the_manifest_or_an_error() -> None:
     wanted = recorded("distribution_ok")
     said = wanted["Descriptor"]
-    found = ImageDescriptor(
-        said["mediaType"], said["digest"], said["size"], (Platform("linux", "amd64"),)
+    found = ResolvedImage(
+        said["digest"], (Platform("linux", "amd64"),), said["mediaType"], said["size"]
     )
     assert inspected("127.0.0.1:5000/busybox:latest", found) == (200, wanted)
     assert inspected("127.0.0.1:5000/busybox:nosuch", NotFound("x")) == (404, "manifest unknown")

@@ -12,10 +12,10 @@ from pyswarm._core.docker_api.client import error_from_response
 from pyswarm._core.store import Store
 from pyswarm._io.docker_client.engine import EngineClient, EngineRefusal
 from pyswarm._io.docker_client.logs import read_lines
-from pyswarm._io.registry.resolver import WARNING, ResolvedImage
+from pyswarm._io.registry.resolver import WARNING
 from pyswarm._runtime.log_broker import LineSink, LogQuery
 from pyswarm.errors import SwarmError, Unavailable
-from pyswarm.model.images import ImageReference
+from pyswarm.model.images import ImageReference, ResolvedImage
 from pyswarm.model.resources import Platform
 
 

@@ -26,6 +26,7 @@ from pyswarm._core.node.listeners import Interest, Topic
 from pyswarm._core.node.machine import NOT_A_MANAGER
 from pyswarm._core.node.plugins import scheduler_for
 from pyswarm._core.node.suspects import Suspects
+from pyswarm._core.node.unmet_limits import unmet_limits
 from pyswarm._core.store import Store
 from pyswarm._io.dataplane.mesh import Mesh
 from pyswarm._io.ioutil.fork import check_not_forked
@@ -45,7 +46,6 @@ from pyswarm.model import NetworkSpec, Node, Sealed, ServiceSpec, Swarm
 from pyswarm.model.formats import FORMAT, check_client_keeps
 from pyswarm.model.label_settings import fields_from_labels
 from pyswarm.model.requests import UpdateService
-from pyswarm.model.unmet_limits import unmet_limits
 from pyswarm.scheduler.policy import MakeScheduler
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import MemoryDirectory, StateDirectory

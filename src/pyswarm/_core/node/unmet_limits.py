@@ -3,25 +3,16 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
-from typing import Protocol
+from collections.abc import Iterator
 
+from pyswarm._core.store import Reader
 from pyswarm.model.budgets import max_unavailable, rollback_config
-from pyswarm.model.objects import Node, Service, Task
 from pyswarm.model.policies import policy_of
 from pyswarm.model.specs import Replicated, ServiceSpec, UpdateConfig
 from pyswarm.model.states import TaskState, UpdateOrder
 
 
-class _Swarm(Protocol):
-    """The part of a store that the warnings read."""
-
-    def nodes(self) -> Iterable[Node]: ...
-    def by_name(self, kind: str, name: str) -> Service | None: ...
-    def tasks_of_service(self, service_id: str) -> Sequence[Task]: ...
-
-
-def unmet_limits(spec: ServiceSpec, swarm: _Swarm) -> Iterator[str]:
+def unmet_limits(spec: ServiceSpec, swarm: Reader) -> Iterator[str]:
     """Yield a warning if a service's settings would block updates, rollbacks or drains, and if its
     tasks already exceed a limit per label."""
     policy = policy_of(spec)
