@@ -36,7 +36,6 @@ if TYPE_CHECKING:
         holds as holds,
         jobs as jobs,
         locks as locks,
-        partitions as partitions,
         resolution as resolution,
         scaling as scaling,
         singletons as singletons,
@@ -64,23 +63,13 @@ if TYPE_CHECKING:
         EventKind as EventKind,
         Position as Position,
     )
-    from pyswarm._api.sdk.logs import TaskLine as TaskLine
     from pyswarm._api.sdk.networks import NetworkHandle as NetworkHandle, Networks as Networks
-    from pyswarm._api.sdk.node_options import OPTIONS as OPTIONS
     from pyswarm._api.sdk.nodes import NodeHandle as NodeHandle, Nodes as Nodes
     from pyswarm._api.sdk.object_requests import ObjectRequests as ObjectRequests
-    from pyswarm._api.sdk.payloads import (
-        ConfigHandle as ConfigHandle,
-        Configs as Configs,
-        SecretHandle as SecretHandle,
-        Secrets as Secrets,
-    )
     from pyswarm._api.sdk.rebalancing import rebalance as rebalance
     from pyswarm._api.sdk.rescue import recover as recover
     from pyswarm._api.sdk.services import ServiceHandle as ServiceHandle, Services as Services
-    from pyswarm._api.sdk.stacks import Stacks as Stacks
     from pyswarm._api.sdk.status import ManagerState as ManagerState, Status as Status
-    from pyswarm._api.sdk.streams import Stream as Stream
     from pyswarm._api.sdk.swarm import (
         check as check,
         explain as explain,
@@ -95,7 +84,6 @@ if TYPE_CHECKING:
     )
     from pyswarm._api.sdk.tasks import TaskHandle as TaskHandle, Tasks as Tasks
     from pyswarm._api.sdk.transactions import transaction as transaction
-    from pyswarm._core.agent import Executor as Executor
     from pyswarm._core.node.convergence_results import (
         Blocked as Blocked,
         Converged as Converged,
@@ -117,8 +105,6 @@ if TYPE_CHECKING:
     )
     from pyswarm._core.orchestrator.autoscale import Rule as Rule
     from pyswarm._io.ioutil.asyncio_host import run_in_asyncio as run_in_asyncio
-    from pyswarm._io.ioutil.observe import Observer as Observer
-    from pyswarm._runtime.backup_info import Backup as Backup
     from pyswarm._runtime.bootstrap import (
         Prepare as Prepare,
         Settings as Settings,
@@ -132,33 +118,24 @@ if TYPE_CHECKING:
         reopen_or_found as reopen_or_found,
         settings as settings,
     )
-    from pyswarm._runtime.network import Network as Network
-    from pyswarm._runtime.recovery import resuming as resuming
-    from pyswarm.raft import RaftConfig as RaftConfig
 else:
     __getattr__ = on_first_use(
         __name__,
         {
-            "pyswarm._core.agent": "Executor",
             "pyswarm._io.ioutil.asyncio_host": "run_in_asyncio",
-            "pyswarm._io.ioutil.observe": "Observer",
             "pyswarm._core.node.convergence_results": "Blocked Converged Failed Outcome Progress",
             "pyswarm._core.node.whatif": """
                 AddService ChangeService Drain Hypothesis Lose Rebalance Remove Scale WhatIf
                 hypotheses
             """,
             "pyswarm._core.orchestrator.autoscale": "Rule",
-            "pyswarm.raft": "RaftConfig",
-            "pyswarm._runtime.backup_info": "Backup",
             "pyswarm._runtime.bootstrap": """
                 Prepare Settings StateDir checked_token init_swarm join new_swarm remotes reopen
                 reopen_or_found settings
             """,
-            "pyswarm._runtime.network": "Network",
-            "pyswarm._runtime.recovery": "resuming",
             "pyswarm._api.sdk": """
                 authority controller_watches controllers events health_checks holds jobs locks
-                partitions resolution scaling singletons swarm
+                resolution scaling singletons swarm
             """,
             "pyswarm._api.sdk.addresses": "address",
             "pyswarm._api.sdk.autolock": "rotate_unlock_key unlock_key",
@@ -169,18 +146,13 @@ else:
                 Wait at_once entered running until_joined until_ready
             """,
             "pyswarm._api.sdk.events": "After Event EventKind Position",
-            "pyswarm._api.sdk.logs": "TaskLine",
             "pyswarm._api.sdk.networks": "NetworkHandle Networks",
-            "pyswarm._api.sdk.node_options": "OPTIONS",
             "pyswarm._api.sdk.nodes": "NodeHandle Nodes",
             "pyswarm._api.sdk.object_requests": "ObjectRequests",
-            "pyswarm._api.sdk.payloads": "ConfigHandle Configs SecretHandle Secrets",
             "pyswarm._api.sdk.rebalancing": "rebalance",
             "pyswarm._api.sdk.rescue": "recover",
             "pyswarm._api.sdk.services": "ServiceHandle Services",
-            "pyswarm._api.sdk.stacks": "Stacks",
             "pyswarm._api.sdk.status": "ManagerState Status",
-            "pyswarm._api.sdk.streams": "Stream",
             "pyswarm._api.sdk.swarm": """
                 check explain join_token leave own_node plan rotate_join_token swarm_object update
                 wait_ready
