@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from planted.table import Histories, Patch, Report
-from pyswarm._core.sim.disk import DiskFaults
+from pyswarm._core.sim.logdisk import DiskFaults
 from pyswarm._core.sim.network import NetworkFaults
 from pyswarm.raft import MembershipChange, Message, Role, encode
 from pyswarm.testing.raft.checkers import Violation

@@ -18,7 +18,7 @@ from pyswarm._core.node.context import Context
 from pyswarm._core.orchestrator.leases import Leases
 from pyswarm._core.sim import executor
 from pyswarm._core.sim.workloads.planned import PlannedChanges
-from pyswarm._core.sim.workloads.services import Workload
+from pyswarm._core.sim.workloads.services import NothingToChoose, Workload
 from pyswarm.errors import SwarmError
 from pyswarm.model import NodeState, Resources, TaskState, replace, requests
 from pyswarm.model.resources import NANO, ResourceRequirements
@@ -121,10 +121,12 @@ class History(ReconcilerHarness):
         if self.is_tight:
             self.change_membership()
         if kind < 0.72:
-            self.ask(self.tightened(rng.choice(self.planned._request_makers())(self.store)))
+            with suppress(NothingToChoose):
+                self.ask(self.tightened(rng.choice(self.planned._request_makers())(self.store)))
         elif kind < 0.84:
             makers = plain._create, plain._scale, plain._update, plain._availability, plain._remove
-            self.ask(rng.choice(makers)(self.store))
+            with suppress(NothingToChoose):
+                self.ask(rng.choice(makers)(self.store))
         elif kind < 0.88:
             self.node(rng.choice(self.node_ids), state=NodeState.DOWN)
         elif kind < 0.95:

@@ -9,7 +9,7 @@ import pytest
 
 from pyswarm._core.node.manager import Manager
 from pyswarm._core.sim import Faults, Simulation
-from pyswarm._core.sim.disk import DiskFaults
+from pyswarm._core.sim.logdisk import DiskFaults
 from pyswarm._core.sim.world import SimulatedHost, World
 from pyswarm._core.store import Store
 from pyswarm.errors import SwarmError, Unavailable

@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from pyswarm._core.invariants.state import Violation
+from pyswarm._core.invariants.tasks import slot_of
 from pyswarm._core.store import Commit, Reader
 from pyswarm.model import Service, Task, TaskOrigin, TaskState, UpdateState
 
@@ -24,11 +25,8 @@ def check_approvals(view: Reader, commit: Commit) -> Iterator[Violation]:
         service = view.service(id)
         if service is None or not _needs_approval(service):
             continue
-        slots = dict.fromkeys(
-            (task.slot, "" if task.slot else task.node_id)
-            for task in view.tasks_of_service(id)
-            if _is_created_by_update(task, service)
-        )
+        tasks = view.tasks_of_service(id)
+        slots = {slot_of(task) for task in tasks if _is_created_by_update(task, service)}
         if len(slots) > (allowed := int(service.spec.labels[LABEL])):
             description = (
                 f"{service.spec.name}: {len(slots)} slots are taken, {allowed} are approved"

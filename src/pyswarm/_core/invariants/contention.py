@@ -118,16 +118,8 @@ class _Decisions:
         # A gang is placed as a whole, at the queue position of its oldest slot.
         if self._policy(task).is_gang:
             siblings = map(self._previous, self._view.tasks_of_service(task.service_id))
-            turn = min(
-                [
-                    turn,
-                    *(
-                        self._queue_position(other)
-                        for other in siblings
-                        if other and _is_waiting(other)
-                    ),
-                ]
-            )
+            waiting = [other for other in siblings if other and _is_waiting(other)]
+            turn = min(map(self._queue_position, [task, *waiting]))
         for other in self._waiting:
             previous = self._previous(other)
             if previous is None or not _is_waiting(previous) or other.service_id in self._changed:

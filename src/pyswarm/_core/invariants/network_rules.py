@@ -77,6 +77,10 @@ def _difference(actual: Mapping[Any, Any], wanted: Mapping[Any, Any]) -> str:
     return ""
 
 
+def _nonempty(rules: Mapping[Subject, tuple[Rule, ...]]) -> dict[Subject, tuple[Rule, ...]]:
+    return {subject: its_rules for subject, its_rules in rules.items() if its_rules}
+
+
 def _published(store: Store) -> dict[tuple[str, int], list[str]]:
     """Return each published port with the ids of the tasks that it forwards to."""
     return {
@@ -94,13 +98,8 @@ def _network_differences(
 ) -> Iterator[Violation]:
     fresh_view = NetworksView()
     fresh_view.learn(table.full(node, store), full=True)
-    wanted = overlay_rules(fresh_view, node.id)
-    rules = {
-        subject: subject_rules for subject, subject_rules in received.rules.items() if subject_rules
-    }
-    if difference := _difference(
-        rules, {rule: subject_rules for rule, subject_rules in wanted.items() if subject_rules}
-    ):
+    rules, wanted = _nonempty(received.rules), _nonempty(overlay_rules(fresh_view, node.id))
+    if difference := _difference(rules, wanted):
         yield Violation("networks", f"{node.hostname} has {difference}")
     for (network_id, kind, id), subject_rules in rules.items():
         balances = [rule for rule in subject_rules if isinstance(rule, LoadBalancingRule)]

@@ -7,6 +7,7 @@ calls the code under test, so the rules are implemented a second time here.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import Any
 
@@ -78,11 +79,11 @@ class UpdatesRespectSettings:
         elif change.kind == "task":
             old, new = change.old, change.new
             if old is not None:
-                self._slots.get(_slot(old), {}).pop(old.id, None)
+                self._slots.get(slot_of(old), {}).pop(old.id, None)
             else:
                 self._created.setdefault(new.service_id, {})[new.id] = None
             if new is not None:
-                slot = _slot(new)
+                slot = slot_of(new)
                 self._slots.setdefault(slot, {})[new.id] = new
                 self._of_service.setdefault(new.service_id, {})[slot] = None
 
@@ -117,12 +118,13 @@ class UpdatesRespectSettings:
         was_running = old.state is TaskState.RUNNING and new.state is TaskState.RUNNING
         if not (is_stopped and was_running and change.because.code == "update-old-task"):
             return
-        others = self._slots[_slot(new)].values()
+        others = self._slots[slot_of(new)].values()
         if not any(t.id != new.id and t.state is TaskState.RUNNING for t in others):
             yield Violation("start first", f"task {new.name} was stopped with nothing beside it")
 
 
-def _slot(task: Task) -> Slot:
+def slot_of(task: Task) -> Slot:
+    """Return a task's service, and its slot number or else its node."""
     return task.service_id, task.slot, "" if task.slot else task.node_id
 
 
@@ -210,19 +212,16 @@ def _check_history_limit(view: Reader) -> Iterator[Violation]:
             continue
         policy = service.spec.task.restart
         maximum = policy.max_attempts + 1 if policy is not None and policy.max_attempts else limit
-        slots: dict[Slot, int] = {}
         tasks = list(view.tasks_of_service(service.id))
         waiting = (t for t in tasks if t.desired_state <= TaskState.RUNNING and not t.running_at)
         being_replaced = [id for task in waiting for id in (task.replaces, task.incumbent)]
         latest: dict[Slot, Task] = {}
         if service.update_status is not None and service.update_status.state.is_under_way:
             updated = (task for task in tasks if task.origin is TaskOrigin.UPDATED)
-            latest = {_slot(task): task for task in sorted(updated, key=lambda t: t.created_at)}
+            latest = {slot_of(task): task for task in sorted(updated, key=lambda t: t.created_at)}
         left = [task.id for task in latest.values() if task.desired_state > TaskState.RUNNING]
-        for task in tasks:
-            if task.id not in being_replaced and task.id not in left:
-                slots[_slot(task)] = slots.get(_slot(task), 0) + 1
-        for slot, count in slots.items():
+        kept = (task for task in tasks if task.id not in being_replaced and task.id not in left)
+        for slot, count in Counter(map(slot_of, kept)).items():
             if count > max(maximum, 1):
                 yield Violation(
                     "history", f"{service.spec.name}: slot {slot[1] or slot[2]} keeps {count} tasks"

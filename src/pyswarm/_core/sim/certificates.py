@@ -26,10 +26,7 @@ from pyswarm._core.node.certificate_policy import (
 )
 from pyswarm._core.node.rights import Rights, earliest_start
 from pyswarm._core.node.snapshots import replay_log
-from pyswarm._core.sim.credentials import (
-    HostCredentials as HostCredentials,
-    SimulatedCertificate as SimulatedCertificate,
-)
+from pyswarm._core.sim.credentials import HostCredentials, SimulatedCertificate
 from pyswarm._core.sim.world import EPOCH_S, SimulatedHost, World
 from pyswarm._core.store import Store
 from pyswarm.ca.renewal import BACKDATE_S, FORCED_RENEWAL_DELAY_S, NODE_EXPIRY_S, Renewal
@@ -129,7 +126,10 @@ class Certificates:
             return
         if host.disk.last_index:  # it has restored a backup, which may lack the latest rotation
             self._known = signing_parameters(replay_log(host.disk.log(1)))
-        certificate = self._issue(host, role, self._current_signing())
+        # If all managers are down when the answer arrives, the last known parameters apply.
+        if (store := newest_store(self._world)) is not None:
+            self._known = signing_parameters(store)
+        certificate = self._issue(host, role)
         renewal = Renewal(self._rng.child(f"renewal {host.name} {host.incarnation}"))
         renewal.issued(certificate.not_before, certificate.not_after)
         trust = Trust(*certificate.roots, as_of=certificate.as_of)
@@ -137,14 +137,6 @@ class Certificates:
         if host not in self._polled:
             self._polled.append(host)
             self._poll(host)
-
-    def _current_signing(self) -> SigningParameters:
-        """Return the signing parameters of the manager with the newest store. If all managers are
-        down when an answer arrives, return the last known parameters."""
-        store = newest_store(self._world)
-        if store is not None:
-            self._known = signing_parameters(store)
-        return self._known
 
     def believes(self, host: SimulatedHost, sender: SimulatedHost) -> bool:
         """Return whether ``sender``'s certificate is valid, and chains to a root that ``host``
@@ -316,10 +308,9 @@ class Certificates:
             self._deliver(signer, host, lambda: answer(certificate))
 
         def arrived() -> None:
-            machine = signer.machine
-            if machine is None or not (host is signer or self._trust_each_other(host, signer)):
+            if not signer.is_up or not (host is signer or self._trust_each_other(host, signer)):
                 return
-            if machine.manager is None or signer.is_stray:
+            if signer.manager is None or signer.is_stray:
                 reply(None)
             else:
                 world.barrier(signer, caught_up)
@@ -338,7 +329,7 @@ class Certificates:
             reply(None)
             return
         self._known = signing_parameters(store)
-        certificate = self._issue(host, role_for(node), self._known)
+        certificate = self._issue(host, role_for(node))
         start = min(earliest_start(swarm, node.id), self._now(host))
         certificate = attrs.evolve(certificate, not_before=max(certificate.not_before, start))
         if (swarm.root_ca.rotation or swarm.root_ca).key:
@@ -348,10 +339,8 @@ class Certificates:
             delay = self._rng.uniform(0.0, EXTERNAL_MAX_S)
             self._world.at(delay, lambda: reply(None if fails else certificate))
 
-    def _issue(
-        self, host: SimulatedHost, role: Role, known: SigningParameters
-    ) -> SimulatedCertificate:
-        now, (root, expiry_s, as_of) = self._now(host), known
+    def _issue(self, host: SimulatedHost, role: Role) -> SimulatedCertificate:
+        now, (root, expiry_s, as_of) = self._now(host), self._known
         return SimulatedCertificate(
             root.trusted, root.tls, role, now - BACKDATE_S, now + expiry_s, as_of
         )

@@ -13,11 +13,7 @@ from pyswarm._core.agent import SavedTask
 from pyswarm._core.node import NodeRecord, RecoveredLog
 from pyswarm._core.node.record import RECORD
 from pyswarm._core.sim.credentials import HostCredentials
-from pyswarm._core.sim.logdisk import (
-    DiskFaults as DiskFaults,
-    LogDisk,
-    WriteOutcome as WriteOutcome,
-)
+from pyswarm._core.sim.logdisk import DiskFaults, LogDisk
 from pyswarm.model import Task, TaskStatus
 from pyswarm.raft import HardState, Ready
 from pyswarm.raft.storedlog import StoredLog

@@ -27,6 +27,8 @@ BAD_IMAGES = MISSING, SLOW, CRASHING = "missing", "slow", "crashing"
 SLOW_S = 20.0  # the time to prepare the slow image
 CRASHES_AFTER_S = 0.3
 
+_Outcome = tuple[float, Started | Exited | None, SwarmError | None]  # a delay, a result, an error
+
 
 @attrs.frozen(kw_only=True)
 class ExecutorFaults:
@@ -92,8 +94,6 @@ class SimulatedExecutor:
                 self._running[task_id] = now + life if self.faults.mean_lifetime_s else None
             case Operation.WAIT | Operation.SHUTDOWN | Operation.TERMINATE | Operation.REMOVE:
                 self._running.pop(task_id, None)
-            case _:
-                pass
 
     def kill(self, task_id: str) -> DelayedAnswer | None:
         """End a running task from outside; return the answer, or None if it does not run."""
@@ -101,9 +101,7 @@ class SimulatedExecutor:
             return None
         return DelayedAnswer(0.001, OperationDone(task_id, Operation.WAIT, Exited(137)))
 
-    def _outcome(
-        self, now: float, effect: Perform
-    ) -> tuple[float, Started | Exited | None, SwarmError | None]:
+    def _outcome(self, now: float, effect: Perform) -> _Outcome:
         faults, rng, task_id = self.faults, self._rng, effect.task.id
         match effect.operation:
             case Operation.PREPARE:
@@ -124,9 +122,7 @@ class SimulatedExecutor:
             case Operation.REMOVE:
                 return 0.001, None, None
 
-    def _wait(
-        self, now: float, effect: Perform
-    ) -> tuple[float, Started | Exited | None, SwarmError | None]:
+    def _wait(self, now: float, effect: Perform) -> _Outcome:
         if effect.task.id not in self._running:
             return 0.001, None, TaskGone(f"No such container: {effect.task.name}")
         container = effect.task.spec.container

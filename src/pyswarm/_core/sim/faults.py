@@ -13,8 +13,8 @@ from typing import Any, cast
 import attrs
 
 from pyswarm._base.env import Rng
-from pyswarm._core.sim.disk import DiskFaults
 from pyswarm._core.sim.executor import ExecutorFaults
+from pyswarm._core.sim.logdisk import DiskFaults
 from pyswarm._core.sim.network import NetworkFaults
 
 WRONG_YEAR_MAX_S = 20 * 365 * 86_400.0

@@ -25,6 +25,11 @@ class NetworkFaults:
     """Chance that a message takes up to ``slow_max_s``, so that later messages overtake it."""
     slow_max_s: float = 0.5
 
+    @property
+    def calm(self) -> NetworkFaults:
+        """The same delays, without any faults."""
+        return attrs.evolve(self, loss=0.0, duplication=0.0, slow=0.0)
+
 
 class SimulatedNetwork:
     """Decides when, and how often, a message arrives."""
@@ -65,12 +70,15 @@ class SimulatedNetwork:
         """Lose all messages from ``sender`` to ``to`` from now on."""
         self._cuts[sender, to] = None
 
-    def partition(self, one_side: list[str], other_side: list[str]) -> None:
-        """Lose all messages between two sides, both ways."""
+    def partition(
+        self, one_side: list[str], other_side: list[str], *, one_way: bool = False
+    ) -> None:
+        """Lose all messages between two sides, or with ``one_way`` those from the first side."""
         for side_host in one_side:
             for other in other_side:
                 self.cut(side_host, other)
-                self.cut(other, side_host)
+                if not one_way:
+                    self.cut(other, side_host)
 
     def heal(self) -> None:
         """Undo every cut."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import gc
 import hashlib
+from collections import Counter
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from math import inf
@@ -177,7 +178,7 @@ class Simulation:
         self.world.log_entries = self.faults.log_entries
         self.world.decisions.only = only
         self.violations: list[Violation] = []
-        self.counts: dict[str, int] = {}
+        self.counts: Counter[str] = Counter()
         self.elections: int = 0
         self.workload: Workload = kind(self.world, rng.child("workload"))
         if isinstance(workload, Production) and isinstance(self.workload, ProductionWorkload):
@@ -197,7 +198,7 @@ class Simulation:
         if not self.workload.starts_hosts:
             self._add_hosts(managers + workers)
         self._managers = managers
-        self._sample_at = 0.0
+        self._sample_at = self._repair_at = self._settled_s = 0.0
         self._store_checks = seed
 
     def _add_hosts(self, number: int) -> None:
@@ -228,10 +229,8 @@ class Simulation:
             return True
         world = self.world
         first, *others = world.hosts.values()
-        world.network.faults, faulty = (
-            attrs.evolve(world.network.faults, loss=0.0, slow=0.0, duplication=0.0),
-            world.network.faults,
-        )
+        faulty = world.network.faults
+        world.network.faults = faulty.calm
         timeout = FORM_MAX_S * world.pace
         world.found(first, self.setting.root, self.setting.spec)
         world.run_until(lambda: world.leader() is not None, timeout)
@@ -277,9 +276,7 @@ class Simulation:
         self.workload.stop()
         world = self.world
         world.network.heal()
-        world.network.faults = attrs.evolve(
-            world.network.faults, loss=0.0, slow=0.0, duplication=0.0
-        )
+        world.network.faults = world.network.faults.calm
         world.disk_faults = attrs.evolve(world.disk_faults, stall=0.0)
         world.executor_faults = attrs.evolve(
             world.executor_faults, rejects=0.0, fails_to_start=0.0, mean_lifetime_s=0.0
@@ -291,7 +288,7 @@ class Simulation:
             if host.format < FORMAT and host.is_up:
                 self._upgrade(host)
             host.format = FORMAT
-            if not host.is_up and host.disk.record is not None:
+            if host.can_start:
                 self.workload.restart(host)
 
     def converge(self) -> None:
@@ -300,7 +297,7 @@ class Simulation:
         healed_at = self.world.now
         has_converged = self.world.run_until(self._has_converged, CONVERGE_MAX_S * pace)
         self._settled_s = (self.world.now - healed_at) / pace
-        self._check_workload()
+        self._violated(*self.workload.wrong())
         if not has_converged:
             self._violated(Violation("convergence", self._describe_unconverged()))
             return
@@ -331,8 +328,7 @@ class Simulation:
         while self.world.now < latest and next(found(), None) is not None:
             self.world.run(CONVERGENCE_CHECK_S * self.world.pace)  # the check is slow
         if self.world.now >= latest:
-            for violation in found():
-                self._violated(violation)
+            self._violated(*found())
 
     def _held_payloads(self) -> list[tuple[str, tuple[tuple[str, str], ...]]]:
         """Return the secrets and configs that each node holds now."""
@@ -367,9 +363,6 @@ class Simulation:
 
     # -- convergence ------------------------------------------------------------------------
 
-    _repair_at = 0.0
-    _settled_s = 0.0
-
     def _has_converged(self) -> bool:
         if self._sample_at > self.world.now:
             return False
@@ -384,26 +377,29 @@ class Simulation:
         if self._repair_at <= self.world.now and self.workload.mend(leader, store):
             self._repair_at = self.world.now + REPAIR_EVERY_S * self.world.pace
             return False
-        return not (
-            unconverged_services(store)
-            or self._unconverged_nodes(leader)
-            or check_settled(store)
-            or self.workload.unsettled(store)
-        )
+        return next(self._unconverged(leader), None) is None
 
-    def _unconverged_nodes(self, leader: SimulatedHost) -> list[str]:
-        """Return the hosts that lack a session, and the nodes that lack the wanted role."""
+    def _unconverged(self, leader: SimulatedHost) -> Iterator[str]:
+        """Describe everything that has not converged."""
+        assert leader.machine is not None
+        store = leader.machine.store
+        yield from unconverged_services(store)
+        yield from self._unconverged_nodes(leader)
+        yield from map(str, check_settled(store))
+        yield from self.workload.unsettled(store)
+
+    def _unconverged_nodes(self, leader: SimulatedHost) -> Iterator[str]:
+        """Yield the hosts that lack a session, and the nodes that lack the wanted role."""
         assert leader.manager is not None
         manager, store = leader.manager, leader.manager.store
         assert manager.leadership is not None and manager.leadership.dispatcher is not None
         sessions = manager.leadership.dispatcher.session_ids()
-        reasons = []
         for host in self.world.hosts.values():
             if store.node(host.node_id) is None:
                 if host.node_id not in self.workload.removed and host.disk.record is not None:
-                    reasons.append(f"{host.name} is not a member")
+                    yield f"{host.name} is not a member"
             elif host.node_id not in sessions:
-                reasons.append(f"{host.name} has no session")
+                yield f"{host.name} has no session"
         has_vote = {
             node_of_member(member).node_id: member.voter
             for member in manager.replica.configuration.members
@@ -416,17 +412,13 @@ class Simulation:
                 has_vote.get(node.id, False) is not votes
                 or (node.role is Role.MANAGER) is not wanted
             ):
-                reasons.append(f"{node.hostname} should be a {node.spec.desired_role}")
-        return reasons
+                yield f"{node.hostname} should be a {node.spec.desired_role}"
 
     def _describe_unconverged(self) -> str:
         leader = self.world.leader()
-        if leader is None or leader.machine is None:
+        if leader is None:
             return f"no leader within {CONVERGE_MAX_S * self.world.pace:g} s"
-        reasons = unconverged_services(leader.machine.store) + self._unconverged_nodes(leader)
-        reasons += [str(violation) for violation in check_settled(leader.machine.store)]
-        reasons += self.workload.unsettled(leader.machine.store)
-        return "; ".join(reasons[:5])
+        return "; ".join(list(self._unconverged(leader))[:5])
 
     def _check_members(self, leader: SimulatedHost) -> None:
         """Check that equal versions have equal digests, and that no confirmed request was lost."""
@@ -451,10 +443,8 @@ class Simulation:
         if leadership is None or not leadership.is_idle:
             return
         now = leadership.clock.at(self.world.local(leader))
-        for violation in check_rebuilt_reconcilers(
-            leader.manager.store, now, leadership.reconcilers, self._rng.child("twins")
-        ):
-            self._violated(violation)
+        store, rng = leader.manager.store, self._rng.child("twins")
+        self._violated(*check_rebuilt_reconcilers(store, now, leadership.reconcilers, rng))
 
     # -- faults -----------------------------------------------------------------------------
 
@@ -475,11 +465,11 @@ class Simulation:
             self.world.at(2 * mean_s * times.random(), fire)
 
     def _crash_one(self) -> None:
-        hosts = [host for host in self.world.hosts.values() if host.is_up]
+        hosts = list(self.world.up())
         if not hosts:
             return
         host = self._rng.choice(hosts)
-        self._count("crashes")
+        self.counts["crashes"] += 1
         self._trace_event(f"crash {host.name}")
         self.world.crash(host)
         if self._rng.child("killed").chance(self.faults.killed):
@@ -487,7 +477,7 @@ class Simulation:
             self.world.break_connections(host, inf)
 
         def start() -> None:
-            if not host.is_up and host.disk.record is not None:  # it may have left meanwhile
+            if host.can_start:  # it may have left meanwhile
                 self._trace_event(f"start {host.name}")
                 self.workload.restart(host)
 
@@ -507,7 +497,7 @@ class Simulation:
 
     def _upgrade(self, host: SimulatedHost) -> None:
         """Restart a node as the current version."""
-        self._count("upgrades")
+        self.counts["upgrades"] += 1
         self._trace_event(f"upgrade {host.name}")
         self.world.crash(host)
         host.format = FORMAT
@@ -521,14 +511,9 @@ class Simulation:
         self._rng.shuffle(names)
         size = 1 + self._rng.below(max(1, len(names) // 2))
         one_side, other_side = names[:size], names[size:]
-        self._count("partitions")
+        self.counts["partitions"] += 1
         self._trace_event(f"partition {' '.join(one_side)}")
-        if self._rng.chance(self.faults.one_way):
-            for side_host in one_side:
-                for other in other_side:
-                    network.cut(side_host, other)
-        else:
-            network.partition(one_side, other_side)
+        network.partition(one_side, other_side, one_way=self._rng.chance(self.faults.one_way))
         longest = self.faults.partition_max_s * self.world.pace
         self.world.at(longest * self._rng.random(), network.heal)
 
@@ -541,7 +526,7 @@ class Simulation:
         ]
         if running:
             host, task_id = self._rng.choice(running)
-            self._count("tasks killed")
+            self.counts["tasks killed"] += 1
             self.world.kill_task(host, task_id)
 
     def _fill_disks(self) -> None:
@@ -558,7 +543,7 @@ class Simulation:
             self._trace_event(f"room {host.name}")
             host.disk.is_full = False
 
-        self._count("disks filled")
+        self.counts["disks filled"] += 1
         self._trace_event(f"full {host.name}")
         host.disk.is_full = True
         self.world.at(self.faults.disk_full_max_s * self._rng.random(), make_room)
@@ -570,11 +555,8 @@ class Simulation:
             self._note_fault("clock jumps", f"{host.name} to {host.clock_skew_s:+.0f} s")
 
     def _note_fault(self, kind: str, details: str) -> None:
-        self._count(kind)
+        self.counts[kind] += 1
         self._trace_event(f"{kind}: {details}")
-
-    def _count(self, what: str) -> None:
-        self.counts[what] = self.counts.get(what, 0) + 1
 
     # -- checking invariants
 
@@ -582,18 +564,13 @@ class Simulation:
         """Check the whole of the leader's store, at intervals."""
         leader = self.world.leader()
         if leader is not None and leader.machine is not None:
-            for violation in check_view(leader.machine.store):
-                self._violated(violation)
+            self._violated(*check_view(leader.machine.store))
             self._store_checks += 1
             if self._store_checks % REBUILD_CHECK_EVERY == 0:
                 self._check_rebuilt_reconcilers(leader)
-        self._check_workload()
+        self._violated(*self.workload.wrong())
         if not self._are_faults_off:
             self.world.at(STORE_CHECK_S * self.world.pace, self._check_store)
-
-    def _check_workload(self) -> None:
-        for violation in self.workload.wrong():
-            self._violated(violation)
 
     def _rewind(self, host: SimulatedHost, version: int) -> None:
         """Make the checks forget the commits after ``version``, which a forced recovery on ``host``
@@ -613,7 +590,7 @@ class Simulation:
                 kind = type(effect.message.message)
         elif type(effect) is Published:
             if effect.restored:
-                self._count("snapshots received")
+                self.counts["snapshots received"] += 1
             if effect.commit is not None:
                 self._commits.setdefault(effect.commit.version, effect.commit)
                 self._trace_event(f"{host.name} commit {self._text_of(effect.commit)}")
@@ -646,7 +623,8 @@ class Simulation:
         if self._trace is not None:
             self._trace.append(text)
 
-    def _violated(self, violation: Violation) -> None:
-        if len(self.violations) < VIOLATIONS_MAX and violation not in self.violations:
-            self.violations.append(violation)
-            self._trace_event(f"VIOLATION {violation}")
+    def _violated(self, *violations: Violation) -> None:
+        for violation in violations:
+            if len(self.violations) < VIOLATIONS_MAX and violation not in self.violations:
+                self.violations.append(violation)
+                self._trace_event(f"VIOLATION {violation}")

@@ -50,9 +50,10 @@ from pyswarm._core.node.manager import Manager
 from pyswarm._core.node.membership import member_context
 from pyswarm._core.node.messages import JoinReply, JoinRequest
 from pyswarm._core.node.record import RECORD, NodeRecord
-from pyswarm._core.sim.disk import DiskFaults, SimulatedDisk, WriteOutcome
+from pyswarm._core.sim.disk import SimulatedDisk
 from pyswarm._core.sim.executor import ExecutorFaults, SimulatedExecutor
 from pyswarm._core.sim.faults import Decisions
+from pyswarm._core.sim.logdisk import DiskFaults, WriteOutcome
 from pyswarm._core.sim.network import NetworkFaults, SimulatedNetwork
 from pyswarm._core.sim.recording import Recording
 from pyswarm.errors import PermissionDenied, SwarmError
@@ -128,6 +129,11 @@ class SimulatedHost:
         return self.machine is not None
 
     @property
+    def can_start(self) -> bool:
+        """Whether the node here is down, and has neither left nor lost its disk."""
+        return not self.is_up and self.disk.record is not None
+
+    @property
     def manager(self) -> Manager | None:
         """The manager role of the node here; None if no node runs, or if it is a worker."""
         return self.machine.manager if self.machine is not None else None
@@ -136,6 +142,11 @@ class SimulatedHost:
     def node_id(self) -> str:
         """The id of the node here ("" before it joined)."""
         return self.identity.node_id if self.identity is not None else ""
+
+    def end_run(self) -> None:
+        """Drop the node, its tasks and the events that were scheduled for it."""
+        self.machine = self.executor = self.wake_at = None
+        self.life += 1
 
 
 Done = Callable[[Any, SwarmError | None], None]
@@ -415,9 +426,6 @@ class World:
         host.executor = SimulatedExecutor(
             self.executor_faults, self.rng.child(f"executor {host.name} {host.incarnation}")
         )
-        log: RecoveredLog | None = None
-        if record.member_id:
-            log = host.disk.log(record.member_id)
         config = NodeConfig(
             identity=record.identity,
             addr=host.addr,
@@ -426,7 +434,7 @@ class World:
             incarnation=host.incarnation,
             bootstrap=bootstrap,
             managers=record.managers or (ManagerAddress(record.identity.node_id, host.addr),),
-            log=log,
+            log=host.disk.log(record.member_id) if record.member_id else None,
             saved_tasks=host.disk.tasks,
             tick_s=self.tick_s,
         )
@@ -438,7 +446,7 @@ class World:
             host.machine.manager.replica.restore_committed(*host.disk.commit_hint)
         if (kept := self._recovering.pop(host.name, None)) is not None:
             self.recovered(host, kept)
-        self._step(host, Wake(self.wall(host)))
+        self.send_input(host, Wake(self.wall(host)))
 
     def _description(self, host: SimulatedHost) -> NodeDescription:
         return NodeDescription(
@@ -454,10 +462,7 @@ class World:
 
     def crash(self, host: SimulatedHost) -> None:
         """Simulate a power loss. The node is gone at once, and the disk keeps what was synced."""
-        host.machine = None
-        host.executor = None
-        host.life += 1
-        host.wake_at = None
+        host.end_run()
         host.disk.crash()
         for key in [key for key in self._calls if key[0] == host.name]:
             del self._calls[key]
@@ -470,7 +475,11 @@ class World:
         for peer in self.up():
             for one, other in ((peer, host), (host, peer)) if peer is not host else ():
                 for delay in self.network.arrivals(other.name, one.name, self.now):
-                    self.later(one, delay, partial(self._step, one, SessionBroken(other.addr)))
+                    self.later(one, delay, partial(self.send_input, one, SessionBroken(other.addr)))
+
+    def isolate(self, host: SimulatedHost) -> None:
+        """Cut a host off from all others, until the network heals."""
+        self.network.partition([host.name], [name for name in self.hosts if name != host.name])
 
     def wipe(self, host: SimulatedHost) -> None:
         """Crash a host and delete its state directory, so that it may join again as a new node."""
@@ -481,13 +490,7 @@ class World:
 
     def stop(self, host: SimulatedHost) -> None:
         """Ask the node to stop cleanly."""
-        self._step(host, Stop())
-
-    def send_input(self, host: SimulatedHost, input: Any) -> None:
-        """Give an input to the host's node."""
-        self._step(host, input)
-
-    tell = send_input  # the name in earlier releases
+        self.send_input(host, Stop())
 
     def kill_task(self, host: SimulatedHost, task_id: str) -> bool:
         """End a running task from outside; return whether the task was running."""
@@ -503,7 +506,7 @@ class World:
         """Give a request or a barrier to a host's node."""
         token = next(self._tokens)
         self._calls[host.name, token] = done
-        self._step(host, Call(token, body))
+        self.send_input(host, Call(token, body))
 
     def request(self, host: SimulatedHost, body: Any, done: Done, request_id: str = "") -> None:
         """Give a command to a host's node, once."""
@@ -568,7 +571,8 @@ class World:
         """Return the time of a host's wall clock."""
         return EPOCH_S + self.now + host.clock_skew_s
 
-    def _step(self, host: SimulatedHost, input: Any) -> None:
+    def send_input(self, host: SimulatedHost, input: Any) -> None:
+        """Give an input to the host's node, if it runs, and perform the effects."""
         machine = host.machine
         if machine is None:
             return
@@ -592,6 +596,8 @@ class World:
         if due is None or planned is None or not self.now <= planned <= due - LOCAL_OFFSET_S:
             self._schedule_wake(host, due)
 
+    tell = send_input  # the name in earlier releases
+
     def _schedule_wake(self, host: SimulatedHost, due: float | None) -> None:
         """Wake the host's node when its clock shows ``due``, unless an earlier wake-up is already
         scheduled."""
@@ -610,7 +616,7 @@ class World:
             host.wake_at = None
             due = host.machine.wake_at()
             if due is not None and due <= self.local(host):
-                self._step(host, Wake(self.wall(host)))
+                self.send_input(host, Wake(self.wall(host)))
             else:  # the deadline has moved meanwhile
                 self._schedule_wake(host, due)
 
@@ -625,7 +631,8 @@ class World:
                 if done is not None:
                     done(value, error)
             case Perform():
-                self._perform_task(host, effect)
+                assert host.executor is not None
+                self._executor_answers(host, *host.executor.perform(self.now, effect))
             case SaveTask(task_id, task, status):
                 host.disk.save_task(task_id, task, status)
             case SaveBlob(name, data):
@@ -635,11 +642,10 @@ class World:
             case DropLog():
                 host.disk.drop_log()
             case Halted():
-                machine, host.machine, host.executor = host.machine, None, None
+                machine = host.machine
                 assert machine is not None
+                host.end_run()
                 host.disk.close()
-                host.life += 1
-                host.wake_at = None
                 self.halted(host, machine, effect)
             case _:
                 raise AssertionError(f"nobody performs {effect!r}")
@@ -670,11 +676,11 @@ class World:
                 )
             ):
                 received = FromPeer(identity, sender.addr, message)
-                self._step(
+                self.send_input(
                     to, self.restricted(to, sender, received) if self.restricted else received
                 )
             elif sender.machine is not None and sender.life == life:
-                self._step(sender, SessionBroken(addr, refused=is_refused))
+                self.send_input(sender, SessionBroken(addr, refused=is_refused))
 
         for delay in self.network.arrivals(sender.name, to.name, self.now):
             heapq.heappush(self._queue, (self.now + delay, next(self._tie_breaker), arrive))
@@ -686,32 +692,25 @@ class World:
             outcome = host.disk.done(ready)
             if outcome is not WriteOutcome.DROPPED:
                 error = None if outcome is WriteOutcome.SAFE else outcome.value
-                self._step(host, Persisted(ready.number, member_id, error))
+                self.send_input(host, Persisted(ready.number, member_id, error))
 
         self.later(host, done_at - self.now, written)
 
     def _save_snapshot(self, host: SimulatedHost, index: int, member_id: int) -> None:
         def saved() -> None:
             error = WriteOutcome.FULL.value if host.disk.is_full else None
-            self._step(host, SnapshotSaved(index, member_id, error))
+            self.send_input(host, SnapshotSaved(index, member_id, error))
 
         self.later(host, SNAPSHOT_SAVE_S, saved)
 
-    def _perform_task(self, host: SimulatedHost, effect: Perform) -> None:
-        assert host.executor is not None
-        number, delayed = host.executor.perform(self.now, effect)
-        self._executor_answers(host, number, delayed)
-
     def _executor_answers(self, host: SimulatedHost, number: int | None, delayed: Any) -> None:
+        executor, event = host.executor, delayed.event
+        assert executor is not None
+
         def answer() -> None:
-            executor = host.executor
-            if executor is None:
-                return
-            event = delayed.event
-            if number is not None and not executor.is_current(event.task_id, number):
-                return
-            executor.deliver(self.now, event)
-            self._step(host, FromExecutor(event))
+            if number is None or executor.is_current(event.task_id, number):
+                executor.deliver(self.now, event)
+                self.send_input(host, FromExecutor(event))
 
         self.later(host, delayed.delay, answer)
 

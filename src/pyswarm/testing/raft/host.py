@@ -72,8 +72,7 @@ class Faults:
     @property
     def calm(self) -> Faults:
         """The same delays, without any faults."""
-        network = attrs.evolve(self.network, loss=0.0, duplication=0.0, slow=0.0)
-        return Faults(network=network, disk=attrs.evolve(self.disk, stall=0.0))
+        return Faults(network=self.network.calm, disk=attrs.evolve(self.disk, stall=0.0))
 
 
 @attrs.define

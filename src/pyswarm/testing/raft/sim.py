@@ -106,15 +106,11 @@ class Simulation(RaftWorld):
         if kind == 0:
             return
         self.rng.shuffle(ids)
-        left = ids[: 1 + self.rng.below(max(1, len(ids) // 2))]
-        right = [id for id in ids if id not in left]
-        for a in left:
-            for b in right:
-                if kind != 2:
-                    self.network.cut(str(a), str(b))
-                if kind != 3:
-                    self.network.cut(str(b), str(a))
-        self.note("partition" if kind == 1 else "one-way-partition", kind, *left)
+        size = 1 + self.rng.below(max(1, len(ids) // 2))
+        left, right = list(map(str, ids[:size])), list(map(str, ids[size:]))
+        senders, receivers = (right, left) if kind == 2 else (left, right)
+        self.network.partition(senders, receivers, one_way=kind != 1)
+        self.note("partition" if kind == 1 else "one-way-partition", kind, *ids[:size])
 
     def fault_crash(self) -> None:
         """Crash a host, which starts again after a while."""

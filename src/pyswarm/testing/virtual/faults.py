@@ -112,7 +112,7 @@ class FaultInjector:
                     nursery.start_soon(self._deal_outages, nursery, self._new_rng())
                 for mean_s, fault in (
                     (faults.disk_full_every_s, self._fill_disk),
-                    (self._kill_every_s, self._kill_task),
+                    (faults.kill_every_s or faults.executor.mean_lifetime_s, self._kill_task),
                     (JOIN_EVERY_S if self._has_guests else 0, self._add_guest),
                 ):
                     if mean_s:
@@ -127,10 +127,6 @@ class FaultInjector:
         while self._departures:
             await self._departures[0].wait()
             del self._departures[0]
-
-    @property
-    def _kill_every_s(self) -> float:
-        return self._faults.kill_every_s or self._faults.executor.mean_lifetime_s
 
     def _new_rng(self) -> Rng:
         return Rng(self._rng.getrandbits(64))
@@ -222,13 +218,8 @@ class FaultInjector:
         side, others = [first, *others[:size]], others[size:]
         is_one_way = rng.chance(self._faults.one_way)
         self._world.note(f"partition {' '.join(side)}{' one way' if is_one_way else ''}")
-        is_outward = rng.chance(0.5)
-        for name in side:
-            for other in others:
-                if is_outward or not is_one_way:
-                    network.cut(name, other)
-                if not is_outward or not is_one_way:
-                    network.cut(other, name)
+        senders, receivers = (side, others) if rng.chance(0.5) else (others, side)
+        network.partition(senders, receivers, one_way=is_one_way)
         try:
             await self._wait(rng.uniform(0, OUTAGE_MAX_S))
         finally:

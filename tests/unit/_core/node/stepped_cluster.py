@@ -53,7 +53,8 @@ from pyswarm._core.node import (
 from pyswarm._core.node.membership import member_context
 from pyswarm._core.node.messages import JoinReply, JoinRequest, RaftPacket
 from pyswarm._core.node.record import RECORD
-from pyswarm._core.sim.disk import DiskFaults, SimulatedDisk
+from pyswarm._core.sim.disk import SimulatedDisk
+from pyswarm._core.sim.logdisk import DiskFaults
 from pyswarm._core.store import Commit, Store
 from pyswarm.errors import SwarmError
 from pyswarm.model import (

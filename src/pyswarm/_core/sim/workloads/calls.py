@@ -8,14 +8,14 @@ read also follows each answer at once, because a follower may answer before the 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Any
 
 from pyswarm._base.env import Rng
 from pyswarm._core.node.objects import find_object, object_name, objects_of
 from pyswarm._core.node.turn import APPLIED_KEY
-from pyswarm._core.sim.workloads.services import Workload
+from pyswarm._core.sim.workloads.services import RequestMaker, Workload
 from pyswarm._core.sim.world import SimulatedHost, World
 from pyswarm._core.store import Commit, Store
 from pyswarm.errors import AlreadyExists, SwarmError
@@ -46,15 +46,14 @@ class CallWorkload(Workload):
         unanswered = [f"the call for {name} has no answer" for name in self._open]
         return [*unanswered, *self._missing(store, list(self._created))]
 
-    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
+    def _request_makers(self) -> tuple[RequestMaker, ...]:
         return (self._call, self._call, self._consume, self._read)
 
     def _call(self, store: Store) -> None:
         self._call_through(None)
 
     def _call_through(self, host: SimulatedHost | None) -> None:
-        self._name_count += 1
-        name = f"job-{self._name_count}"
+        name = self._new_name("job")
         self._open[name] = None
         self._attempt(name, self._rng, host)
 
@@ -84,9 +83,7 @@ class CallWorkload(Workload):
     def _consume(self, store: Store) -> Any:
         """Remove a job, preferably one whose client is still waiting."""
         jobs = objects_of(store, KIND)
-        if not jobs:
-            return None
-        job = self._rng.choice([job for job in jobs if object_name(job) in self._open] or jobs)
+        job = self._choose([job for job in jobs if object_name(job) in self._open] or jobs)
         self._consumed[object_name(job)] = None
         return RemoveObject(job.id)
 

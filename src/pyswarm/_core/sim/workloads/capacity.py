@@ -8,34 +8,24 @@ faults end: each service must then have converged, or be blocked with a reason
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any
 
 from pyswarm._base.env import Rng
-from pyswarm._core.sim.workloads.services import Workload
+from pyswarm._core.sim.workloads.services import RequestMaker, Workload, service_creation
 from pyswarm._core.sim.world import SimulatedHost, World
 from pyswarm._core.store import Store
 from pyswarm.model import (
-    ContainerSpec,
-    EndpointSpec,
     Global,
     IPAMConfig,
     IPAMOptions,
-    NetworkAttachmentConfig,
     NetworkSpec,
-    Placement,
     PortConfig,
     PublishMode,
     Replicated,
-    Resources,
-    RestartPolicy,
-    ServiceSpec,
-    TaskSpec,
     UpdateConfig,
     UpdateOrder,
 )
-from pyswarm.model.requests import CreateNetwork, CreateService
-from pyswarm.model.resources import NANO, ResourceRequirements
+from pyswarm.model.requests import CreateNetwork
 
 SERVICES_MAX = 4
 REPLICAS_MAX = 12  # more than the number of nodes in a typical history
@@ -48,7 +38,7 @@ class CapacityWorkload(Workload):
     def __init__(self, world: World, rng: Rng, *, every_s: float = 0.8) -> None:
         super().__init__(world, rng, every_s=every_s)
 
-    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
+    def _request_makers(self) -> tuple[RequestMaker, ...]:
         return (
             self._create,
             self._create,
@@ -75,24 +65,18 @@ class CapacityWorkload(Workload):
             return CreateNetwork(NetworkSpec(NETWORK, ipam=IPAMOptions(configs=(subnet,))))
         if store.count("service") >= SERVICES_MAX:
             return None
-        self._name_count += 1
-        reserved = Resources(nano_cpus=rng.choice((0, 0, 2, 3)) * NANO)
+        cpus = rng.choice((0, 0, 2, 3))
         host_port = PortConfig(80, 8080, publish_mode=PublishMode.HOST)
         order = UpdateOrder.START_FIRST if rng.chance(0.3) else UpdateOrder.STOP_FIRST
         update = UpdateConfig(parallelism=1 + rng.below(2), monitor=0.5, order=order)
-        return CreateService(
-            ServiceSpec(
-                name=f"service-{self._name_count}",
-                task=TaskSpec(
-                    container=ContainerSpec(image="simulated", command=("run", "1")),
-                    resources=ResourceRequirements(reservations=reserved),
-                    restart=RestartPolicy(delay=0.5),
-                    placement=Placement(max_replicas=rng.below(2)),
-                    networks=(NetworkAttachmentConfig(network.id),) if rng.chance(0.3) else (),
-                ),
-                mode=Replicated(1 + rng.below(REPLICAS_MAX)) if rng.chance(0.8) else Global(),
-                update=update,
-                rollback=update,
-                endpoint=EndpointSpec(ports=(host_port,)) if rng.chance(0.2) else None,
-            )
+        return service_creation(
+            self._new_name("service"),
+            reserve_cpu=cpus,
+            restart_delay=0.5,
+            max_replicas_per_node=rng.below(2),
+            networks=[network.id] if rng.chance(0.3) else [],
+            mode=Replicated(1 + rng.below(REPLICAS_MAX)) if rng.chance(0.8) else Global(),
+            update=update,
+            rollback=update,
+            ports=[host_port] if rng.chance(0.2) else [],
         )

@@ -20,7 +20,7 @@ current role.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
@@ -28,22 +28,17 @@ from pyswarm._base.env import Rng
 from pyswarm._core.invariants.state import Violation
 from pyswarm._core.node.certificate_policy import role_for
 from pyswarm._core.node.membership import LEFT_OUT_MESSAGE
-from pyswarm._core.sim.certificates import (
-    Certificates,
-    HostCredentials,
-    first_root,
-    newest_store,
-    next_root,
-)
+from pyswarm._core.sim.certificates import Certificates, first_root, newest_store, next_root
+from pyswarm._core.sim.credentials import HostCredentials
 from pyswarm._core.sim.faults import Faults
 from pyswarm._core.sim.network import NetworkFaults
 from pyswarm._core.sim.workloads.members import MEMBERS_MIN, MemberWorkload
-from pyswarm._core.sim.workloads.services import Setting
+from pyswarm._core.sim.workloads.services import RequestMaker, Setting, node_update
 from pyswarm._core.sim.world import EPOCH_S, SimulatedHost, World
 from pyswarm._core.store import Store
 from pyswarm.ca.renewal import RETRY_MAX_S
 from pyswarm.model import NodeState, Role, RootRotation, SwarmSpec, replace
-from pyswarm.model.requests import RemoveNode, UpdateNode, UpdateSwarm
+from pyswarm.model.requests import RemoveNode, UpdateSwarm
 
 YEAR_SHARE = 0.25  # share of the histories that last a year; each takes as long as several others
 DAY_S = 86_400.0
@@ -104,7 +99,7 @@ class CertificateWorkload(MemberWorkload):
         """For each host, the time since which its certificate has been due for renewal, with
         nothing to prevent the renewal."""
 
-    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
+    def _request_makers(self) -> tuple[RequestMaker, ...]:
         kinds = (self._create, self._label, self._role, self._begin_rotation, self._join)
         if self._is_year:
             return (
@@ -146,54 +141,51 @@ class CertificateWorkload(MemberWorkload):
         root = replace(swarm.root_ca, rotation=rotation)
         return UpdateSwarm(swarm.version, swarm.spec, root_ca=root)
 
-    def _restart_all(self, store: Store) -> Any:
+    def _restart_all(self, store: Store) -> None:
         """Restart all nodes at once, as after a power failure."""
         if self._rng.chance(0.5):
-            return None
+            return
         for host in list(self._world.up()):
             self._world.crash(host)
             self._world.at(RESTART_S * self._rng.random(), partial(self._restart_host, host))
-        return None
 
-    def _stop_for_a_while(self, store: Store) -> Any:
+    def _stop_for_a_while(self, store: Store) -> None:
         """Stop a node for a while, unless the managers would lose their quorum."""
         host = self._rng.choice(list(self._world.up()))
         managers = [node for node in store.nodes() if node.manager is not None]
         node = store.node(host.node_id)
         longest = self._rng.choice(ABSENCES_S)
         if node is None or len(list(self._world.up())) <= MEMBERS_MIN:
-            return None
+            return
         if node.should_be_manager or node.manager is not None:
             longest = min(longest, MANAGER_ABSENCE_S)
             up = sum(self._is_up(manager.id) for manager in managers)
             if 2 * (up - 1) <= len(managers):
-                return None
+                return
             if host is self._world.leader() and self._rng.chance(LEADER_SKIP_SHARE):
-                return None
+                return
         self._world.crash(host)
         self._world.at(longest * self._rng.random(), lambda: self._restart_host(host))
-        return None
 
     def _replace_expired_hosts(self, store: Store) -> Any:
         """Let hosts with expired certificates join again, and remove their former nodes."""
+        self._rejoin_expired()
+        node = self._choose(n for n in self._nodes_without_host(store) if n.id in self.removed)
+        if node.spec.desired_role is Role.WORKER:
+            return RemoveNode(node.id, True)
+        return node_update(node, desired_role=Role.WORKER)
+
+    def _rejoin_expired(self) -> None:
         for host in list(self._world.up()):
             if self.certificates.is_expired(host):
                 self._rejoin(host)
-        ids = [host.node_id for host in self._world.hosts.values()]
-        lost = [node for node in store.nodes() if node.id in self.removed and node.id not in ids]
-        if not lost:
-            return None
-        node = self._rng.choice(lost)
-        if node.spec.desired_role is Role.WORKER:
-            return RemoveNode(node.id, True)
-        return UpdateNode(node.id, node.version, replace(node.spec, desired_role=Role.WORKER))
 
     def _is_up(self, node_id: str) -> bool:
         return any(host.node_id == node_id for host in self._world.up())
 
     def _restart_host(self, host: SimulatedHost) -> None:
         """Start a host again. If its certificate has expired, it joins again after a while."""
-        if host.is_up or host.disk.record is None:
+        if not host.can_start:
             return
         if not self.certificates.is_expired(host):
             self._world.start(host)
@@ -269,9 +261,7 @@ class CertificateWorkload(MemberWorkload):
     def mend(self, host: SimulatedHost, store: Store) -> bool:
         """Let nodes that return too late join again, and repair memberships as an operator
         would."""
-        for up_host in list(self._world.up()):
-            if self.certificates.is_expired(up_host):
-                self._rejoin(up_host)
+        self._rejoin_expired()
         return super().mend(host, store)
 
     def unsettled(self, store: Store) -> list[str]:

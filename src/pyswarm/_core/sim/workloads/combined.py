@@ -28,7 +28,7 @@ from pyswarm._core.sim.workloads.locks import LocksWorkload
 from pyswarm._core.sim.workloads.objects import ObjectWorkload
 from pyswarm._core.sim.workloads.partitions import PartitionsWorkload
 from pyswarm._core.sim.workloads.planned import PlannedChanges
-from pyswarm._core.sim.workloads.services import Setting, Workload
+from pyswarm._core.sim.workloads.services import RequestMaker, Setting, Workload
 from pyswarm._core.sim.world import SimulatedHost, World
 from pyswarm._core.store import Commit, Store
 
@@ -41,7 +41,7 @@ check how long the swarm takes to deal with a step of the platform."""
 class _Services(Workload):
     """Services, networks, secrets and drains, without changes of membership."""
 
-    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
+    def _request_makers(self) -> tuple[RequestMaker, ...]:
         return self._service_makers()
 
 
@@ -51,7 +51,7 @@ class _Locks(LocksWorkload):
     # Renewals of shorter leases would take most of the simulator's time.
     ttls: tuple[float, ...] = (2.0, 5.0, 8.0)
 
-    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
+    def _request_makers(self) -> tuple[RequestMaker, ...]:
         return self._caller_actions()
 
 
@@ -62,7 +62,7 @@ class _Rotations(RotationWorkload):
         super().__init__(world, rng, every_s=every_s)
         self.certificates.uses_host_clocks = False  # certificates require correct wall clocks
 
-    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
+    def _request_makers(self) -> tuple[RequestMaker, ...]:
         return (*[self._begin_rotation] * 2, self._rotate_keys, self._cancel_rotation)
 
     def _rotate_keys(self, store: Store) -> Any:

@@ -7,7 +7,7 @@ Meanwhile, the services crash, are updated to other sizes, and are rebalanced.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Any
 
 import attrs
@@ -15,7 +15,7 @@ import attrs
 from pyswarm._core.invariants.contention import check_contention
 from pyswarm._core.invariants.state import Violation
 from pyswarm._core.sim.workloads.policies import PolicyWorkload
-from pyswarm._core.sim.workloads.services import service_update
+from pyswarm._core.sim.workloads.services import RequestMaker, service_creation, service_update
 from pyswarm._core.sim.world import SimulatedHost
 from pyswarm._core.store import Commit, Store
 from pyswarm.model import (
@@ -26,10 +26,9 @@ from pyswarm.model import (
     Resources,
     Service,
     TaskState,
-    service_spec,
 )
 from pyswarm.model.policies import policy_of
-from pyswarm.model.requests import CreateService, RemoveService
+from pyswarm.model.requests import RemoveService
 
 SERVICES_MAX = 9
 REPLICAS_MAX = 8
@@ -40,7 +39,7 @@ CPUS = (1, 1, 2, 3, 4, 100)  # a node has four CPUs
 class ContentionWorkload(PolicyWorkload):
     """Random requests for contested CPUs."""
 
-    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
+    def _request_makers(self) -> tuple[RequestMaker, ...]:
         changes = (self._update, self._resize, self._scale, self._roll_back, self._remove)
         return (*(self._create,) * 6, *changes, self._availability, self._rebalance)
 
@@ -64,17 +63,15 @@ class ContentionWorkload(PolicyWorkload):
         if store.count("service") >= SERVICES_MAX:
             return self._remove(store)
         rng = self._rng
-        self._name_count += 1
         replicas = 1 + rng.below(REPLICAS_MAX)
-        options: dict[str, Any] = {"command": ("run", "1"), "update_monitor": 0.5}
+        options: dict[str, Any] = {"update_monitor": 0.5}
         if rng.chance(0.35):
             command = ("sleep", str(1 + rng.below(6)))
             options = {"mode": "replicated-job", "max_concurrent": replicas, "command": command}
         elif rng.chance(0.2):
             options["command"], replicas = CRASHES, 1
-        spec = service_spec(
-            f"service-{rng.below(100)}-{self._name_count}",  # names say nothing about the order
-            image="simulated",
+        return service_creation(
+            self._new_name(f"service-{rng.below(100)}"),  # names say nothing about the order
             replicas=replicas,
             reserve_cpu=rng.choice(CPUS),
             restart_delay=0.1,
@@ -83,12 +80,11 @@ class ContentionWorkload(PolicyWorkload):
             mounts=[Mount("/data", "data")] if rng.chance(0.2) else [],
             **options,
         )
-        return CreateService(spec)
 
     def _resize(self, store: Store) -> Any:
         gangs = [service for service in store.services() if policy_of(service.spec).gang_size]
         service = self._rng.choice(gangs) if gangs else self._service(store)
-        if service is None or not isinstance(service.spec.mode, Replicated):
+        if not isinstance(service.spec.mode, Replicated):
             return None
         resources = ResourceRequirements(reservations=Resources(self._rng.choice(CPUS) * NANO))
         return service_update(service, task=attrs.evolve(service.spec.task, resources=resources))

@@ -8,12 +8,13 @@ checks apply here too. In the end every widget must be reconciled, and no part m
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 from pyswarm._base.env import Rng
 from pyswarm._core.node.objects import find_object, object_name, objects_of
 from pyswarm._core.sim.workloads.locks import LockCaller, LocksWorkload
+from pyswarm._core.sim.workloads.services import RequestMaker
 from pyswarm._core.sim.world import SimulatedHost, World
 from pyswarm._core.store import Store
 from pyswarm.model.requests import (
@@ -64,7 +65,7 @@ class ControllerWorkload(LocksWorkload):
     def _has_finished(self) -> bool:
         return self._stopped and self._is_reconciled
 
-    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
+    def _request_makers(self) -> tuple[RequestMaker, ...]:
         instances = (self._start_instance, self._release, self._pause)
         return (*instances, self._apply, self._apply, self._apply, self._remove_widget)
 

@@ -248,7 +248,7 @@ class DisasterWorkload(ReplicaWorkload):
         host = self._add_replica()
         self._replicas.mislead(host, STALE_ANSWER_S)
         yield from pause(
-            self._world, STALE_ANSWER_S, lambda: bool(host.machine and host.machine.is_leader)
+            world, STALE_ANSWER_S, lambda: bool(host.machine and host.machine.is_leader)
         )
         if not host.is_stray:
             return
@@ -346,7 +346,7 @@ class DisasterWorkload(ReplicaWorkload):
         world, count = self._world, len(self._world.hosts)
         survivor = rng.choice(self._shuffled(rng))
         if rng.chance(0.5):
-            world.network.partition([survivor.name], [n for n in world.hosts if n != survivor.name])
+            world.isolate(survivor)
             yield from pause(self._world, rng.uniform(0.5, 3.0))
             world.network.heal()
         voters = self._voters()

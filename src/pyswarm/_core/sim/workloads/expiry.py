@@ -6,18 +6,17 @@ write was sent, as an application does.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from math import inf
 from typing import Any
 
 import attrs
 
 from pyswarm._base.env import Rng
-from pyswarm._core.node import Published
 from pyswarm._core.node.objects import objects_of
 from pyswarm._core.sim.faults import Faults
-from pyswarm._core.sim.workloads.locks import COMMIT_GAP_MAX_S, EXPIRY_SLACK_S
-from pyswarm._core.sim.workloads.services import Setting, Workload
+from pyswarm._core.sim.workloads.locks import ExpiryTimers
+from pyswarm._core.sim.workloads.services import RequestMaker, Setting, Workload
 from pyswarm._core.sim.world import SimulatedHost, World
 from pyswarm._core.store import Change, Commit, Store
 from pyswarm.model.requests import PERMANENT, CreateObject, UpdateObject
@@ -40,12 +39,9 @@ class ExpiryWorkload(Workload):
     def __init__(self, world: World, rng: Rng, *, every_s: float = 0.25) -> None:
         super().__init__(world, rng, every_s=every_s)
         self.expired: int = 0
-        self._seen = 0
         self._sent_at: dict[str, float] = {}  # by the request's id
         self._written_at: dict[str, float] = {}  # by the object's id: when its last write was sent
-        self._committed_at = self._served_s = 0.0
-        self._timers: dict[str, tuple[float, float]] = {}
-        """By the object's id, the value of ``_served_s`` at the last write, and the ``ttl``."""
+        self._timers = ExpiryTimers()
         world.observers.append(self._observe)
 
     def unsettled(self, store: Store) -> list[str]:
@@ -56,20 +52,18 @@ class ExpiryWorkload(Workload):
     def rewind(self, version: int, commits: Sequence[Commit]) -> None:
         """Keep the times of the lost writes, since their callers still rely on them."""
         super().rewind(version, commits)
-        self._seen, self._timers = version, {}
+        self._timers.running.clear()
 
-    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
+    def _request_makers(self) -> tuple[RequestMaker, ...]:
         return self._create, self._update, self._update
 
     def _create(self, store: Store) -> CreateObject:
         name = f"session-{self._rng.below(OBJECTS_MAX)}"
         return CreateObject(KIND, name, b"0", ttl=self._rng.choice(TTLS))
 
-    def _update(self, store: Store) -> UpdateObject | None:
+    def _update(self, store: Store) -> UpdateObject:
         """Renew an object. Some writes also change its spec or its ``ttl``."""
-        if not (objects := objects_of(store, KIND)):
-            return None
-        obj = self._rng.choice(objects)
+        obj = self._choose(objects_of(store, KIND))
         payload = b"%d" % self.asked if self._rng.chance(0.3) else obj.spec.payload
         ttl = self._rng.choice((*TTLS, PERMANENT)) if self._rng.chance(0.3) else 0.0
         return UpdateObject(obj.id, obj.generation, payload, ttl=ttl)
@@ -79,30 +73,21 @@ class ExpiryWorkload(Workload):
         self._sent_at[id := f"expiry {self.asked}"] = self._world.now
         self._world.request(host, body, self._on_answer, id)
 
-    def _observe(self, now: float, host: SimulatedHost, effect: object) -> None:
-        commit = effect.commit if isinstance(effect, Published) else None
-        if commit is None or commit.version <= self._seen:
-            return
-        self._seen = commit.version
-        self._served_s += min(now - self._committed_at, COMMIT_GAP_MAX_S)
-        self._committed_at = now
-        for change in commit.changes:
-            kind, old, new, _ = change
+    def _check_commit(self, host: SimulatedHost, commit: Commit) -> None:
+        self._timers.advance(self._world.now, commit)
+        for kind, _, new, _ in commit.changes:
             if kind == "request" and new is not None and new.id in self._sent_at:
                 for _, id, _ in new.written:
                     self._written_at[id] = self._sent_at[new.id]
-            elif kind == "swarm" and old is not None and new.resumed_at != old.resumed_at:
-                self._timers = {id: (self._served_s, ttl) for id, (_, ttl) in self._timers.items()}
         for change in commit.changes:
             if change.kind == "resource" and (change.new or change.old).spec.kind == KIND:
-                self._check_change(change, now)
-        for id, (written_at, ttl) in self._timers.items():
-            if self._served_s > written_at + ttl + EXPIRY_SLACK_S:
-                self._violate("objects expire", f"{id} exists long after its last write")
+                self._check_change(change, self._world.now)
+        for id in self._timers.overdue():
+            self._violate("objects expire", f"{id} exists long after its last write")
 
     def _check_change(self, change: Change, now: float) -> None:
         _, old, new, _ = change
-        self._timers.pop(change.id, None)
+        self._timers.running.pop(change.id, None)
         if new is None:
             self.expired += 1
             if (age := now - self._written_at.get(old.id, -inf)) < (old.ttl or inf):
@@ -110,6 +95,6 @@ class ExpiryWorkload(Workload):
                 self._violate("no early expiry", message)
             return
         if new.ttl:
-            self._timers[new.id] = self._served_s, new.ttl
+            self._timers.start(new.id, new.ttl)
         if old and (old.spec == new.spec) != (old.changed_version == new.changed_version):
             self._violate("renewals keep versions", f"{new.spec.name} has a wrong version")

@@ -7,26 +7,21 @@ part of a node's assignments. The simulation itself reports a turn that fails.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from functools import partial
 from typing import Any
 
 from pyswarm._base.env import Rng
 from pyswarm._core.sim.workloads.lifecycle import LifecycleWorkload
-from pyswarm._core.sim.workloads.services import service_update
+from pyswarm._core.sim.workloads.services import RequestMaker, service_creation, service_update
 from pyswarm._core.sim.world import SimulatedHost, World
 from pyswarm._core.store import Store
 from pyswarm.model import (
-    ContainerSpec,
     FailureAction,
     LogDriver,
-    Replicated,
-    RestartPolicy,
     Sealed,
     SecretReference,
     SecretSpec,
-    ServiceSpec,
-    TaskSpec,
     UpdateConfig,
 )
 from pyswarm.model.references import with_container
@@ -48,7 +43,7 @@ class LargeWorkload(LifecycleWorkload):
         # share a turn.
         self._pause_s = rng.child("pause").choice((0.0, 0.1))
 
-    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
+    def _request_makers(self) -> tuple[RequestMaker, ...]:
         return (
             *(self._fill, self._fill, self._update_all, self._update_all),
             *(self._roll_back_all, self._scale, self._remove, self._availability),
@@ -71,19 +66,15 @@ class LargeWorkload(LifecycleWorkload):
         self._send_all(self._create(store) for _ in range(store.count("service"), SERVICES))
 
     def _create(self, store: Store) -> CreateService:
-        self._name_count += 1
-        rng = self._rng
-        secrets = [
-            SecretReference(secret.id, secret.spec.name, secret.id) for secret in store.secrets()
-        ]
-        task = TaskSpec(
-            container=ContainerSpec("simulated", ("run", "1"), env=ENV, secrets=tuple(secrets)),
-            restart=RestartPolicy(delay=0.5),
-            log_driver=LOG_DRIVER if rng.chance(0.3) else None,
+        return service_creation(
+            self._new_name("service"),
+            env=ENV,
+            secrets=[SecretReference(one.id, one.spec.name, one.id) for one in store.secrets()],
+            restart_delay=0.5,
+            log_driver=LOG_DRIVER if self._rng.chance(0.3) else None,
+            replicas=1 + self._rng.below(2),
+            update=UpdateConfig(parallelism=0, failure_action=FailureAction.ROLLBACK, monitor=5.0),
         )
-        update = UpdateConfig(parallelism=0, failure_action=FailureAction.ROLLBACK, monitor=5.0)
-        mode = Replicated(1 + rng.below(2))
-        return CreateService(ServiceSpec(f"service-{self._name_count}", task, mode, update=update))
 
     def _update_all(self, store: Store) -> None:
         """Update every service, and soon kill all tasks, so that the updates roll back together."""

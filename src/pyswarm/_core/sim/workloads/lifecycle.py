@@ -8,7 +8,6 @@ repair them, so that every service can converge.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any
 
 import attrs
@@ -17,8 +16,10 @@ from pyswarm._base.env import Rng
 from pyswarm._core.sim.workloads.services import (
     REPLICAS_MAX,
     SERVICES_MAX,
+    RequestMaker,
     Workload,
     activations,
+    service_creation,
     service_update,
 )
 from pyswarm._core.sim.world import SimulatedHost, World
@@ -26,28 +27,18 @@ from pyswarm._core.store import Store
 from pyswarm.model import (
     ConfigReference,
     ConfigSpec,
-    ContainerSpec,
     FailureAction,
     Global,
     Replicated,
-    RestartPolicy,
     Sealed,
     SecretReference,
     SecretSpec,
     Service,
-    ServiceSpec,
-    TaskSpec,
     UpdateConfig,
     UpdateOrder,
 )
 from pyswarm.model.references import with_container
-from pyswarm.model.requests import (
-    CreateConfig,
-    CreateSecret,
-    CreateService,
-    RemoveConfig,
-    RemoveSecret,
-)
+from pyswarm.model.requests import CreateConfig, CreateSecret, RemoveConfig, RemoveSecret
 
 PAYLOADS_MAX = 5  # the maximum number of secrets, and of configs
 BAD_SHARE = 0.3  # the share of updates that give a service a failing program
@@ -59,7 +50,7 @@ class LifecycleWorkload(Workload):
     def __init__(self, world: World, rng: Rng, *, every_s: float = 0.6) -> None:
         super().__init__(world, rng, every_s=every_s)
 
-    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
+    def _request_makers(self) -> tuple[RequestMaker, ...]:
         return (
             self._create,
             self._scale,
@@ -94,53 +85,38 @@ class LifecycleWorkload(Workload):
     def _create(self, store: Store) -> Any:
         if store.count("service") >= SERVICES_MAX:
             return None
-        self._name_count += 1
         rng = self._rng
-        container = ContainerSpec(
-            image="simulated",
-            command=("run", "1"),
-            secrets=tuple(
+        return service_creation(
+            self._new_name("service"),
+            secrets=[
                 SecretReference(secret.id, secret.spec.name, "secret")
                 for secret in list(store.secrets())[:1]
                 if rng.chance(0.7)
-            ),
-            configs=tuple(
-                ConfigReference(config_object.id, config_object.spec.name, "config")
-                for config_object in list(store.configs())[:1]
+            ],
+            configs=[
+                ConfigReference(config.id, config.spec.name, "config")
+                for config in list(store.configs())[:1]
                 if rng.chance(0.7)
-            ),
-        )
-        return CreateService(
-            ServiceSpec(
-                name=f"service-{self._name_count}",
-                task=TaskSpec(
-                    container=container, restart=RestartPolicy(delay=rng.choice((0.0, 0.5, 2.0)))
-                ),
-                mode=Replicated(rng.below(REPLICAS_MAX)) if rng.chance(0.8) else Global(),
-                update=random_update(rng),
-                rollback=random_update(rng),
-            )
+            ],
+            restart_delay=rng.choice((0.0, 0.5, 2.0)),
+            mode=Replicated(rng.below(REPLICAS_MAX)) if rng.chance(0.8) else Global(),
+            update=random_update(rng),
+            rollback=random_update(rng),
         )
 
     def _update(self, store: Store) -> Any:
         service = self._service(store)
-        if service is None:
-            return None
         number = str(self._rng.below(1000))
         command = ("exit", "1") if self._rng.chance(BAD_SHARE) else ("run", number)
         return service_update(service, task=with_container(service.spec, command=command).task)
 
     def _settings(self, store: Store) -> Any:
-        service = self._service(store)
-        return None if service is None else service_update(service, update=random_update(self._rng))
+        return service_update(self._service(store), update=random_update(self._rng))
 
     def _rotate(self, store: Store) -> Any:
         """Give a service a random config, and a random secret or no secret."""
         service = self._service(store)
-        secrets, configs = list(store.secrets()), list(store.configs())
-        if service is None or service.spec.task.container is None or not secrets or not configs:
-            return None
-        secret, config = self._rng.choice(secrets), self._rng.choice(configs)
+        secret, config = self._choose(store.secrets()), self._choose(store.configs())
         spec = with_container(
             service.spec,
             secrets=(SecretReference(secret.id, secret.spec.name, "secret"),)

@@ -6,18 +6,19 @@ runs slow by up to the documented bound. Wall clocks are set forward and back me
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 import attrs
 
 from pyswarm._base.env import Rng
+from pyswarm._base.machine import Effect
 from pyswarm._core.invariants.locks import LOCK_LABEL, TOKEN_LABEL, LockHistory
 from pyswarm._core.node import Published
 from pyswarm._core.node.locks import HOLD_FRACTION, RENEW_FRACTION
 from pyswarm._core.sim.faults import Faults
-from pyswarm._core.sim.workloads.services import Setting, Workload
-from pyswarm._core.sim.world import SimulatedHost, World
+from pyswarm._core.sim.workloads.services import RequestMaker, Setting, Workload
+from pyswarm._core.sim.world import Done, SimulatedHost, World
 from pyswarm._core.store import Commit, Store
 from pyswarm.errors import LeaseLost, SwarmError
 from pyswarm.model import Lock, Request
@@ -70,6 +71,31 @@ class LockCaller:
         return CreateObject(kind, name, b"{}", labels)
 
 
+class ExpiryTimers:
+    """Finds the locks or objects that nobody renews, and that are not removed in time."""
+
+    def __init__(self) -> None:
+        self.running: dict[str, tuple[float, float]] = {}
+        """By id, the value of ``_served_s`` at the last renewal, and the ``ttl``."""
+        self._committed_at = self._served_s = 0.0
+
+    def advance(self, now: float, commit: Commit) -> None:
+        """Count the time until a commit. A leader that does not know how long the swarm was down
+        gives everything one more ``ttl``."""
+        self._served_s += min(now - self._committed_at, COMMIT_GAP_MAX_S)
+        self._committed_at = now
+        for kind, old, new, _ in commit.changes:
+            if kind == "swarm" and old is not None and new.resumed_at != old.resumed_at:
+                self.running = {id: (self._served_s, ttl) for id, (_, ttl) in self.running.items()}
+
+    def start(self, id: str, ttl: float) -> None:
+        self.running[id] = self._served_s, ttl
+
+    def overdue(self) -> list[str]:
+        timers = self.running.items()
+        return [id for id, (since, ttl) in timers if self._served_s > since + ttl + EXPIRY_SLACK_S]
+
+
 class LocksWorkload(Workload):
     """Random actions of lock callers, ``every_s`` seconds apart on average."""
 
@@ -87,11 +113,8 @@ class LocksWorkload(Workload):
         super().__init__(world, rng, every_s=every_s)
         self._callers: list[LockCaller] = []
         self._history = LockHistory()
-        self._seen = 0
         self._tokens: dict[str, int] = {}  # the last token that a caller got, by lock name
-        self._committed_at = self._served_s = 0.0
-        self._leases: dict[str, tuple[float, float]] = {}
-        """By lock id, the value of ``_served_s`` at the last renewal, and the ``ttl``."""
+        self._leases = ExpiryTimers()
         world.observers.append(self._observe)
 
     def unsettled(self, store: Store) -> list[str]:
@@ -103,40 +126,33 @@ class LocksWorkload(Workload):
     def rewind(self, version: int, commits: Sequence[Commit]) -> None:
         """Also end all callers, whose leases may be lost. Tokens must continue to grow."""
         super().rewind(version, commits)
-        self._seen, self._history, self._leases = version, LockHistory(), {}
+        self._history = LockHistory()
+        self._leases.running.clear()
         for commit in commits:
             list(self._history.check(commit))
         for caller in self._callers:
             caller.has_ended = True
 
-    def _observe(self, now: float, host: SimulatedHost, effect: object) -> None:
+    def _observe(self, now: float, host: SimulatedHost, effect: Effect) -> None:
         if not isinstance(effect, Published) or effect.commit is None:
             return
-        if effect.commit.version > self._seen:
-            self._seen = effect.commit.version
-            self._new_violations += self._history.check(effect.commit)
-            self._check_expiries(now, effect.commit)
+        super()._observe(now, host, effect)
         for change in effect.commit.changes:
             if change.kind == "lock" and change.new is not None:
                 for caller in self._callers:
                     if caller.id == change.id and caller.host is host:
                         self._enter_if_granted(caller, change.new)
 
-    def _check_expiries(self, now: float, commit: Commit) -> None:
-        """Check that locks which nobody renews are freed in time. A leader that does not know how
-        long the swarm was down gives each of them one more ``ttl``."""
-        self._served_s += min(now - self._committed_at, COMMIT_GAP_MAX_S)
-        self._committed_at = now
+    def _check_commit(self, host: SimulatedHost, commit: Commit) -> None:
+        self._new_violations += self._history.check(commit)
+        self._leases.advance(self._world.now, commit)
         for kind, old, new, _ in commit.changes:
             if kind == "lock" and new is None:
-                self._leases.pop(old.id, None)
+                self._leases.running.pop(old.id, None)
             elif kind == "lock" and new.name in self.names:
-                self._leases[new.id] = self._served_s, new.ttl
-            elif kind == "swarm" and old is not None and new.resumed_at != old.resumed_at:
-                self._leases = {id: (self._served_s, ttl) for id, (_, ttl) in self._leases.items()}
-        for id, (renewed_at, ttl) in self._leases.items():
-            if self._served_s > renewed_at + ttl + EXPIRY_SLACK_S:
-                self._violate("leases expire", f"{id} keeps its lock long after its last renewal")
+                self._leases.start(new.id, new.ttl)
+        for id in self._leases.overdue():
+            self._violate("leases expire", f"{id} keeps its lock long after its last renewal")
 
     def _enter_if_granted(self, caller: LockCaller, lock: Lock) -> None:
         """Let a caller enter its critical section, if ``lock`` shows that the caller is the
@@ -152,10 +168,10 @@ class LocksWorkload(Workload):
             self._violate("growing tokens", f"{caller.id} got token {lock.token} after {last}")
         caller.token = self._tokens[lock.name] = lock.token
 
-    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
+    def _request_makers(self) -> tuple[RequestMaker, ...]:
         return (*self._caller_actions(), self._set_clock)
 
-    def _caller_actions(self) -> tuple[Callable[[Store], Any], ...]:
+    def _caller_actions(self) -> tuple[RequestMaker, ...]:
         return (
             *(self._acquire, self._acquire, self._acquire, self._release, self._release),
             *(self._write, self._write, self._pause),
@@ -170,10 +186,9 @@ class LocksWorkload(Workload):
 
     def _add_caller(self) -> None:
         rng, world = self._rng, self._world
-        self._name_count += 1
         name = rng.choice(self.names)
         caller = LockCaller(
-            id=f"{name}-caller-{self._name_count}",
+            id=self._new_name(f"{name}-caller"),
             name=name,
             ttl=rng.choice(self.ttls),
             host=rng.choice(list(world.managers())),
@@ -216,34 +231,27 @@ class LocksWorkload(Workload):
         world.at(caller.ttl * RENEW_FRACTION, lambda: self._renew(caller))
 
     def _release(self, store: Store) -> None:
-        if live := self._live_callers():
-            caller = self._rng.choice([caller for caller in live if caller.token] or live)
-            caller.has_ended = True
-            self._send(caller, ReleaseLock(caller.id), self._on_answer)
+        live = self._live_callers()
+        caller = self._choose([caller for caller in live if caller.token] or live)
+        caller.has_ended = True
+        self._send(caller, ReleaseLock(caller.id), self._on_answer)
 
     def _write(self, store: Store) -> None:
         """Write through a recent lease, like a caller that has not noticed losing it."""
-        if holders := [caller for caller in self._callers if caller.token][-CALLERS_MAX:]:
-            caller = self._rng.choice(holders)
-            self._name_count += 1
-            body = caller.marked_object("Write", f"write-{self._name_count}")
-            self._send(caller, body, self._on_answer, caller.scope())
+        caller = self._choose([caller for caller in self._callers if caller.token][-CALLERS_MAX:])
+        body = caller.marked_object("Write", self._new_name("write"))
+        self._send(caller, body, self._on_answer, caller.scope())
 
     def _pause(self, store: Store) -> None:
-        if live := self._live_callers():
-            caller = self._rng.choice(live)
-            caller.paused_until = self._world.now + self._rng.uniform(0, 2 * caller.ttl)
+        caller = self._choose(self._live_callers())
+        caller.paused_until = self._world.now + self._rng.uniform(0, 2 * caller.ttl)
 
     def _set_clock(self, store: Store) -> None:
         host = self._rng.choice(list(self._world.hosts.values()))
         host.clock_skew_s += self._rng.uniform(-CLOCK_SET_MAX_S, CLOCK_SET_MAX_S)
 
     def _send(
-        self,
-        caller: LockCaller,
-        body: Any,
-        done: Callable[[Any, SwarmError | None], None],
-        scope: RequestScope | None = None,
+        self, caller: LockCaller, body: Any, done: Done, scope: RequestScope | None = None
     ) -> None:
         host = caller.host
         if host.is_up:

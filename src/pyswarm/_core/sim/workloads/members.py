@@ -9,7 +9,8 @@ as documented: demote, then remove.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
+from functools import partial
 from typing import Any
 
 from pyswarm._base.env import Rng
@@ -21,34 +22,20 @@ from pyswarm._core.node.messages import ForwardRequest
 from pyswarm._core.sim.workloads.services import (
     MANAGERS_MAX,
     MANAGERS_MIN,
+    PAYLOAD,
+    RequestMaker,
     Workload,
     activations,
+    count_managers,
     node_update,
+    service_creation,
 )
 from pyswarm._core.sim.world import SimulatedHost, World
 from pyswarm._core.store import Store
 from pyswarm.errors import FailedPrecondition, SwarmError
-from pyswarm.model import (
-    ConfigSpec,
-    ContainerSpec,
-    Global,
-    Node,
-    NodeState,
-    Replicated,
-    Role,
-    Sealed,
-    ServiceSpec,
-    TaskSpec,
-)
+from pyswarm.model import ConfigSpec, Global, Node, NodeState, Replicated, Role
 from pyswarm.model.identity import Identity
-from pyswarm.model.requests import (
-    CreateConfig,
-    CreateService,
-    JoinNode,
-    LeaveNode,
-    RemoveNode,
-    Request,
-)
+from pyswarm.model.requests import CreateConfig, JoinNode, LeaveNode, RemoveNode, Request
 
 HOSTS_MAX = 12  # the most hosts in one history, including hosts that have left
 MEMBERS_MIN = 4  # no node leaves if the swarm would become smaller than this
@@ -66,8 +53,8 @@ class MemberWorkload(Workload):
 
     def __init__(self, world: World, rng: Rng, *, every_s: float = 1.0) -> None:
         super().__init__(world, rng, every_s=every_s)
-        self._waiting: dict[str, None] = {}
-        """Names of hosts that ask to join and were not admitted yet."""
+        self._waiting: list[SimulatedHost] = []
+        """The hosts that have asked to join. They have no identity until they are admitted."""
         self._leaving: dict[str, None] = {}
         self._dead_joiners = 0
         self._forged = 0
@@ -80,7 +67,7 @@ class MemberWorkload(Workload):
         if isinstance(effect, Halted) and effect.reason == "left":
             host.disk.wipe()
 
-    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
+    def _request_makers(self) -> tuple[RequestMaker, ...]:
         return (
             self._create,
             self._availability,
@@ -107,20 +94,16 @@ class MemberWorkload(Workload):
         if store.count("service") >= 2:
             return None
         mode = Replicated(6) if not store.count("service") else Global()
-        self._name_count += 1
-        container = ContainerSpec(image="simulated", command=("run",))
-        return CreateService(
-            ServiceSpec(name=f"service-{self._name_count}", task=TaskSpec(container), mode=mode)
-        )
+        return service_creation(self._new_name("service"), command=("run",), mode=mode)
 
     def _label(self, store: Store) -> Any:
-        node = self._rng.choice(list(store.nodes()))
+        node = self._choose(store.nodes())
         labels = {"zone": self._rng.choice(("a", "b"))}
         return node_update(node, labels=labels)
 
-    def _change_several_roles(self, store: Store) -> Any:
+    def _change_several_roles(self, store: Store) -> None:
         """Request two promotions and two demotions that share a turn."""
-        managers = sum(node.should_be_manager for node in store.nodes())
+        managers = count_managers(store)
         hosts = list(self._world.managers())
         nodes = list(store.nodes())
         self._rng.shuffle(nodes)
@@ -132,20 +115,14 @@ class MemberWorkload(Workload):
             role = Role.WORKER if is_manager else Role.MANAGER
             body = node_update(node, desired_role=role)
             self._submit(self._rng.choice(hosts), body)
-        return None
 
-    def _join(self, store: Store) -> Any:
+    def _join(self, store: Store) -> None:
         """Add a host. Its node has an id only when it is admitted."""
-        if len(self._world.hosts) < HOSTS_MAX:
-            name = f"late-{len(self._world.hosts)}"
-            host = self._world.add_host(name)
-            managers = sum(node.should_be_manager for node in store.nodes())
-            should_be_manager = managers < MANAGERS_MAX and self._rng.chance(0.5)
-            self._start_joining(host, Role.MANAGER if should_be_manager else Role.WORKER)
-        return None
+        if (count := len(self._world.hosts)) < HOSTS_MAX:
+            self._start_joining(self._world.add_host(f"late-{count}"), self._new_role(store))
 
     def _start_joining(self, host: SimulatedHost, role: Role) -> None:
-        self._waiting[host.name] = None
+        self._waiting.append(host)
         self._ask_to_join(host, role)
 
     def _join_and_die(self, store: Store) -> Any:
@@ -157,7 +134,7 @@ class MemberWorkload(Workload):
         token = self._rng.choice((root.manager_token, root.worker_token))
         return JoinNode(token, addr=f"ghost-{self._dead_joiners}:2377")
 
-    def _leave(self, store: Store) -> Any:
+    def _leave(self, store: Store) -> None:
         """Let a host leave, as ``cluster.leave(force=True)`` does."""
         members = [
             host
@@ -165,36 +142,27 @@ class MemberWorkload(Workload):
             if host.name not in self._leaving and store.node(host.node_id) is not None
         ]
         if len(members) <= MEMBERS_MIN:
-            return None
+            return
         host = self._rng.choice(members)
-        if host.manager is not None:
-            managers = [manager for manager in store.nodes() if manager.should_be_manager]
-            if len(managers) <= MANAGERS_MIN:
-                return None
-        self._leaving[host.name] = None
-        self._start_leaving(host)
-        return None
+        if host.manager is None or count_managers(store) > MANAGERS_MIN:
+            self._leaving[host.name] = None
+            self._start_leaving(host)
 
     def _start_leaving(self, host: SimulatedHost) -> None:
         """Leave the Raft group first, and then the swarm. A host that is down continues after its
         return."""
         if host.disk.record is None:
             return
-        machine = host.machine
-        if machine is None:
-            self._world.at(ASK_AGAIN_S, lambda: self._start_leaving(host))
-        elif machine.manager is None:
-            self._world.call(host, Leave(), lambda value, error: None)
-            self._world.at(ASK_AGAIN_S, lambda: self._start_leaving(host))
-        else:
-            self._world.request(
-                host,
-                LeaveNode(host.node_id, True),
-                lambda value, error: self._cancel_leaving(host, error),
-            )
+        if host.manager is not None:
+            cancel = partial(self._cancel_leaving, host)
+            self._world.request(host, LeaveNode(host.node_id, True), cancel)
             self._wait_for_demotion(host, host.life, self._world.now + ASK_AGAIN_S)
+            return
+        if host.is_up:
+            self._world.call(host, Leave(), lambda value, error: None)
+        self._world.at(ASK_AGAIN_S, lambda: self._start_leaving(host))
 
-    def _cancel_leaving(self, host: SimulatedHost, error: SwarmError | None) -> None:
+    def _cancel_leaving(self, host: SimulatedHost, _: object, error: SwarmError | None) -> None:
         if isinstance(error, FailedPrecondition):
             self._leaving.pop(host.name, None)  # it is the last manager
 
@@ -207,7 +175,7 @@ class MemberWorkload(Workload):
         else:
             self._world.at(POLL_S, lambda: self._wait_for_demotion(host, life, until))
 
-    def _flap(self, store: Store) -> Any:
+    def _flap(self, store: Store) -> None:
         """Stop a node and start it again, perhaps before its absence was noticed."""
         hosts = list(self._world.up())
         if len(hosts) > MEMBERS_MIN:
@@ -215,38 +183,36 @@ class MemberWorkload(Workload):
             self._world.crash(host)
 
             def start() -> None:
-                if not host.is_up and host.disk.record is not None:
+                if host.can_start:
                     self._world.start(host)
 
             self._world.at(self._rng.choice(FLAPS_S) * self._rng.random(), start)
-        return None
 
     def _remove_lost(self, store: Store) -> Any:
         """Remove a node without force, unless it still asks to join."""
-        joining = [host for host in map(self._world.hosts.get, self._waiting) if host is not None]
-        joining_addrs = {host.addr for host in joining if host.identity is None}
+        joining_addrs = {host.addr for host in self._waiting if host.identity is None}
         workers = [
             node
             for node in store.nodes()
             if not node.should_be_manager and node.addr not in joining_addrs
         ]
         lost = [node for node in workers if node.state is NodeState.DOWN]
-        chosen = self._rng.choice(lost or workers) if workers else None
-        if chosen is None or len(workers) < 2:
+        chosen = self._choose(lost or workers)
+        if len(workers) < 2:
             return None
         if chosen.left_seat:
             return node_update(chosen, desired_role=Role.WORKER)
         self.removed[chosen.id] = None
         return RemoveNode(chosen.id)
 
-    def _forge(self, store: Store) -> Any:
+    def _forge(self, store: Store) -> None:
         """Let a node that is not a manager, or not any more, forward a request to the leader."""
         for host in self._world.managers():
             if host.identity is not None and host.identity.role is Role.MANAGER:
                 self._certified[host.node_id] = host.identity
         leader = self._world.leader()
         if leader is None or leader.machine is None:
-            return None
+            return
         committed = leader.machine.store
         forgers = [
             identity
@@ -259,13 +225,12 @@ class MemberWorkload(Workload):
         ]
         if forgers:
             self._forged += 1
-            body = CreateConfig(ConfigSpec(FORGED), Sealed(1, b"", b"simulated", 9, b""))
+            body = CreateConfig(ConfigSpec(FORGED), PAYLOAD)
             request = Request(f"forged {self._forged}", body, None)
             message = ForwardRequest(self._forged, request)
             self._world.send_input(
                 leader, FromPeer(self._rng.choice(forgers), "liar:2377", message)
             )
-        return None
 
     def wrong(self) -> list[Violation]:
         """Also return a violation for each forged request that was granted."""
@@ -282,7 +247,7 @@ class MemberWorkload(Workload):
         Afterwards there are enough managers, every node takes tasks, and nodes that never
         connected, have left or cannot find a manager are demoted and removed.
         """
-        if any(self._world.hosts[name].identity is None for name in self._waiting):
+        if any(other.identity is None for other in self._waiting):
             return True  # a host still asks to join
         reactivations = activations(self._remaining_nodes(store))
         bodies = [*self._promotions(store), *reactivations, *self._removals(store)]

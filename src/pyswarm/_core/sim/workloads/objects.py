@@ -8,7 +8,7 @@ restore.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 from pyswarm._base.env import Rng
@@ -16,7 +16,7 @@ from pyswarm._core.invariants.state import Violation
 from pyswarm._core.node.manager import Manager
 from pyswarm._core.node.object_watch import Bookmark, ObjectCursor, ObjectMirror
 from pyswarm._core.node.objects import objects_of
-from pyswarm._core.sim.workloads.services import Workload
+from pyswarm._core.sim.workloads.services import RequestMaker, Workload
 from pyswarm._core.sim.world import World
 from pyswarm._core.store import Commit, Store
 from pyswarm.model import Resource, ResourceSpec
@@ -42,7 +42,7 @@ class ObjectWorkload(Workload):
         self._manager: Manager | None = None  # the manager whose store the cursor reads
         self._bookmark: Bookmark | None = None
         self._read_version = 0
-        self._seen: dict[str, Resource] = {}  # the state that the watcher's changes add up to
+        self._received: dict[str, Resource] = {}  # what the watcher's changes add up to
         self._removed: dict[str, None] = {}
 
     def rewind(self, version: int, commits: Sequence[Commit]) -> None:
@@ -56,7 +56,7 @@ class ObjectWorkload(Workload):
         super().start()
         self._watch()
 
-    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
+    def _request_makers(self) -> tuple[RequestMaker, ...]:
         return (
             self._open,
             self._open,
@@ -70,18 +70,13 @@ class ObjectWorkload(Workload):
         return CreateObject(KIND, self._rng.choice(NAMES), b"0")
 
     def _close(self, store: Store) -> Any:
-        empty = [account for account in objects_of(store, KIND) if not _balance(account)]
-        if not empty:
-            return None
-        account = self._rng.choice(empty)
+        account = self._choose(one for one in objects_of(store, KIND) if not _balance(one))
         return RemoveObject(account.id, account.generation)
 
     def _transfer(self, store: Store, *, everything: bool = False) -> Any:
         accounts = objects_of(store, KIND)
-        if len(accounts) < 2:
-            return None
-        source = self._rng.choice(accounts)
-        target = self._rng.choice([account for account in accounts if account is not source])
+        source = self._choose(accounts)
+        target = self._choose(account for account in accounts if account is not source)
         amount = _balance(source) if everything else 1 + self._rng.below(9)
         return Together((_with_amount_added(source, -amount), _with_amount_added(target, amount)))
 
@@ -126,11 +121,11 @@ class ObjectWorkload(Workload):
                     self.changes += 1
                     yield from self._receive(action, account, has_gap)
         self._read_version = store.version
-        if _states(self._seen.values()) != _states(objects_of(store, KIND)):
+        if _states(self._received.values()) != _states(objects_of(store, KIND)):
             yield f"the watcher has missed a change up to version {store.version}"
 
     def _receive(self, action: str, account: Resource, has_gap: bool) -> Iterator[str]:
-        before, name = self._seen.pop(account.id, None), account.spec.name
+        before, name = self._received.pop(account.id, None), account.spec.name
         if account.id in self._removed or (before is None) != (action == "create"):
             yield f"the watcher got a repeated or misplaced {action} of {name}"
         elif before is not None and action == "update":
@@ -141,7 +136,7 @@ class ObjectWorkload(Workload):
         if action == "remove":
             self._removed[account.id] = None
         else:
-            self._seen[account.id] = account
+            self._received[account.id] = account
 
 
 def _states(accounts: Iterable[Resource]) -> dict[str, tuple[int, ResourceSpec]]:

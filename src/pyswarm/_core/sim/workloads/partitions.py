@@ -6,16 +6,14 @@ while, as ``Cluster.partitions`` does. Some processes ask for another number of 
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
-from typing import Any
 
 import attrs
 
 from pyswarm._base.env import Rng
 from pyswarm._core.sim.workloads.locks import LockCaller, LocksWorkload
+from pyswarm._core.sim.workloads.services import RequestMaker
 from pyswarm._core.sim.world import World
-from pyswarm._core.store import Store
 from pyswarm.model import Lock
 from pyswarm.model.limits import LOCK_QUEUE
 from pyswarm.model.requests import AcquireLock, ReleasePartitions
@@ -45,7 +43,7 @@ class PartitionsWorkload(LocksWorkload):
         self._shares: dict[str, _Share] = {}
         self._last_tokens: dict[int, int] = {}
 
-    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
+    def _request_makers(self) -> tuple[RequestMaker, ...]:
         return (self._acquire, self._acquire, self._release, self._pause)
 
     def _acquire_request(self, caller: LockCaller) -> AcquireLock:

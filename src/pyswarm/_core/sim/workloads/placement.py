@@ -17,35 +17,38 @@ The rules of this workload:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 import attrs
 
 from pyswarm._base.env import Rng
-from pyswarm._base.machine import Effect
 from pyswarm._core.invariants.state import Violation
-from pyswarm._core.node import Published
-from pyswarm._core.sim.workloads.services import Workload, activations, node_update, service_update
+from pyswarm._core.invariants.tasks import Slot, slot_of
+from pyswarm._core.sim.workloads.services import (
+    IMAGE,
+    RequestMaker,
+    Workload,
+    activations,
+    constraints_update,
+    node_update,
+    service_creation,
+    service_update,
+)
 from pyswarm._core.sim.world import SimulatedHost, World
 from pyswarm._core.store import Change, Commit, Store
 from pyswarm.model import (
     ContainerSpec,
     Global,
-    Node,
     NodeState,
     Placement,
     Replicated,
     RestartPolicy,
-    ServiceSpec,
     Task,
-    TaskSpec,
     TaskState,
-    UpdateConfig,
     UpdateOrder,
 )
 from pyswarm.model.draining import DRAIN_ORDER, MOVES_FORMAT
-from pyswarm.model.requests import CreateService
 
 NAMES = ("cache", "db", "web", "batch", "agent")
 RACKS = ("1", "2", "3")
@@ -60,8 +63,8 @@ CONSTRAINTS = (
 )
 REPLICAS_MAX = 5
 RUNNING = TaskState.RUNNING
-RUNS = ContainerSpec(image="simulated", command=("run", "1"))
-FAILS = ContainerSpec(image="simulated", command=("exit", "1"))
+RUNS = ContainerSpec(image=IMAGE, command=("run", "1"))
+FAILS = ContainerSpec(image=IMAGE, command=("exit", "1"))
 
 
 class PlacementWorkload(Workload):
@@ -75,17 +78,13 @@ class PlacementWorkload(Workload):
             SuccessorRunsFirst(),
             RebalanceRespectsParallelism(),
         )
-        self._seen = 0
         world.observers.append(self._observe)
 
-    def _observe(self, now: float, host: Any, effect: Effect) -> None:
-        commit = effect.commit if isinstance(effect, Published) else None
-        if commit is not None and commit.version > self._seen:
-            self._seen = commit.version
-            for rule in self._rules:
-                self._new_violations += rule.check(commit)
+    def _check_commit(self, host: SimulatedHost, commit: Commit) -> None:
+        for rule in self._rules:
+            self._new_violations += rule.check(commit)
 
-    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
+    def _request_makers(self) -> tuple[RequestMaker, ...]:
         return (
             self._create,
             self._create,
@@ -110,43 +109,33 @@ class PlacementWorkload(Workload):
                 bodies.append(service_update(service, task=task))
         return self._send_repairs(host, bodies)
 
-    def _placement(self, name: str) -> Placement:
+    def _constraints(self, name: str) -> tuple[str, ...]:
         others = [text for text in CONSTRAINTS if not text.endswith(f" {name}")]
-        return Placement(constraints=tuple(other for other in others if self._rng.chance(0.15)))
+        return tuple(other for other in others if self._rng.chance(0.15))
 
     def _create(self, store: Store) -> Any:
-        free = [name for name in NAMES if store.by_name("service", name) is None]
-        if not free:
-            return None
         rng = self._rng
-        name = rng.choice(free)
-        return CreateService(
-            ServiceSpec(
-                name=name,
-                task=TaskSpec(
-                    container=FAILS if rng.chance(0.2) else RUNS,
-                    restart=None if rng.chance(0.5) else RestartPolicy(delay=0.5),
-                    placement=self._placement(name),
-                ),
-                mode=Global() if name == "agent" else Replicated(1 + rng.below(REPLICAS_MAX)),
-                update=UpdateConfig(
-                    parallelism=1 + rng.below(2), monitor=0.5, order=rng.choice(tuple(UpdateOrder))
-                ),
-            )
+        name = self._choose(name for name in NAMES if store.by_name("service", name) is None)
+        return service_creation(
+            name,
+            command=(FAILS if rng.chance(0.2) else RUNS).command,
+            restart=None if rng.chance(0.5) else RestartPolicy(delay=0.5),
+            constraints=self._constraints(name),
+            mode=Global() if name == "agent" else Replicated(1 + rng.below(REPLICAS_MAX)),
+            update_parallelism=1 + rng.below(2),
+            update_monitor=0.5,
+            update_order=rng.choice(tuple(UpdateOrder)),
         )
 
     def _constrain(self, store: Store) -> Any:
         service = self._service(store)
-        if service is None:
-            return None
-        task = attrs.evolve(service.spec.task, placement=self._placement(service.spec.name))
-        return service_update(service, task=task)
+        return constraints_update(service, self._constraints(service.spec.name))
 
     def unsettled(self, store: Store) -> list[str]:
         return [f"{task.name} is to move" for task in store.tasks() if _is_to_move(task)]
 
     def _label(self, store: Store) -> Any:
-        node: Node = self._rng.choice(list(store.nodes()))
+        node = self._choose(store.nodes())
         labels = {"rack": self._rng.choice(RACKS)} if self._rng.chance(0.8) else {}
         if self._rng.chance(0.3):
             labels[DRAIN_ORDER] = str(self._rng.choice(tuple(UpdateOrder)))
@@ -157,19 +146,14 @@ class RestartDelaysGrow:
     """Each failure in a slot lengthens the pause before its next task."""
 
     def __init__(self) -> None:
-        self._pauses: dict[tuple[str, int, str, int], list[float]] = {}
+        self._pauses: dict[tuple[Slot, int], list[float]] = {}
 
     def check(self, commit: Commit) -> Iterator[Violation]:
         for change in commit.changes:
             if change.kind != "task" or change.old is not None or change.new is None:
                 continue
             task: Task = change.new
-            slot = (
-                task.service_id,
-                task.slot,
-                "" if task.slot else task.node_id,
-                task.spec_version,
-            )
+            slot = slot_of(task), task.spec_version
             if change.because.code != "retry":
                 self._pauses[slot] = []
                 continue

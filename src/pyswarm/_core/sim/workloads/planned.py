@@ -9,7 +9,7 @@ rules.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable
 from functools import partial
 from typing import Any
 
@@ -21,21 +21,28 @@ from pyswarm._core.invariants.slots import SlotChecker
 from pyswarm._core.invariants.state import Violation, is_unplaceable, wanted_tasks
 from pyswarm._core.sim.executor import BAD_IMAGES
 from pyswarm._core.sim.workloads.policies import PolicyWorkload
-from pyswarm._core.sim.workloads.services import activations, node_update, service_update
+from pyswarm._core.sim.workloads.services import (
+    IMAGE,
+    RequestMaker,
+    activations,
+    constraints_update,
+    node_update,
+    service_creation,
+    service_update,
+)
 from pyswarm._core.sim.world import SimulatedHost, World
 from pyswarm._core.store import Commit, Store
-from pyswarm.model import Availability, Replicated, Service, TaskState, service_spec
+from pyswarm.model import Availability, Replicated, Service, TaskState
 from pyswarm.model.draining import DRAIN_ORDER, DRAIN_PACE, FORCED, GRACEFUL
 from pyswarm.model.policies import policy_of
 from pyswarm.model.references import with_container
-from pyswarm.model.requests import CreateService, RemoveService, UpdateService, UpdateSwarm
+from pyswarm.model.requests import RemoveService, UpdateService, UpdateSwarm
 
-PREFIX = "planned-"
+PREFIX = "planned"
 SERVICES_MAX = 3
 REPLICAS_MAX = 6
 ZONES = ("a", "b", "c")
-GOOD_IMAGE = "simulated"
-IMAGES = (*(GOOD_IMAGE,) * 4, *BAD_IMAGES)
+IMAGES = (*(IMAGE,) * 4, *BAD_IMAGES)
 ORDERS = ("stop-first", "stop-first", "start-first")
 HISTORY_LIMITS = (1, 1, 2, 5)
 STOPPED_S = (1.0, 8.0)  # how long a node stays away after a clean stop
@@ -55,7 +62,7 @@ class PlannedChanges(PolicyWorkload):
         super().__init__(world, rng, every_s=every_s)
         self._slots = SlotChecker()
 
-    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
+    def _request_makers(self) -> tuple[RequestMaker, ...]:
         updates = (*(self._update,) * 4, self._constrain, self._roll_back, self._resume)
         services = (*(self._create,) * 3, *updates, self._scale, self._limit_history)
         nodes = (*(self._drain,) * 3, self._activate, *(self._label,) * 2)
@@ -64,30 +71,22 @@ class PlannedChanges(PolicyWorkload):
     def _check(self, store: Store, commit: Commit) -> Iterable[Violation]:
         return [*check_planned_work(store, commit), *self._slots.check(store, commit)]
 
-    def rewind(self, version: int, commits: Sequence[Commit]) -> None:
-        """Also check the commits after ``version`` again."""
-        super().rewind(version, commits)
-        self._checked = min(self._checked, version)
-
     def mend(self, host: SimulatedHost, store: Store) -> bool:
         """End all drains, and correct or remove the services that cannot converge."""
         corrections = filter(None, (_correction(store, service) for service in _own(store)))
         return self._send_repairs(host, [*activations(store.nodes()), *corrections])
 
-    def _service(self, store: Store) -> Service | None:
-        services = _own(store)
-        return self._rng.choice(services) if services else None
+    def _service(self, store: Store) -> Service:
+        return self._choose(_own(store))
 
     def _create(self, store: Store) -> Any:
         if len(_own(store)) >= SERVICES_MAX:
             return self._remove(store) if self._rng.chance(0.2) else None
         rng = self._rng
-        self._name_count += 1
         is_gang = rng.chance(0.25)
-        spec = service_spec(
-            f"{PREFIX}{self._name_count}",
-            image=rng.choice(IMAGES) if rng.chance(0.3) else GOOD_IMAGE,
-            command=("run", "1"),
+        return service_creation(
+            self._new_name(PREFIX),
+            image=rng.choice(IMAGES) if rng.chance(0.3) else IMAGE,
             replicas=2 + rng.below(REPLICAS_MAX - 1),
             reserve_cpu=rng.choice((0, 0, 1, 2)),
             restart_delay=0.5,
@@ -103,24 +102,21 @@ class PlannedChanges(PolicyWorkload):
             max_unavailable=rng.choice((None, None, 1, 1, "50%")),
             max_replicas_per={"zone": 1 + rng.below(3)} if rng.chance(0.4) else None,
         )
-        return CreateService(spec)
 
     def _update(self, store: Store) -> Any:
-        if (service := self._service(store)) is None:
-            return None
+        service = self._service(store)
         image, command = self._rng.choice(IMAGES), ("run", str(self._rng.below(1000)))
         spec = with_container(service.spec, image=image, command=command)
         return service_update(service, task=spec.task)
 
     def _constrain(self, store: Store) -> Any:
-        if (service := self._service(store)) is None:
-            return None
+        service = self._service(store)
         zone = self._rng.choice(ZONES)
-        return _with_constraints(service, self._rng.choice(((), (f"node.labels.zone!={zone}",))))
+        return constraints_update(service, self._rng.choice(((), (f"node.labels.zone!={zone}",))))
 
     def _resume(self, store: Store) -> Any:
         service = self._service(store)
-        return None if service is None else UpdateService(service.id, service.version, resume=True)
+        return UpdateService(service.id, service.version, resume=True)
 
     def _limit_history(self, store: Store) -> Any:
         swarm, limit = store.swarm, self._rng.choice(HISTORY_LIMITS)
@@ -130,14 +126,14 @@ class PlannedChanges(PolicyWorkload):
     def _scale(self, store: Store) -> Any:
         service = self._service(store)
         mode = Replicated(1 + self._rng.below(REPLICAS_MAX))
-        return None if service is None else service_update(service, mode=mode)
+        return service_update(service, mode=mode)
 
     def _label(self, store: Store) -> Any:
-        node = self._rng.choice(list(store.nodes()))
+        node = self._choose(store.nodes())
         return node_update(node, labels={**node.spec.labels, "zone": self._rng.choice(ZONES)})
 
     def _drain(self, store: Store) -> Any:
-        node = self._rng.choice(list(store.nodes()))
+        node = self._choose(store.nodes())
         zone = node.spec.labels.get("zone") or self._rng.choice(ZONES)
         labels = {"zone": zone, **self._rng.choice(DRAINS)}
         return node_update(node, availability=Availability.DRAIN, labels=labels)
@@ -163,7 +159,7 @@ class PlannedChanges(PolicyWorkload):
 class PlannedWorkload(PlannedChanges):
     """Random planned work, including clean stops of workers."""
 
-    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
+    def _request_makers(self) -> tuple[RequestMaker, ...]:
         return (*super()._request_makers(), self._stop_worker)
 
     def _stop_worker(self, store: Store) -> None:
@@ -174,7 +170,7 @@ class PlannedWorkload(PlannedChanges):
             self._world.at(self._rng.uniform(*STOPPED_S), partial(self._start_again, host))
 
     def _start_again(self, host: SimulatedHost, attempts: int = 10) -> None:
-        if not host.is_up and host.disk.record is not None:
+        if host.can_start:
             self.restart(host)
         elif attempts:  # it may still be stopping
             self._world.at(STOPPED_S[1], partial(self._start_again, host, attempts - 1))
@@ -184,21 +180,15 @@ def _own(store: Store) -> list[Service]:
     return [service for service in store.services() if service.spec.name.startswith(PREFIX)]
 
 
-def _with_constraints(service: Service, constraints: tuple[str, ...]) -> UpdateService:
-    task = service.spec.task
-    placement = attrs.evolve(task.placement, constraints=constraints)
-    return service_update(service, task=attrs.evolve(task, placement=placement))
-
-
 def _correction(store: Store, service: Service) -> RemoveService | UpdateService | None:
     """Return the request that lets a service converge, if it needs one."""
     task, status = service.spec.task, service.update_status
     if task.restart is not None and str(task.restart.condition) == "none":
         return RemoveService(service.id)  # its lost tasks are not restarted
-    if task.container is not None and task.container.image != GOOD_IMAGE:
-        return service_update(service, task=with_container(service.spec, image=GOOD_IMAGE).task)
+    if task.container is not None and task.container.image != IMAGE:
+        return service_update(service, task=with_container(service.spec, image=IMAGE).task)
     if task.placement.constraints and any(map(is_unplaceable, wanted_tasks(store, service))):
-        return _with_constraints(service, ())
+        return constraints_update(service, ())
     if status is not None and status.state.is_paused:
         return UpdateService(service.id, service.version, resume=True)
     return None

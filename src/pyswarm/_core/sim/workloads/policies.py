@@ -6,7 +6,7 @@ are tainted, labelled and drained meanwhile. :mod:`pyswarm._core.invariants.poli
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Any
 
 from pyswarm._base.env import Rng
@@ -15,12 +15,10 @@ from pyswarm._core.invariants.policies import check_affinities, check_policies
 from pyswarm._core.invariants.state import Violation
 from pyswarm._core.node import Published
 from pyswarm._core.sim.workloads.capacity import CapacityWorkload
-from pyswarm._core.sim.workloads.services import node_update
+from pyswarm._core.sim.workloads.services import RequestMaker, node_update, service_creation
 from pyswarm._core.sim.world import SimulatedHost, World
 from pyswarm._core.store import Commit, Store
-from pyswarm.model import Node, service_spec
 from pyswarm.model.policies import TAINT_PREFIX
-from pyswarm.model.requests import CreateService
 
 SERVICES_MAX = 5
 REPLICAS_MAX = 5
@@ -31,21 +29,18 @@ class PolicyWorkload(CapacityWorkload):
 
     def __init__(self, world: World, rng: Rng, *, every_s: float = 0.8) -> None:
         super().__init__(world, rng, every_s=every_s)
-        self._checked = 0  # the version of the last commit that was checked
         world.observers.append(self._observe)
 
-    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
+    def _request_makers(self) -> tuple[RequestMaker, ...]:
         creates = (self._create,) * 4
         return (*creates, self._update, self._scale, self._remove, self._label, self._availability)
 
     def _observe(self, now: float, host: SimulatedHost, effect: Effect) -> None:
+        """Check a commit on the first manager whose store has exactly that version."""
         commit = effect.commit if isinstance(effect, Published) else None
-        store = host.machine.store if commit is not None and host.machine else None
-        if commit is None or store is None:
-            return
-        if store.version == commit.version > self._checked:
-            self._checked = commit.version
-            self._new_violations += self._check(store, commit)
+        if commit and host.machine and host.machine.store.version == commit.version > self._seen:
+            self._seen = commit.version
+            self._new_violations += self._check(host.machine.store, commit)
 
     def _check(self, store: Store, commit: Commit) -> Iterable[Violation]:
         return [*check_policies(store, commit), *check_affinities(store, commit)]
@@ -54,11 +49,8 @@ class PolicyWorkload(CapacityWorkload):
         if store.count("service") >= SERVICES_MAX:
             return None
         rng = self._rng
-        self._name_count += 1
-        spec = service_spec(
-            f"service-{self._name_count}",
-            image="simulated",
-            command=("run", "1"),
+        return service_creation(
+            self._new_name("service"),
             replicas=1 + rng.below(REPLICAS_MAX),
             reserve_cpu=rng.choice((0, 2, 3, 3)),
             restart_delay=0.5,
@@ -69,9 +61,8 @@ class PolicyWorkload(CapacityWorkload):
             tolerations=["gpu"] if rng.chance(0.4) else [],
             affinities={"node.labels.disk==ssd": 50} if rng.chance(0.5) else {},
         )
-        return CreateService(spec)
 
     def _label(self, store: Store) -> Any:
-        node: Node = self._rng.choice(list(store.nodes()))
+        node = self._choose(store.nodes())
         labels = {"disk": "ssd", f"{TAINT_PREFIX}gpu": "true"}
         return node_update(node, labels={k: v for k, v in labels.items() if self._rng.chance(0.5)})

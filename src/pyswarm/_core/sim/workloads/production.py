@@ -9,7 +9,7 @@ checks, and the files, volumes and log drivers of containers.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 import attrs
@@ -17,6 +17,8 @@ import attrs
 from pyswarm._core.invariants.state import Violation
 from pyswarm._core.node.stacks import ChosenVersion, deployment_steps, with_chosen_versions
 from pyswarm._core.sim.workloads.services import (
+    PAYLOAD,
+    RequestMaker,
     Workload,
     activations,
     forced_update,
@@ -31,7 +33,6 @@ from pyswarm.model import (
     ConfigSpec,
     NetworkSpec,
     Replicated,
-    Sealed,
     SecretSpec,
     ServiceSpec,
     Task,
@@ -39,8 +40,6 @@ from pyswarm.model import (
 )
 from pyswarm.model.requests import CreateConfig, CreateNetwork, CreateSecret, Step, Together
 from pyswarm.secretstore import Kind
-
-PAYLOAD = Sealed(1, b"", b"simulated", 9, b"")
 
 
 @attrs.frozen
@@ -59,17 +58,14 @@ class ProductionWorkload(Workload):
     _is_repaired = False
     _refusal: SwarmError | None = None
 
-    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
+    def _request_makers(self) -> tuple[RequestMaker, ...]:
         return (self._add_or_remove, self._force, self._availability)
 
     def _next_request(self, host: SimulatedHost) -> Any:
         assert host.manager is not None
         store = host.manager.store
-        return (
-            (self._next_setup_request(store) or super()._next_request(host))
-            if store.has_swarm
-            else None
-        )
+        setup = self._next_setup_request(store) if store.has_swarm else None
+        return setup or super()._next_request(host)
 
     def _next_setup_request(self, store: Store) -> Any:
         """Return the next setup request, or None: first the nodes' labels are set, and then the
@@ -102,8 +98,8 @@ class ProductionWorkload(Workload):
     def _add_or_remove(self, store: Store) -> Any:
         """Scale a service to the file's number of replicas, or one more or fewer."""
         service = self._service(store)
-        wanted = self.production.stack.services.get(service.spec.name) if service else None
-        if service is None or wanted is None or not isinstance(wanted.mode, Replicated):
+        wanted = self.production.stack.services.get(service.spec.name)
+        if wanted is None or not isinstance(wanted.mode, Replicated):
             return None
         replicas = wanted.mode.replicas - 1 + self._rng.below(3)
         return service_update(service, mode=Replicated(max(replicas, 0)))
@@ -112,7 +108,7 @@ class ProductionWorkload(Workload):
         """Replace a service's tasks, unless a task finds no node, in which case the update would
         never end."""
         service = self._service(store)
-        if service is None or any(map(_is_unplaced, store.tasks_of_service(service.id))):
+        if any(map(_is_unplaced, store.tasks_of_service(service.id))):
             return None
         return forced_update(service)
 

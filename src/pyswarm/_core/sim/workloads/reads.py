@@ -7,7 +7,6 @@ each acknowledged write is followed by a read on every manager.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 from typing import Any
 
@@ -19,7 +18,7 @@ from pyswarm._core.node import Observed, SendTo
 from pyswarm._core.node.messages import RaftPacket
 from pyswarm._core.sim.faults import Faults
 from pyswarm._core.sim.workloads.calls import CallWorkload
-from pyswarm._core.sim.workloads.services import Setting, node_update
+from pyswarm._core.sim.workloads.services import RequestMaker, Setting, node_update
 from pyswarm._core.sim.world import SimulatedHost, World
 from pyswarm._core.store import Store
 from pyswarm.model import Role
@@ -47,7 +46,7 @@ class ReadWorkload(CallWorkload):
         super().start()
         self._world.observers.append(self._observe)
 
-    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
+    def _request_makers(self) -> tuple[RequestMaker, ...]:
         return (*super()._request_makers(), self._role, self._role)
 
     def _role(self, store: Store) -> Any:
@@ -57,8 +56,8 @@ class ReadWorkload(CallWorkload):
             leader = self._world.leader()
             if leader is not None and self._rng.chance(0.5):
                 voters &= {leader.node_id}
-            nodes = [node for node in store.nodes() if node.id in voters]
-            return node_update(self._rng.choice(nodes), desired_role=Role.WORKER) if nodes else None
+            node = self._choose(node for node in store.nodes() if node.id in voters)
+            return node_update(node, desired_role=Role.WORKER)
         workers = [node for node in store.nodes() if not node.should_be_manager]
         if workers and store.count("node") - len(workers) == len(voters):
             return node_update(self._rng.choice(workers), desired_role=Role.MANAGER)
@@ -80,9 +79,7 @@ class ReadWorkload(CallWorkload):
         world = self._world
         if (rng := world.decisions.take("cut")) is not None and rng.chance(CUT_SHARE):
             world.noted("leaders cut off", host.name)
-            world.network.partition(
-                [host.name], [name for name in world.hosts if name != host.name]
-            )
+            world.isolate(host)
             world.at(rng.uniform(CUT_MAX_S / 2, CUT_MAX_S), world.network.heal)
 
     def _read_anywhere(self) -> None:

@@ -28,23 +28,20 @@ from pyswarm._core.node.membership import node_of_member
 from pyswarm._core.sim.faults import Faults
 from pyswarm._core.sim.replica_set import ReplicaSet, is_ready
 from pyswarm._core.sim.steps import Steps, pause, run_steps, until
-from pyswarm._core.sim.workloads.services import Setting, Workload, forced_update, node_update
+from pyswarm._core.sim.workloads.services import (
+    PAYLOAD,
+    Setting,
+    Workload,
+    forced_update,
+    node_update,
+    service_creation,
+)
 from pyswarm._core.sim.world import SimulatedHost, World
 from pyswarm._core.store import Commit, Store
 from pyswarm.errors import SwarmError
-from pyswarm.model import (
-    ConfigSpec,
-    ContainerSpec,
-    Replicated,
-    Role,
-    Sealed,
-    ServiceSpec,
-    Swarm,
-    TaskSpec,
-    TaskState,
-)
+from pyswarm.model import ConfigSpec, Role, Swarm, TaskState
 from pyswarm.model.replicas import ReplicaPolicy
-from pyswarm.model.requests import CreateConfig, CreateService, RemoveNode
+from pyswarm.model.requests import CreateConfig, RemoveNode
 from pyswarm.raft import Configuration
 
 REPLICAS_MAX = 7
@@ -83,7 +80,6 @@ class ReplicaWorkload(Workload):
         self._protected = ""  # the id of a node that must keep its vote now
         self._terminating: Sequence[SimulatedHost] = ()
         self._acknowledged: list[str] = []
-        self._seen = 0
         self._step = "the first start"
         self.steps_taken: list[str] = []
         world.observers.append(self._observe)
@@ -99,11 +95,6 @@ class ReplicaWorkload(Workload):
         if host not in self._terminating:
             self._stopped_at.pop(host.node_id, None)
             self._replicas.restart(host)
-
-    def rewind(self, version: int, commits: Sequence[Commit]) -> None:
-        """Also check the commits that replace the lost commits."""
-        super().rewind(version, commits)
-        self._seen = version
 
     # -- the platform
 
@@ -205,9 +196,7 @@ class ReplicaWorkload(Workload):
         host, world = rng.choice(self._shuffled(rng)), self._world
         is_running = rng.chance(0.5)
         if is_running:
-            world.network.partition(
-                [host.name], [node_name for node_name in world.hosts if node_name != host.name]
-            )
+            world.isolate(host)
         else:
             world.crash(host)
         yield from pause(self._world, OUTAGE_S)
@@ -273,12 +262,10 @@ class ReplicaWorkload(Workload):
         assert host.machine is not None
         service = host.machine.store.by_name("service", "web")
         if service is None:
-            task = TaskSpec(container=ContainerSpec(image="web"))
-            return CreateService(ServiceSpec(name="web", task=task, mode=Replicated(3)))
+            return service_creation("web", image="web", command=(), replicas=3)
         if self._rng.chance(0.15):
             return forced_update(service)
-        payload = Sealed(1, b"nonce", b"data", 4, b"digest")
-        return CreateConfig(ConfigSpec(name=f"config-{self.asked}"), payload)
+        return CreateConfig(ConfigSpec(name=f"config-{self.asked}"), PAYLOAD)
 
     def _on_answer(self, value: Any, error: SwarmError | None) -> None:
         super()._on_answer(value, error)
@@ -316,8 +303,8 @@ class ReplicaWorkload(Workload):
         elif type(effect) is Observed and effect.event == "voter.removed":
             if self._is_calm and effect.fields["replica"] == self._protected:
                 self._violate("no flapping", "a short restart has cost a replica its vote")
-        elif type(effect) is Published and effect.commit is not None and self._is_calm:
-            self._check_assignments(effect.commit)
+        elif type(effect) is Published and self._is_calm:
+            super()._observe(now, host, effect)
 
     def _check_promotion(self, leader: SimulatedHost, node_id: str) -> None:
         assert leader.machine is not None
@@ -326,10 +313,7 @@ class ReplicaWorkload(Workload):
             if host.node_id == node_id and node and host.disk.last_index < node.version:
                 self._violate("a voter has caught up", f"{host.name} has {host.disk.last_index}")
 
-    def _check_assignments(self, commit: Commit) -> None:
-        if commit.version <= self._seen:
-            return
-        self._seen = commit.version
+    def _check_commit(self, host: SimulatedHost, commit: Commit) -> None:
         for kind, old, new, _ in commit.changes:
             if kind != "task" or new is None or new.state is not TaskState.ASSIGNED:
                 continue
@@ -383,13 +367,9 @@ class ReplicaWorkload(Workload):
         removes by itself."""
         if self._step:
             return False
-        host_node_ids = [known_host.node_id for known_host in self._world.hosts.values()]
-        dead = [node for node in store.nodes() if node.id not in host_node_ids]
-        dead = [
-            node
-            for node in dead
-            if not (self._replicas.policy.is_elastic and node.should_be_manager)
-        ]
+        is_elastic = self._replicas.policy.is_elastic
+        hostless = self._nodes_without_host(store)
+        dead = [node for node in hostless if not (is_elastic and node.should_be_manager)]
         for node in dead:
             demotion = node_update(node, desired_role=Role.WORKER)
             body = demotion if node.should_be_manager else RemoveNode(node.id, True)

@@ -29,7 +29,7 @@ def demote_and_promote(
         life = victim.life
 
         def restart() -> None:
-            if victim.life == life and not victim.is_up and victim.disk.record is not None:
+            if victim.life == life and victim.can_start:
                 start(victim)
 
         world.at(rng.uniform(0.0, DOWN_MAX_S), restart)

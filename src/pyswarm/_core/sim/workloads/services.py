@@ -7,12 +7,14 @@ requests are remembered, so that a checker can look for them at the end.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any
+from typing import Any, TypeVar
 
 import attrs
 
 from pyswarm._base.env import Rng
+from pyswarm._base.machine import Effect
 from pyswarm._core.invariants.state import Violation
+from pyswarm._core.node import Published
 from pyswarm._core.node.config import TICK_S
 from pyswarm._core.node.membership import node_of_member
 from pyswarm._core.node.rebalancing import plan_moves
@@ -24,26 +26,20 @@ from pyswarm.model import (
     Availability,
     ConfigReference,
     ConfigSpec,
-    ContainerSpec,
-    EndpointSpec,
     Global,
-    NetworkAttachmentConfig,
     NetworkSpec,
     Node,
     PortConfig,
     Replicated,
-    Resources,
-    RestartPolicy,
     Role,
     RootCAState,
     Sealed,
     SecretReference,
     SecretSpec,
     Service,
-    ServiceSpec,
     SwarmSpec,
-    TaskSpec,
     UpdateConfig,
+    service_spec,
 )
 from pyswarm.model.references import with_container
 from pyswarm.model.requests import (
@@ -60,7 +56,6 @@ from pyswarm.model.requests import (
     UpdateNode,
     UpdateService,
 )
-from pyswarm.model.resources import ResourceRequirements
 
 SERVICES_MAX = 6
 REPLICAS_MAX = 8
@@ -71,6 +66,17 @@ MANAGERS_MAX = 5
 HOSTS_JOINING_MAX = 2  # new hosts in one history
 NODES_REMOVED_MAX = 1
 JOIN_AGAIN_S = 3.0  # how long a host that was not admitted waits before it asks again
+IMAGE = "simulated"
+PAYLOAD = Sealed(1, b"", b"simulated", 9, b"")
+
+T = TypeVar("T")
+
+RequestMaker = Callable[[Store], Any]
+"""Returns a request to send, or None if it has none or has acted by itself."""
+
+
+class NothingToChoose(Exception):
+    """Ends a :data:`RequestMaker` that finds nothing to act on."""
 
 
 @attrs.frozen(kw_only=True)
@@ -89,6 +95,13 @@ class Setting:
     """The faults of every history. If this is None, they are drawn from the history's seed."""
 
 
+def service_creation(name: str, **options: Any) -> CreateService:
+    """Return the request for a service with these keywords of ``service_spec``. By default, its
+    tasks run until they are stopped."""
+    options = {"image": IMAGE, "command": ("run", "1"), **options}
+    return CreateService(service_spec(name, **options))
+
+
 def service_update(service: Service, **fields: Any) -> UpdateService:
     """Return the request that changes these fields of ``service``'s spec."""
     return UpdateService(service.id, service.version, attrs.evolve(service.spec, **fields))
@@ -103,6 +116,18 @@ def forced_update(service: Service) -> UpdateService:
     """Return the request that replaces the tasks of ``service``."""
     task = service.spec.task
     return service_update(service, task=attrs.evolve(task, force_update=task.force_update + 1))
+
+
+def constraints_update(service: Service, constraints: tuple[str, ...]) -> UpdateService:
+    """Return the request that gives ``service`` these placement constraints."""
+    task = service.spec.task
+    placement = attrs.evolve(task.placement, constraints=constraints)
+    return service_update(service, task=attrs.evolve(task, placement=placement))
+
+
+def count_managers(store: Store) -> int:
+    """Return the number of nodes that should be managers."""
+    return sum(node.should_be_manager for node in store.nodes())
 
 
 def activations(nodes: Iterable[Node]) -> Iterator[UpdateNode]:
@@ -144,6 +169,7 @@ class Workload:
         """(id, version) of the objects that an update has replaced."""
         self._new_violations: list[Violation] = []
         self._joined = 0
+        self._seen = 0  # the version of the newest commit that was observed
 
     def start(self) -> None:
         """Begin to send requests."""
@@ -162,6 +188,7 @@ class Workload:
         ``commits`` are the commits up to that version."""
         self.confirmed = [confirmed for confirmed in self.confirmed if confirmed[2] <= version]
         self._replaced.clear()
+        self._seen = version
 
     def mend(self, host: SimulatedHost, store: Store) -> bool:
         """Repair whatever keeps the swarm from converging, and return whether there was anything.
@@ -183,10 +210,22 @@ class Workload:
 
     def unsettled(self, store: Store) -> list[str]:
         """Describe everything that has not converged yet, other than services and nodes."""
-        host_node_ids = [host.node_id for host in self._world.hosts.values()]
-        return [
-            f"no host is node {node.id}" for node in store.nodes() if node.id not in host_node_ids
-        ]
+        return [f"no host is node {node.id}" for node in self._nodes_without_host(store)]
+
+    def _nodes_without_host(self, store: Store) -> list[Node]:
+        ids = [host.node_id for host in self._world.hosts.values()]
+        return [node for node in store.nodes() if node.id not in ids]
+
+    def _observe(self, now: float, host: SimulatedHost, effect: Effect) -> None:
+        """Pass each commit to :meth:`_check_commit` once, although every manager publishes it. A
+        subclass that checks commits adds this method to the world's observers."""
+        commit = effect.commit if type(effect) is Published else None
+        if commit is not None and commit.version > self._seen:
+            self._seen = commit.version
+            self._check_commit(host, commit)
+
+    def _check_commit(self, host: SimulatedHost, commit: Commit) -> None:
+        """Check a commit that ``host`` is the first to publish."""
 
     def _violate(self, invariant: str, message: str) -> None:
         self._new_violations.append(Violation(invariant, message))
@@ -239,14 +278,17 @@ class Workload:
     def _next_request(self, host: SimulatedHost) -> Any:
         assert host.manager is not None
         store = host.manager.store
-        return self._rng.choice(self._request_makers())(store) if store.has_swarm else None
+        try:
+            return self._rng.choice(self._request_makers())(store) if store.has_swarm else None
+        except NothingToChoose:
+            return None
 
-    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
+    def _request_makers(self) -> tuple[RequestMaker, ...]:
         """Return the functions that create requests; a function is listed several times to make it
         more likely."""
         return (*self._service_makers(), self._role, self._remove_node, self._join)
 
-    def _service_makers(self) -> tuple[Callable[[Store], Any], ...]:
+    def _service_makers(self) -> tuple[RequestMaker, ...]:
         """Return the functions whose requests leave the membership as it is."""
         return (
             self._create,
@@ -267,68 +309,58 @@ class Workload:
             self._remove_payload,
         )
 
-    def _service(self, store: Store) -> Service | None:
-        services = list(store.services())
-        return self._rng.choice(services) if services else None
+    def _choose(self, items: Iterable[T]) -> T:
+        """Return a random item, or raise :class:`NothingToChoose`."""
+        if not (candidates := list(items)):
+            raise NothingToChoose
+        return self._rng.choice(candidates)
+
+    def _new_name(self, prefix: str) -> str:
+        self._name_count += 1
+        return f"{prefix}-{self._name_count}"
+
+    def _service(self, store: Store) -> Service:
+        return self._choose(store.services())
 
     def _create(self, store: Store) -> Any:
         if store.count("service") >= SERVICES_MAX:
             return None
-        self._name_count += 1
         rng = self._rng
-        replicated = rng.chance(0.8)
-        mode = Replicated(rng.below(REPLICAS_MAX)) if replicated else Global()
         networks = [network for network in store.networks() if network.spec.driver == "overlay"]
-        wanted = [network for network in networks if not network.spec.ingress and rng.chance(0.4)]
-        ports = (PortConfig(80),) if rng.chance(0.3) else ()
-        reserved = Resources(nano_cpus=rng.choice((0, 0, 500_000_000)))
-        return CreateService(
-            ServiceSpec(
-                name=f"service-{self._name_count}",
-                task=TaskSpec(
-                    container=ContainerSpec(
-                        image="simulated",
-                        command=("run", "1"),
-                        secrets=tuple(
-                            SecretReference(secret.id, secret.spec.name, secret.spec.name)
-                            for secret in store.secrets()
-                            if rng.chance(0.4)
-                        ),
-                        configs=tuple(
-                            ConfigReference(
-                                config_object.id, config_object.spec.name, config_object.spec.name
-                            )
-                            for config_object in store.configs()
-                            if rng.chance(0.4)
-                        ),
-                    ),
-                    restart=RestartPolicy(delay=rng.choice((0.0, 0.5, 2.0))),
-                    networks=tuple(NetworkAttachmentConfig(network.id) for network in wanted),
-                    resources=ResourceRequirements(reservations=reserved),
-                ),
-                mode=mode,
-                update=UpdateConfig(parallelism=rng.below(3), monitor=1.0),
-                endpoint=EndpointSpec(ports=ports) if ports else None,
-            )
+        return service_creation(
+            self._new_name("service"),
+            mode=Replicated(rng.below(REPLICAS_MAX)) if rng.chance(0.8) else Global(),
+            networks=[one.id for one in networks if not one.spec.ingress and rng.chance(0.4)],
+            ports=[PortConfig(80)] if rng.chance(0.3) else [],
+            reserve_cpu=rng.choice((0, 0, 0.5)),
+            secrets=[
+                SecretReference(secret.id, secret.spec.name, secret.spec.name)
+                for secret in store.secrets()
+                if rng.chance(0.4)
+            ],
+            configs=[
+                ConfigReference(config.id, config.spec.name, config.spec.name)
+                for config in store.configs()
+                if rng.chance(0.4)
+            ],
+            restart_delay=rng.choice((0.0, 0.5, 2.0)),
+            update=UpdateConfig(parallelism=rng.below(3), monitor=1.0),
         )
 
     def _scale(self, store: Store) -> Any:
         service = self._service(store)
-        if service is None or not isinstance(service.spec.mode, Replicated):
+        if not isinstance(service.spec.mode, Replicated):
             return None
         return service_update(service, mode=Replicated(self._rng.below(REPLICAS_MAX)))
 
     def _update(self, store: Store) -> Any:
         service = self._service(store)
-        if service is None or service.spec.task.container is None:
-            return None
         command = ("run", str(self._rng.below(1000)))
         return service_update(service, task=with_container(service.spec, command=command).task)
 
     def _force(self, store: Store) -> Any:
         """Run a job now, or replace a service's tasks."""
-        service = self._service(store)
-        return None if service is None else forced_update(service)
+        return forced_update(self._service(store))
 
     def _rebalance(self, store: Store, services: Sequence[str] = ()) -> Any:
         moves = plan_moves(store, services, now=store.stamp)
@@ -336,16 +368,13 @@ class Workload:
 
     def _roll_back(self, store: Store) -> Any:
         service = self._service(store)
-        if service is None:
-            return None
         return UpdateService(service.id, service.version, None, True)
 
     def _remove(self, store: Store) -> Any:
-        service = self._service(store)
-        return RemoveService(service.id) if service is not None else None
+        return RemoveService(self._service(store).id)
 
     def _availability(self, store: Store) -> Any:
-        node = self._rng.choice(list(store.nodes()))
+        node = self._choose(store.nodes())
         wanted = self._rng.choice(
             (Availability.ACTIVE, Availability.ACTIVE, Availability.PAUSE, Availability.DRAIN)
         )
@@ -354,30 +383,26 @@ class Workload:
     def _create_network(self, store: Store) -> Any:
         if store.count("network") >= NETWORKS_MAX + 3:
             return None
-        self._name_count += 1
-        return CreateNetwork(NetworkSpec(name=f"network-{self._name_count}"))
+        return CreateNetwork(NetworkSpec(name=self._new_name("network")))
 
     def _remove_network(self, store: Store) -> Any:
-        own_networks = [
-            network for network in store.networks() if network.spec.name.startswith("network-")
-        ]
-        return RemoveNetwork(self._rng.choice(own_networks).id) if own_networks else None
+        own = (network for network in store.networks() if network.spec.name.startswith("network-"))
+        return RemoveNetwork(self._choose(own).id)
 
     def _create_payload(self, store: Store) -> Any:
-        self._name_count += 1
-        sealed = Sealed(1, b"", b"simulated", 9, b"")
-        if self._rng.chance(0.5):
-            if store.count("secret") < PAYLOADS_MAX:
-                return CreateSecret(SecretSpec(name=f"secret-{self._name_count}"), sealed)
-        elif store.count("config") < PAYLOADS_MAX:
-            return CreateConfig(ConfigSpec(name=f"config-{self._name_count}"), sealed)
-        return None
+        kind = "secret" if self._rng.chance(0.5) else "config"
+        name = self._new_name(kind)
+        if store.count(kind) >= PAYLOADS_MAX:
+            return None
+        if kind == "secret":
+            return CreateSecret(SecretSpec(name), PAYLOAD)
+        return CreateConfig(ConfigSpec(name), PAYLOAD)
 
     def _remove_payload(self, store: Store) -> Any:
-        secrets, configs = list(store.secrets()), list(store.configs())
+        """Remove a payload, which is refused while it is in use."""
         if self._rng.chance(0.5):
-            return RemoveSecret(self._rng.choice(secrets).id) if secrets else None
-        return RemoveConfig(self._rng.choice(configs).id) if configs else None
+            return RemoveSecret(self._choose(store.secrets()).id)
+        return RemoveConfig(self._choose(store.configs()).id)
 
     def _role(self, store: Store) -> Any:
         """Promote or demote a node, perhaps the leader.
@@ -385,16 +410,12 @@ class Workload:
         A promoted node does not count among the remaining managers until it votes: it may be down,
         and never catch up.
         """
-        nodes = list(store.nodes())
-        node = self._rng.choice(nodes)
+        node = self._choose(store.nodes())
         if node.spec.desired_role is Role.MANAGER:
             voters = self._staying_voters(store)
             role, allowed = Role.WORKER, len(voters - {node.id}) >= MANAGERS_MIN
         else:
-            role, allowed = (
-                Role.MANAGER,
-                sum(node.should_be_manager for node in nodes) < MANAGERS_MAX,
-            )
+            role, allowed = Role.MANAGER, count_managers(store) < MANAGERS_MAX
         return node_update(node, desired_role=role) if allowed else None
 
     def _staying_voters(self, store: Store) -> frozenset[str]:
@@ -415,16 +436,15 @@ class Workload:
         self.removed[node.id] = None
         return RemoveNode(node.id, force=True)
 
-    def _join(self, store: Store) -> Any:
-        """Add a host that asks to join until it is admitted. The host sends the request itself, so
-        this returns None."""
+    def _join(self, store: Store) -> None:
+        """Add a host that asks to join until it is admitted."""
         if self._joined < HOSTS_JOINING_MAX:
             self._joined += 1
-            host = self._world.add_host(f"late-{self._joined}")
-            managers = sum(node.should_be_manager for node in store.nodes())
-            should_be_manager = managers < MANAGERS_MAX and self._rng.chance(0.5)
-            self._ask_to_join(host, Role.MANAGER if should_be_manager else Role.WORKER)
-        return None
+            self._ask_to_join(self._world.add_host(f"late-{self._joined}"), self._new_role(store))
+
+    def _new_role(self, store: Store) -> Role:
+        is_manager = count_managers(store) < MANAGERS_MAX and self._rng.chance(0.5)
+        return Role.MANAGER if is_manager else Role.WORKER
 
     def _ask_to_join(self, host: SimulatedHost, role: Role) -> None:
         if host.identity is not None:

@@ -8,7 +8,6 @@ failed or were isolated meanwhile.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any
 
 from pyswarm._core.invariants.state import Violation
@@ -20,24 +19,20 @@ from pyswarm._core.node.stacks import (
     next_name,
     with_chosen_versions,
 )
-from pyswarm._core.sim.workloads.services import Workload
+from pyswarm._core.sim.workloads.services import IMAGE, PAYLOAD, RequestMaker, Workload
 from pyswarm._core.store import Store
 from pyswarm.compose import Stack
 from pyswarm.compose.stack import NAMESPACE
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model import (
-    ContainerSpec,
-    EndpointSpec,
     NetworkAttachmentConfig,
     NetworkSpec,
     PortConfig,
-    Replicated,
-    Sealed,
     SecretReference,
     SecretSpec,
     ServiceSpec,
-    TaskSpec,
     UpdateConfig,
+    service_spec,
 )
 from pyswarm.model.requests import Together
 from pyswarm.secretstore import Kind
@@ -52,7 +47,7 @@ NUMBER = "deployment"  # the label with the number of the deployment
 class StackWorkload(Workload):
     """Random deployments, rollbacks and drains."""
 
-    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
+    def _request_makers(self) -> tuple[RequestMaker, ...]:
         return (*[self._deploy] * 6, self._roll_back_stack, self._availability, self._scale)
 
     def _deploy(self, store: Store) -> Any:
@@ -75,8 +70,7 @@ class StackWorkload(Workload):
                 for place, part in enumerate(parts)
             },
         )
-        sealed = Sealed(1, b"", b"simulated", 9, b"")
-        new = ChosenVersion(next_name(store, "secret", key, [key]), is_new=True, sealed=sealed)
+        new = ChosenVersion(next_name(store, "secret", key, [key]), is_new=True, sealed=PAYLOAD)
         chosen: dict[tuple[Kind, str], ChosenVersion] = {("secret", key): new}
         wanted = {
             service_name: with_chosen_versions(store, spec, chosen)
@@ -86,19 +80,15 @@ class StackWorkload(Workload):
         return Together(steps, name, inverse_steps(store, steps))
 
     def _part(self, stack: str, part: str, labels: dict[str, str], place: int) -> ServiceSpec:
-        container = ContainerSpec(
-            "simulated",
-            command=("run", str(self._rng.below(3))),
-            secrets=(SecretReference("", f"{stack}_key", "key"),),
-        )
-        networks = (NetworkAttachmentConfig(f"{stack}_default", (part,)),)
-        port = PORTS[stack] + place % len(PARTS)
-        return ServiceSpec(
+        return service_spec(
             f"{stack}_{part}",
-            TaskSpec(container=container, networks=networks),
-            mode=Replicated(1 + self._rng.below(3)),
+            image=IMAGE,
+            command=("run", str(self._rng.below(3))),
+            secrets=[SecretReference("", f"{stack}_key", "key")],
+            networks=[NetworkAttachmentConfig(f"{stack}_default", (part,))],
+            replicas=1 + self._rng.below(3),
             labels=labels,
-            endpoint=EndpointSpec(ports=(PortConfig(target_port=80, published_port=port),)),
+            ports=[PortConfig(target_port=80, published_port=PORTS[stack] + place % len(PARTS))],
             update=UpdateConfig(parallelism=self._rng.below(3), monitor=1.0),
         )
 

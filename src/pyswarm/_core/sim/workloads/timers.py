@@ -6,7 +6,6 @@ rules that only this workload tests. When the faults end, the simulated user res
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any
 
 import attrs
@@ -14,28 +13,19 @@ import attrs
 from pyswarm._base.env import Rng
 from pyswarm._core.invariants.approvals import check_approvals
 from pyswarm._core.invariants.schedules import ScheduledRuns, check_overlaps
-from pyswarm._core.node import Published
 from pyswarm._core.sim.workloads.services import (
     REPLICAS_MAX,
     SERVICES_MAX,
+    RequestMaker,
     Workload,
+    service_creation,
     service_update,
 )
 from pyswarm._core.sim.world import SimulatedHost, World
-from pyswarm._core.store import Store
-from pyswarm.model import (
-    ContainerSpec,
-    Global,
-    GlobalJob,
-    Replicated,
-    ReplicatedJob,
-    RestartPolicy,
-    ServiceSpec,
-    TaskSpec,
-    UpdateConfig,
-)
+from pyswarm._core.store import Commit, Store
+from pyswarm.model import Global, GlobalJob, Replicated, ReplicatedJob, UpdateConfig
 from pyswarm.model.label_settings import OVERLAP, PAUSE_AFTER, SCHEDULE
-from pyswarm.model.requests import CreateService, UpdateService
+from pyswarm.model.requests import UpdateService
 
 CLOCK_SET_MAX_S = 90.0  # a clock is set forward by up to this many seconds, or back by half as many
 
@@ -46,17 +36,12 @@ class TimersWorkload(Workload):
 
     def __init__(self, world: World, rng: Rng, *, every_s: float = 0.8) -> None:
         super().__init__(world, rng, every_s=every_s)
-        self._seen = 0
         self._runs = ScheduledRuns()
         world.observers.append(self._observe)
 
-    def _observe(self, now: float, host: SimulatedHost, effect: object) -> None:
-        if not isinstance(effect, Published) or effect.commit is None or host.machine is None:
-            return
-        commit, store = effect.commit, host.machine.store
-        if commit.version <= self._seen:
-            return
-        self._seen = commit.version
+    def _check_commit(self, host: SimulatedHost, commit: Commit) -> None:
+        assert host.machine is not None
+        store = host.machine.store
         self._new_violations += self._runs.count(commit)
         # Otherwise the host has applied several commits at once.
         if store.version == commit.version:
@@ -72,7 +57,7 @@ class TimersWorkload(Workload):
         ]
         return self._send_repairs(host, bodies) or super().mend(host, store)
 
-    def _request_makers(self) -> tuple[Callable[[Store], Any], ...]:
+    def _request_makers(self) -> tuple[RequestMaker, ...]:
         return (
             *(self._create, self._create, self._scale, self._update, self._update),
             *(self._resume, self._resume, self._roll_back, self._remove, self._availability),
@@ -90,56 +75,39 @@ class TimersWorkload(Workload):
         a minute."""
         if store.count("service") >= SERVICES_MAX:
             return None
-        self._name_count += 1
         rng = self._rng
         command = ("sleep", rng.choice(("1", "20", "70")))
         labels = {SCHEDULE: "* * * * *", OVERLAP: rng.choice(("skip", "skip", "replace", "allow"))}
-        task = TaskSpec(
-            container=ContainerSpec(image="simulated", command=command),
-            restart=RestartPolicy(delay=0.5),
-        )
         at_once = 2 if labels[OVERLAP] == "allow" else 1 + rng.below(2)
         mode = ReplicatedJob(at_once, 2) if rng.chance(0.8) else GlobalJob()
-        return CreateService(ServiceSpec(f"job-{self._name_count}", task, mode, labels))
+        name = self._new_name("job")
+        return service_creation(name, command=command, restart_delay=0.5, mode=mode, labels=labels)
 
     def _scale_by_rule(self, store: Store) -> Any:
         """Scale a service as a program does, whatever state its update is in."""
-        service = self._service(store)
-        if service is None or not isinstance(service.spec.mode, Replicated):
-            return None
-        body = service_update(service, mode=Replicated(self._rng.below(REPLICAS_MAX)))
-        return attrs.evolve(body, reason="the load changed")
+        body = self._scale(store)
+        return body and attrs.evolve(body, reason="the load changed")
 
-    def _set_clock(self, store: Store) -> Any:
+    def _set_clock(self, store: Store) -> None:
         """Set a node's wall clock forward or back."""
         host = self._rng.choice(list(self._world.hosts.values()))
         host.clock_skew_s += self._rng.uniform(-CLOCK_SET_MAX_S / 2, CLOCK_SET_MAX_S)
-        return None
 
     def _create(self, store: Store) -> Any:
         if store.count("service") >= SERVICES_MAX:
             return None
-        self._name_count += 1
         rng = self._rng
-        task = TaskSpec(
-            container=ContainerSpec(image="simulated", command=("run", "1")),
-            restart=RestartPolicy(delay=rng.choice((0.0, 0.5))),
-        )
-        return CreateService(
-            ServiceSpec(
-                name=f"service-{self._name_count}",
-                task=task,
-                mode=Replicated(rng.below(REPLICAS_MAX)) if rng.chance(0.8) else Global(),
-                labels={PAUSE_AFTER: str(1 + rng.below(3))},
-                update=UpdateConfig(parallelism=rng.below(4), monitor=rng.choice((0.2, 1.0))),
-            )
+        return service_creation(
+            self._new_name("service"),
+            restart_delay=rng.choice((0.0, 0.5)),
+            mode=Replicated(rng.below(REPLICAS_MAX)) if rng.chance(0.8) else Global(),
+            labels={PAUSE_AFTER: str(1 + rng.below(3))},
+            update=UpdateConfig(parallelism=rng.below(4), monitor=rng.choice((0.2, 1.0))),
         )
 
     def _resume(self, store: Store) -> Any:
         """Resume an update as users do: by a request, or by removing the setting."""
         service = self._service(store)
-        if service is None:
-            return None
         if self._rng.chance(0.8):
             return UpdateService(service.id, service.version, resume=True)
         labels = {k: v for k, v in service.spec.labels.items() if k != PAUSE_AFTER}
