@@ -43,8 +43,7 @@ class UpdatesRespectSettings:
     def __init__(self) -> None:
         self._version = 0
         self._services: dict[str, Service] = {}
-        self._slots: dict[Slot, dict[str, Task]] = {}
-        self._of_service: dict[str, dict[Slot, None]] = {}
+        self._slots: dict[str, dict[Slot, dict[str, Task]]] = {}  # by service
         # By service, the tasks created since its update began. The times of remembered tasks cannot
         # tell, because a step of the clock moves the stored times without a change of the tasks.
         self._created: dict[str, dict[str, None]] = {}
@@ -79,13 +78,15 @@ class UpdatesRespectSettings:
         elif change.kind == "task":
             old, new = change.old, change.new
             if old is not None:
-                self._slots.get(slot_of(old), {}).pop(old.id, None)
+                self._tasks_beside(old).pop(old.id, None)
             else:
                 self._created.setdefault(new.service_id, {})[new.id] = None
             if new is not None:
-                slot = slot_of(new)
-                self._slots.setdefault(slot, {})[new.id] = new
-                self._of_service.setdefault(new.service_id, {})[slot] = None
+                self._tasks_beside(new)[new.id] = new
+
+    def _tasks_beside(self, task: Task) -> dict[str, Task]:
+        """Return the tasks in the slot of ``task``, by id."""
+        return self._slots.setdefault(task.service_id, {}).setdefault(slot_of(task), {})
 
     def _check_parallelism(self, service_id: str) -> Iterator[Violation]:
         service = self._services.get(service_id)
@@ -94,11 +95,9 @@ class UpdatesRespectSettings:
             return
         created = self._created.get(service_id, {})
         busy = [
-            slot
-            for slot in self._of_service.get(service_id, {})
-            if any(
-                t.id in created and _is_coming_up(t, service) for t in self._slots[slot].values()
-            )
+            tasks
+            for tasks in self._slots.get(service_id, {}).values()
+            if any(t.id in created and _is_coming_up(t, service) for t in tasks.values())
         ]
         if len(busy) > config.parallelism:
             yield Violation(
@@ -118,7 +117,7 @@ class UpdatesRespectSettings:
         was_running = old.state is TaskState.RUNNING and new.state is TaskState.RUNNING
         if not (is_stopped and was_running and change.because.code == "update-old-task"):
             return
-        others = self._slots[slot_of(new)].values()
+        others = self._tasks_beside(new).values()
         if not any(t.id != new.id and t.state is TaskState.RUNNING for t in others):
             yield Violation("start first", f"task {new.name} was stopped with nothing beside it")
 

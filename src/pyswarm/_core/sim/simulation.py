@@ -10,7 +10,7 @@ from __future__ import annotations
 import gc
 import hashlib
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
 from math import inf
 
@@ -297,7 +297,7 @@ class Simulation:
         healed_at = self.world.now
         has_converged = self.world.run_until(self._has_converged, CONVERGE_MAX_S * pace)
         self._settled_s = (self.world.now - healed_at) / pace
-        self._violated(*self.workload.wrong())
+        self._report(self.workload.wrong())
         if not has_converged:
             self._violated(Violation("convergence", self._describe_unconverged()))
             return
@@ -328,7 +328,7 @@ class Simulation:
         while self.world.now < latest and next(found(), None) is not None:
             self.world.run(CONVERGENCE_CHECK_S * self.world.pace)  # the check is slow
         if self.world.now >= latest:
-            self._violated(*found())
+            self._report(found())
 
     def _held_payloads(self) -> list[tuple[str, tuple[tuple[str, str], ...]]]:
         """Return the secrets and configs that each node holds now."""
@@ -444,7 +444,7 @@ class Simulation:
             return
         now = leadership.clock.at(self.world.local(leader))
         store, rng = leader.manager.store, self._rng.child("twins")
-        self._violated(*check_rebuilt_reconcilers(store, now, leadership.reconcilers, rng))
+        self._report(check_rebuilt_reconcilers(store, now, leadership.reconcilers, rng))
 
     # -- faults -----------------------------------------------------------------------------
 
@@ -564,11 +564,11 @@ class Simulation:
         """Check the whole of the leader's store, at intervals."""
         leader = self.world.leader()
         if leader is not None and leader.machine is not None:
-            self._violated(*check_view(leader.machine.store))
+            self._report(check_view(leader.machine.store))
             self._store_checks += 1
             if self._store_checks % REBUILD_CHECK_EVERY == 0:
                 self._check_rebuilt_reconcilers(leader)
-        self._violated(*self.workload.wrong())
+        self._report(self.workload.wrong())
         if not self._are_faults_off:
             self.world.at(STORE_CHECK_S * self.world.pace, self._check_store)
 
@@ -602,10 +602,8 @@ class Simulation:
                 self._violated(Violation("turns", f"{host.name}: {effect.fields['error']}"))
         elif type(effect) is TrafficChanged or type(effect) is NetworksChanged:
             self._rules.learn(host, effect)
-        if kind in self._checkers:
-            for checker in self._checkers[kind]:
-                for violation in checker.observe(now, host, effect):
-                    self._violated(violation)
+        for checker in self._checkers.get(kind, ()):
+            self._report(checker.observe(now, host, effect))
 
     def _text_of(self, commit: Commit) -> str:
         """Return a commit's text for the trace; cached, as all managers publish the commit."""
@@ -623,8 +621,11 @@ class Simulation:
         if self._trace is not None:
             self._trace.append(text)
 
-    def _violated(self, *violations: Violation) -> None:
+    def _report(self, violations: Iterable[Violation]) -> None:
         for violation in violations:
-            if len(self.violations) < VIOLATIONS_MAX and violation not in self.violations:
-                self.violations.append(violation)
-                self._trace_event(f"VIOLATION {violation}")
+            self._violated(violation)
+
+    def _violated(self, violation: Violation) -> None:
+        if len(self.violations) < VIOLATIONS_MAX and violation not in self.violations:
+            self.violations.append(violation)
+            self._trace_event(f"VIOLATION {violation}")

@@ -25,6 +25,7 @@ from pyswarm._core.node.manager import LEFT_OUT, RECOVERING
 from pyswarm._core.node.membership import RECOVERY_MARGIN_S
 from pyswarm._core.node.messages import RaftPacket
 from pyswarm._core.node.objects import find_object
+from pyswarm._core.node.rights import role_for
 from pyswarm._core.node.timekeeping import TOLERANCE_S
 from pyswarm._core.node.voters import REPLACE_AFTER_S
 from pyswarm._core.replicas.supervisor import WATCH_EVERY_S
@@ -34,11 +35,11 @@ from pyswarm._core.sim.replica_backup import ReplicaBackup
 from pyswarm._core.sim.replica_set import is_ready
 from pyswarm._core.sim.steps import Steps, pause, run_steps, until
 from pyswarm._core.sim.workloads.replicas import POLL_S, ReplicaWorkload
-from pyswarm._core.sim.workloads.roles import demote_and_promote
+from pyswarm._core.sim.workloads.services import node_update
 from pyswarm._core.sim.world import SimulatedHost, World
 from pyswarm._core.store import Store
 from pyswarm.errors import SwarmError
-from pyswarm.model import Extension, ExtensionSpec, Swarm
+from pyswarm.model import Extension, ExtensionSpec, Role, Swarm
 from pyswarm.model.requests import CreateObject
 from pyswarm.raft.disaster import succeeds
 from pyswarm.raft.message import VoteReply, VoteRequest
@@ -53,6 +54,8 @@ SILENCE_MAX_S = 15.0  # how long two swarms that can reach each other may serve 
 RECOVER_AGAIN_S = 8.0  # how long an operator waits before repeating `cluster.recover()`
 DAMAGE_FOUND_S = 45.0  # long enough for the next comparison, and for joining again
 BACKED_UP_WITHIN_S = 3.0  # how long the platform waits for the leader to own the backup
+ROLE_AGAIN_S = 0.5  # how long an operator waits before repeating a change of a role
+DOWN_MAX_S = 2.0  # the longest outage of a host that crashes between a demotion and a promotion
 FULL_DISK_S = REPLACE_AFTER_S + 5.0  # long enough for the voter to be replaced
 
 
@@ -135,8 +138,39 @@ class DisasterWorkload(ReplicaWorkload):
             steps += [self._restore] * 3
         return steps
 
+    # -- changes of roles
+
     def _role_change(self, rng: Rng) -> Steps:
-        return demote_and_promote(self._world, self._voters(), self.restart, rng)
+        """Take the manager role from one of the voters, perhaps the leader, and give it back. Any
+        voter may crash in between, and so miss the promotion."""
+        world, voters = self._world, self._voters()
+        node_id = rng.choice(voters).node_id
+        yield from self._request_role(node_id, Role.WORKER)
+        yield from pause(world, rng.choice((0.0, 0.0, 1.0)))
+        if rng.chance(0.7):
+            victim = rng.choice(voters)
+            world.crash(victim)
+
+            def restart() -> None:
+                if victim.can_start:
+                    self.restart(victim)
+
+            world.later(victim, rng.uniform(0.0, DOWN_MAX_S), restart)
+        yield from self._request_role(node_id, Role.MANAGER)
+        world.noted("role changes", node_id)
+
+    def _request_role(self, node_id: str, role: Role) -> Steps:
+        """Request a role until the leader would issue certificates for it, or the node is gone. A
+        replica that has missed its demotion may replace its node, since it cannot drop its log."""
+        world = self._world
+        while any(host.node_id == node_id for host in world.hosts.values()):
+            leader = world.leader()
+            if leader is not None and leader.machine is not None:
+                node = leader.machine.store.node(node_id)
+                if node is None or role_for(node) is role:
+                    return
+                world.request(leader, node_update(node, desired_role=role), lambda *_: None)
+            yield from pause(world, ROLE_AGAIN_S)
 
     # -- old disks
 

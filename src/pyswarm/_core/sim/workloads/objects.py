@@ -33,7 +33,6 @@ class ObjectWorkload(Workload):
     def __init__(self, world: World, rng: Rng, *, every_s: float = 0.2) -> None:
         super().__init__(world, rng, every_s=every_s)
         self._watch_rng = rng.child("watcher")
-        self.changes: int = 0  # the number of changes that the watcher has received
         self._start_watcher()
 
     def _start_watcher(self) -> None:
@@ -118,7 +117,6 @@ class ObjectWorkload(Workload):
                 if update[0] == "at":
                     self._bookmark, has_gap = update[1], False
                 for action, account in self._mirror.apply(update):
-                    self.changes += 1
                     yield from self._receive(action, account, has_gap)
         self._read_version = store.version
         if _states(self._received.values()) != _states(objects_of(store, KIND)):
