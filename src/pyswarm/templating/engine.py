@@ -16,10 +16,9 @@ from typing import TYPE_CHECKING, NoReturn
 import attrs
 
 from pyswarm.errors import TemplateError, TemplateFailure
-from pyswarm.templating.errors import line_and_column
 from pyswarm.templating.formats import OUTPUT_MAX
 from pyswarm.templating.functions import BUILTINS, LAZY, MANY, text_of
-from pyswarm.templating.lexer import Lexer
+from pyswarm.templating.lexer import Lexer, line_and_column
 from pyswarm.templating.values import field_of, show
 
 if TYPE_CHECKING:
@@ -193,11 +192,9 @@ class _Run:
         match value:
             case None:
                 return
-            case str() | int() | float():
-                self.fail(site, f"range can't iterate over {show(value)}")
             case Mapping():
                 rounds: Iterator[tuple[object, object]] = ((k, value[k]) for k in sorted(value))
-            case Sequence():
+            case Sequence() if not isinstance(value, str):
                 rounds = iter(enumerate(value))
             case _:
                 self.fail(site, f"range can't iterate over {show(value)}")

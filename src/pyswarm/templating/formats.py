@@ -12,8 +12,7 @@ from collections.abc import Callable, Sequence
 
 from pyswarm.errors import TemplateFailure
 from pyswarm.model.strings import go_quote
-from pyswarm.templating.lexer import unicode_name
-from pyswarm.templating.values import show_nested, type_of
+from pyswarm.templating.values import is_int, octets, show_nested, type_of
 
 WIDTH_MAX = 10_000  # Go allows a million; host names and variables need far less
 OUTPUT_MAX = 1 << 20
@@ -37,9 +36,7 @@ def sprintf(form: str, values: Sequence[object]) -> str:
             raise TemplateFailure("too much output")
     parts.append(form[end:])
     if used_count < len(values):
-        extra = ", ".join(
-            "<nil>" if v is None else f"{type_of(v)}={show_nested(v)}" for v in values[used_count:]
-        )
+        extra = ", ".join(map(_with_type, values[used_count:]))
         parts.append(f"%!(EXTRA {extra})")
     return "".join(parts)
 
@@ -61,7 +58,7 @@ def _format_directive(
         if text == "*":
             given = values[used_count] if used_count < len(values) else None
             used_count += 1
-            number = given if isinstance(given, int) and not isinstance(given, bool) else None
+            number = given if is_int(given) else None
             problem += "" if number is not None else f"%!(BAD{bad})"
         elif text:
             number = int(text) if len(text) < 8 else WIDTH_MAX + 1
@@ -74,9 +71,8 @@ def _format_directive(
         return f"{problem}%!{verb}(MISSING)", max(used_count, len(values))
     if numbers[0] is not None and numbers[0] < 0:
         flags, numbers[0] = flags + "-", -numbers[0]
-    return problem + _formatted(
-        verb, flags, numbers[0], numbers[1], values[used_count]
-    ), used_count + 1
+    text = _formatted(verb, flags, numbers[0], numbers[1], values[used_count])
+    return problem + text, used_count + 1
 
 
 def _formatted(
@@ -85,8 +81,7 @@ def _formatted(
     make = _VERBS.get(verb)
     text = make(value, flags, precision) if make else None
     if text is None:
-        shown = "<nil>" if value is None else f"{type_of(value)}={show_nested(value)}"
-        return f"%!{verb}({shown})"
+        return f"%!{verb}({_with_type(value)})"
     missing = (width or 0) - len(text)
     if missing <= 0:
         return text
@@ -98,21 +93,19 @@ def _formatted(
     return ("0" if "0" in flags and verb in "sq" else " ") * missing + text
 
 
+def _with_type(value: object) -> str:
+    return "<nil>" if value is None else f"{type_of(value)}={show_nested(value)}"
+
+
 def _signed(text: str, flags: str) -> str:
     if text.startswith("-"):
         return text
     return ("+" if "+" in flags else " " if " " in flags else "") + text
 
 
-def _is_int(value: object) -> bool:
-    return isinstance(value, int) and not isinstance(value, bool)
-
-
 def _value(value: object, flags: str, precision: int | None) -> str | None:
-    if isinstance(value, str) and "#" in flags:
-        return go_quote(value)
     if isinstance(value, str):
-        return value if precision is None else value[:precision]
+        return go_quote(value) if "#" in flags else value[:precision]
     if isinstance(value, (int, float)) and not isinstance(value, bool):
         return _signed(show_nested(value), flags)
     return show_nested(value)
@@ -121,40 +114,34 @@ def _value(value: object, flags: str, precision: int | None) -> str | None:
 def _string(value: object, flags: str, precision: int | None) -> str | None:
     if value is None or isinstance(value, (bool, int, float)):
         return None
-    text = show_nested(value)
-    return text if precision is None else text[:precision]
+    return show_nested(value)[:precision]
 
 
 def _quoted(value: object, flags: str, precision: int | None) -> str | None:
-    if _is_int(value):
-        return _character(value, flags, precision, quoted=True)
+    if (character := _character(value, flags, precision)) is not None:
+        return f"'{go_quote(character)[1:-1]}'"
     text = _string(value, flags, precision)
     return None if text is None else go_quote(text)
 
 
-def _character(
-    value: object, flags: str, precision: int | None, quoted: bool = False
-) -> str | None:
-    if not _is_int(value):
+def _character(value: object, flags: str, precision: int | None) -> str | None:
+    if not is_int(value):
         return None
-    assert isinstance(value, int)
-    character = chr(value) if 0 <= value < 0xD800 or 0xE000 <= value < 0x110000 else "\ufffd"
-    return f"'{go_quote(character)[1:-1]}'" if quoted else character
+    return chr(value) if 0 <= value < 0xD800 or 0xE000 <= value < 0x110000 else "\ufffd"
 
 
 def _unicode(value: object, flags: str, precision: int | None) -> str | None:
-    if not isinstance(value, int) or isinstance(value, bool) or value < 0:
+    if not is_int(value) or value < 0:
         return None
-    return unicode_name(chr(value)).partition(" ")[0] if value < 0x110000 else f"U+{value:X}"
+    return f"U+{value:04X}"
 
 
 def _integer_formatter(form: str, prefix: str) -> Callable[[object, str, int | None], str | None]:
     def make(value: object, flags: str, precision: int | None) -> str | None:
-        if isinstance(value, str) and form in "xX":
-            return value.encode("utf-8", "surrogateescape").hex()
-        if not _is_int(value):
+        if isinstance(value, str) and form == "x":
+            return octets(value).hex()
+        if not is_int(value):
             return None
-        assert isinstance(value, int)
         digits = format(abs(value), form).rjust(precision or 0, "0")
         return _signed(
             ("-" if value < 0 else "") + (prefix if "#" in flags else "") + digits, flags

@@ -12,7 +12,7 @@ from urllib.parse import quote_plus
 
 from pyswarm.errors import TemplateFailure
 from pyswarm.templating.formats import sprintf
-from pyswarm.templating.values import is_true, show_nested, type_of
+from pyswarm.templating.values import is_int, octets, show_nested, text_from, type_of
 
 Function = Callable[..., object]
 
@@ -26,20 +26,10 @@ def text_of(value: object) -> str:
 
 
 def number_of(value: object) -> int:
-    if isinstance(value, bool) or not isinstance(value, int):
-        if value is None:
-            raise TemplateFailure("cannot index slice/array with nil")
-        raise TemplateFailure(f"cannot index slice/array with type {type_of(value)}")
-    return value
-
-
-def octets(value: str) -> bytes:
-    """Encode a string, since Go counts and indexes bytes."""
-    return value.encode("utf-8", "surrogateescape")
-
-
-def text_from(data: bytes) -> str:
-    return data.decode("utf-8", "surrogateescape")
+    if is_int(value):
+        return value
+    what = "nil" if value is None else f"type {type_of(value)}"
+    raise TemplateFailure(f"cannot index slice/array with {what}")
 
 
 def length(value: object) -> int:
@@ -81,15 +71,16 @@ def slice_value(value: object, *bounds: object) -> object:
         raise TemplateFailure("slice of untyped nil")
     if not isinstance(value, (str, Sequence)):
         raise TemplateFailure(f"can't slice item of type {type_of(value)}")
-    if len(bounds) > 3 - isinstance(value, str):
-        what = "cannot 3-index slice a string" if isinstance(value, str) else "too many slice"
-        raise TemplateFailure(what if isinstance(value, str) else f"{what} indexes: {len(bounds)}")
+    if isinstance(value, str) and len(bounds) > 2:
+        raise TemplateFailure("cannot 3-index slice a string")
+    if len(bounds) > 3:
+        raise TemplateFailure(f"too many slice indexes: {len(bounds)}")
     row: Sequence[object] = octets(value) if isinstance(value, str) else value
     numbers = [number_of(bound) for bound in bounds]
     for number in numbers:
         if not 0 <= number <= len(row):
             raise TemplateFailure(f"index out of range: {number}")
-    start, end = (*numbers, *(0, len(row))[len(numbers) :])[:2] if len(numbers) < 2 else numbers[:2]
+    start, end = (*numbers, *(0, len(row))[len(numbers) :])[:2]
     if start > end:
         raise TemplateFailure(f"invalid slice index: {start} > {end}")
     part = row[start:end]
@@ -161,7 +152,7 @@ def escaper(table: dict[str, str]) -> Function:
 
 
 BUILTINS: Mapping[str, tuple[Function, int, int]] = {
-    "not": (lambda value: not is_true(value), 1, 1),
+    "not": (lambda value: not value, 1, 1),
     "len": (length, 1, 1),
     "index": (index, 1, MANY),
     "slice": (slice_value, 1, MANY),

@@ -16,18 +16,20 @@ import attrs
 
 from pyswarm.errors import TemplateError
 from pyswarm.model.strings import go_quote
-from pyswarm.templating.errors import line_and_column
+from pyswarm.templating.values import octets
 
 SPACES = " \t\r\n"
 KEYWORDS = ("if", "else", "end", "with", "range", "break", "continue")
 UNSUPPORTED = ("define", "template", "block")
 CONSTANTS = {"nil": "nil", "true": "bool", "false": "bool"}
 
+_CLOSE = re.compile(r"\}\}|[ \t\r\n]-\}\}[ \t\r\n]*")
 _NUMBER = re.compile(r"[+-]?\.?\d(?:[eEpP][+-]|[\w.])*", re.ASCII)
 _WORD = re.compile(r"\w+")
 _STRING = re.compile(r'"(?:[^"\\\n]|\\.)*"')
+_RAW = re.compile(r"`[^`]*`")
 _CHARACTER = re.compile(r"'(?:[^'\\\n]|\\.)*'")
-_SIMPLE = {"(": "(", ")": ")", "|": "|", "=": "=", ",": ","}
+_PUNCTUATION = "()|=,"
 _AFTER_WORD = SPACES + ".,|:)("
 
 
@@ -43,8 +45,7 @@ class Token:
             return "EOF"
         if self.kind == "keyword":
             return f"<{self.text}>"
-        shown = self.text if len(self.text) <= 10 else self.text[:10]
-        return go_quote(shown) + ("..." if len(self.text) > 10 else "")
+        return go_quote(self.text[:10]) + ("..." if len(self.text) > 10 else "")
 
 
 class Lexer:
@@ -80,16 +81,8 @@ class Lexer:
 
     def _close(self, position: int) -> int:
         """Return the position after the end of an action, if it ends here; otherwise -1."""
-        if self.text.startswith("}}", position):
-            return position + 2
-        if self.text[position : position + 1] in tuple(SPACES) and self.text.startswith(
-            "-}}", position + 1
-        ):
-            position += 4
-            while position < len(self.text) and self.text[position] in SPACES:
-                position += 1
-            return position
-        return -1
+        match = _CLOSE.match(self.text, position)
+        return match.end() if match else -1
 
     def _comment(self, start: int) -> int:
         end = self.text.find("*/", start + 2)
@@ -140,30 +133,23 @@ class Lexer:
                 "character", _CHARACTER, position, "unterminated character constant"
             )
         if character == "`":
-            end = text.find("`", position + 1)
-            if end < 0:
-                raise self.error("unterminated raw quoted string", position)
-            return Token("raw", text[position : end + 1], position)
+            return self._matched("raw", _RAW, position, "unterminated raw quoted string")
         if character == ":":
             if following != "=":
                 raise self.error("expected :=", position)
             return Token(":=", ":=", position)
-        if character in _SIMPLE:
+        if character in _PUNCTUATION:
             self._parens += (character == "(") - (character == ")")
             if self._parens < 0:
                 raise self.error("unexpected right paren", position)
-            return Token(_SIMPLE[character], character, position)
+            return Token(character, character, position)
         raise self.error(f"unrecognized character in action: {unicode_name(character)}", position)
 
     def _dotted(self, position: int) -> Token:
         if self.text[position + 1 : position + 2].isdigit():
             return self._number(position)
-        match = _WORD.match(self.text, position + 1)
-        if match is None:
-            self._must_end(position + 1)
-            return Token("dot", ".", position)
-        self._must_end(match.end())
-        return Token("field", self.text[position : match.end()], position)
+        token = self._word("field", position, position + 1)
+        return Token("dot", ".", position) if token.text == "." else token
 
     def _word(self, kind: str, position: int, start: int) -> Token:
         match = _WORD.match(self.text, start)
@@ -194,6 +180,14 @@ class Lexer:
         if match is None:
             raise self.error(problem, position)
         return Token(kind, match.group(), position)
+
+
+def line_and_column(text: str, position: int) -> tuple[int, int]:
+    """Convert a position in ``text`` to its line (from 1) and the bytes before it in that line."""
+    before = text[:position]
+    start = before.rfind("\n") + 1
+    column = len(octets(before[start:]))
+    return before.count("\n") + 1, column
 
 
 def unicode_name(character: str) -> str:

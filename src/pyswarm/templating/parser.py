@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection
+from math import isfinite
 
 from pyswarm.errors import TemplateError
 from pyswarm.model.strings import go_quote
@@ -207,9 +208,7 @@ class Parser:
         start = self._peek_word()
         args: list[syntax.Term] = []
         while True:
-            token = self._next_word()
-            self._pushed_back.append(token)
-            if token.kind == "dot":
+            if self._peek_word().kind == "dot":
                 operand: syntax.Term | None = syntax.Dot(self._next().position)
             else:
                 operand = self._operand()
@@ -291,7 +290,6 @@ class Parser:
 _TERMS: dict[str, Callable[[Parser, Token], syntax.Term]] = {
     "identifier": Parser._function,
     "variable": Parser._variable,
-    "dot": lambda _, token: syntax.Dot(token.position),
     "field": lambda _, token: syntax.Field((token.text[1:],), token.position),
     "nil": lambda _, token: syntax.Literal(None, "nil", token.position),
     "bool": lambda _, token: syntax.Literal(token.text == "true", token.text, token.position),
@@ -318,7 +316,7 @@ def number(text: str) -> int | float | None:
         real = float(text)
     except ValueError:
         return None
-    return real if abs(real) != float("inf") and real == real else None
+    return real if isfinite(real) else None
 
 
 _ESCAPE = re.compile(

@@ -23,7 +23,7 @@ from pyswarm.model.labels import Labels
 from pyswarm.model.objects import NodeDescription
 from pyswarm.model.strings import go_quote
 from pyswarm.templating.engine import Lookup, check, expand
-from pyswarm.templating.values import Struct
+from pyswarm.templating.values import Struct, octets, text_from
 
 DRIVER = "golang"
 """The name of the only template driver."""
@@ -78,8 +78,7 @@ def expand_task(task: Task, description: NodeDescription) -> Task:
     filled = expand_container(container, task_context(task, description))
     if filled is container:
         return task
-    done: Task = replace(task, spec=attrs.evolve(task.spec, container=filled))
-    return done
+    return replace(task, spec=attrs.evolve(task.spec, container=filled))
 
 
 def check_container(container: ContainerSpec) -> ContainerSpec:
@@ -179,7 +178,7 @@ def check_payload(data: bytes, driver: str) -> None:
     instead.
     """
     if driver == DRIVER:
-        check(_text(data), functions=PAYLOAD_FUNCTIONS)
+        check(text_from(data), functions=PAYLOAD_FUNCTIONS)
 
 
 def expand_payload(
@@ -205,7 +204,7 @@ def expand_payload(
         def find(target: str) -> str:
             if target not in known:
                 raise TemplateFailure(f"{kind} target {target} not found")
-            return _text(known[target])
+            return text_from(known[target])
 
         return find
 
@@ -214,9 +213,4 @@ def expand_payload(
         "config": payload("config", configs),
         "env": lambda name: env.get(name, ""),
     }
-    text = expand(_text(data), values, functions=functions)
-    return text.encode("utf-8", "surrogateescape")
-
-
-def _text(data: bytes) -> str:
-    return data.decode("utf-8", "surrogateescape")
+    return octets(expand(text_from(data), values, functions=functions))

@@ -9,14 +9,13 @@ sandbox. A *site* is a numbered position in the template that an error message m
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+from jinja2 import nodes
 
 from pyswarm.templating import syntax
 from pyswarm.templating.functions import LAZY
 from pyswarm.templating.lexer import Lexer
-
-if TYPE_CHECKING:
-    from jinja2 import nodes
 
 DEPTH_MAX = 50
 """The maximum nesting of calls. Python allows 200 nested parentheses, and a call takes up to
@@ -28,16 +27,13 @@ class Translator:
     number."""
 
     def __init__(self, lexer: Lexer) -> None:
-        from jinja2 import nodes
-
-        self._nodes: Any = nodes
         self._lexer = lexer
         self.sites: list[tuple[int, str]] = []
         self._dots: list[int] = []
         self._next_dot = -1  # `with` and `range` store `.` in cells with negative numbers
 
     def template(self, tree: Sequence[syntax.Node]) -> nodes.Template:
-        made: nodes.Template = self._nodes.Template(self._list(tree))
+        made = nodes.Template(self._list(tree))
         made.set_lineno(1)
         return made
 
@@ -49,13 +45,13 @@ class Translator:
     def _node(self, node: syntax.Node) -> Any:
         match node:
             case syntax.Text(text):
-                return self._nodes.Output([self._nodes.TemplateData(text)])
+                return nodes.Output([nodes.TemplateData(text)])
             case syntax.Action(pipeline):
                 quiet = pipeline.declares or pipeline.assigns
                 shown = self._call("hide" if quiet else "show", self._pipeline(pipeline, 1))
-                return self._nodes.Output([shown])
+                return nodes.Output([shown])
             case syntax.Jump(keyword):
-                return self._nodes.Break() if keyword == "break" else self._nodes.Continue()
+                return nodes.Break() if keyword == "break" else nodes.Continue()
             case syntax.Block():
                 return self._block(node)
 
@@ -66,17 +62,17 @@ class Translator:
         if block.keyword == "if":
             return self._branches(block, test)
         dot = self._new_dot()
-        test = self._call("put", self._const(dot), test)
+        test = self._call("put", nodes.Const(dot), test)
         body = self._inside(dot, block.body)
-        return self._nodes.If(test, body, [], self._list(block.otherwise))
+        return nodes.If(test, body, [], self._list(block.otherwise))
 
     def _branches(self, block: syntax.Block, test: Any) -> Any:
         """Translate ``else if`` to jinja2's ``elif``, which is not nested."""
-        statement = self._nodes.If(test, self._list(block.body), [], [])
+        statement = nodes.If(test, self._list(block.body), [], [])
         rest = block.otherwise
         while len(rest) == 1 and isinstance(rest[0], syntax.Block) and rest[0].keyword == "if":
             test = self._pipeline(rest[0].pipeline, 1)
-            statement.elif_.append(self._nodes.If(test, self._list(rest[0].body), [], []))
+            statement.elif_.append(nodes.If(test, self._list(rest[0].body), [], []))
             rest = rest[0].otherwise
         statement.else_ = self._list(rest)
         return statement
@@ -84,17 +80,17 @@ class Translator:
     def _range(self, block: syntax.Block) -> Any:
         pipeline = block.pipeline
         stored = self._new_dot()
-        value = self._call("put", self._const(stored), self._commands(pipeline, 1))
+        value = self._call("put", nodes.Const(stored), self._commands(pipeline, 1))
         cells = pipeline.declares or pipeline.assigns
         dot = self._new_dot()
         site = self._site(pipeline.position, str(pipeline))
-        each = self._call("each", site, value, self._const(dot), *map(self._const, cells))
+        each = self._call("each", site, value, nodes.Const(dot), *map(nodes.Const, cells))
         body = self._inside(dot, block.body)
-        target = self._nodes.Name("round", "store")
+        target = nodes.Name("round", "store")
         # jinja2 also runs a loop's `else` if every iteration ended in `break` or `continue`.
-        is_empty = self._nodes.Not(self._call("cell", self._const(stored)))
-        otherwise = self._nodes.If(is_empty, self._list(block.otherwise), [], [])
-        return self._nodes.For(target, each, body, [otherwise], None, False)
+        is_empty = nodes.Not(self._call("cell", nodes.Const(stored)))
+        otherwise = nodes.If(is_empty, self._list(block.otherwise), [], [])
+        return nodes.For(target, each, body, [otherwise], None, False)
 
     def _new_dot(self) -> int:
         self._next_dot -= 1
@@ -108,23 +104,20 @@ class Translator:
 
     # -- expressions
 
-    def _const(self, value: object) -> Any:
-        return self._nodes.Const(value)
-
     def _call(self, name: str, *args: Any) -> Any:
-        return self._nodes.Call(self._nodes.Name(name, "load"), list(args), [], None, None)
+        return nodes.Call(nodes.Name(name, "load"), list(args), [], None, None)
 
     def _site(self, position: int, text: str) -> Any:
         self.sites.append((position, text))
-        return self._const(len(self.sites) - 1)
+        return nodes.Const(len(self.sites) - 1)
 
     def _fail(self, position: int, text: str, message: str) -> Any:
-        return self._call("fail", self._site(position, text), self._const(message))
+        return self._call("fail", self._site(position, text), nodes.Const(message))
 
     def _pipeline(self, pipeline: syntax.Pipeline, depth: int) -> Any:
         value = self._commands(pipeline, depth)
         for cell in pipeline.declares or pipeline.assigns:
-            value = self._call("put", self._const(cell), value)
+            value = self._call("put", nodes.Const(cell), value)
         return value
 
     def _commands(self, pipeline: syntax.Pipeline, depth: int) -> Any:
@@ -156,7 +149,7 @@ class Translator:
             if not args:
                 what = f"wrong number of args for {function.name}: want at least 1 got 0"
                 return self._fail(function.position, function.name, what)
-            return self._lazy(self._nodes.And if function.name == "and" else self._nodes.Or, args)
+            return self._lazy(nodes.And if function.name == "and" else nodes.Or, args)
         name = self._site(function.position, function.name)
         command_site = self._site(command.position, str(command))
         return self._call("call", name, command_site, *args)
@@ -172,13 +165,13 @@ class Translator:
     def _term(self, term: syntax.Term, depth: int) -> Any:
         match term:
             case syntax.Literal(value):
-                return self._const(value)
+                return nodes.Const(value)
             case syntax.Dot():
                 return self._dot()
             case syntax.Field(names):
                 return self._fields(self._dot(), names, term)
             case syntax.Variable(_, cell, names):
-                return self._fields(self._call("cell", self._const(cell)), names, term)
+                return self._fields(self._call("cell", nodes.Const(cell)), names, term)
             case syntax.Chain(inner, names):
                 return self._fields(self._pipeline(inner, depth + 1), names, term)
             case syntax.Pipeline():
@@ -187,10 +180,10 @@ class Translator:
                 return self._function(term, syntax.Command((term,), term.position), [])
 
     def _dot(self) -> Any:
-        return self._call("cell", self._const(self._dots[-1] if self._dots else 0))
+        return self._call("cell", nodes.Const(self._dots[-1] if self._dots else 0))
 
     def _fields(self, value: Any, names: Sequence[str], term: syntax.Term) -> Any:
         if not names:
             return value
         site = self._site(term.position, str(term))
-        return self._call("field", site, value, *map(self._const, names))
+        return self._call("field", site, value, *map(nodes.Const, names))

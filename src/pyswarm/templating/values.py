@@ -8,6 +8,7 @@ here by name.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from typing import TypeGuard
 
 from pyswarm.errors import TemplateFailure
 from pyswarm.model.strings import go_quote, show_float
@@ -65,10 +66,17 @@ def field_of(value: object, name: str) -> object:
     raise TemplateFailure(f"can't evaluate field {name} in type {type_of(value)}")
 
 
-def is_true(value: object) -> bool:
-    """Return whether a value is true for ``if``: empty values, zero and nil are false, and structs
-    are always true."""
-    return bool(value)
+def is_int(value: object) -> TypeGuard[int]:
+    return isinstance(value, int) and not isinstance(value, bool)
+
+
+def octets(value: str) -> bytes:
+    """Encode a string, since Go counts and indexes bytes."""
+    return value.encode("utf-8", "surrogateescape")
+
+
+def text_from(data: bytes) -> str:
+    return data.decode("utf-8", "surrogateescape")
 
 
 def show(value: object) -> str:
