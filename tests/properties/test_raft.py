@@ -23,7 +23,7 @@ from pyswarm.raft import (
 )
 from pyswarm.raft.log import RaftLog
 from pyswarm.testing.raft.checkers import Checkers
-from pyswarm.testing.raft.cluster import LocalRaft
+from support.local_raft import LocalRaft
 
 MEMBERS_MAX = 6
 

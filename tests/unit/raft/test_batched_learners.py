@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pyswarm.raft.message import AppendEntries, Message
-from pyswarm.testing.raft.cluster import LocalRaft
+from support.local_raft import LocalRaft
 
 LEARNER = 4
 

@@ -30,7 +30,8 @@ from pyswarm.raft.message import (
     VoteRequest,
 )
 from pyswarm.raft.starts import RENEW_TICKS
-from pyswarm.testing.raft.cluster import EPOCH, LocalRaft
+from pyswarm.testing.raft.cluster import EPOCH
+from support.local_raft import LocalRaft
 
 
 def group(**settings: Any) -> LocalRaft:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from pyswarm.raft.message import AppendEntries, AppendReply, LeaderSynced, ReadReply, ReadRequest
-from pyswarm.testing.raft.cluster import LocalRaft
+from support.local_raft import LocalRaft
 
 
 def write_for(cluster: LocalRaft, follower: int, command: bytes = b"x") -> None:

@@ -12,7 +12,8 @@ from pyswarm.raft.dispatch import HANDLERS
 from pyswarm.raft.message import Heartbeat, TimeoutNow, VoteReply, VoteRequest
 from pyswarm.raft.role import NEXT_ROLES
 from pyswarm.raft.wire import CODES
-from pyswarm.testing.raft.cluster import EPOCH, LocalRaft
+from pyswarm.testing.raft.cluster import EPOCH
+from support.local_raft import LocalRaft
 
 
 def test_every_role_has_an_answer_to_every_message() -> None:

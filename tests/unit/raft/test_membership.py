@@ -18,7 +18,8 @@ from pyswarm.raft import (
 )
 from pyswarm.raft.configuration import apply_change, decode_configuration, encode_configuration
 from pyswarm.raft.message import Removed, VoteReply, VoteRequest
-from pyswarm.testing.raft.cluster import EPOCH, LocalRaft
+from pyswarm.testing.raft.cluster import EPOCH
+from support.local_raft import LocalRaft
 
 
 def join(cluster: LocalRaft, leader: int, *, promote: bool = True) -> int:

@@ -7,7 +7,8 @@ import pytest
 from pyswarm.errors import FailedPrecondition, NotFound, ResourceExhausted, Unavailable
 from pyswarm.raft import Role
 from pyswarm.raft.message import Heartbeat, ReadReply, ReadRequest, TimeoutNow, VoteRequest
-from pyswarm.testing.raft.cluster import EPOCH, LocalRaft
+from pyswarm.testing.raft.cluster import EPOCH
+from support.local_raft import LocalRaft
 
 
 def answered(cluster: LocalRaft, id: int) -> list[object]:

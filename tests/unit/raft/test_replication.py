@@ -11,7 +11,8 @@ from pyswarm.raft.config import ENTRY_BYTES_MAX
 from pyswarm.raft.configuration import encode_configuration
 from pyswarm.raft.message import AppendEntries, AppendReply, Heartbeat, HeartbeatReply
 from pyswarm.raft.storedlog import StoredLog
-from pyswarm.testing.raft.cluster import EPOCH, LocalRaft
+from pyswarm.testing.raft.cluster import EPOCH
+from support.local_raft import LocalRaft
 
 
 def log_of(replica: Replica) -> list[int]:

@@ -21,7 +21,7 @@ from pyswarm.raft.message import (
     InstallSnapshot,
     SnapshotReply,
 )
-from pyswarm.testing.raft.cluster import LocalRaft
+from support.local_raft import LocalRaft
 
 
 def lagging_cluster(commands: int = 20, keep: int = 0, **settings: int) -> LocalRaft:

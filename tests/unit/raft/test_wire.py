@@ -41,7 +41,8 @@ from pyswarm.raft.message import (
     VoteRequest,
 )
 from pyswarm.raft.wire import CODES, MESSAGE_BYTES_MAX
-from pyswarm.testing.raft.cluster import EPOCH, LocalRaft
+from pyswarm.testing.raft.cluster import EPOCH
+from support.local_raft import LocalRaft
 
 CONFIGURATION = Configuration((Member(1, True, b"a"), Member(2, False)), 5, 9)
 ENTRIES = (

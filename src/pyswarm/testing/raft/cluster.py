@@ -2,12 +2,11 @@
 
 Nothing happens by itself. Messages wait in ``messages`` until they are delivered or dropped, a
 Ready waits for its disk until :meth:`LocalRaft.sync`, and time passes with :meth:`LocalRaft.tick`.
-:meth:`LocalRaft.stabilize` syncs and delivers until no member has anything to do.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 
 from pyswarm._base.env import Rng
 from pyswarm.raft import (
@@ -22,14 +21,11 @@ from pyswarm.raft import (
     RaftConfig,
     Ready,
     Replica,
-    Role,
     split_chunks,
 )
-from pyswarm.raft.message import TimeoutNow
 from pyswarm.raft.storedlog import StoredLog
 
 EPOCH = 1
-ROUNDS_MAX = 200  # members that are still busy after this many rounds will never stabilize
 
 
 class LocalMember:
@@ -86,11 +82,6 @@ class LocalRaft:
     def up(self) -> list[MemberID]:
         """The members that run."""
         return [id for id, node in self.nodes.items() if node.replica is not None]
-
-    @property
-    def leaders(self) -> list[MemberID]:
-        """The members that consider themselves the leader."""
-        return [id for id in self.up if self[id].role is Role.LEADER]
 
     # -- hosts
 
@@ -157,14 +148,6 @@ class LocalRaft:
             self[id].advance(ready)
         return len(safe)
 
-    def settle(self, id: MemberID) -> int:
-        """Take and store the Readys of one member until there are none; return their number."""
-        count = 0
-        while self.process_ready(id) is not None:
-            count += 1
-            self.sync(id)
-        return count + self.sync(id)
-
     def deliver(
         self, *ids: MemberID, choose: Callable[[Message], bool] = lambda message: True
     ) -> list[Message]:
@@ -189,26 +172,16 @@ class LocalRaft:
         self.messages = rest
         return lost
 
-    def stabilize(self, *ids: MemberID) -> None:
-        """Let ``ids`` (default: all) run until they have nothing more to do."""
-        for _ in range(ROUNDS_MAX):
-            busy = sum(self.settle(id) for id in self.up if not ids or id in ids)
-            if not self.deliver(*(ids or self.nodes)) and not busy:
-                self.messages = [m for m in self.messages if m.to in self.nodes]
-                return
-        raise AssertionError("the members did not stabilize")
-
     def tick(self, id: MemberID, count: int = 1) -> None:
         """Let time pass for one member."""
         for _ in range(count):
             self[id].tick()
 
-    def tick_all(self, count: int = 1, ids: Iterable[MemberID] = ()) -> None:
-        """Let time pass for all (or ``ids``), and stabilize after each tick."""
-        for _ in range(count):
-            for id in tuple(ids) or self.up:
-                self[id].tick()
-            self.stabilize()
+    def compact(self, id: MemberID, keep: int = 0) -> None:
+        """Take a snapshot of what the member has applied (its commands, in small chunks)."""
+        replica = self[id]
+        chunks = split_chunks(b"\n".join(self.nodes[id].commands) or b"-", 16)
+        replica.compact(replica.snapshot_at(replica.applied_index, chunks), keep)
 
     # -- the network
 
@@ -222,30 +195,3 @@ class LocalRaft:
     def heal(self) -> None:
         """Restore all links."""
         self.cut_links.clear()
-
-    # -- whole scenarios
-
-    def elect(self, id: MemberID) -> Replica:
-        """Make ``id`` the leader, by an election as after a leadership transfer."""
-        replica = self[id]
-        other = next((other for other in self.nodes if other != id), id + 1)
-        if replica.role is not Role.FOLLOWER or len(replica.configuration.voters) == 1:
-            replica.step_down()
-            replica.campaign()
-        else:
-            replica.step(TimeoutNow(id, other, replica.term, replica.epoch))
-        self.stabilize()
-        assert replica.role is Role.LEADER, f"member {id} was not elected"
-        return replica
-
-    def propose(self, id: MemberID, *commands: bytes) -> None:
-        """Propose commands, and stabilize."""
-        for command in commands:
-            self[id].propose(command)
-        self.stabilize()
-
-    def compact(self, id: MemberID, keep: int = 0) -> None:
-        """Take a snapshot of what the member has applied (its commands, in small chunks)."""
-        replica = self[id]
-        chunks = split_chunks(b"\n".join(self.nodes[id].commands) or b"-", 16)
-        replica.compact(replica.snapshot_at(replica.applied_index, chunks), keep)

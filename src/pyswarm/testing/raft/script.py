@@ -63,7 +63,7 @@ from pyswarm.raft import (
     RemoveMember,
     Role,
 )
-from pyswarm.testing.raft.cluster import ROUNDS_MAX, LocalRaft
+from pyswarm.testing.raft.cluster import LocalRaft
 from pyswarm.testing.raft.text import (
     lines_of_log,
     lines_of_ready,
@@ -74,6 +74,7 @@ from pyswarm.testing.raft.text import (
 
 SEPARATOR = "----"
 MEMBERS_MAX = 99
+ROUNDS_MAX = 200  # members that are still busy after this many rounds will never stabilize
 NUMBER_MAX = 10_000  # the most ticks, members or entries, so that the output stays readable
 MESSAGE_NAMES = tuple(sorted(kind.__name__ for kind in Message.__subclasses__()))
 SETTINGS = tuple(field.name for field in attrs.fields(RaftConfig) if field.name != "id")
@@ -142,7 +143,6 @@ class Script:
 
     def __init__(self) -> None:
         self.cluster: LocalRaft = LocalRaft(0)
-        self.cluster.nodes.clear()
         self.roles: dict[MemberID, tuple[Role, int]] = {}
         self.out: list[str] = []
 
@@ -154,9 +154,7 @@ class Script:
         if command is None:
             raise ScriptError(f"unknown command {name!r}")
         words = CommandArguments(rest, self.cluster.nodes)
-        unknown_options = (
-            [] if command.options is None else sorted(set(words.named) - {*command.options})
-        )
+        unknown_options = command.options is not None and words.named.keys() - command.options
         if unknown_options or not command.least <= len(words.plain) <= command.most:
             raise ScriptError(f"usage: {name} {command.text}".rstrip())
         try:
@@ -237,7 +235,7 @@ def propose_conf_change(script: Script, words: CommandArguments) -> None:
 
 def parse_change(words: CommandArguments) -> MembershipChange:
     """Parse ``add [voter]``, ``promote N``, ``demote N`` or ``remove N [force]``."""
-    kind = words.plain[1] if len(words.plain) > 1 else ""
+    kind = words.plain[1]
     if kind == "add":
         return AddMember(voter="voter" in words.plain)
     if kind == "promote":
@@ -425,7 +423,7 @@ def render(text: str, script: Script | None = None) -> str:
     """Return the script with new output in place of the old. Raises ``ScriptError``."""
     script = script or Script()
     out: list[str] = []
-    lines = enumerate(text.splitlines(), 1)
+    lines = enumerate([*text.splitlines(), ""], 1)  # the blank line ends the last block
     pending = False
     for line_number, line in lines:
         if line.strip() == SEPARATOR:
@@ -446,9 +444,6 @@ def render(text: str, script: Script | None = None) -> str:
             script.out = []
             pending = False
         out.append("")
-    if pending:
-        out += [SEPARATOR, *(script.out or ["ok"])]
-        script.out = []
     return "\n".join(out).rstrip() + "\n"
 
 

@@ -23,8 +23,9 @@ that replays its seed.
 from __future__ import annotations
 
 import argparse
-import warnings
+from collections import Counter
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from pyswarm._base.env import Rng
 from pyswarm.errors import SwarmError
@@ -41,7 +42,7 @@ from pyswarm.raft.pipeline import RETRY_SECONDS
 from pyswarm.testing.linearizable import is_linearizable
 from pyswarm.testing.raft.checkers import Violation
 from pyswarm.testing.raft.host import TICK_MS, Faults, RaftHost
-from pyswarm.testing.raft.world import ELECTION_HEARTBEATS, EPOCH as EPOCH, RaftWorld
+from pyswarm.testing.raft.world import ELECTION_HEARTBEATS, RaftWorld
 
 FULL_RETRY_MS = round(1000 * RETRY_SECONDS)  # how often a member with a full disk tries again
 # the time to converge after the faults: enough for several elections and a snapshot
@@ -117,8 +118,7 @@ class Simulation(RaftWorld):
         up = [host for host in self.hosts.values() if host.replica is not None]
         if not up:
             return
-        leader = self.leader_host()
-        host = leader if leader and self.rng.chance(0.4) else self.rng.choice(up)
+        host = self.aim(up, at_leader=0.4)
         self.crash(host)
         self.at(
             50 + self.rng.below(self.rng.choice((400, 3000))),
@@ -136,19 +136,13 @@ class Simulation(RaftWorld):
         """Isolate some new leaders while their first entries are on the way."""
         if self.is_steady or not self.rng.chance(self.faults.short_reigns):
             return
-        incarnation, few_messages_ms = (
-            host.incarnation,
-            round(4000 * self.faults.network.delay_max_s),
-        )
-        self.at(
-            self.rng.below(few_messages_ms),
-            lambda: (
-                self.isolate(host) if host.incarnation == incarnation and not self.calm else None
-            ),
-        )
+        few_messages_ms = round(4000 * self.faults.network.delay_max_s)
+        self.at(self.rng.below(few_messages_ms), partial(self.isolate, host, host.incarnation))
 
-    def isolate(self, host: RaftHost) -> None:
+    def isolate(self, host: RaftHost, incarnation: int) -> None:
         """Isolate a host for long enough that the others elect a leader."""
+        if self.calm or host.incarnation != incarnation:
+            return
         self.network.heal()
         self.network.partition([str(host.id)], [str(id) for id in self.hosts if id != host.id])
         self.note("short-reign", host.id)
@@ -176,6 +170,11 @@ class Simulation(RaftWorld):
             if host.replica is not None and host.replica.role is Role.LEADER:
                 return host
         return None
+
+    def aim(self, hosts: Sequence[RaftHost], *, at_leader: float) -> RaftHost:
+        """Return the leader with the chance ``at_leader``, or else one of ``hosts``."""
+        leader = self.leader_host()
+        return leader if leader and self.rng.chance(at_leader) else self.rng.choice(hosts)
 
     def fault_churn(self) -> None:
         """Change the membership in one random way."""
@@ -237,12 +236,7 @@ class Simulation(RaftWorld):
 
     def fault_full_disk(self) -> None:
         """Fill a disk for a while."""
-        leader = self.leader_host()
-        host = (
-            leader
-            if leader and self.rng.chance(0.5)
-            else self.rng.choice(list(self.hosts.values()))
-        )
+        host = self.aim(list(self.hosts.values()), at_leader=0.5)
         host.disk.is_full = True
         self.note("full-disk", host.id)
         duration_ms = FULL_RETRY_MS // 5 + self.rng.below(4 * FULL_RETRY_MS)
@@ -262,11 +256,6 @@ class Simulation(RaftWorld):
         for host in list(self.hosts.values()):
             if self.may_start(host):
                 self.start(host)
-
-    def disk_delay(self) -> int:
-        """Return the longest duration of a sync in ms. Deprecated: use ``faults.disk``."""
-        warnings.warn("use Simulation.faults.disk", DeprecationWarning, stacklevel=2)
-        return round(1000 * self.faults.disk.sync_max_s)
 
     # -- the end
 
@@ -315,18 +304,17 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--members", type=int, choices=(1, 3, 5, 7))
     parser.add_argument("--duration-ms", type=int, default=15_000)
     options = parser.parse_args(arguments)
-    totals: dict[str, int] = {}
+    totals: Counter[str] = Counter()
     failures = 0
     for seed in range(options.first, options.first + options.seeds):
         try:
             simulation = run_seed(seed, options.members, options.duration_ms)
-        except (AssertionError, Violation) as error:
+        except AssertionError as error:
             failures += 1
             print(f"VIOLATION {error!r}")
             print(f"  replay: python -m pyswarm.testing.raft.sim --seeds 1 --first {seed}")
             continue
-        for name, count in simulation.stats.items():
-            totals[name] = totals.get(name, 0) + count
+        totals.update(simulation.stats)
     print(f"{options.seeds} seeds, {failures} violations")
     print(", ".join(f"{name} {count}" for name, count in sorted(totals.items())))
     return 1 if failures else 0

@@ -11,6 +11,7 @@ from __future__ import annotations
 import hashlib
 import heapq
 from collections.abc import Callable
+from itertools import count
 from typing import cast
 
 from pyswarm._base.env import Rng
@@ -66,7 +67,7 @@ class RaftWorld:
         self.now: int = 0
         self.calm = False
         self.events: list[tuple[int, int, Callable[[], None]]] = []
-        self.sequence: int = 0
+        self.sequence = count()
         self.history: list[Operation] = []
         self.next_value: int = 0
         self.next_ctx: int = 0
@@ -96,8 +97,7 @@ class RaftWorld:
 
     def at(self, delay: int, action: Callable[[], None]) -> None:
         """Schedule ``action`` in ``delay`` milliseconds."""
-        self.sequence += 1
-        heapq.heappush(self.events, (self.now + delay, self.sequence, action))
+        heapq.heappush(self.events, (self.now + delay, next(self.sequence), action))
 
     def note(self, event: str, *details: object) -> None:
         """Count an event, and add it to the history's digest."""
@@ -113,17 +113,17 @@ class RaftWorld:
 
     # -- hosts
 
-    def add_host(self, id: MemberID, *, bootstrap: bool = False) -> None:
+    def add_host(self, id: MemberID) -> None:
         """Add the host of a new member: a founder, or a joining member that knows only the
         epoch."""
         disk = LogDisk(self.faults.disk, self.root.child("disk").child(id))
-        if id not in self.founders and not bootstrap:
+        if id not in self.founders:
             disk.stored.hard_state = HardState(epoch=EPOCH)
         host = self.hosts[id] = RaftHost(id, disk)
-        self.start(host, bootstrap=bootstrap)
+        self.start(host)
 
-    def start(self, host: RaftHost, *, bootstrap: bool = False) -> None:
-        """Start a host from its disk, as a founder if the disk is empty or ``bootstrap`` is set."""
+    def start(self, host: RaftHost) -> None:
+        """Start a host from its disk, as a founder if the disk is empty."""
         self.copies.keep(host)
         host.incarnation += 1
         disk = host.disk.stored
@@ -144,7 +144,7 @@ class RaftWorld:
             hard_state=disk.hard_state,
             snapshot=disk.snapshot,
             entries=tuple(disk.entries),
-            bootstrap=self.founders if bootstrap or not is_founded else None,
+            bootstrap=None if is_founded else self.founders,
             counts_starts=True,
         )
         host.pipeline = Pipeline(host.replica)
@@ -229,7 +229,9 @@ class RaftWorld:
             return
         ready = host.disk.pending[0]
         if host.disk.done(ready) is WriteOutcome.FULL:
-            self.refused(host, host.replica)
+            self.note("refused-write", host.id)
+            host.pipeline.refused(self.now / 1000)
+            self.settle(host)
             return
         if host.pipeline.is_refused:
             for held in host.pipeline.recovered():
@@ -244,12 +246,6 @@ class RaftWorld:
             for message in ready.messages_after_sync:
                 self.transmit(message)
             replica.advance(ready)
-
-    def refused(self, host: RaftHost, replica: Replica) -> None:
-        """Handle a write that the full disk refused."""
-        self.note("refused-write", host.id)
-        host.pipeline.refused(self.now / 1000)
-        self.settle(host)
 
     def apply(self, host: RaftHost, replica: Replica, ready: Ready) -> None:
         """Apply the committed entries of a Ready, and answer the clients."""
@@ -373,10 +369,8 @@ class RaftWorld:
     def give_up_read(self, host: RaftHost, incarnation: int, ctx: int) -> None:
         """Let a client stop waiting for a read; a later answer still enters the history."""
         if host.incarnation == incarnation and ctx in host.reads:
-            client = host.reads[ctx].client
+            self.next_turn(host.reads[ctx].client)
             host.reads[ctx].client = -1
-            if client >= 0:
-                self.next_turn(client)
 
     def finish(self, waiting: PendingOperation, end: int | None) -> None:
         """Add an operation to the history, and let its client continue."""
