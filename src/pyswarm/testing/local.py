@@ -671,17 +671,12 @@ class LocalSwarm(ApiObject, Closeable):
 
     async def _form_swarm(self) -> None:
         first, *others = self.names
-        options = {
-            **self._options_of(first),
-            **self._founder_options,
-            "state_dir": self._states[first],
-        }
-        founder = await self._start(first, Cluster.init(**options))
+        options = self._options_of(first) | self._founder_options
+        founder = await self._start(first, Cluster.init(state_dir=self._states[first], **options))
         await founder.update(heartbeat_period=self._heartbeat_period)
         managers = others[: self._manager_count - 1]
         for name in managers:
             await self._join(name, "manager")
-        assert self._nursery is not None
         with first_error():
             async with trio.open_nursery() as nursery:
                 for name in others[len(managers) :]:
@@ -742,14 +737,11 @@ class LocalSwarm(ApiObject, Closeable):
             node.process.begin_stop()
             if isinstance(backend := node.cluster._backend, Member):
                 backend.node.machine.is_swarm_ending = True
-        async with trio.open_nursery() as nursery:
-            for node in running:
-                if not node.cluster.is_manager:
-                    nursery.start_soon(node.stop)
-        async with trio.open_nursery() as nursery:
-            for node in running:
-                if node.cluster.is_manager:
-                    nursery.start_soon(node.stop)
+        for is_manager in (False, True):
+            async with trio.open_nursery() as nursery:
+                for node in running:
+                    if node.cluster.is_manager is is_manager:
+                        nursery.start_soon(node.stop)
 
     def __repr__(self) -> str:
         return f"<LocalSwarm {', '.join(self._running) or 'stopped'}>"

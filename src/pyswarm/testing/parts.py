@@ -8,6 +8,7 @@ was broken, and works under asyncio and trio. :mod:`.executors` has the checks f
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import closing
 from ipaddress import ip_network
 from itertools import combinations
 from uuid import uuid4
@@ -28,6 +29,7 @@ from pyswarm.ipam.driver import granted_subnets
 from pyswarm.model import IPAMOptions, NetworkSpec
 from pyswarm.secretstore import check_payload_size
 from pyswarm.storage import Storage
+from pyswarm.testing.expected_errors import expecting
 
 CHECK_SECONDS_MAX = 120.0
 """The timeout of a check. No check needs more than a few seconds, but the machine may be busy."""
@@ -117,14 +119,9 @@ async def check_transport(transport: Transport) -> None:
 
     async def check() -> None:
         endpoint = transport.attach(None, lambda: None, lambda *_: None)
-        try:
+        rule = "attach() must raise AlreadyExists for an address that is in use"
+        with closing(endpoint), expecting(AlreadyExists, rule):
             transport.attach(endpoint.addr, lambda: None, lambda *_: None).close()
-        except AlreadyExists:
-            pass
-        else:
-            raise AssertionError("attach() must raise AlreadyExists for an address that is in use")
-        finally:
-            endpoint.close()
         async with Cluster.init(network=transport, executor=CallableExecutor()) as first:
             token = await first.join_token("manager")
             joining = Cluster.join(

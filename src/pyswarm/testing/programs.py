@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import io
 import tarfile
-from collections.abc import Mapping
 
 import attrs
 
@@ -96,7 +95,8 @@ async def mounts_what_volumes_ask_for(bench: Bench) -> None:
     """Check, if driver options are supported, that tasks share a mount until the last one ends."""
     options = {"type": "tmpfs", "device": "tmpfs", "o": "size=1m,mode=711"}
     mounts = (Mount("/data", "kit-mounted", volume=VolumeOptions(driver_options=options)),)
-    if str(_declared(bench).get("mounts.volume.driver_options")) == "refused":
+    declared = bench.executor.honours if isinstance(bench.executor, DeclaresFields) else {}
+    if str(declared.get("mounts.volume.driver_options")) == "refused":
         refusal = await _refusal(bench, _shell(bench, "true", mounts=mounts))
         assert refusal.startswith("mounts.volume.driver_options is asked for"), refusal
         return
@@ -108,10 +108,6 @@ async def mounts_what_volumes_ask_for(bench: Bench) -> None:
     again = (Mount("/data", "kit-mounted"),)  # the volume keeps the options of its creation
     script = "stat -c %a ${PYSWARM_MOUNT_1:?}; ls -A ${PYSWARM_MOUNT_1:?}"
     assert await bench.run(_shell(bench, script, mounts=again)) == ["711"]
-
-
-def _declared(bench: Bench) -> Mapping[str, object]:
-    return bench.executor.honours if isinstance(bench.executor, DeclaresFields) else {}
 
 
 async def forgets_volumes_without_a_name(bench: Bench) -> None:

@@ -29,6 +29,7 @@ from functools import cached_property
 from ipaddress import ip_network
 from itertools import chain
 from math import inf
+from typing import TypeVar
 
 import attrs
 
@@ -60,15 +61,18 @@ from pyswarm.scheduler.node import is_invalid_node
 from pyswarm.scheduler.shape import Shape
 from pyswarm.testing.placement.headroom import Demand, Headroom, Size, size_of
 
+T = TypeVar("T")
+
 
 class _NotCovered(Exception):
     """The proofs do not apply to this swarm."""
 
 
-def _require(condition: object) -> None:
-    """Abandon the proof unless a precondition is true."""
+def _require(condition: T | None) -> T:
+    """Abandon the proof unless a precondition is true, or a value exists."""
     if not condition:
         raise _NotCovered
+    return condition
 
 
 @attrs.define(eq=False)
@@ -220,13 +224,12 @@ class Bounds:
         """
         services = self.services.values()
         for service in services:
-            # A task that is missing for some time may block an update for good.
-            if service.is_updated and service.policy.budget:
-                _require(before.services[service.stored.id].is_complete)
-            if service.is_updated and not self._keeps_room(
-                before.services[service.stored.id], service
-            ):
-                service.least = 0
+            if service.is_updated:
+                old = before.services[service.stored.id]
+                # A task that is missing for some time may block an update for good.
+                _require(old.is_complete or not service.policy.budget)
+                if not self._keeps_room(old, service):
+                    service.least = 0
         self._extend_floating_nodes()
         while self._float_victims(before):
             self._reset_caches()
@@ -246,7 +249,7 @@ class Bounds:
             service.most = (
                 service.wanted if service.is_complete else min(service.wanted, self._most(service))
             )
-        self._require_addresses(self.peak, self.lost, before)
+        self._require_addresses(before)
         self._fix_global_tasks(placed)
 
     def _extend_floating_nodes(self) -> None:
@@ -272,14 +275,9 @@ class Bounds:
             _require(not service.is_updated)
             _require(not self._unowned or service.policy.priority <= 0)
             for other in self.services.values():
-                is_victim = self.may_preempt(service, other) or (
-                    other is service and service.policy.is_gang
-                )
-                if not is_victim:
-                    continue
-                if not other.is_disrupted and (
-                    other is service or other.possible_nodes & demand.nodes
-                ):
+                is_own_gang = other is service and service.policy.is_gang
+                is_victim = self.may_preempt(service, other) and other.possible_nodes & demand.nodes
+                if (is_own_gang or is_victim) and not other.is_disrupted:
                     stopped += other.fixed
                     _make_floating(other, other.fixed)
                     other.least, other.is_disrupted, has_changed = 0, True, True
@@ -300,9 +298,8 @@ class Bounds:
             service, extra, reuses_room = self.services[demand.group.service_id], 0, 0
             if service.is_updated:
                 old, update = before.services[service.stored.id], settings(service.stored)
-                previous = before.template(old)
-                _require(previous and not service.stored.after)
-                assert previous is not None
+                previous = _require(before.template(old))
+                _require(not service.stored.after)
                 _require(previous.group.max_replicas == demand.group.max_replicas)
                 _require(previous.group.shape.party == demand.group.shape.party)
                 # Sorted by amount, so that the larger amount of each resource wins.
@@ -320,9 +317,7 @@ class Bounds:
             new = self.services.get(id)
             removed = old.wanted if new is None else old.wanted - new.wanted
             if removed > 0 and not self.lost:
-                previous = before.template(old)
-                _require(previous)
-                assert previous is not None
+                previous = _require(before.template(old))
                 nodes = previous.nodes | old.possible_nodes
                 peak[attrs.evolve(previous, nodes=nodes)] = removed
         return peak, needed
@@ -497,9 +492,7 @@ class Bounds:
         for service in self.services.values():
             if not service.floating:
                 continue
-            template = self.template(service)
-            _require(template)
-            assert template is not None
+            template = _require(self.template(service))
             task = template.group.task
             if is_pinned(service.stored):
                 nodes = {t.node_id for t in service.tasks} - {t.node_id for t in service.fixed}
@@ -513,14 +506,14 @@ class Bounds:
 
     # Addresses
 
-    def _require_addresses(
-        self, counts: Mapping[Demand, int], lost: Collection[str], before: Bounds
-    ) -> None:
+    def _require_addresses(self, before: Bounds) -> None:
         """Account for the addresses of lost tasks, and require that no network can run out."""
-        for id, service in self.services.items() if lost else ():
+        for id, service in self.services.items() if self.lost else ():
             if service.floating and id in before.services:
-                service.lost_addresses += before._most_on_lost_nodes(id, service.floating, lost)
-        _require(self.has_addresses(counts, ()))
+                service.lost_addresses += before._most_on_lost_nodes(
+                    id, service.floating, self.lost
+                )
+        _require(self.has_addresses(self.peak, ()))
 
     def _most_on_lost_nodes(self, service_id: str, count: int, lost: Collection[str]) -> int:
         """Return how many of a service's ``count`` floating tasks may be on the lost nodes, or be
@@ -547,11 +540,7 @@ class Bounds:
         """A lower bound for the addresses that tasks can still get, by network id."""
         store = self.store
         descriptions = (node.description for node in store.nodes())
-        reserved = sum(
-            1
-            for description in descriptions
-            if description and OVERLAY_LABEL in description.engine_labels
-        )
+        reserved = sum(OVERLAY_LABEL in each.engine_labels for each in filter(None, descriptions))
         used = Allocator.rebuild(store, store.stamp).used()
         return {
             n.id: _address_count(n) - used[n.id] - reserved

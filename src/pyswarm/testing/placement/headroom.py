@@ -124,7 +124,7 @@ class Headroom:
     def _spare(self, demand: Demand) -> tuple[tuple[Resource, ...], dict[str, list[int]]]:
         return self._spares(self._first_alike(demand))
 
-    def _costs(self, demand: Demand, prices: tuple[Price, ...]) -> tuple[dict[str, int], int]:
+    def _costs(self, demand: Demand, prices: tuple[Price, ...]) -> dict[str, int]:
         return self._all_costs(self._first_alike(demand), prices)
 
     def least(
@@ -200,7 +200,7 @@ class Headroom:
         self.visits += len(nodes)
         limit = ("replicas", demand.group.service_id)
         for measure, own_measure in _measures(demand.size):
-            costs, _ = self._costs(demand, self._prices(resources, demand.size, sizes, measure))
+            costs = self._costs(demand, self._prices(resources, demand.size, sizes, measure))
             # Subtract the measure of the competing tasks from the cost of blocking all nodes. Only
             # the demand's own tasks can make up the rest, which gives a lower bound for how many of
             # them are placed.
@@ -258,7 +258,7 @@ class Headroom:
         """Return for each node the fewest tasks of these sizes that block it for ``demand``, and
         the sums for each value of a label."""
         prices = self._prices(self._spare(demand)[0], demand.size, sizes, TASKS)
-        by_node, _ = self._costs(demand, prices)
+        by_node = self._costs(demand, prices)
         nodes = self._nodes_by_value(label).items()
         return by_node, {value: sum([by_node.get(id, 0) for id in ids]) for value, ids in nodes}
 
@@ -293,10 +293,8 @@ class Headroom:
                 resources, spare[info.id] = tuple(amounts), list(amounts.values())
         return resources, spare
 
-    def _blocking_costs(
-        self, demand: Demand, prices: tuple[Price, ...]
-    ) -> tuple[dict[str, int], int]:
-        """Return the cost of blocking each node, and the sum of these costs.
+    def _blocking_costs(self, demand: Demand, prices: tuple[Price, ...]) -> dict[str, int]:
+        """Return the cost of blocking each node.
 
         A node is blocked through its cheapest resource. Tasks must take the smallest multiple of
         that resource's step that exceeds the spare amount.
@@ -311,7 +309,7 @@ class Headroom:
                 ),
                 default=UNLIMITED,
             )
-        return costs, sum(costs.values())
+        return costs
 
 
 @lru_cache(SIZES_MAX)

@@ -306,11 +306,8 @@ class Losses:
             or scheduler.strategy not in STRATEGIES.values()
             or any(policy.is_sticky or policy.affinities for policy in scheduler.policies.values())
         )
-        floating_nodes = (
-            [s.floating_nodes for s in bounds.services.values() if s.floating_nodes]
-            if bounds
-            else []
-        )
+        services = bounds.services.values() if bounds else ()
+        floating_nodes = [service.floating_nodes for service in services if service.floating_nodes]
 
         def class_of(id: str) -> Hashable:
             info = scheduler.by_id[id]
@@ -328,12 +325,7 @@ class Losses:
         tied = set(self._up)
         if bounds is not None and is_certain and not scheduler.policies:
             rooms = (bounds.room(id) for id in bounds.services)
-            if all(
-                map(
-                    bounds.template,
-                    (service for service in bounds.services.values() if service.tasks),
-                )
-            ):
+            if all(bounds.template(service) for service in services if service.tasks):
                 tied = {id for room in rooms for id, tasks in room.items() if tasks}
         classes: dict[Hashable, Runs] = {}
         for id in self._up:
