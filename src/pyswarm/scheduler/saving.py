@@ -14,7 +14,7 @@ import attrs
 from pyswarm.model import saved
 from pyswarm.model.objects import Node, Task
 from pyswarm.model.policies import Policy
-from pyswarm.scheduler.shape import PluginNeed
+from pyswarm.scheduler.shape import TUNNELS, PluginNeed
 from pyswarm.scheduler.state import ClusterState
 
 
@@ -38,7 +38,7 @@ def fields_of(state: ClusterState) -> dict[str, object]:
 def restore(state: ClusterState, fields: dict[str, Any]) -> None:
     """Fill an empty state from the result of :func:`fields_of`."""
     for id, needs in fields["networks"].items():
-        state.drivers[id] = tuple(PluginNeed(*need) for need in needs)
+        state.drivers[id] = tuple(map(_plugin_need, needs))
     for text in fields["nodes"]:
         state.upsert_node(saved.from_text(Node, text))
     state.service_labels.update(fields["labels"])
@@ -50,6 +50,11 @@ def restore(state: ClusterState, fields: dict[str, Any]) -> None:
         state.failures.add(task_id, _tuples(events))
     for text in fields["tasks"]:
         state.upsert_task(saved.from_text(Task, text))
+
+
+def _plugin_need(fields: list[Any]) -> PluginNeed:
+    """Restore a need. ``TUNNELS`` names no plugin, and is recognized by its identity."""
+    return TUNNELS if tuple(fields) == attrs.astuple(TUNNELS) else PluginNeed(*fields)
 
 
 def _tuples(value: Any) -> Any:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import attrs
 import pytest
 
 from pyswarm import InvalidArgument, service_spec
 from pyswarm.ipam import Subnet
-from pyswarm.model import Service, Task, TaskState
-from pyswarm.scheduler import Scheduler, Spread, Weighted
+from pyswarm.model import Network, NetworkAttachment, NetworkSpec, Service, Task, TaskState
+from pyswarm.model.session import OVERLAY_LABEL
+from pyswarm.scheduler import Scheduler, Spread, Weighted, pending_task, ready_node
 from pyswarm.testing.placement import node
 
 
@@ -33,6 +35,18 @@ def test_policies_and_the_strategy_are_saved():
     decisions = scheduler.schedule(1)
     assert any(one.evicted for one in decisions)
     assert loaded.schedule(1) == decisions
+
+
+def test_an_encrypted_network_still_needs_wireguard_after_loading():
+    scheduler = Scheduler()
+    scheduler.upsert_node(ready_node("lacks", engine_labels={OVERLAY_LABEL: "kernel"}))
+    scheduler.upsert_node(ready_node("has", plugins=["Network/overlay"]))
+    scheduler.upsert_network(Network("net", NetworkSpec("net", driver_options={"encrypted": ""})))
+    task = pending_task(service_spec("web", image="x"))
+    scheduler.upsert_task(attrs.evolve(task, networks=(NetworkAttachment("net"),)))
+    loaded = Scheduler.load(scheduler.dump())
+    assert [one.new.node_id for one in scheduler.schedule(0)] == ["has"]
+    assert [one.new.node_id for one in loaded.schedule(0)] == ["has"]
 
 
 def test_custom_plugins_must_be_passed_again():
