@@ -19,6 +19,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from itertools import chain
 
+import attrs
+
 from pyswarm.model.objects import Task
 from pyswarm.scheduler.answers import NodeAnswers
 from pyswarm.scheduler.group import TaskGroup, queued_at
@@ -34,6 +36,7 @@ NEVER = float("inf")
 Rank = tuple[bool, float, int]  # whether services must end, the node's shortage, and its index
 
 
+@attrs.define(eq=False)
 class Backfill:
     """One search for reservations for tasks of ``service_id``, which have been waiting since the
     cluster time ``since``.
@@ -43,25 +46,20 @@ class Backfill:
     expected to end. A reservation could otherwise take the room that the budget needs to recover.
     """
 
-    def __init__(
-        self,
-        state: GroupPlacement,
-        priority: int,
-        since: float,
-        service_id: str = "",
-        own: Collection[str] = (),
-        is_held_back: bool = False,
-    ) -> None:
-        self.reservations: dict[str, Task] = {}
-        """The placeholders of the tasks that have found room, by task id."""
-        self.awaits_services: bool = False
-        """Whether a task has found room only because later work is expected to end."""
-        self._state, self._priority, self._since = state, priority, since
-        self._service_id, self._own, self._is_held_back = service_id, own, is_held_back
-        self._taken: dict[int, list[Task]] = {}  # placeholders by node index
-        self._trials: dict[int, NodeInfo] = {}  # nodes as they will be, with these placeholders
-        self._counts: dict[int, int] = {}
-        self._may_have_reservations = False  # whether the service may have reservations in force
+    _state: GroupPlacement
+    _priority: int
+    _since: float
+    _service_id: str = ""
+    _own: Collection[str] = ()
+    _is_held_back: bool = False
+    reservations: dict[str, Task] = attrs.Factory(dict)
+    """The placeholders of the tasks that have found room, by task id."""
+    awaits_services: bool = False
+    """Whether a task has found room only because later work is expected to end."""
+    _taken: dict[int, list[Task]] = attrs.Factory(dict)  # placeholders by node index
+    _trials: dict[int, NodeInfo] = attrs.Factory(dict)  # nodes as they will be, with placeholders
+    _counts: dict[int, int] = attrs.Factory(dict)
+    _may_have_reservations: bool = False  # whether the service may have reservations in force
 
     def search(self, waiting: Waiting, earlier: Iterable[Task] = ()) -> None:
         """Find a node for as many tasks as possible. ``earlier`` has the service's placeholders

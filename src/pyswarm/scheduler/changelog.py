@@ -25,11 +25,10 @@ class ChangeLog:
         """The position after the last entry."""
         return self.start + len(self.entries)
 
-    def append(self, index: int) -> None:
+    def record(self, index: int, nodes: int) -> None:
+        """Add a node. Drop all entries if reading them would cost more than reading every one of
+        the ``nodes``."""
         self.entries.append(index)
-
-    def trim(self, nodes: int) -> None:
-        """Drop all entries if reading them would cost more than reading every node."""
         if len(self.entries) > ENTRIES_MIN + 2 * nodes:
             self.start += len(self.entries)
             self.entries.clear()

@@ -20,7 +20,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
-from typing import Protocol
 
 import attrs
 
@@ -57,17 +56,15 @@ NEIGHBOURS = "services"  # the key that stands for the other services with tasks
 EXISTS = ExistsTest()
 
 
-class Neighbours(Protocol):
-    """The names of the other services with tasks on a node.
+@attrs.frozen
+class Neighbours:
+    """The names of the other services with tasks on a node, as one service refers to them.
 
     ``active`` excludes tasks that are being shut down; ``present`` includes them until they end.
     """
 
-    @property
-    def active(self) -> Sequence[str]: ...
-
-    @property
-    def present(self) -> Sequence[str]: ...
+    active: Sequence[str]
+    present: Sequence[str]
 
 
 @attrs.frozen

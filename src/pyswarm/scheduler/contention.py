@@ -171,8 +171,7 @@ class Contention(GroupPlacement):
         for task in placed:
             room = reservations.kept.get(task.id)
             if room is not None and (self.pending or self.preassigned):
-                is_used_up = room.node_id == task.node_id and _has_same_size(room, room_of(task))
-                self._has_freed_room |= not is_used_up
+                self._has_freed_room |= not _is_used_up(room, task)
             reservations.forget(task.id)
 
     # Tasks that were created for a node
@@ -578,11 +577,10 @@ def _shape_of(room: KeptRoom) -> Shape:
     )
 
 
-def _has_same_size(kept: KeptRoom, other: KeptRoom | None) -> bool:
-    return other is not None and (kept.reservations, kept.ports) == (
-        other.reservations,
-        other.ports,
-    )
+def _is_used_up(kept: KeptRoom, placed: Task) -> bool:
+    """Return whether a task holds all the room that its slot had kept."""
+    held = room_of(placed) if kept.node_id == placed.node_id else None
+    return held is not None and (kept.reservations, kept.ports) == (held.reservations, held.ports)
 
 
 def _fits_kept_room(task: Task) -> bool:

@@ -75,11 +75,10 @@ class EquivalentNodes:
                 for kind, units in info.units.items():
                     if units.largest_share:
                         self._with_free.setdefault(kind, {})[info.index] = info
-                self.changes.append(info.index)
-        self.changes.trim(LOG_FACTOR * len(self._keys))
+                self.changes.record(info.index, LOG_FACTOR * len(self._keys))
 
     def _demote(self, index: int) -> None:
         if self.first.pop(index, None) is not None:
             for with_free in self._with_free.values():
                 with_free.pop(index, None)
-            self.changes.append(index)
+            self.changes.record(index, LOG_FACTOR * len(self._keys))

@@ -30,7 +30,7 @@ from pyswarm.scheduler.placement import affinity
 from pyswarm.scheduler.plugins import GuardedStrategy
 from pyswarm.scheduler.reservations import is_placeholder, is_reservation, without
 from pyswarm.scheduler.scheduler import Scheduler
-from pyswarm.scheduler.strategy import paths_of
+from pyswarm.scheduler.strategy import Path, count_branches, paths_of
 
 RANKED = 5  # how many of the best nodes an explanation shows
 SHOWN_MAX = 5  # rejected nodes shown in text for each filter; all are in `rejections`
@@ -277,19 +277,14 @@ class GroupView:
         everything = self.levels(None)
         return sorted((self.rank(info, None, everything), info.index) for info in self.fitting)
 
-    def levels(self, own: NodeInfo | None) -> dict[tuple[str, ...], int]:
+    def levels(self, own: NodeInfo | None) -> dict[Path, int]:
         """Return the number of the service's tasks in each branch, less one task on ``own``."""
-        counts: dict[tuple[str, ...], int] = {}
-        if not self.group.levels:
-            return counts
-        for index, count in self.group.counts.items():
-            info = self.scheduler.nodes[index]
-            for path in paths_of(self.group, info) if info is not None else ():
-                counts[path] = counts.get(path, 0) + count - (info is own)
-        return counts
+        counts = self.group.counts
+        omitted = [own.index] if own is not None and own.index in counts else []
+        return count_branches(self.group, self.scheduler.nodes, counts, omitted)
 
     def candidate(
-        self, info: NodeInfo, own: NodeInfo | None, levels: Mapping[tuple[str, ...], int]
+        self, info: NodeInfo, own: NodeInfo | None, levels: Mapping[Path, int]
     ) -> Candidate:
         """Return a node with the numbers it is ranked by, without one task on ``own``."""
         paths = paths_of(self.group, info) if self.group.levels else ()
@@ -303,7 +298,7 @@ class GroupView:
         )
 
     def rank(
-        self, info: NodeInfo, own: NodeInfo | None, levels: Mapping[tuple[str, ...], int]
+        self, info: NodeInfo, own: NodeInfo | None, levels: Mapping[Path, int]
     ) -> tuple[float, ...]:
         """Return the rank of a node: the smallest is best."""
         group, is_own = self.group, info is own

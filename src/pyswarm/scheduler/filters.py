@@ -62,13 +62,11 @@ def quantity(number: int, noun: str) -> str:
     return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
 
 
-def counted(sentence: str, nodes: int) -> str:
-    """Fill the placeholder of ``sentence`` with a number of nodes."""
-    return sentence.format(quantity(nodes, "node"))
-
-
 class ShapeFilter(ABC):
     """A built-in filter whose answer is the same for all tasks of one shape."""
+
+    message: str
+    """Its part of the reason of a pending task, with a placeholder for the rejected nodes."""
 
     @abstractmethod
     def test_for(self, shape: Shape) -> NodeTest | None:
@@ -78,17 +76,18 @@ class ShapeFilter(ABC):
         test = self.test_for(group.shape)
         return test is None or test(node)
 
+    def explain(self, nodes: int) -> str:
+        return self.message.format(quantity(nodes, "node"))
+
 
 class ReadyFilter(ShapeFilter):
     """Passes nodes that are ready and active."""
 
     name = "ready"
+    message = "{} not available for new tasks"
 
     def test_for(self, shape: Shape) -> NodeTest | None:
         return attrgetter("ready")
-
-    def explain(self, nodes: int) -> str:
-        return counted("{} not available for new tasks", nodes)
 
     def missing(self, node: NodeInfo, group: TaskGroup) -> str:
         reasons = []
@@ -121,13 +120,11 @@ class ResourceFilter(ShapeFilter):
     """Passes nodes on which the resources that the task reserves are free."""
 
     name = "resources"
+    message = "insufficient resources on {}"
 
     def test_for(self, shape: Shape) -> NodeTest | None:
         needs = shape.needs
         return shape.has_room if needs.nano_cpus or needs.memory_bytes or needs.generic else None
-
-    def explain(self, nodes: int) -> str:
-        return counted("insufficient resources on {}", nodes)
 
     def missing(self, node: NodeInfo, group: TaskGroup) -> str:
         needs, lacks = group.shape.needs, []
@@ -165,12 +162,10 @@ class PluginFilter(ShapeFilter):
     """Passes nodes with the volume, network and log drivers that the task uses."""
 
     name = "plugins"
+    message = "missing plugin on {}"
 
     def test_for(self, shape: Shape) -> NodeTest | None:
         return shape.has_plugins if shape.needs.plugins else None
-
-    def explain(self, nodes: int) -> str:
-        return counted("missing plugin on {}", nodes)
 
     def missing(self, node: NodeInfo, group: TaskGroup) -> str:
         wanted = [n for n in group.shape.needs.plugins if not has_plugin(node.node, n)]
@@ -181,12 +176,10 @@ class ConstraintFilter(ShapeFilter):
     """Passes nodes that meet every placement constraint."""
 
     name = "constraints"
+    message = "scheduling constraints not satisfied on {}"
 
     def test_for(self, shape: Shape) -> NodeTest | None:
         return shape.meets_constraints if shape.needs.constraints or shape.party else None
-
-    def explain(self, nodes: int) -> str:
-        return counted("scheduling constraints not satisfied on {}", nodes)
 
     def missing(self, node: NodeInfo, group: TaskGroup) -> str:
         failed = []
@@ -213,12 +206,10 @@ class PlatformFilter(ShapeFilter):
     """Passes nodes with one of the platforms that the task runs on."""
 
     name = "platform"
+    message = "unsupported platform on {}"
 
     def test_for(self, shape: Shape) -> NodeTest | None:
         return shape.has_platform if shape.needs.platforms else None
-
-    def explain(self, nodes: int) -> str:
-        return counted("unsupported platform on {}", nodes)
 
     def missing(self, node: NodeInfo, group: TaskGroup) -> str:
         wanted = " or ".join(
@@ -233,12 +224,10 @@ class HostPortFilter(ShapeFilter):
     """Passes nodes on which the task's host ports are free."""
 
     name = "ports"
+    message = "host-mode port already in use on {}"
 
     def test_for(self, shape: Shape) -> NodeTest | None:
         return shape.ports_free if shape.needs.ports else None
-
-    def explain(self, nodes: int) -> str:
-        return counted("host-mode port already in use on {}", nodes)
 
     def missing(self, node: NodeInfo, group: TaskGroup) -> str:
         taken = [p for p in group.shape.needs.ports if node.ports and p in node.ports]
@@ -250,12 +239,10 @@ class TaintFilter(ShapeFilter):
     """Passes nodes whose taints the task tolerates."""
 
     name = "taints"
+    message = "untolerated taint on {}"
 
     def test_for(self, shape: Shape) -> NodeTest | None:
         return shape.tolerates
-
-    def explain(self, nodes: int) -> str:
-        return counted("untolerated taint on {}", nodes)
 
     def missing(self, node: NodeInfo, group: TaskGroup) -> str:
         taints = ", ".join(untolerated(node.labels, group.shape.needs.tolerations))
@@ -328,7 +315,7 @@ class FunctionFilter:
         return self._function(node, group)
 
     def explain(self, nodes: int) -> str:
-        return f"rejected by filter {self.name} on {counted('{}', nodes)}"
+        return f"rejected by filter {self.name} on {quantity(nodes, 'node')}"
 
     def missing(self, node: NodeInfo, group: TaskGroup) -> str:
         return f"{self.name} rejects {node.name}"

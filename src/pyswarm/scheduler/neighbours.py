@@ -20,7 +20,7 @@ from pyswarm.model.caching import string_cache
 from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.objects import Node, Task
 from pyswarm.model.states import TaskState
-from pyswarm.scheduler.constraint import Constraint, parse_all
+from pyswarm.scheduler.constraint import Constraint, Neighbours, parse_all
 from pyswarm.scheduler.values import PARSED_MAX
 
 
@@ -28,14 +28,6 @@ from pyswarm.scheduler.values import PARSED_MAX
 def on_neighbours(constraints: tuple[str, ...]) -> tuple[Constraint, ...]:
     """Return the ``constraints`` that refer to neighbours."""
     return tuple(parsed for parsed in parse_all(constraints) or () if parsed.names_neighbours)
-
-
-@attrs.frozen
-class NeighbourNames:
-    """The names of the other services with tasks on a node, as one service refers to them."""
-
-    active: tuple[str, ...]
-    present: tuple[str, ...]
 
 
 @attrs.frozen
@@ -60,9 +52,7 @@ class ConstrainedService:
         if self.stack and name.startswith(f"{self.stack}_"):
             yield name.removeprefix(f"{self.stack}_")
 
-    def sees(
-        self, tasks: Iterable[Task], newcomer: ConstrainedService | None = None
-    ) -> NeighbourNames:
+    def sees(self, tasks: Iterable[Task], newcomer: ConstrainedService | None = None) -> Neighbours:
         """Return the names of the other services among ``tasks``, as if ``newcomer`` had a task
         there too."""
         active: dict[str, None] = {}
@@ -75,7 +65,7 @@ class ConstrainedService:
                     active.update(names)
         if newcomer is not None:
             present.update(dict.fromkeys(self.calls(newcomer.name)))
-        return NeighbourNames(tuple(active), tuple(present))
+        return Neighbours(tuple(active), tuple(present))
 
     def unmet(self, node: Node, tasks: Iterable[Task]) -> list[Constraint]:
         """Return the constraints on neighbours that ``node`` with these tasks does not meet."""

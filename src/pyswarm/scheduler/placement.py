@@ -407,7 +407,10 @@ class GroupPlacement(Rankings):
         self, task: Task, info: NodeInfo, shape: Shape, message: str, decisions: list[Decision]
     ) -> None:
         new = self._assigned(task, info, shape, message)
-        self._leave_for_node(task.id)
+        if (group := self.waiting.pop(task.id, None)) is not None:
+            group.drop(task.id)  # the caller closes the group
+        else:
+            self._leave(task.id)
         self.track(new)
         decisions.append(Decision(task, new))
 
@@ -430,14 +433,6 @@ class GroupPlacement(Rankings):
             new.assigned_generic = info.claim(generic)
         set_class(new, Task)
         return cast("Task", new)
-
-    def _leave_for_node(self, task_id: str) -> None:
-        """Remove a task from the waiting tasks, because it was assigned."""
-        group = self.waiting.pop(task_id, None)
-        if group is not None:
-            group.drop(task_id)  # the caller closes the group
-        else:
-            self._leave(task_id)
 
     # Pending groups
 
@@ -475,8 +470,7 @@ class GroupPlacement(Rankings):
 
     def _note_load_change(self, info: NodeInfo) -> None:
         if not self.spreads:
-            self.load_changed.append(info.index)
-            self.load_changed.trim(len(self.by_id))
+            self.load_changed.record(info.index, len(self.by_id))
 
     def close(self, group: TaskGroup) -> None:
         if self.pending:

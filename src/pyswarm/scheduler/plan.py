@@ -9,8 +9,10 @@ constraints.
 
 from __future__ import annotations
 
+import itertools
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import cached_property
 
 import attrs
 
@@ -74,19 +76,15 @@ class Assignment:
 class GroupRejections:
     """The rejections for one group of tasks, computed on first use."""
 
-    __slots__ = ("plan", "_task", "_rejections")
-
     def __init__(self, plan: Plan, task: Task) -> None:
         self.plan: Plan = plan
         self._task = task
-        self._rejections: dict[str, tuple[Rejected, ...]] | None = None
 
-    def all(self) -> dict[str, tuple[Rejected, ...]]:
-        """Return the nodes that cannot take such a task, by filter."""
-        if self._rejections is None:
-            scheduler = self.plan._current_scheduler()
-            self._rejections = rejections_of(scheduler, scheduler.group_of(self._task))
-        return self._rejections
+    @cached_property
+    def by_filter(self) -> dict[str, tuple[Rejected, ...]]:
+        """The nodes that cannot take such a task."""
+        scheduler = self.plan._current_scheduler()
+        return rejections_of(scheduler, scheduler.group_of(self._task))
 
 
 class PendingTask:
@@ -104,7 +102,7 @@ class PendingTask:
     @property
     def rejections(self) -> dict[str, tuple[Rejected, ...]]:
         """The rejected nodes by filter, each with what it lacks."""
-        by_filter = self._group_rejections.all()
+        by_filter = self._group_rejections.by_filter
         if not self.task.node_id:
             return by_filter
         name = self._group_rejections.plan._current_scheduler().by_id[self.task.node_id].name
@@ -281,14 +279,13 @@ class Plan:
 
     def lost_counts(self) -> list[tuple[str, str, int, str]]:
         """Return the lost tasks as (service, node, number, reason)."""
-        numbers: dict[tuple[str, str, str], int] = {}
+        numbers: Counter[tuple[str, str, str]] = Counter()
         for assignment in self.lost:
             info = self._current_scheduler().by_id.get(assignment.task.node_id)
             state = "gone" if info is None else "drained"
             if info is not None and info.node.state is NodeState.DOWN:
                 state = "down"
-            key = (assignment.service, assignment.node, f"{assignment.node} is {state}")
-            numbers[key] = numbers.get(key, 0) + 1
+            numbers[assignment.service, assignment.node, f"{assignment.node} is {state}"] += 1
         return [
             (service, node, count, reason) for (service, node, reason), count in numbers.items()
         ]
@@ -449,13 +446,9 @@ def _missing_tasks(
                 yield planned_task(service, 0, info.id, created_at)
         return
     slots = dict.fromkeys(task.slot for task in alive)
-    missing = _replicas(mode) - len(alive)
-    slot = 0
-    while missing > 0:
-        slot += 1
-        if slot not in slots:
-            missing -= 1
-            yield planned_task(service, slot, "", created_at)
+    free_slots = (slot for slot in itertools.count(1) if slot not in slots)
+    for slot in itertools.islice(free_slots, max(_replicas(mode) - len(alive), 0)):
+        yield planned_task(service, slot, "", created_at)
 
 
 def _replicas(mode: Replicated | ReplicatedJob) -> int:

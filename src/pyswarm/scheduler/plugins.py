@@ -21,7 +21,7 @@ from operator import attrgetter
 from typing import Any, cast
 
 from pyswarm.errors import exception_text
-from pyswarm.scheduler.filters import Filter, counted
+from pyswarm.scheduler.filters import Filter, quantity
 from pyswarm.scheduler.group import TaskGroup
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.strategy import Score, Strategy, as_score
@@ -134,7 +134,7 @@ class GuardedFilter:
             return str(self._plugin.explain(nodes))
         except Exception as error:
             self._keep(error)
-            return f"rejected by filter {self.name} on {counted('{}', nodes)}"
+            return f"rejected by filter {self.name} on {quantity(nodes, 'node')}"
 
     def missing(self, node: NodeInfo, group: TaskGroup) -> str:
         try:

@@ -26,6 +26,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from heapq import heapify, heappop, heappush, heapreplace
 
+import attrs
+
 from pyswarm.scheduler.changelog import ChangeLog
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.shape import FITS, Shape
@@ -39,19 +41,20 @@ SLACK = 64  # duplicates tolerated in a small pool before it is cleaned
 Nodes = list[NodeInfo | None]
 
 
+@attrs.define(eq=False)
 class Pool:
     """The nodes that a shape admits, least loaded first."""
 
-    __slots__ = ("nodes", "shape", "heap", "dead", "position", "members", "dynamic")
+    nodes: Nodes
+    shape: Shape
+    heap: list[int] = attrs.field(init=False, factory=list)
+    dead: dict[int, None] = attrs.field(init=False, factory=dict)  # nodes with invalid heap entries
+    position: int = attrs.field(init=False, default=0)  # in the change log
+    members: int = attrs.field(init=False, default=0)  # the number of nodes at the last rebuild
+    dynamic: bool = attrs.field(init=False)  # whether placing a task on a node can make it unfit
 
-    def __init__(self, nodes: Nodes, shape: Shape) -> None:
-        self.nodes: Nodes = nodes
-        self.shape: Shape = shape
-        self.heap: list[int] = []
-        self.dead: dict[int, None] = {}  # the indexes of nodes whose heap entries are invalid
-        self.position: int = 0  # in the change log
-        self.members: int = 0  # the number of nodes at the last rebuild
-        self.dynamic: bool = shape.dynamic  # whether placing a task on a node can make it unfit
+    def __attrs_post_init__(self) -> None:
+        self.dynamic = self.shape.dynamic
 
     def fill(self, candidates: Iterable[NodeInfo | None], position: int) -> None:
         """Rebuild the pool from the ``candidates`` that the shape admits."""
@@ -93,8 +96,7 @@ class Pool:
         self.position = changes.end
         for index in changed:
             self.refresh(index)
-        if len(self.heap) > 2 * self.members + SLACK:
-            self.sweep()
+        self.sweep()
         return True
 
     def refresh(self, index: int) -> None:
@@ -113,8 +115,9 @@ class Pool:
         return [info for info in infos if info is not None]
 
     def sweep(self) -> None:
-        """Remove duplicates and dropped nodes."""
-        self.fill_with(self.live())
+        """Remove duplicates and dropped nodes, if many have accumulated."""
+        if len(self.heap) > 2 * self.members + SLACK:
+            self.fill_with(self.live())
 
     def top(self) -> NodeInfo | None:
         """Return the best node that can take one more task; None if there is none."""
@@ -136,24 +139,16 @@ class Pool:
         return None
 
 
+@attrs.define(eq=False)
 class ServicePool(Pool):
     """The nodes that a shape admits, in the order for one service and spec version."""
 
-    __slots__ = ("counts", "penalties", "max_replicas")
+    counts: dict[int, int]
+    penalties: Mapping[str, int]
+    max_replicas: int
 
-    def __init__(
-        self,
-        nodes: Nodes,
-        shape: Shape,
-        counts: dict[int, int],
-        penalties: Mapping[str, int],
-        max_replicas: int,
-    ) -> None:
-        super().__init__(nodes, shape)
-        self.counts: dict[int, int] = counts
-        self.penalties: Mapping[str, int] = penalties
-        self.max_replicas: int = max_replicas
-        self.dynamic: bool = shape.dynamic or max_replicas > 0
+    def __attrs_post_init__(self) -> None:
+        self.dynamic = self.shape.dynamic or self.max_replicas > 0
 
     def rank(self, info: NodeInfo) -> int:
         index = info.index

@@ -31,7 +31,7 @@ from pyswarm.scheduler.group import TaskGroup, is_planned, queued_at
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.placement import GroupPlacement
 from pyswarm.scheduler.reservations import is_reservation, reservation_for, without
-from pyswarm.scheduler.strategy import BinPack, paths_of
+from pyswarm.scheduler.strategy import BinPack, Path, count_branches, paths_of
 from pyswarm.scheduler.verdicts import REPLICAS
 
 NO_VICTIM = -(1 << 62)  # below every priority
@@ -41,7 +41,7 @@ _LIMITS = FILTERS[REPLICAS:]
 
 Waiting = Sequence[tuple[TaskGroup, Task]]
 Size = tuple[int, int, int]  # thousandths of generic resources, nano-CPUs and bytes
-Branch = tuple[tuple[str, ...], ...]
+Branch = tuple[Path, ...]
 
 
 class Victim(NamedTuple):
@@ -101,7 +101,7 @@ class Preemption:
         self._counts: dict[int, int] = {}  # the service's tasks and reservations by node index
         self._changed: dict[int, None] = {}  # nodes to which cached rooms do not apply
         self._gangs: dict[str, Victim] = {}
-        self._budgets: dict[str, Budget | None] = {}
+        self._budgets: dict[str, Budget] = {}
         self._is_volatile = False  # whether a victim's cost depends on tasks on other nodes
         self._packs = type(state.strategy) is BinPack
         self._respects_budgets = True  # whether tasks of planned work avoid protected victims
@@ -151,7 +151,6 @@ class Preemption:
         state = self._state
         heaps: dict[Branch, list[tuple[int, Any, int, int, Room]]] = {}
         rooms: dict[int, Room | None] = {}
-        levels: dict[tuple[str, ...], int] = {}
         offers = 0
         state.note_full_labels(group, self.reservations.values())
 
@@ -171,14 +170,8 @@ class Preemption:
 
         for index, room in self._rooms(group, tasks[0].node_id, len(tasks)).items():
             offer(index, room)
-        replaced = (
-            [(index, -1) for index in state.replaced_by(tasks)]
-            if group.levels and not self._own
-            else []
-        )
-        for index, count in (*self._counts.items(), *replaced) if group.levels else ():
-            for path in paths_of(group, state.node_at(index)):
-                levels[path] = levels.get(path, 0) + count
+        replaced = state.replaced_by(tasks) if group.levels and not self._own else ()
+        levels = count_branches(group, state.nodes, self._counts, replaced)
         for task in tasks:
             for branch, heap in list(heaps.items()):
                 while heap and rooms[heap[0][2]] is not heap[0][4]:
@@ -311,15 +304,21 @@ class Preemption:
         result = []
         for victim in victims:
             service_id = victim.tasks[0].service_id
-            if service_id not in self._budgets:
-                self._budgets[service_id] = _budget(self._state, service_id)
-            budget, priority = self._budgets[service_id], self._state.policy(service_id).priority
+            budget, priority = self._budget(service_id), self._state.policy(service_id).priority
             stopped += victim.tasks
             if budget is not None and any(task.takes_traffic for task in victim.tasks):
                 own = (task for task in stopped if task.service_id == service_id)
                 priority += 0 if budget.allows_stopping(own) else OVER_BUDGET
             result.append(victim._replace(priority=priority))
         return tuple(result)
+
+    def _budget(self, service_id: str) -> Budget | None:
+        """Return the state of a service's budget, or None if it has no budget."""
+        state = self._state
+        if service_id not in self._budgets and (limits := state.policy(service_id).budget):
+            tasks = state.tasks_of(service_id)
+            self._budgets[service_id] = budget_of(*limits, tasks, lambda id: state.by_id[id].node)
+        return self._budgets.get(service_id)
 
     def _choose(
         self, trial: NodeInfo, group: TaskGroup, candidates: Sequence[tuple[Victim, list[Task]]]
@@ -393,10 +392,3 @@ class Preemption:
 
 def _cost(victim: Victim) -> tuple[int, int, Size]:
     return victim.priority, len(victim.tasks), victim.size
-
-
-def _budget(state: GroupPlacement, service_id: str) -> Budget | None:
-    """Return the state of a service's budget, or None if it has no budget."""
-    if (budget := state.policy(service_id).budget) is None:
-        return None
-    return budget_of(*budget, state.tasks_of(service_id), lambda id: state.by_id[id].node)

@@ -84,8 +84,7 @@ class Rankings(ClusterState):
 
     def upsert_node(self, node: Node) -> None:
         super().upsert_node(node)
-        self._nodes_changed.append(self.by_id[node.id].index)
-        self._nodes_changed.trim(len(self.by_id))
+        self._nodes_changed.record(self.by_id[node.id].index, len(self.by_id))
 
     def _filtered(self, group: TaskGroup, filters: Sequence[Filter], reads: Reads) -> Shape:
         """Return the group's shape without the nodes that ``filters`` reject.
@@ -170,14 +169,15 @@ class Rankings(ClusterState):
     def _new_view(
         self, group: TaskGroup, levels: tuple[Level, ...], penalties: dict[str, int]
     ) -> ServicePool | Tree:
-        admitted = self._pool(group.shape).live()
+        admitted, position = self._pool(group.shape).live(), self.freed.end
+        shape, counts, limit = group.shape, group.counts, group.max_replicas
         if not levels:
-            pool = ServicePool(self.nodes, group.shape, group.counts, penalties, group.max_replicas)
+            pool = ServicePool(self.nodes, shape, counts, penalties, limit)
             pool.fill_with(admitted)
-            pool.position = self.freed.end
+            pool.position = position
             return pool
-        tree = Tree(self.nodes, group.shape, levels, group.counts, penalties, group.max_replicas)
-        tree.fill(admitted, self.freed.end, self.layout)
+        tree = Tree(self.nodes, shape, levels, counts, penalties, limit, position, self.layout)
+        tree.fill(admitted)
         self.trees.setdefault(group.service_id, []).append(tree)
         return tree
 

@@ -62,10 +62,6 @@ def reservation_for(task: Task, node: NodeInfo) -> Task:
     return replace(_placeholder(RESERVED, task, node.id), assigned_generic=units)
 
 
-def _needs_units(task: Task) -> bool:
-    return bool(task.spec.resources.reservations.generic)
-
-
 def _kept_for(task: Task, room: KeptRoom) -> Task:
     resources = ResourceRequirements(reservations=room.reservations)
     return replace(
@@ -96,29 +92,26 @@ def without(info: NodeInfo, is_gone: Callable[[Task], bool]) -> NodeInfo:
     return copy
 
 
+@attrs.define(eq=False, repr=False)
 class Reservations:
     """The tasks that have room set aside, and their placeholders on the nodes.
 
     ``touch(node, is_freed)`` is called for every node on which that room changes.
     """
 
-    def __init__(
-        self,
-        nodes: Mapping[str, NodeInfo],
-        placed: Mapping[str, Task],
-        touch: Callable[[NodeInfo, bool], None],
-    ) -> None:
-        self._nodes, self._placed, self._touch = nodes, placed, touch
-        self.owners: dict[str, Task] = {}
-        """All tasks that keep room or have a reservation, by id."""
-        self.kept: dict[str, KeptRoom] = {}  # by the id of the owner
-        self.reserved: dict[str, str] = {}  # node ids, by the id of the owner
-        self.must_renew: bool = False
-        """Whether the reservations must be searched again, for example because they were read from
-        the tasks and have not been checked yet."""
-        self._successors: dict[str, str] = {}  # owners, by the task whose room they keep
-        self._placeholders: dict[str, Task] = {}  # the placeholders that are on their nodes
-        self._lifted: dict[str, Task] = {}
+    _nodes: Mapping[str, NodeInfo]
+    _placed: Mapping[str, Task]
+    _touch: Callable[[NodeInfo, bool], None]
+    owners: dict[str, Task] = attrs.Factory(dict)
+    """All tasks that keep room or have a reservation, by id."""
+    kept: dict[str, KeptRoom] = attrs.Factory(dict)  # by the id of the owner
+    reserved: dict[str, str] = attrs.Factory(dict)  # node ids, by the id of the owner
+    must_renew: bool = False
+    """Whether the reservations must be searched again, for example because they were read from the
+    tasks and have not been checked yet."""
+    _successors: dict[str, str] = attrs.Factory(dict)  # owners, by the task whose room they keep
+    _placeholders: dict[str, Task] = attrs.Factory(dict)  # the placeholders that are on their nodes
+    _lifted: dict[str, Task] = attrs.Factory(dict)
 
     # Changes of tasks and nodes
 
@@ -221,7 +214,8 @@ class Reservations:
         is equivalent."""
         lifted = self._lifted.get(task.id)
         is_same = lifted is not None and lifted.node_id == node.id and lifted.spec is task.spec
-        if lifted and is_same and lifted.endpoint is task.endpoint and not _needs_units(task):
+        needs_units = task.spec.resources.reservations.generic
+        if lifted and is_same and lifted.endpoint is task.endpoint and not needs_units:
             return lifted
         return reservation_for(task, node)
 

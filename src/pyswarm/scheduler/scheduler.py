@@ -244,8 +244,7 @@ class Scheduler(Contention):
                     self.make_due(group)
             if self.policies:
                 self._wake_limited(pending, freed)
-                self._wake_incomplete_gangs(pending)
-                self._wake_successors(pending, freed)
+                self._wake_gangs(pending, freed)
             if not verdicts.passing:
                 continue
             newly_fits = verdicts.newly_fits or (self.filters and pending.freed != self.freed.end)
@@ -287,19 +286,16 @@ class Scheduler(Contention):
                 if may_change or any(not self.rejected_by(info, group) for info in freed):
                     self.make_due(group)
 
-    def _wake_incomplete_gangs(self, pending: PendingShape) -> None:
-        """Queue the gangs that have lost a task. Their other tasks may have to stop, even if the
-        freed room is of no use, as on a drained node."""
+    def _wake_gangs(self, pending: PendingShape, freed: Sequence[NodeInfo]) -> None:
+        """Queue the gangs that have lost a task: their other tasks may have to stop, even if the
+        freed room is of no use, as on a drained node. Also queue the gangs that may now take over
+        the room of their running predecessors, as when a full node meets the constraints again."""
         for (service_id, *_), group in pending.groups.items():
-            has_shrunk = service_id in self.fewer_tasks and service_id in self.services
-            if has_shrunk and group.policy.is_gang:
+            if not group.policy.is_gang:
+                continue
+            if service_id in self.fewer_tasks and service_id in self.services:
                 self.make_due(group)
-
-    def _wake_successors(self, pending: PendingShape, freed: Sequence[NodeInfo]) -> None:
-        """Queue the gangs that may now take over the room of their running predecessors, as when a
-        full node meets the constraints again."""
-        for group in pending.groups.values() if freed else ():
-            if group.policy.is_gang:
+            if freed:
                 nodes = self._taken_over_by(group.tasks.values()).values()
                 if nodes and any(info.id in nodes and group.shape.admits(info) for info in freed):
                     self.make_due(group)
@@ -534,7 +530,6 @@ class Scheduler(Contention):
             numbers = list(counts.items())
             labels = " and ".join(label for label, _ in group.policy.max_replicas_per)
             numbers[LABEL_LIMITS] = (LabelLimitFilter(labels), numbers[LABEL_LIMITS][1])
-            explanation = sentence(numbers)
         else:
             totals = list(verdicts.counts)
             for index, info in own.items():
@@ -543,7 +538,7 @@ class Scheduler(Contention):
             numbers = list(zip(FILTERS, totals, strict=False))
             if group.max_replicas and totals[PASSES] and not group.policy.is_gang:
                 numbers[REPLICAS] = (FILTERS[REPLICAS], totals[PASSES])
-            explanation = sentence(numbers)
+        explanation = sentence(numbers)
         if group.policy.is_gang:
             explanation = "; ".join(filter(None, (MESSAGE_GANG, explanation)))
         explanation += self._budget_note(group)

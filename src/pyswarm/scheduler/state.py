@@ -407,23 +407,19 @@ class ClusterState:
 
     def touch_freed(self, info: NodeInfo) -> None:
         """Note that a node may rank better, or fit where it did not."""
-        self.freed.append(info.index)
-        self.freed.trim(len(self.by_id))
+        self.freed.record(info.index, len(self.by_id))
 
     def touch_altered(self, info: NodeInfo) -> None:
         """Note that a node changed, or that the resources reserved on it changed."""
-        self.altered.append(info.index)
-        self.altered.trim(len(self.by_id))
+        self.altered.record(info.index, len(self.by_id))
         if self.preassigned_by_node:
             self.preassigned_due.update(self.preassigned_by_node.get(info.id, {}))
 
     def _touch_reserved(self, info: NodeInfo, is_freed: bool) -> None:
         """Note that the room that is set aside on a node has changed."""
-        self.altered.append(info.index)
-        self.altered.trim(len(self.by_id))
+        self.altered.record(info.index, len(self.by_id))
         if is_freed:
-            self.freed.append(info.index)
-            self.freed.trim(len(self.by_id))
+            self.freed.record(info.index, len(self.by_id))
 
     def upsert_network(self, network: Network) -> None:
         """Add or update a network, which decides what its tasks need of a node."""

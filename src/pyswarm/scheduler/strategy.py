@@ -23,10 +23,12 @@ nodes within a branch.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from heapq import heapify, heappop, heappush, heapreplace
 from math import isfinite
 from typing import TYPE_CHECKING, Protocol
+
+import attrs
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.objects import Task
@@ -40,6 +42,7 @@ from pyswarm.scheduler.pools import SLACK
 from pyswarm.scheduler.shape import FITS, Shape
 
 Score = tuple[float, ...]
+Path = tuple[str, ...]  # a branch of placement preferences, as the label values that lead to it
 
 
 class Strategy(Protocol):
@@ -221,6 +224,7 @@ def strategy_of(strategy: Strategy | str | None) -> Strategy:
     return STRATEGIES[strategy]
 
 
+@attrs.define(eq=False)
 class ScoredPool:
     """The nodes that a shape admits, in the order of a strategy with ``by_shape``.
 
@@ -229,22 +233,13 @@ class ScoredPool:
     ``equivalents``, the pool has only the first node of each set of equivalent nodes.
     """
 
-    __slots__ = ("nodes", "shape", "strategy", "heap", "scores", "position", "equivalents")
-
-    def __init__(
-        self,
-        nodes: Sequence[NodeInfo | None],
-        shape: Shape,
-        strategy: CheckedStrategy,
-        equivalents: EquivalentNodes | None = None,
-    ) -> None:
-        self.nodes: Sequence[NodeInfo | None] = nodes
-        self.shape: Shape = shape
-        self.strategy: CheckedStrategy = strategy
-        self.heap: list[tuple[Score, int]] = []
-        self.scores: dict[int, Score] = {}
-        self.position: int = -1
-        self.equivalents: EquivalentNodes | None = equivalents
+    nodes: Sequence[NodeInfo | None]
+    shape: Shape
+    strategy: CheckedStrategy
+    equivalents: EquivalentNodes | None
+    heap: list[tuple[Score, int]] = attrs.Factory(list)
+    scores: dict[int, Score] = attrs.Factory(dict)
+    position: int = -1
 
     def catch_up(self, group: TaskGroup, changes: ChangeLog) -> None:
         """Score the nodes that changed again, or all nodes if the log was trimmed."""
@@ -301,20 +296,28 @@ class ScoredPool:
             heappush(self.heap, entry)
 
 
-class Leaf:
-    """The nodes of one innermost branch, as a heap, with the path of branches that leads to it."""
-
-    __slots__ = ("path", "heap")
-
-    def __init__(self, path: tuple[tuple[str, ...], ...]) -> None:
-        self.path: tuple[tuple[str, ...], ...] = path
-        self.heap: list[tuple[Score, int]] = []
-
-
-def paths_of(group: TaskGroup, info: NodeInfo) -> tuple[tuple[str, ...], ...]:
-    """Return a node's branches, outermost first, each as the label values that lead to it."""
+def paths_of(group: TaskGroup, info: NodeInfo) -> tuple[Path, ...]:
+    """Return a node's branches, outermost first."""
     values = tuple(level.value(info.node) for level in group.levels)
     return tuple(values[: depth + 1] for depth in range(len(values)))
+
+
+def count_branches(
+    group: TaskGroup,
+    nodes: Sequence[NodeInfo | None],
+    counts: Mapping[int, int],
+    omitted: Iterable[int],
+) -> dict[Path, int]:
+    """Return the number of tasks in each branch, from their ``counts`` by node index. ``omitted``
+    has the node index of each task that does not count."""
+    totals: dict[Path, int] = {}
+    if not group.levels:
+        return totals
+    for index, count in (*counts.items(), *((index, -1) for index in omitted)):
+        info = nodes[index]
+        for path in paths_of(group, info) if info is not None else ():
+            totals[path] = totals.get(path, 0) + count
+    return totals
 
 
 def place_by_score(
@@ -326,45 +329,33 @@ def place_by_score(
     assign: Callable[[Task, NodeInfo], bool],
 ) -> int:
     """Place ``tasks`` one by one by their scores, until ``assign`` refuses; return how many."""
-    levels = _count_levels(group, nodes)
-    leaves = _leaves(score, group, (i for i in nodes if i is not None and accepts(i)))
+    levels = count_branches(group, nodes, group.counts, group.replaced)
+    leaves: dict[tuple[Path, ...], list[tuple[Score, int]]] = {}  # a heap for each innermost branch
+    for info in nodes:
+        if info is not None and accepts(info):
+            leaves.setdefault(paths_of(group, info), []).append((score(info, group), info.index))
+    for heap in leaves.values():
+        heapify(heap)
+
+    def rank(leaf: tuple[tuple[Path, ...], list[tuple[Score, int]]]) -> tuple[object, ...]:
+        paths, heap = leaf
+        return [levels.get(path, 0) for path in paths], heap[0]
+
     for number, task in enumerate(tasks):
         while leaves:
-            leaf = min(leaves, key=lambda at: ([levels.get(p, 0) for p in at.path], at.heap[0]))
-            info = nodes[leaf.heap[0][1]]
+            paths, heap = min(leaves.items(), key=rank)
+            info = nodes[heap[0][1]]
             assert info is not None
             if accepts(info):
                 break
-            heappop(leaf.heap)
-            if not leaf.heap:
-                leaves.remove(leaf)
+            heappop(heap)
+            if not heap:
+                del leaves[paths]
         else:
             return number
         if not assign(task, info):
             return number
-        heapreplace(leaf.heap, (score(info, group), info.index))
-        for path in leaf.path:
+        heapreplace(heap, (score(info, group), info.index))
+        for path in paths:
             levels[path] = levels.get(path, 0) + 1
     return len(tasks)
-
-
-def _count_levels(group: TaskGroup, nodes: Sequence[NodeInfo | None]) -> dict[tuple[str, ...], int]:
-    levels: dict[tuple[str, ...], int] = {}
-    for index, count in (*group.counts.items(), *((index, -1) for index in group.replaced)):
-        info = nodes[index]
-        for path in paths_of(group, info) if info is not None else ():
-            levels[path] = levels.get(path, 0) + count
-    return levels
-
-
-def _leaves(
-    score: Callable[[NodeInfo, TaskGroup], Score], group: TaskGroup, infos: Iterable[NodeInfo]
-) -> list[Leaf]:
-    leaves: dict[tuple[tuple[str, ...], ...], Leaf] = {}
-    for info in infos:
-        path = paths_of(group, info)
-        leaf = leaves.setdefault(path, Leaf(path))
-        leaf.heap.append((score(info, group), info.index))
-    for leaf in leaves.values():
-        heapify(leaf.heap)
-    return list(leaves.values())

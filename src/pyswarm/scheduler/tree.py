@@ -22,6 +22,8 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from heapq import heapify, heappop, heappush, heapreplace
 
+import attrs
+
 from pyswarm.scheduler.changelog import ChangeLog
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.pools import INDEX_MASK, SLACK, Nodes, ServicePool
@@ -30,24 +32,20 @@ from pyswarm.scheduler.shape import Level, Shape
 Key = tuple[int, ...]
 
 
+@attrs.define(eq=False)
 class Branch:
     """One label value, with its branches or its pool of nodes."""
 
-    __slots__ = ("tasks", "order", "children", "heap", "pool")
-
-    def __init__(self, order: int, pool: ServicePool | None) -> None:
-        self.tasks: int = 0
-        # A unique number, so that heaps never have to compare Branch objects.
-        self.order: int = order
-        self.children: dict[str, Branch] = {}
-        self.heap: list[tuple[Key, int, Branch]] = []
-        self.pool: ServicePool | None = pool
+    order: int = 0  # a unique number, so that heaps never have to compare Branch objects
+    pool: ServicePool | None = None
+    tasks: int = 0
+    children: dict[str, Branch] = attrs.Factory(dict)
+    heap: list[tuple[Key, int, Branch]] = attrs.Factory(list)
 
     def best(self) -> Key | None:
         """Return the key of the best node that can take a task, without this branch's own count."""
         if self.pool is not None:
-            info = self.pool.top()
-            return None if info is None else (self.pool.heap[0],)
+            return None if self.pool.top() is None else (self.pool.heap[0],)
         heap = self.heap
         while heap:
             key, order, child = heap[0]
@@ -80,59 +78,32 @@ class Branch:
         heapify(self.heap)
 
 
+@attrs.define(eq=False)
 class Tree:
     """The nodes that a shape admits, in the order for one service with placement preferences."""
 
-    __slots__ = (
-        "nodes",
-        "shape",
-        "levels",
-        "root",
-        "paths",
-        "counts",
-        "penalties",
-        "max_replicas",
-        "position",
-        "layout",
-        "members",
-    )
+    nodes: Nodes
+    shape: Shape
+    levels: tuple[Level, ...]
+    counts: dict[int, int]
+    penalties: Mapping[str, int]
+    max_replicas: int
+    position: int  # in the change log
+    layout: int  # the version of the nodes and their labels
+    members: int = 0
+    root: Branch = attrs.Factory(Branch)
+    paths: dict[int, list[Branch]] = attrs.Factory(dict)
 
-    def __init__(
-        self,
-        nodes: Nodes,
-        shape: Shape,
-        levels: tuple[Level, ...],
-        counts: dict[int, int],
-        penalties: Mapping[str, int],
-        max_replicas: int,
-    ) -> None:
-        self.nodes: Nodes = nodes
-        self.shape: Shape = shape
-        self.levels: tuple[Level, ...] = levels
-        self.counts: dict[int, int] = counts
-        self.penalties: Mapping[str, int] = penalties
-        self.max_replicas: int = max_replicas
-        self.position: int = 0
-        self.layout: int = -1
-        self.members: int = 0
-        self.root: Branch = Branch(0, None)
-        self.paths: dict[int, list[Branch]] = {}
-
-    def fill(self, admitted: list[NodeInfo], position: int, layout: int) -> None:
-        """Rebuild the tree. ``layout`` is the version of the nodes and their labels."""
-        self.root = Branch(0, None)
-        self.paths = {}
-        self.position, self.layout = position, layout
+    def fill(self, admitted: list[NodeInfo]) -> None:
+        """Add the nodes to a new tree."""
         self.members = len(admitted)
         by_leaf: dict[int, list[NodeInfo]] = {}
         for info in admitted:
             leaf = self.path(info)[-1]
             by_leaf.setdefault(leaf.order, []).append(info)
         for index, count in self.counts.items():
-            counted = self.nodes[index]
-            if counted is not None and count:
-                for branch in self.path(counted):
-                    branch.tasks += count
+            if count:
+                self.count(index, count)
         self._fill_branch(self.root, by_leaf)
 
     def _fill_branch(self, branch: Branch, by_leaf: dict[int, list[NodeInfo]]) -> None:
@@ -196,8 +167,7 @@ class Tree:
         pool = path[-1].pool
         assert pool is not None
         pool.refresh(index)
-        if len(pool.heap) > 2 * pool.members + SLACK:
-            pool.sweep()
+        pool.sweep()
         for parent, child in zip(reversed([self.root, *path[:-1]]), reversed(path), strict=True):
             parent.offer(child)
 

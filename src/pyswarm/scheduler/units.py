@@ -154,8 +154,8 @@ def same_units(old: tuple[GenericResource, ...], new: tuple[GenericResource, ...
     return old == new and all(a.numbered == b.numbered for a, b in zip(old, new, strict=True))
 
 
-def offered_resources(resources: Resources) -> dict[str, Free]:
-    """Return a node's generic resources by kind."""
+def units_of(resources: Resources) -> dict[str, Units]:
+    """Return the units that a node offers by kind, with none in use."""
     free: dict[str, Free] = {}
     for resource in resources.generic:
         known = free.get(resource.kind)
@@ -164,9 +164,4 @@ def offered_resources(resources: Resources) -> dict[str, Free]:
             free[resource.kind] = tuple(dict.fromkeys(names + resource.names))
         elif not isinstance(known, tuple):
             free[resource.kind] = (known or 0) + resource.count
-    return free
-
-
-def units_of(resources: Resources) -> dict[str, Units]:
-    """Return the units that a node offers by kind, with none in use."""
-    return {kind: Units(kind, free) for kind, free in offered_resources(resources).items()}
+    return {kind: Units(kind, offered) for kind, offered in free.items()}
