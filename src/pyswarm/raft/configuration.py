@@ -163,15 +163,14 @@ def apply_change(configuration: Configuration, change: MembershipChange) -> Conf
         return attrs.evolve(
             configuration, members=(*configuration.members, member), next_member_id=member.id + 1
         )
-    member_before = configuration.get(change.id)
-    if member_before is None:
+    before = configuration.get(change.id)
+    if before is None:
         raise NotFound(f"raft: member {change.id} unknown", details={"member": change.id})
-    members = tuple(
-        after
-        for before in configuration.members
-        if (after := before if before.id != change.id else apply_to_member(before, change))
-        is not None
-    )
+    if isinstance(change, RemoveMember):
+        members = tuple(member for member in configuration.members if member is not before)
+    else:
+        after = apply_to_member(before, change)
+        members = tuple(after if member is before else member for member in configuration.members)
     if not any(member.voter for member in members):
         raise FailedPrecondition(
             "raft: the last voting member cannot be removed or demoted",
@@ -180,10 +179,8 @@ def apply_change(configuration: Configuration, change: MembershipChange) -> Conf
     return attrs.evolve(configuration, members=members)
 
 
-def apply_to_member(member: Member, change: MembershipChange) -> Member | None:
-    """Return ``member`` after a change that names it; None if it is removed."""
-    if isinstance(change, RemoveMember):
-        return None
+def apply_to_member(member: Member, change: UpdateMember | PromoteMember | DemoteMember) -> Member:
+    """Return ``member`` after a change that names it."""
     if isinstance(change, UpdateMember):
         check_context(change.context)
         return attrs.evolve(member, context=change.context)

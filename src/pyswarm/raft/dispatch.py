@@ -138,13 +138,7 @@ def on_removed(s: State, message: Removed) -> None:
         starts.refuse_disk(s)
     else:
         s.note_removal()
-        step_down(s)
-
-
-def step_down(s: State) -> None:
-    """Give up leadership or a candidacy, in the same term."""
-    if s.role is not Role.FOLLOWER:
-        s.become_follower(s.term, None)
+        s.step_down()
 
 
 def apply_term_rules(s: State, message: Message) -> bool:

@@ -21,7 +21,7 @@ from pyswarm.raft.message import (
 from pyswarm.raft.role import FOLLOWER
 from pyswarm.raft.snapshot import Snapshot
 from pyswarm.raft.starts import refuse_disk
-from pyswarm.raft.state import SnapshotReceiver, State, receiver_key
+from pyswarm.raft.state import SnapshotReceiver, State
 
 
 def on_leader_message(s: State, m: Message) -> bool:
@@ -110,10 +110,10 @@ def on_install_snapshot(s: State, m: InstallSnapshot) -> None:
         s.receiver = None
         s.promise(AppendReply(m.from_, s.id, s.term, s.epoch, s.log.commit_index))
         return
-    receiver = s.receiver
-    if receiver is None or receiver.key != receiver_key(m):
-        receiver = s.receiver = SnapshotReceiver(m)
-    if m.chunk == len(receiver.chunks) and has_valid_checksum(m):
+    receiver, key = s.receiver, (m.from_, m.index, m.index_term, m.chunks)
+    if receiver is None or receiver.key != key:
+        receiver = s.receiver = SnapshotReceiver(key)
+    if m.chunk == len(receiver.chunks) and zlib.crc32(m.data) == m.checksum:
         running_checksum = zlib.crc32(m.data, receiver.running)
         if running_checksum != m.running:
             s.receiver = None  # earlier chunks differ from those sent: start over
@@ -126,11 +126,6 @@ def on_install_snapshot(s: State, m: InstallSnapshot) -> None:
             return
     expected = len(receiver.chunks)
     s.send(SnapshotReply(m.from_, s.id, s.term, s.epoch, m.index, expected))
-
-
-def has_valid_checksum(m: InstallSnapshot) -> bool:
-    """Return True if the chunk's checksum is right."""
-    return zlib.crc32(m.data) == m.checksum
 
 
 def install(s: State, m: InstallSnapshot, receiver: SnapshotReceiver) -> None:

@@ -39,7 +39,7 @@ def append(s: State, kind: EntryKind, data: bytes) -> int:
     Ready."""
     assert s.role is LEADER
     index = s.log.last_index + 1
-    s.log.push(Entry(index, s.term, kind, data))
+    s.log.extend([Entry(index, s.term, kind, data)])
     return index
 
 

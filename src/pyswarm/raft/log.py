@@ -24,6 +24,8 @@ from bisect import bisect_right
 from collections import deque
 from collections.abc import Sequence
 
+import attrs
+
 from pyswarm.raft.configuration import Configuration, decode_configuration
 from pyswarm.raft.entry import Entry, EntryKind, MemberID, new_entry
 from pyswarm.raft.snapshot import Snapshot
@@ -34,18 +36,15 @@ COMMITTED_ENTRIES_MAX = 4096
 many, and heartbeats must be sent in between."""
 
 
+@attrs.define(eq=False)
 class Write:
     """A Ready that is being written, with the facts that become true once it is on disk."""
 
-    __slots__ = ("last_index", "number", "term_voted")
-
-    def __init__(self, number: int, last_index: int, term_voted: int) -> None:
-        self.number: int = number
-        self.last_index: int = last_index
-        """The log will be on disk up to this index. It is lowered if a conflict truncates the log
-        meanwhile."""
-        # The term in which this member voted for itself by then, or 0.
-        self.term_voted: int = term_voted
+    number: int
+    last_index: int
+    """The log will be on disk up to this index. It is lowered if a conflict truncates the log
+    meanwhile."""
+    term_voted: int  # the term in which this member voted for itself by then, or 0
 
 
 def surviving_entries(snapshot: Snapshot | None, entries: Sequence[Entry]) -> Sequence[Entry]:
@@ -64,81 +63,60 @@ def surviving_entries(snapshot: Snapshot | None, entries: Sequence[Entry]) -> Se
     return entries if has_last_entry else ()
 
 
+@attrs.define(init=False, eq=False, repr=False)
 class RaftLog:
     """The entries after ``base_index``. The module's docstring explains the indexes."""
 
-    __slots__ = (
-        "applied_index",
-        "base_index",
-        "base_term",
-        "commit_index",
-        "committed_at",
-        "committed_configuration",
-        "configuration",
-        "configurations",
-        "entries",
-        "handed_index",
-        "last_index",
-        "last_term",
-        "stable_index",
-        "sums",
-        "uncommitted_bytes",
-        "writes",
-    )
-
+    entries: list[Entry]
+    sums: list[int]
+    """``sums[i]`` is the size of the commands before ``entries[i]`` in bytes, plus a constant."""
+    uncommitted_bytes: int  # the size of the commands after ``commit_index``
+    base_index: int
+    base_term: int
+    last_index: int
+    last_term: int
     applied_index: int
     commit_index: int
-    committed_at: int
-    uncommitted_bytes: int
-    committed_configuration: Configuration
+    handed_index: int
+    stable_index: int
+    writes: deque[Write]
+    configurations: list[tuple[int, Configuration]]
+    """Each configuration with its index, in order."""
     configuration: Configuration
+    """The configuration in effect: the latest in the log, committed or not."""
+    committed_at: int  # the position of the latest committed item of ``configurations``
+    committed_configuration: Configuration
 
     def __init__(self, snapshot: Snapshot | None, entries: Sequence[Entry]) -> None:
         """Build the log as read from disk: all of it is stable, and the snapshot is committed and
         applied."""
-        self.entries: list[Entry] = []
-        self.sums: list[int] = [0]
-        """``sums[i]`` is the size of the commands before ``entries[i]`` in bytes, plus a
-        constant."""
-        self.writes: deque[Write] = deque()
-        self.configurations: list[tuple[int, Configuration]] = []
-        """Each configuration with its index, in order; the last configuration is in effect."""
-        self.base_index: int = 0
-        self.base_term: int = 0
+        self.writes = deque()
         self.reset(snapshot)
         entries = surviving_entries(snapshot, entries)
-        base = self.base_index
-        if entries and entries[0].index <= base:
+        if entries and entries[0].index <= self.base_index:
             # The disk also has entries before the snapshot's index: the first of them becomes the
             # base.
-            self.base_index, self.base_term = entries[0].index, entries[0].term
-            self.last_index: int = self.base_index
-            self.last_term: int = self.base_term
+            self.base_index = self.last_index = entries[0].index
+            self.base_term = self.last_term = entries[0].term
             entries = entries[1:]
-        for entry in entries:
-            self.push(entry, with_configuration=entry.index > base)
-        assert self.last_index >= base
-        self.note_uncommitted()
-        self.handed_index: int
-        self.stable_index: int
+        self.extend(entries)
+        assert self.last_index >= self.commit_index
         self.handed_index = self.stable_index = self.last_index
 
     def reset(self, snapshot: Snapshot | None) -> None:
         """Replace everything by ``snapshot``."""
         index, term = (snapshot.index, snapshot.term) if snapshot else (0, 0)
         configuration = snapshot.configuration if snapshot else Configuration()
-        self.entries.clear()
-        self.sums[:] = [0]
+        self.entries = []
+        self.sums = [0]
         self.base_index = self.last_index = index
         self.base_term = self.last_term = term
         self.applied_index = self.commit_index = index
         self.handed_index = self.stable_index = index
-        self.uncommitted_bytes = 0  # size of the commands after ``commit_index``
-        self.configurations[:] = [(index, configuration)]
-        self.configuration = configuration
-        """The configuration in effect: the latest in the log, committed or not."""
-        self.committed_at = 0  # the position of the latest committed item of ``configurations``
-        self.committed_configuration = configuration
+        self.uncommitted_bytes = 0
+        self.configurations = [(index, configuration)]
+        self.configuration = self.committed_configuration = configuration
+        self.committed_at = 0
 
     # -- reading
 
@@ -191,19 +169,8 @@ class RaftLog:
 
     # -- writing
 
-    def push(self, entry: Entry, with_configuration: bool = True) -> None:
-        """Append one entry."""
-        index = entry.index
-        assert index == self.last_index + 1 and entry.term >= self.last_term
-        self.entries.append(entry)
-        self.sums.append(self.sums[-1] + len(entry.data))
-        self.uncommitted_bytes += len(entry.data)
-        self.last_index, self.last_term = index, entry.term
-        if entry.kind == EntryKind.MEMBERSHIP and with_configuration:
-            self.configure(index, entry.data)
-
     def push_command(self, term: int, data: bytes, size: int) -> int:
-        """Append a command of ``size`` bytes, faster than ``push``; return its index."""
+        """Append a command of ``size`` bytes, faster than ``extend``; return its index."""
         assert term >= self.last_term
         index = self.last_index = self.last_index + 1
         self.last_term = term
@@ -228,7 +195,8 @@ class RaftLog:
         return agreed
 
     def extend(self, entries: Sequence[Entry]) -> None:
-        """Append many entries, faster than ``push`` would."""
+        """Append entries, and put their configurations into effect, unless the snapshot covers
+        them."""
         index, term, total = self.last_index, self.last_term, self.sums[-1]
         for entry in entries:
             index += 1
@@ -237,8 +205,9 @@ class RaftLog:
             term = entry_term
             total += len(data)
             self.sums.append(total)
-            if kind == EntryKind.MEMBERSHIP:
-                self.configure(index, data)
+            if kind == EntryKind.MEMBERSHIP and index > self.commit_index:
+                self.configuration = decode_configuration(data)
+                self.configurations.append((index, self.configuration))
         self.entries += entries
         self.last_index, self.last_term = index, term
         self.note_uncommitted()
@@ -329,26 +298,17 @@ class RaftLog:
     def take_entries(self) -> tuple[Entry, ...]:
         """Return the entries not yet handed out to be written, and count them as handed out."""
         first = self.handed_index + 1
-        if first > self.last_index:
-            return ()
         self.handed_index = self.last_index
         return tuple(self.entries[first - self.base_index - 1 :])
 
     def take_committed(self) -> tuple[Entry, ...]:
         """Return the next committed entries to apply, and count them as applied."""
         first = self.applied_index + 1
-        if first > self.commit_index:
-            return ()
         last = min(self.commit_index, self.applied_index + COMMITTED_ENTRIES_MAX)
         self.applied_index = last
         return self.range(first, last)
 
     # -- configurations
-
-    def configure(self, index: int, data: bytes) -> None:
-        """Put the configuration of the entry at ``index`` into effect."""
-        self.configuration = decode_configuration(data)
-        self.configurations.append((index, self.configuration))
 
     @property
     def configuration_index(self) -> int:

@@ -22,6 +22,8 @@ import zlib
 from collections import deque
 from enum import Enum
 
+import attrs
+
 from pyswarm.raft.entry import MemberID
 from pyswarm.raft.snapshot import Snapshot
 
@@ -44,42 +46,37 @@ class Reachability(Enum):
     """The member was silent for an election timeout."""
 
 
+@attrs.define(eq=False)
 class SnapshotSender:
     """The transfer of a snapshot to one follower."""
 
-    __slots__ = ("acked", "moved_tick", "next", "running", "snapshot", "window", "window_max")
-
-    def __init__(self, snapshot: Snapshot, window: int, now: int) -> None:
-        self.snapshot: Snapshot = snapshot
-        self.window: int = window
-        """How many chunks may be unanswered: one after a loss, then one more with each answer."""
-        self.window_max: int = window
-        self.acked: int = 0  # the number of chunks that have arrived
-        self.next: int = 0  # the chunk to send next
-        self.moved_tick: int = now  # the tick at which ``acked`` last changed
-        self.running: list[int] = []
-        """The running checksums: for each chunk sent, the CRC-32 of all chunks up to it."""
+    snapshot: Snapshot
+    window: int
+    """How many chunks may be unanswered: one after a loss, then one more with each answer."""
+    window_max: int
+    moved_tick: int  # the tick at which ``acked`` last changed
+    acked: int = 0  # the number of chunks that have arrived
+    next: int = 0  # the chunk to send next
+    running: list[int] = attrs.Factory(list)
+    """The running checksums: for each chunk sent, the CRC-32 of all chunks up to it."""
 
     @property
-    def count(self) -> int:
-        """The number of chunks to send. An empty snapshot is sent as one empty chunk."""
-        return max(1, len(self.snapshot.chunks))
+    def chunks(self) -> tuple[bytes, ...]:
+        """The chunks to send. An empty snapshot is sent as one empty chunk."""
+        return self.snapshot.chunks or (b"",)
 
     def chunk(self, number: int) -> tuple[bytes, int]:
         """Return a chunk and the running checksum up to it."""
-        chunks = self.snapshot.chunks
-        while len(self.running) <= number:
-            before = self.running[-1] if self.running else 0
-            data = chunks[len(self.running)] if chunks else b""
-            self.running.append(zlib.crc32(data, before))
-        return (chunks[number] if chunks else b""), self.running[number]
+        for data in self.chunks[len(self.running) : number + 1]:
+            self.running.append(zlib.crc32(data, self.running[-1] if self.running else 0))
+        return self.chunks[number], self.running[number]
 
     def acknowledge(self, next_chunk: int, now: int) -> None:
         """Note that the follower expects ``next_chunk`` next. 0 means that it has started over."""
         if next_chunk == 0 and self.acked:
             self.acked = self.next = 0
             self.moved_tick = now
-        elif self.acked < next_chunk <= self.count:
+        elif self.acked < next_chunk <= len(self.chunks):
             self.acked = next_chunk
             self.next = max(self.next, next_chunk)
             self.window = min(self.window + 1, self.window_max)
@@ -92,61 +89,46 @@ class SnapshotSender:
         self.moved_tick = now
 
 
+@attrs.define(eq=False)
 class Progress:
     """A leader's view of one follower."""
 
-    __slots__ = (
-        "batch_tick",
-        "caught_up",
-        "commit_sent",
-        "heard_tick",
-        "id",
-        "inflight",
-        "known",
-        "match",
-        "match_at_heartbeat",
-        "next",
-        "paused",
-        "unbatched_until",
-        "round",
-        "round_start",
-        "round_target",
-        "sender",
-        "state",
-    )
+    id: MemberID
+    next: int  # nextIndex: the next entry to send
+    heard_tick: int  # when it last answered; initially the start of the term
+    match: int = 0  # matchIndex: the last index known to be on the follower's disk (figure 3.1)
+    state: ProgressState = ProgressState.PROBE
+    paused: bool = False  # PROBE: wait for the answer to an append or heartbeat
+    inflight: deque[int] = attrs.Factory(deque)
+    """REPLICATE: the last index of each unanswered append."""
+    sender: SnapshotSender | None = None
+    known: bool = False  # whether it has answered in this term
+    round: int = 0  # the highest heartbeat round that the follower has answered
+    match_at_heartbeat: int = 0
+    """``match`` at the last heartbeat reply. If it is the same at the next reply, a message was
+    lost."""
+    commit_sent: int = 0  # the commit index it should know by now, if nothing was lost
+    # A catch-up round is unrelated to heartbeat rounds; see :meth:`note_catching_up`.
+    round_target: int = attrs.field(init=False)  # the index at which that round ends
+    round_start: int = attrs.field(init=False)  # the tick at which it began
+    caught_up: bool = False  # whether the last catch-up round was short enough
+    # With ``RaftConfig.batch_learners``, a learner gets entries once per heartbeat interval.
+    batch_tick: int = -1  # the first tick of the interval in which it last got entries
+    unbatched_until: int = 0  # before this tick, it gets entries without that delay
 
-    def __init__(self, id: MemberID, next: int, now: int) -> None:
-        self.id: int = id
-        # MatchIndex: the last index known to be on the follower's disk (figure 3.1).
-        self.match: int = 0
-        self.next: int = next  # nextIndex: the next entry to send
-        self.state: ProgressState = ProgressState.PROBE
-        self.paused: bool = False  # PROBE: wait for the answer to an append or heartbeat
-        self.inflight: deque[int] = deque()
-        """REPLICATE: the last index of each unanswered append."""
-        self.sender: SnapshotSender | None = None
-        self.heard_tick: int = now  # when it last answered; initially the start of the term
-        self.known: bool = False  # whether it has answered in this term
-        self.round: int = 0  # the highest heartbeat round that the follower has answered
-        self.match_at_heartbeat: int = 0
-        """``match`` at the last heartbeat reply. If it is the same at the next reply, a message was
-        lost."""
-        self.commit_sent: int = 0  # the commit index it should know by now, if nothing was lost
-        # A catch-up round is unrelated to heartbeat rounds; see :meth:`note_catching_up`.
-        self.round_target: int = next - 1  # the index at which the current catch-up round ends
-        self.round_start: int = now  # the tick at which that round began
-        self.caught_up: bool = False  # whether the last catch-up round was short enough
-        # With ``RaftConfig.batch_learners``, a learner gets entries once per heartbeat interval.
-        self.batch_tick: int = -1  # the first tick of the interval in which it last got entries
-        self.unbatched_until: int = 0  # before this tick, it gets entries without that delay
+    def __attrs_post_init__(self) -> None:
+        self.round_target, self.round_start = self.next - 1, self.heard_tick
+
+    def _enter(self, state: ProgressState, sender: SnapshotSender | None = None) -> None:
+        self.state = state
+        self.sender = sender
+        self.paused = False
+        self.inflight.clear()
 
     def probe(self) -> None:
         """Search again for the point where the logs agree."""
-        self.state = ProgressState.PROBE
+        self._enter(ProgressState.PROBE)
         self.next = self.match + 1
-        self.paused = False
-        self.sender = None
-        self.inflight.clear()
 
     def mark_unreachable(self, last_index: int, now: int) -> None:
         """Note that the follower was silent for an election timeout, so it must catch up again."""
@@ -157,18 +139,12 @@ class Progress:
 
     def replicate(self) -> None:
         """Send entries without waiting for answers, since the logs agree up to ``match``."""
-        self.state = ProgressState.REPLICATE
+        self._enter(ProgressState.REPLICATE)
         self.next = self.match + 1
-        self.paused = False
-        self.sender = None
-        self.inflight.clear()
 
     def send_snapshot(self, snapshot: Snapshot, window: int, now: int) -> None:
         """Send a snapshot, since the entries that the follower needs are compacted."""
-        self.state = ProgressState.SNAPSHOT
-        self.sender = SnapshotSender(snapshot, window, now)
-        self.paused = False
-        self.inflight.clear()
+        self._enter(ProgressState.SNAPSHOT, SnapshotSender(snapshot, window, window, now))
 
     def accepted(self, index: int) -> bool:
         """Note that all entries up to ``index`` are on the follower's disk. Return True if

@@ -154,7 +154,7 @@ def send_chunks(s: State, p: Progress) -> None:
     sender = p.sender
     assert sender is not None
     snapshot = sender.snapshot
-    end = min(sender.count, sender.acked + sender.window)
+    end = min(len(sender.chunks), sender.acked + sender.window)
     while sender.next < end:
         number = sender.next
         data, running_checksum = sender.chunk(number)
@@ -169,7 +169,7 @@ def send_chunks(s: State, p: Progress) -> None:
                 snapshot.term,
                 snapshot.configuration,
                 number,
-                sender.count,
+                len(sender.chunks),
                 data,
                 zlib.crc32(data),
                 running_checksum,

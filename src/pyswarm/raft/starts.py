@@ -206,8 +206,7 @@ def refuse_disk(s: State, reason: str = OUTDATED) -> None:
     tell its peers that the disk is outdated."""
     if s.has_outdated_disk:
         return
-    if s.role is not Role.FOLLOWER:
-        s.become_follower(s.term, None)
+    s.step_down()
     s.has_outdated_disk, s.lost_disks, s.announce_at = True, (s.id,), NEVER
     s.silent_until = s.renew_at = NEVER
     s.set_starts(refusal=reason)

@@ -20,7 +20,7 @@ from pyswarm.raft.config import RaftConfig
 from pyswarm.raft.configuration import Configuration
 from pyswarm.raft.entry import Entry, HardState, MemberID, Starts
 from pyswarm.raft.log import RaftLog
-from pyswarm.raft.message import InstallSnapshot, Message
+from pyswarm.raft.message import Message
 from pyswarm.raft.progress import Progress
 from pyswarm.raft.role import LEADER, NEXT_ROLES, Role
 from pyswarm.raft.snapshot import Snapshot
@@ -32,37 +32,28 @@ UNSAVED = HardState(term=-1)
 next Ready write the current hard state."""
 
 
+@attrs.define(eq=False, repr=False)
 class SnapshotReceiver:
     """A snapshot that is arriving in chunks."""
 
-    __slots__ = ("chunks", "key", "running")
-
-    def __init__(self, message: InstallSnapshot) -> None:
-        self.key: tuple[int, int, int, int] = receiver_key(message)
-        self.chunks: list[bytes] = []
-        self.running: int = 0
-        """CRC-32 of the chunks received so far."""
+    key: tuple[int, int, int, int]
+    """What identifies the snapshot: its sender, index, term and number of chunks."""
+    chunks: list[bytes] = attrs.Factory(list)
+    running: int = 0
+    """CRC-32 of the chunks received so far."""
 
 
-def receiver_key(message: InstallSnapshot) -> tuple[int, int, int, int]:
-    """Return the key that identifies a snapshot in transfer."""
-    return (message.from_, message.index, message.index_term, message.chunks)
-
-
+@attrs.define(eq=False)
 class PendingRead:
     """A read that waits for the proof that this member still leads."""
 
-    __slots__ = ("ctx", "index", "reader", "round")
-
-    def __init__(self, ctx: Any, reader: MemberID | None) -> None:
-        self.ctx: Any = ctx
-        """The local caller's ctx, or the number of the request if it came from ``reader``."""
-        self.reader: int | None = reader
-        self.index: int = 0
-        """The read index: the last entry that may have been committed when the read was
-        registered."""
-        self.round: int = 0
-        """The round of heartbeats that a majority must answer first."""
+    ctx: Any
+    """The local caller's ctx, or the number of the request if it came from ``reader``."""
+    reader: MemberID | None
+    index: int = 0
+    """The read index: the last entry that may have been committed when the read was registered."""
+    round: int = 0
+    """The round of heartbeats that a majority must answer first."""
 
 
 class State:
@@ -293,6 +284,11 @@ class State:
         self.change_role(Role.FOLLOWER)
         self.set_leader(leader)
         self.restart_election_timer(retry=retry)
+
+    def step_down(self) -> None:
+        """Give up leadership or a candidacy, in the same term."""
+        if self.role is not Role.FOLLOWER:
+            self.become_follower(self.term, None)
 
     def refresh_members(self) -> None:
         """Update what depends on the configuration in effect. Call this whenever it may have

@@ -7,7 +7,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from operator import attrgetter, itemgetter
 from typing import Any
 
@@ -80,10 +80,7 @@ def to_form(message: Message) -> tuple[Any, ...]:
     cls = type(message)
     values = _VALUES[cls](message)
     if cls is InstallSnapshot:
-        values = tuple(
-            encode_configuration(value) if field.name == "configuration" else value
-            for field, value in zip(_FIELDS[cls], values, strict=True)
-        )
+        values = _with_configuration(encode_configuration, values)
     elif cls is Started:
         values += _STARTED
     return (WIRE_VERSION, _CODE_OF[cls], *values)
@@ -116,37 +113,44 @@ def from_form(form: Any) -> Message:
     cls: Any = CODES.get(form[1]) if type(form[1]) is int else None
     if cls is None:
         raise InvalidArgument("raft: a message of an unknown type")
-    schema = _SCHEMAS[cls]
+    types, numbers_of = _SCHEMAS[cls]
     fields = form[2:]
-    if tuple(map(type, fields)) != schema.types:
+    if tuple(map(type, fields)) != types:
         raise InvalidArgument(f"raft: {cls.__name__} has unexpected fields")
-    if min(schema.numbers(fields)) < 0:  # msgpack has no integers above 2**64 - 1
+    if min(numbers_of(fields)) < 0:  # msgpack has no integers above 2**64 - 1
         raise InvalidArgument(f"raft: {cls.__name__} has a negative number")
-    if schema.inner is not None:
-        position, read = schema.inner
-        fields = (*fields[:position], read(fields[position]), *fields[position + 1 :])
-    elif cls is VoteRequest and fields[-2:] == _STARTED:
+    if cls is AppendEntries:
+        return _append(fields)
+    if cls is InstallSnapshot:
+        return _install_snapshot(fields)
+    if cls is VoteRequest and fields[-2:] == _STARTED:
         return Started(*fields[:-2])
     message: Message = cls(*fields)
-    if schema.inner is not None:
-        check_consistent(message)
     return message
 
 
-def check_consistent(message: Message) -> None:
-    """Raise ``InvalidArgument`` for values that have the right types but contradict each other."""
-    if type(message) is AppendEntries:
-        index, term = message.prev_index, message.prev_term
-        last_term = message.term
-        for entry_index, entry_term, _, _ in message.entries:
-            index += 1
-            if entry_index != index or not term <= entry_term <= last_term:
-                raise InvalidArgument("raft: entries of an append are out of order")
-            term = entry_term
-    elif type(message) is InstallSnapshot and not (
-        message.chunk < message.chunks and len(message.data) <= SNAPSHOT_CHUNK_BYTES_MAX
-    ):
+def _append(fields: tuple[Any, ...]) -> AppendEntries:
+    to, from_, last_term, epoch, index, term, entries, commit = fields
+    message = AppendEntries(to, from_, last_term, epoch, index, term, _entries(entries), commit)
+    for entry_index, entry_term, _, _ in message.entries:
+        index += 1
+        if entry_index != index or not term <= entry_term <= last_term:
+            raise InvalidArgument("raft: entries of an append are out of order")
+        term = entry_term
+    return message
+
+
+def _install_snapshot(fields: tuple[Any, ...]) -> InstallSnapshot:
+    message = InstallSnapshot(*_with_configuration(decode_configuration, fields))
+    if message.chunk >= message.chunks or len(message.data) > SNAPSHOT_CHUNK_BYTES_MAX:
         raise InvalidArgument("raft: a snapshot's chunk is malformed")
+    return message
+
+
+def _with_configuration(convert: Callable[[Any], Any], fields: tuple[Any, ...]) -> tuple[Any, ...]:
+    """Return the fields of an :class:`InstallSnapshot`, with its configuration converted."""
+    at = [field.name for field in _FIELDS[InstallSnapshot]].index("configuration")
+    return (*fields[:at], convert(fields[at]), *fields[at + 1 :])
 
 
 def _entries(value: tuple[Any, ...]) -> tuple[Entry, ...]:
@@ -176,33 +180,13 @@ _TYPES: dict[Any, type] = {
     "Configuration": bytes,
 }
 """The type of each field in the encoded form, by its annotation in ``message.py``."""
-_READERS: dict[Any, Callable[[Any], Any]] = {
-    "tuple[Entry, ...]": _entries,
-    "Configuration": decode_configuration,
-}
-"""The decoders of fields whose encoded form has another type; a message has at most one such
-field."""
 
 
-class MessageSchema:
-    """The checks and decoders for the fields of one message class. All fields are checked together:
-    a call for each would take most of the time of a small message."""
-
-    __slots__ = ("inner", "numbers", "types")
-
-    def __init__(self, annotations: Sequence[Any]) -> None:
-        self.types: tuple[type, ...] = tuple(_TYPES[annotation] for annotation in annotations)
-        self.numbers: Callable[[tuple[Any, ...]], tuple[int, ...]] = itemgetter(
-            *[position for position, type in enumerate(self.types) if type is int]
-        )
-        inner = [
-            (at, _READERS[annotation])
-            for at, annotation in enumerate(annotations)
-            if annotation in _READERS
-        ]
-        assert len(inner) <= 1
-        self.inner: tuple[int, Callable[[Any], Any]] | None = inner[0] if inner else None
-        """The position and decoder of the field that needs decoding, or None."""
+def _schema(cls: type[Message]) -> tuple[tuple[type, ...], Callable[[Any], tuple[int, ...]]]:
+    """Return the types of a message's encoded fields, and a function that selects the numbers. All
+    fields are checked together: a call for each would take most of the time of a small message."""
+    types = tuple(_TYPES[field.type] for field in _FIELDS[cls])
+    return types, itemgetter(*[position for position, type in enumerate(types) if type is int])
 
 
-_SCHEMAS = {cls: MessageSchema([field.type for field in fields]) for cls, fields in _FIELDS.items()}
+_SCHEMAS = {cls: _schema(cls) for cls in CODES.values()}

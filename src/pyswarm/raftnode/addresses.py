@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from ipaddress import ip_address
 from logging import Logger, getLogger
 
-from pyswarm._io.ioutil.addresses import is_local_address
+from pyswarm._io.ioutil.addresses import is_ip, is_local_address
 from pyswarm.errors import InvalidArgument
 from pyswarm.raft import AddMember, MemberID, MembershipChange, UpdateMember
 from pyswarm.raft.configuration import Configuration
@@ -48,12 +48,7 @@ def check_wildcards(addresses: Mapping[str, str]) -> None:
 
 def is_remote(address: str) -> bool:
     """Return whether ``address`` has the IP address of another host. Names are not looked up."""
-    host = address.rpartition(":")[0].strip("[]")
-    try:
-        ip_address(host)
-    except ValueError:
-        return False
-    return not is_local_address(address)
+    return is_ip(address.rpartition(":")[0].strip("[]")) and not is_local_address(address)
 
 
 def check_change(change: MembershipChange, configuration: Configuration) -> None:
@@ -100,9 +95,6 @@ class MemberAddresses:
         self._listed: dict[MemberID | None, str] = {}
         """The addresses in ``_configuration``, cached: every message needs an address, and they
         rarely change."""
-
-    def __len__(self) -> int:
-        return len(self._reported)
 
     def address_of(self, id: MemberID | None, configuration: Configuration) -> str | None:
         """Return the address of ``id``; None if it is not known."""

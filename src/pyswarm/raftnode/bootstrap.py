@@ -12,7 +12,6 @@ from collections.abc import Mapping
 import attrs
 
 from pyswarm._base.env import Rng, system_entropy
-from pyswarm._io.ioutil.waiter import Waiter
 from pyswarm.errors import InvalidArgument, MachineFailed
 from pyswarm.raft import (
     Configuration,
@@ -26,41 +25,13 @@ from pyswarm.raft import (
 )
 from pyswarm.raftnode.addresses import check_wildcards, is_wildcard
 from pyswarm.raftnode.statemachine import AnyStateMachine, restore_snapshot
-from pyswarm.storage.protocol import Batch, LogStorage, Recovered
+from pyswarm.storage.protocol import Batch, Recovered
 
 
-@attrs.frozen
-class InitialState:
-    """The state of a member after loading its storage, before it has sent any message."""
-
-    replica: Replica
-    notes: tuple[str, ...]
-    unwritten: Batch | None = None
-    """A batch that must be on disk before the replica is driven."""
-
-
-def load_initial_state(
-    machine: AnyStateMachine,
-    storage: LogStorage,
-    config: RaftConfig,
-    rng: Rng,
-    *,
-    founders: Mapping[MemberID, str],
-    epoch: int,
-    forced_at: str | None,
-) -> InitialState:
-    """Read the disk (blocking) and make the replica. If ``forced_at`` (this member's address) is
-    given, the member becomes the only member of a new group.
-
-    Raises what ``LogStorage.load`` raises, and ``FailedPrecondition`` if the storage holds no state
-    from which to force a new group.
-    """
-    recovered = storage.load()
-    unwritten = None
-    if forced_at is not None:
-        recovered, unwritten = force_single_member(config.id, recovered, forced_at)
-    if recovered.is_empty:
-        return InitialState(new_replica(config, rng, founders, epoch), recovered.notes)
+def restored_replica(
+    config: RaftConfig, rng: Rng, recovered: Recovered, machine: AnyStateMachine
+) -> Replica:
+    """Return the replica of a restarted member, and restore its state machine."""
     if recovered.snapshot is not None:
         try:
             for _ in restore_snapshot(machine, recovered.snapshot.chunks):
@@ -69,7 +40,7 @@ def load_initial_state(
             assert failure.__cause__ is not None
             failure.__cause__.add_note(failure.message)
             raise failure.__cause__ from None
-    replica = Replica(
+    return Replica(
         config,
         rng,
         hard_state=recovered.hard_state,
@@ -77,7 +48,6 @@ def load_initial_state(
         entries=recovered.entries,
         counts_starts=True,
     )
-    return InitialState(replica, recovered.notes, unwritten)
 
 
 def new_replica(
@@ -97,7 +67,7 @@ def new_replica(
 
 def force_single_member(id: MemberID, found: Recovered, address: str) -> tuple[Recovered, Batch]:
     """Return the disk's contents after this member is forced into a single-member group, and the
-    batch that writes them."""
+    batch that writes them. Raises ``FailedPrecondition`` if the disk is empty."""
     forced = force_new_cluster(
         id,
         found.hard_state,
@@ -109,11 +79,3 @@ def force_single_member(id: MemberID, found: Recovered, address: str) -> tuple[R
     entries = (*found.entries, *forced.entries)
     after = attrs.evolve(found, hard_state=forced.hard_state, entries=entries)
     return after, Batch(forced.hard_state, forced.entries)
-
-
-async def write_batch(storage: LogStorage, batch: Batch) -> BaseException | None:
-    """Write ``batch``; return the error, or None once it is on disk."""
-    waiter = Waiter()
-    storage.submit(batch, waiter.answer)
-    error: BaseException | None = await waiter.wait()
-    return error

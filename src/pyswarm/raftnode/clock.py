@@ -7,6 +7,9 @@ happens that depends on the time. An idle group wakes up for its heartbeats alon
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
+import attrs
 import trio
 
 from pyswarm._io.ioutil.clock import lease_clock
@@ -16,32 +19,23 @@ from pyswarm.raft import Replica
 SLACK = 0.01  # the fraction of a tick by which rounding may make a timer early
 
 
+@attrs.define(eq=False)
 class TickClock:
     """Delivers a tick to ``replica`` every ``tick_seconds``."""
 
-    __slots__ = (
-        "_delivered_until",
-        "_lease_time",
-        "_lease_until",
-        "_replica",
-        "_sleep_scope",
-        "_sleep_ticks",
-        "_tick_seconds",
-        "_time",
-        "now",
-    )  # fmt: skip
+    _replica: Replica
+    _tick_seconds: float
+    _delivered_until: float = 0.0
+    _sleep_scope: trio.CancelScope | None = None
+    _sleep_ticks: int = 1
+    _time: Callable[[], float] = trio.current_time
+    _lease_time: Callable[[], float] = trio.current_time
+    _lease_until: float = 0.0  # the lease clock's time up to which ticks have been delivered
+    now: float = 0.0  # trio's time at the last reading, at most one sleep ago
 
-    def __init__(self, replica: Replica, tick_seconds: float) -> None:
-        if not tick_seconds > 0:
-            raise InvalidArgument(f"tick_seconds must be positive, not {tick_seconds}")
-        self._replica = replica
-        self._tick_seconds = tick_seconds
-        self._delivered_until = 0.0
-        self._sleep_scope: trio.CancelScope | None = None
-        self._sleep_ticks = 1
-        self._time = self._lease_time = trio.current_time
-        self._lease_until = 0.0  # the lease clock's time up to which ticks have been delivered
-        self.now: float = 0.0  # trio's time at the last reading, at most one sleep ago
+    def __attrs_post_init__(self) -> None:
+        if not self._tick_seconds > 0:
+            raise InvalidArgument(f"tick_seconds must be positive, not {self._tick_seconds}")
 
     def start(self) -> None:
         """Start counting ticks now."""

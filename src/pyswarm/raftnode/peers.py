@@ -10,6 +10,7 @@ from enum import IntEnum
 from types import MappingProxyType
 from typing import Any
 
+import attrs
 import msgpack
 import trio
 
@@ -20,7 +21,6 @@ from pyswarm.raft.wire import to_form
 from pyswarm.raftnode.addresses import MemberAddresses, is_wildcard
 from pyswarm.raftnode.handshake import Handshake, Handshakes
 from pyswarm.raftnode.transport import RaftTransport
-from pyswarm.storage.protocol import HasStorageId, LogStorage
 
 IMMEDIATE_REPLY_PROPOSALS_MAX = 4
 """With at most this many proposals in progress, peers are answered at once. With more proposals, it
@@ -53,34 +53,17 @@ MESSAGE, _HANDSHAKE, _REFUSAL = int(Frame.MESSAGE), int(Frame.HANDSHAKE), int(Fr
 """The frame kinds as plain integers, which are faster to look up and compare than enum members."""
 
 
+@attrs.define(eq=False)
 class Peers:
     """The connections of one member to its peers."""
 
-    __slots__ = (
-        "_address",
-        "_addresses",
-        "_handshakes",
-        "_pack",
-        "_replica",
-        "_transport",
-        "has_unsent",
-    )
-
-    def __init__(
-        self,
-        replica: Replica,
-        transport: RaftTransport,
-        addresses: MemberAddresses,
-        storage: LogStorage,
-    ) -> None:
-        self._replica = replica
-        disk = storage.instance if isinstance(storage, HasStorageId) else b""
-        self._handshakes = Handshakes(replica.id, disk)
-        self._transport = transport
-        self._addresses = addresses
-        self._address = transport.address
-        self._pack: Callable[[object], bytes] = msgpack.Packer().pack
-        self.has_unsent: bool = False
+    _replica: Replica
+    _transport: RaftTransport
+    _addresses: MemberAddresses
+    _handshakes: Handshakes
+    _address: str = attrs.Factory(lambda self: self._transport.address, takes_self=True)
+    _pack: Callable[[object], bytes] = attrs.Factory(lambda: msgpack.Packer().pack)
+    has_unsent: bool = False
 
     def send(self, address: str, kind: int, content: Any, *, to: MemberID | None = None) -> None:
         """Queue a frame for the next ``flush``. If the peer's handshake has not arrived, hold the
@@ -197,6 +180,5 @@ class Peers:
 
     def flush(self) -> None:
         """Send all queued frames."""
-        if self.has_unsent:
-            self.has_unsent = False
-            self._transport.flush()
+        self.has_unsent = False
+        self._transport.flush()

@@ -13,6 +13,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator
 
+import attrs
+
 from pyswarm.errors import InvalidArgument
 from pyswarm.raft import Replica, Snapshot
 from pyswarm.raftnode.statemachine import AnyStateMachine, restore_snapshot, take_snapshot
@@ -22,53 +24,30 @@ ENTRY_BYTES = 128
 """The memory that an entry takes besides its command."""
 
 
+@attrs.define(eq=False)
 class MemberSnapshots:
     """Takes and restores one member's snapshots. A snapshot is due every ``every`` entries.
     ``on_compacted`` is called when the replica has compacted its log up to a new snapshot."""
 
-    __slots__ = (
-        "_due_at",
-        "_every",
-        "_log_bytes",
-        "_is_saving",
-        "_machine",
-        "_on_compacted",
-        "_phase",
-        "_replica",
-        "_restoring",
-        "_size",
-        "_storage",
-        "_taking",
-        "installed",
-        "taken",
-    )
+    _machine: AnyStateMachine
+    _replica: Replica
+    _storage: LogStorage
+    _every: int
+    _on_compacted: Callable[[], None]
+    _due_at: int = 0
+    _size: int = 0  # of the last snapshot
+    _log_bytes: int = 0  # the size of the entries that were applied since
+    _taking: tuple[int, Generator[None, None, tuple[bytes, ...]]] | None = None
+    _is_saving: bool = False
+    _restoring: tuple[int, Iterator[None]] | None = None
+    taken: int = 0
+    installed: int = 0
+    """The number of snapshots received from a leader."""
 
-    def __init__(
-        self,
-        machine: AnyStateMachine,
-        replica: Replica,
-        storage: LogStorage,
-        every: int,
-        on_compacted: Callable[[], None],
-    ) -> None:
-        if every < 1:
-            raise InvalidArgument(f"snapshot_entries must be at least 1, not {every}")
-        self._machine = machine
-        self._replica = replica
-        self._storage = storage
-        self._every = every
-        self._on_compacted = on_compacted
-        self._phase = replica.id * every * 2 // 5
-        self._due_at = 0
-        self._record_snapshot(replica.applied_index)
-        # The size of the last snapshot, and of the entries that were applied since.
-        self._size = self._log_bytes = 0
-        self._taking: tuple[int, Generator[None, None, tuple[bytes, ...]]] | None = None
-        self._is_saving = False
-        self._restoring: tuple[int, Iterator[None]] | None = None
-        self.taken: int = 0
-        self.installed: int = 0
-        """The number of snapshots received from a leader."""
+    def __attrs_post_init__(self) -> None:
+        if self._every < 1:
+            raise InvalidArgument(f"snapshot_entries must be at least 1, not {self._every}")
+        self._record_snapshot(self._replica.applied_index)
 
     @property
     def has_pending_slice(self) -> bool:
@@ -94,7 +73,8 @@ class MemberSnapshots:
     def _record_snapshot(self, index: int) -> None:
         """Record a snapshot at ``index``. The next snapshot is due at the next multiple of
         ``every``, shifted by this member's phase, so that members take turns."""
-        due_at = index + self._every - (index + self._phase) % self._every
+        phase = self._replica.id * self._every * 2 // 5
+        due_at = index + self._every - (index + phase) % self._every
         self._due_at = max(self._due_at, due_at)
 
     def restore(self, snapshot: Snapshot) -> None:

@@ -112,7 +112,7 @@ async def test_number_of_peer_claimed_addresses_is_bounded(monkeypatch: pytest.M
             for frame in ((Frame.HANDSHAKE, handshake), (Frame.MESSAGE, message)):
                 node.receive([msgpack.packb((f"claimed {id}", *frame))])
                 node.receive([msgpack.packb((["no address"], *frame))])
-        assert len(node._addresses) <= 4
+        assert len(node._addresses._reported) <= 4
         assert await node.propose(b"1") == 1
 
 
