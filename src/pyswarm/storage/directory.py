@@ -106,7 +106,8 @@ class FileDirectory:
         self._lock = lock
         self._files = files
         self._log: FileStorage | None = None
-        self._state = StateFile(path / "state", ring, self.disk, files=files)
+        self.state: StateFile = StateFile(path / "state", ring, self.disk, files=files)
+        """The node's small state."""
         self._hidden = ExitStack()
         self._hidden.enter_context(hide_from_tasks(path))
 
@@ -193,11 +194,6 @@ class FileDirectory:
         finally:
             unlock_file(lock)
 
-    @property
-    def state(self) -> StateFile:
-        """The node's small state."""
-        return self._state
-
     def log(self, identity: Identity, *, segment_bytes: int = SEGMENT_BYTES) -> FileStorage:
         """Return the log of ``identity``; only one may be open at a time."""
         self._log = FileStorage(
@@ -214,7 +210,7 @@ class FileDirectory:
     @property
     def notes(self) -> tuple[str, ...]:
         """See :class:`StateDirectory`."""
-        return tuple(self._state.notes)
+        return tuple(self.state.notes)
 
     def has_log(self) -> bool:
         """Return whether a log was ever written here."""
@@ -254,7 +250,7 @@ class FileDirectory:
                     self._files.rename(raft / MANIFEST, raft / DROPPED)
                     self._files.sync_directory(raft)
                 self._remove_log_files()
-                if not self._state.is_behind:
+                if not self.state.is_behind:
                     remove_file(self._files, raft / DROPPED)
 
         self.disk.run(remove, done)
@@ -326,7 +322,7 @@ class FileDirectory:
         if self._lock >= 0:
             if self._log is not None:
                 self._log.close_blocking()
-            self._state.close_blocking()
+            self.state.close_blocking()
             self._hidden.close()
             lock, self._lock = self._lock, -1
             unlock_file(lock)

@@ -12,11 +12,15 @@ import contextlib
 import os
 import sys
 from pathlib import Path
-from typing import Protocol
+from typing import Any, Protocol
+from zlib import crc32
+
+import msgpack
 
 from pyswarm._io.ioutil import fork
 from pyswarm._io.ioutil.paths import make_directory
-from pyswarm.raft.records import TRAILER_BYTES
+from pyswarm.errors import NewerFormat
+from pyswarm.raft.records import TRAILER_BYTES, damaged
 from pyswarm.storage.errors import disk_errors
 
 _DSYNC = getattr(os, "RWF_DSYNC", 0)
@@ -157,6 +161,22 @@ def replace_file(files: Files, path: Path, data: bytes) -> None:
         files.close(fd)
     files.rename(temporary, path)
     files.sync_directory(path.parent)
+
+
+def encode_small_file(magic: bytes, format: int, row: object) -> bytes:
+    """Return a file of one value: 8 magic bytes, the format, the value in msgpack, and a CRC-32."""
+    data: bytes = magic + format.to_bytes(2, "little") + msgpack.packb(row)
+    return data + crc32(data).to_bytes(4, "little")
+
+
+def decode_small_file(magic: bytes, format: int, data: bytes, name: str) -> Any:
+    """Return the value in the file ``name``. Raises ``NewerFormat`` and ``DamagedRecords``."""
+    number = int.from_bytes(data[8:10], "little")
+    if data[:8] == magic and number > format:
+        raise NewerFormat(f"{name} is in format {number}; this version reads up to {format}")
+    if data[:8] != magic or crc32(data[:-4]).to_bytes(4, "little") != data[-4:]:
+        raise damaged(name, 0, "it has a wrong checksum")
+    return msgpack.unpackb(data[10:-4])
 
 
 def sync_file(files: Files, path: Path) -> None:

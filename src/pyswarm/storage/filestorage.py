@@ -100,21 +100,18 @@ class FileStorage:
         """
         assert not self._loaded, "a storage is loaded once"
         with read_errors():
-            return self._load()
-
-    def _load(self) -> Recovered:
-        wal = self._wal
-        wal.read()
-        # its last entries may be acknowledged to the leader before anything is written
-        if wal.segments:
-            last = segment_name(wal.segments[-1].sequence)
-            sync_file(self._files, self.directory / last)
-        snapshot = None
-        base = 0
-        if wal.mark is not None:
-            base = wal.mark.snapshot_index
-            key = (base, wal.mark.snapshot_term)
-            snapshot, self._snapshot_keys[key] = self._snapshots.read(*key)
+            wal = self._wal
+            wal.read()
+            # its last entries may be acknowledged to the leader before anything is written
+            if wal.segments:
+                last = segment_name(wal.segments[-1].sequence)
+                sync_file(self._files, self.directory / last)
+            snapshot = None
+            base = 0
+            if wal.mark is not None:
+                base = wal.mark.snapshot_index
+                key = (base, wal.mark.snapshot_term)
+                snapshot, self._snapshot_keys[key] = self._snapshots.read(*key)
         entries, wal.entries = wal.entries, []
         if entries and entries[0].index > base + 1:
             name = segment_name(wal.segments[0].sequence)

@@ -20,8 +20,6 @@ from __future__ import annotations
 import hmac
 from collections.abc import Callable, Collection
 from pathlib import Path
-from typing import Any
-from zlib import crc32
 
 import attrs
 import msgpack
@@ -33,15 +31,14 @@ from pyswarm._io.ioutil.paths import checked_path
 from pyswarm.errors import (
     FailedPrecondition,
     MissingFile,
-    NewerFormat,
     StorageLocked,
     WrongDataKey,
     WrongUnlockKey,
 )
-from pyswarm.raft.records import KEY_CHECK_BYTES, SALT_BYTES, FileHeader, RecordCodec, damaged
+from pyswarm.raft.records import KEY_CHECK_BYTES, SALT_BYTES, FileHeader, RecordCodec
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage.errors import disk_errors
-from pyswarm.storage.files import Files, replace_file
+from pyswarm.storage.files import Files, decode_small_file, encode_small_file, replace_file
 
 MAGIC = b"PYSWMKEY"
 FORMAT = 1
@@ -77,11 +74,12 @@ class KeyRing:
         self._files = files
         self._entropy = entropy
         self._keys: dict[int, bytes] = {}
-        self._kek: UnlockKey | None = None
+        self.kek: UnlockKey | None = None
+        """The key that wraps the ring; None while it is in clear."""
         self.kek_version: int = 0
 
     def __repr__(self) -> str:
-        return f"<KeyRing {list(self._keys)} {'locked' if self._kek else 'open'}>"
+        return f"<KeyRing {list(self._keys)} {'locked' if self.kek else 'open'}>"
 
     @classmethod
     def create(
@@ -95,8 +93,7 @@ class KeyRing:
     ) -> KeyRing:
         """Create a ring with one new key, written to ``path``."""
         ring = cls(path, files, entropy)
-        ring._keys[1] = entropy(KEY_BYTES)
-        ring._write(kek, kek_version)
+        ring._write({1: entropy(KEY_BYTES)}, kek, kek_version)
         return ring
 
     @classmethod
@@ -122,7 +119,7 @@ class KeyRing:
                 blob = AESGCM(kek.key).decrypt(nonce, blob, wrap_context(version))
             except InvalidTag:
                 raise WrongUnlockKey from None
-            ring._kek = kek
+            ring.kek = kek
         ring.kek_version = version
         ring._keys = dict(sorted(msgpack.unpackb(blob, use_list=False)))
         return ring
@@ -135,12 +132,7 @@ class KeyRing:
     @property
     def locked(self) -> bool:
         """Whether the ring on disk is wrapped."""
-        return self._kek is not None
-
-    @property
-    def kek(self) -> UnlockKey | None:
-        """The key that wraps the ring; None while it is in clear."""
-        return self._kek
+        return self.kek is not None
 
     @property
     def current_id(self) -> int:
@@ -163,43 +155,31 @@ class KeyRing:
         ``FailedPrecondition`` for two keys of one version, ``DiskFull`` and ``WriteFailed``.
         """
         if version == 0 and kek is None:
-            if self._kek is not None or self.kek_version:
-                self._write(None, 0)
+            if self.kek is not None or self.kek_version:
+                self._write(self._keys, None, 0)
             return False
-        if version == self.kek_version and kek != self._kek and version > 0:
+        if version == self.kek_version and kek != self.kek and version > 0:
             raise FailedPrecondition(
                 "candidate KEK has the same version as the current KEK, but a different KEK value"
             )
-        if version <= self.kek_version or (kek == self._kek and keys_version <= self.kek_version):
+        if version <= self.kek_version or (kek == self.kek and keys_version <= self.kek_version):
             return False
         self._rotate(kek, version)
         return True
 
     def add_key(self) -> None:
         """Add a new data key, and keep the wrapping. Raises ``DiskFull`` and ``WriteFailed``."""
-        self._rotate(self._kek, self.kek_version)
+        self._rotate(self.kek, self.kek_version)
 
     def _rotate(self, kek: UnlockKey | None, version: int) -> None:
         """Add a new key, which encrypts new data from now on, and wrap the ring with ``kek``."""
-        before = dict(self._keys)
-        id = self.current_id + 1
-        self._keys[id] = self._entropy(KEY_BYTES)
-        try:
-            self._write(kek, version)
-        except BaseException:
-            self._keys = before
-            raise
+        self._write(self._keys | {self.current_id + 1: self._entropy(KEY_BYTES)}, kek, version)
 
     def forget(self, needed: Collection[int]) -> None:
         """Drop all keys except the ``needed`` ones and the current one."""
         keep = {id: key for id, key in self._keys.items() if id in needed or id == self.current_id}
         if len(keep) < len(self._keys):
-            before, self._keys = self._keys, keep
-            try:
-                self._write(self._kek, self.kek_version)
-            except BaseException:
-                self._keys = before
-                raise
+            self._write(keep, self.kek, self.kek_version)
 
     def codec_for_new_file(self, header: FileHeader) -> RecordCodec:
         """Return the codec of a new file: its header is ``header`` with the current key's id, a new
@@ -217,17 +197,17 @@ class KeyRing:
             raise WrongDataKey(name, header.key_id)
         return RecordCodec(header, FileSeal(key, header.salt))
 
-    def _write(self, kek: UnlockKey | None, version: int) -> None:
-        blob = msgpack.packb(list(self._keys.items()))
+    def _write(self, keys: dict[int, bytes], kek: UnlockKey | None, version: int) -> None:
+        """Replace the ring. If the file cannot be written, the ring stays as it was."""
+        blob = msgpack.packb(list(keys.items()))
         nonce = b""
         if kek is not None:
             nonce = self._entropy(NONCE_BYTES)
             blob = AESGCM(kek.key).encrypt(nonce, blob, wrap_context(version))
-        body = msgpack.packb((kek is not None, version, nonce, blob))
-        data = MAGIC + FORMAT.to_bytes(2, "little") + body
+        data = encode_small_file(MAGIC, FORMAT, (kek is not None, version, nonce, blob))
         with disk_errors("the key ring"):
-            replace_file(self._files, self._path, data + crc32(data).to_bytes(4, "little"))
-        self._kek, self.kek_version = kek, version
+            replace_file(self._files, self._path, data)
+        self._keys, self.kek, self.kek_version = keys, kek, version
 
 
 def new_codec(ring: KeyRing | None, header: FileHeader) -> RecordCodec:
@@ -260,12 +240,5 @@ def read_ring(path: Path, files: Files) -> tuple[bool, int, bytes, bytes]:
         data = files.read(path)
     except FileNotFoundError:
         raise MissingFile(path.name) from None
-    body, check = data[:-4], data[-4:]
-    number = int.from_bytes(data[8:10], "little")
-    if data[:8] == MAGIC and number > FORMAT:
-        raise NewerFormat(f"{path.name} is in format {number}; this version reads up to {FORMAT}")
-    if data[:8] != MAGIC or crc32(body).to_bytes(4, "little") != check:
-        raise damaged(path.name, 0, "it has a wrong checksum")
-    form: Any = msgpack.unpackb(body[10:], use_list=False)
-    wrapped, version, nonce, blob = form
+    wrapped, version, nonce, blob = decode_small_file(MAGIC, FORMAT, data, path.name)
     return bool(wrapped), int(version), nonce, blob

@@ -30,6 +30,7 @@ from pyswarm.errors import (
     StorageLocked,
     WriteFailed,
     WrongUnlockKey,
+    exception_text,
 )
 from pyswarm.raft.configuration import decode_configuration, encode_configuration
 from pyswarm.raft.entry import Entry, EntryKind, HardState
@@ -87,7 +88,7 @@ class _EncryptedStorage:
         try:
             stored = _current_values(self._storage.load())
         except Exception as error:
-            raise ReadFailed(f"the storage could not be read: {_describe(error)}") from error
+            raise ReadFailed(f"the storage could not be read: {exception_text(error)}") from error
         if not stored:
             self.unlock_key = unlock_key  # a swarm with autolock is locked from its first write
             return {}
@@ -136,7 +137,9 @@ class _EncryptedStorage:
                 self._storage.write(changes)
                 self._is_key_stored = True
             except Exception as error:
-                self._error = WriteFailed(f"the storage could not be written: {_describe(error)}")
+                self._error = WriteFailed(
+                    f"the storage could not be written: {exception_text(error)}"
+                )
                 self._error.__cause__ = error
         return self._error
 
@@ -174,7 +177,7 @@ def set_aside_values(storage: Storage) -> str:
         values = _current_values(stored)
         storage.write(dict.fromkeys(values) | {prefix + name: values[name] for name in values})
     except Exception as error:
-        raise WriteFailed(f"the storage could not be written: {_describe(error)}") from error
+        raise WriteFailed(f"the storage could not be written: {exception_text(error)}") from error
     return prefix
 
 
@@ -185,10 +188,6 @@ def _encrypt(key: bytes, name: str, value: bytes) -> bytes:
 
 def _decrypt(key: bytes, name: str, sealed: bytes) -> bytes | None:
     return FileSeal(key, sealed[:SALT_BYTES]).decrypt(_NONCE, sealed[SALT_BYTES:], name.encode())
-
-
-def _describe(error: Exception) -> str:
-    return f"{type(error).__name__}: {error}"
 
 
 def _damaged(name: str) -> DamagedRecords:

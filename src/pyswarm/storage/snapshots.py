@@ -11,6 +11,8 @@ import re
 from collections.abc import Generator
 from pathlib import Path
 
+import attrs
+
 from pyswarm.errors import MissingFile, OtherNode
 from pyswarm.raft.records import (
     HEADER_BYTES,
@@ -33,16 +35,14 @@ A slice takes 2 ms, or 10 ms on a slow disk."""
 _NAME = re.compile(r"[0-9a-f]{16}-[0-9a-f]{16}\.snap(\.tmp)?\Z")
 
 
+@attrs.frozen
 class SnapshotFiles:
     """The snapshots in ``directory``."""
 
-    def __init__(
-        self, directory: Path, identity: Identity, ring: KeyRing | None, files: Files
-    ) -> None:
-        self.directory = directory
-        self.identity = identity
-        self.ring = ring
-        self.files = files
+    directory: Path
+    identity: Identity
+    ring: KeyRing | None
+    files: Files
 
     def read(self, index: int, term: int) -> tuple[Snapshot, int]:
         """Return the snapshot, and the id of its data key.

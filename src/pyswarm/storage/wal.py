@@ -20,11 +20,11 @@ from bisect import bisect_right
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
-from zlib import crc32
 
+import attrs
 import msgpack
 
-from pyswarm.errors import MissingFile, NewerFormat, OtherNode, WriteFailed
+from pyswarm.errors import MissingFile, OtherNode, WriteFailed
 from pyswarm.raft.entry import Entry, HardState
 from pyswarm.raft.records import (
     ENTRIES,
@@ -48,7 +48,14 @@ from pyswarm.raft.records import (
     encode_state,
 )
 from pyswarm.storage.errors import disk_errors
-from pyswarm.storage.files import Files, close_trimmed, remove_file, replace_file
+from pyswarm.storage.files import (
+    Files,
+    close_trimmed,
+    decode_small_file,
+    encode_small_file,
+    remove_file,
+    replace_file,
+)
 from pyswarm.storage.keys import KeyRing, codec_of, new_codec
 from pyswarm.storage.protocol import Batch, Identity
 
@@ -72,32 +79,27 @@ class LogSegment(NamedTuple):
     key_id: int
 
 
+@attrs.define(eq=False)
 class TermRuns:
     """The term of each index from ``first`` to ``last``, run-length encoded, which is compact
     because terms never decrease. The runs are replaced and never changed in place, so that the copy
     for each commit is cheap. Few commits begin a new term."""
 
-    __slots__ = ("first", "last", "last_term", "starts", "terms")
-
-    first: int
-    last: int
-    last_term: int
-
-    def __init__(self, last: int = 0, term: int = 0) -> None:
-        self.reset(last, term)
+    first: int = 0
+    last: int = 0
+    last_term: int = 0
+    starts: tuple[int, ...] = (0,)
+    terms: tuple[int, ...] = (0,)
 
     def reset(self, last: int, term: int) -> None:
         """Forget everything but the term at ``last``."""
         self.first = self.last = last
         self.last_term = term
-        self.starts: tuple[int, ...] = (last,)
-        self.terms: tuple[int, ...] = (term,)
+        self.starts = (last,)
+        self.terms = (term,)
 
     def copy(self) -> TermRuns:
-        clone = TermRuns.__new__(TermRuns)
-        clone.first, clone.last, clone.last_term = self.first, self.last, self.last_term
-        clone.starts, clone.terms = self.starts, self.terms
-        return clone
+        return TermRuns(self.first, self.last, self.last_term, self.starts, self.terms)
 
     def at(self, index: int) -> int | None:
         if not self.first <= index <= self.last:
@@ -127,41 +129,33 @@ class TermRuns:
         self.last = entries[-1].index
 
 
+@attrs.define(eq=False, repr=False)
 class WriteAheadLog:
     """The segments in ``directory``. Call ``read`` first, once."""
 
-    def __init__(
-        self,
-        directory: Path,
-        identity: Identity,
-        ring: KeyRing | None,
-        files: Files,
-        segment_bytes: int = SEGMENT_BYTES,
-    ) -> None:
-        self.directory = directory
-        self.identity = identity
-        self.ring = ring
-        self.files = files
-        self.segment_bytes = segment_bytes
-        self.segments: list[LogSegment] = []
-        self.next_sequence: int = 1
-        self.hard_state: HardState = HardState()
-        self.mark: SnapshotMark | None = None
-        self.terms: TermRuns = TermRuns()
-        self.entries: list[Entry] = []
-        self.notes: list[str] = []
-        self.tails: dict[str, int] = {}  # where the records end in each segment that was not closed
-        self.leftovers: list[str] = []
-        self.has_manifest: bool = False
-        self.fd: int = -1
-        self.codec: RecordCodec | None = None
-        self.offset: int = 0
-        self.reserved: int = 0  # the size of the current segment, which no write goes beyond
-        # Up to where the segment's blocks have been written, if only with zeros.
-        self.filled: int = 0
-        self.group: int = 0
-        # `packb` would create a Packer for each call
-        self.pack: Callable[[object], bytes] = msgpack.Packer().pack
+    directory: Path
+    identity: Identity
+    ring: KeyRing | None
+    files: Files
+    segment_bytes: int
+    segments: list[LogSegment] = attrs.Factory(list)
+    next_sequence: int = 1
+    hard_state: HardState = HardState()
+    mark: SnapshotMark | None = None
+    terms: TermRuns = attrs.Factory(TermRuns)
+    entries: list[Entry] = attrs.Factory(list)
+    notes: list[str] = attrs.Factory(list)
+    tails: dict[str, int] = attrs.Factory(dict)  # where the records end in each unclosed segment
+    leftovers: list[str] = attrs.Factory(list)
+    has_manifest: bool = False
+    fd: int = -1
+    codec: RecordCodec | None = None
+    offset: int = 0
+    reserved: int = 0  # the size of the current segment, which no write goes beyond
+    filled: int = 0  # up to where the segment's blocks have been written, if only with zeros
+    group: int = 0
+    # `packb` would create a Packer for each call
+    pack: Callable[[object], bytes] = attrs.Factory(lambda: msgpack.Packer().pack)
 
     # -- reading
 
@@ -194,14 +188,7 @@ class WriteAheadLog:
             if has_segments:
                 raise MissingFile(MANIFEST) from None
             return 1, 0
-        number = int.from_bytes(data[8:10], "little")
-        if data[:8] == MANIFEST_MAGIC and number > FORMAT:
-            raise NewerFormat(
-                f"{MANIFEST} is in format {number}; this version reads up to {FORMAT}"
-            )
-        if data[:8] != MANIFEST_MAGIC or crc32(data[:-4]).to_bytes(4, "little") != data[-4:]:
-            raise damaged(MANIFEST, 0, "it has a wrong checksum")
-        cluster, member, first, last = msgpack.unpackb(data[10:-4])
+        cluster, member, first, last = decode_small_file(MANIFEST_MAGIC, FORMAT, data, MANIFEST)
         self.check_identity(MANIFEST, cluster, member)
         self.has_manifest = True
         return first, last
@@ -258,12 +245,8 @@ class WriteAheadLog:
                 self.entries.clear()
                 self.terms.reset(decoded.snapshot_index, decoded.snapshot_term)
         else:
-            first = decoded[0].index
-            if first > self.terms.last + 1:
-                raise damaged(name, offset, f"entries from {self.terms.last + 1} are missing")
+            self.resume_at(decoded[0].index, name, offset)
             self.terms.extend(decoded)
-            if self.entries:
-                del self.entries[max(0, first - self.entries[0].index) :]
             self.entries += decoded
 
     def replay_state(self, state: LogState, name: str, offset: int) -> None:
@@ -276,11 +259,15 @@ class WriteAheadLog:
             self.terms.reset(state.last_index, state.last_term)
             return
         # A group whose sync failed may be complete in the previous segment: it does not count.
-        if state.last_index > self.terms.last:
+        self.resume_at(state.last_index + 1, name, offset)
+
+    def resume_at(self, index: int, name: str, offset: int) -> None:
+        """Forget the entries from ``index`` on. Raises ``DamagedRecords`` if there is a gap."""
+        if index > self.terms.last + 1:
             raise damaged(name, offset, f"entries from {self.terms.last + 1} are missing")
-        self.terms.cut(state.last_index)
+        self.terms.cut(index - 1)
         if self.entries:
-            del self.entries[max(0, state.last_index + 1 - self.entries[0].index) :]
+            del self.entries[max(0, index - self.entries[0].index) :]
 
     # -- writing
 
@@ -450,9 +437,8 @@ class WriteAheadLog:
 
     def write_manifest(self, first: int, last: int) -> None:
         row = (self.identity.cluster, self.identity.member, first, last)
-        data = MANIFEST_MAGIC + FORMAT.to_bytes(2, "little") + msgpack.packb(row)
-        crc = crc32(data).to_bytes(4, "little")
-        replace_file(self.files, self.directory / MANIFEST, data + crc)
+        data = encode_small_file(MANIFEST_MAGIC, FORMAT, row)
+        replace_file(self.files, self.directory / MANIFEST, data)
 
     def cut_tails(self) -> None:
         """Replace the data after the last complete group of each unclosed segment by a trailer."""

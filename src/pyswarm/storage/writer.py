@@ -192,10 +192,11 @@ class DiskThread:
     def submit(self, writer: Writer, item: Any, done: Done | None = None) -> None:
         """Have ``writer`` write ``item``, after all that was submitted to it before."""
         assert not self._closed, "the disk is closed"
-        if self._follows_loop and trio.lowlevel.in_trio_task():
+        if self._deliver is None or (self._follows_loop and trio.lowlevel.in_trio_task()):
             self._deliver = trio.lowlevel.current_trio_token().run_sync_soon
         if self._thread is None:
-            self._start()
+            self._thread = threading.Thread(target=self._loop, name=self._name, daemon=True)
+            self._thread.start()
         self._submitted += 1
         self._queue.put((writer, item, done))
 
@@ -208,12 +209,6 @@ class DiskThread:
         """Run the generator ``slices`` to its end on the disk's thread, one step at a time between
         write groups."""
         self.run(lambda: self._background.append((slices, done)))
-
-    def _start(self) -> None:
-        if self._deliver is None:
-            self._deliver = trio.lowlevel.current_trio_token().run_sync_soon
-        self._thread = threading.Thread(target=self._loop, name=self._name, daemon=True)
-        self._thread.start()
 
     def close(self) -> None:
         """Finish the queued writes and end the thread. This blocks."""
@@ -285,7 +280,7 @@ class DiskThread:
         """Return all queued items, grouped by writer in the order of their first items, and a flag
         that is False once the thread must end."""
         taken: dict[int, tuple[Writer, list[Any], list[Done]]] = {}
-        count = 0
+        count, is_open = 0, True
         with contextlib.suppress(Empty):
             entry, self._held = self._held, None
             if entry is None:
@@ -294,30 +289,25 @@ class DiskThread:
                 writer, item, done = entry
                 if writer is _JOBS and taken:  # a job keeps its place in the order
                     self._held = entry
-                    return list(taken.values()), True
-                if writer is _JOBS:
-                    return [(writer, [item], [done] if done else [])], True
+                    break
                 group = taken.setdefault(id(writer), (writer, [], []))
                 group[1].append(item)
                 if done is not None:
                     group[2].append(done)
                 count += 1
-                if count == GROUP_ITEMS_MAX:
-                    return list(taken.values()), True
+                if writer is _JOBS or count == GROUP_ITEMS_MAX:
+                    break
                 entry = self._queue.get_nowait()
-            return list(taken.values()), False
-        return list(taken.values()), True
+            is_open = entry is not None
+        return list(taken.values()), is_open
 
     def _slice(self) -> None:
         slices, done = self._background[0]
         try:
             next(slices)
-        except StopIteration:
+        except BaseException as end:
             del self._background[0]
-            self._answer([done], None)
-        except BaseException as error:
-            del self._background[0]
-            self._answer([done], error)
+            self._answer([done], None if isinstance(end, StopIteration) else end)
 
     def _answer(
         self, callbacks: list[Done], error: BaseException | None, writer: Writer | None = None

@@ -116,7 +116,7 @@ async def test_autolock_locks_every_manager_and_no_worker(tmp_path: Path) -> Non
         back = await swarm.restart(down, unlock_key=first, wait=False)
         await back.wait_ready(timeout=WAIT_S)
         ring = back._store_backend.directory.ring
-        await until(lambda: ring._kek == UnlockKey.parse(second))
+        await until(lambda: ring.kek == UnlockKey.parse(second))
         assert await back.unlock_key() == second
         # A demoted manager holds no swarm state, so its disk is unlocked.
         node = await leader.nodes.get(back.node_id)
