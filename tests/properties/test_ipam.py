@@ -46,7 +46,7 @@ def test_ranges_behave_like_a_set(
     assert ranges.lowest(*asked) == (inside[0] if inside else None)
     assert ranges.highest(*asked) == (inside[-1] if inside else None)
     assert ranges.count() == len(model)
-    assert all((n in ranges) == (n in model) for n in range(60))
+    assert all((ranges.lowest(n, n + 1) == n) == (n in model) for n in range(60))
 
 
 class PlainSerial:

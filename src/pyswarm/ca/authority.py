@@ -68,10 +68,9 @@ def apply_rotation_request(
     The join tokens stay valid until a rotation ends. Then both are replaced; they keep their FIPS
     mode.
     """
-    running = running_rotation(state)
     root, rotation = decide_rotation(
         current_root(state),
-        running,
+        running_rotation(state),
         cert_pem=cert_pem,
         key_pem=key_pem,
         force=force,
@@ -83,14 +82,10 @@ def apply_rotation_request(
     state = attrs.evolve(state, key=root.key_pem or b"")
     if rotation is None:
         return attrs.evolve(state, rotation=None)
-    if state.rotation is not None and running is not None and _is_same_rotation(rotation, running):
+    if state.rotation is not None and state.rotation.cross_signed == rotation.cross_signed_pem:
         kept = attrs.evolve(state.rotation, key=rotation.target.key_pem or b"")
         return attrs.evolve(state, rotation=kept)
     return attrs.evolve(state, rotation=_with_rotation(state, rotation, entropy))
-
-
-def _is_same_rotation(one: Rotation, other: Rotation) -> bool:
-    return one.cross_signed_pem == other.cross_signed_pem
 
 
 def _with_rotation(state: RootCAState, rotation: Rotation, entropy: Entropy) -> RootRotation:

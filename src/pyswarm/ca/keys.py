@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Protocol
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
@@ -62,13 +61,7 @@ def load_key(key_pem: bytes) -> PrivateKey:
     return key
 
 
-class HasPublicKey(Protocol):
-    """A certificate or a certificate request."""
-
-    def public_key(self) -> object: ...
-
-
-def public_key_of(holder: HasPublicKey) -> PublicKey:
+def public_key_of(holder: x509.Certificate | x509.CertificateSigningRequest) -> PublicKey:
     """Return the public key of a certificate or request.
 
     Raises:

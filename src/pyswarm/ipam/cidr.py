@@ -61,6 +61,14 @@ def parse_cidr(text: str) -> tuple[int, int, int]:
     return bits, number >> host_bits << host_bits, prefix
 
 
+def parse_subnet(subnet: SubnetLike) -> tuple[int, int, int]:
+    """Parse a user's subnet as :func:`parse_cidr` does. Raises ``InvalidArgument``."""
+    try:
+        return parse_cidr(subnet_text("subnet", subnet))
+    except ValueError:
+        raise InvalidArgument(f"ipam configuration: invalid subnet {subnet}") from None
+
+
 def format_address(bits: int, number: int) -> str:
     if bits == IPV4_BITS:
         return f"{number >> 24}.{number >> 16 & 255}.{number >> 8 & 255}.{number & 255}"
@@ -85,10 +93,7 @@ def check_ipam_config(
     Raises:
         InvalidArgument: a setting is invalid; the message is Docker's, ``ipam configuration: …``.
     """
-    try:
-        outer = parse_cidr(subnet_text("subnet", subnet))
-    except ValueError:
-        raise InvalidArgument(f"ipam configuration: invalid subnet {subnet}") from None
+    outer = parse_subnet(subnet)
     if range:
         try:
             inner = parse_cidr(subnet_text("range", range))

@@ -20,10 +20,18 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 
 from pyswarm._base.arguments import as_tuple, check_type
-from pyswarm.errors import InvalidArgument, InvalidPool, NotLeased, PoolExhausted, PoolOverlap
+from pyswarm.errors import InvalidPool, NotLeased, PoolExhausted, PoolOverlap
 from pyswarm.model import saved
 
-from .cidr import IPV4_BITS, IPV6_BITS, SubnetLike, format_cidr, parse_cidr, subnet_text
+from .cidr import (
+    IPV4_BITS,
+    IPV6_BITS,
+    SubnetLike,
+    format_cidr,
+    parse_cidr,
+    parse_subnet,
+    subnet_text,
+)
 from .journal import Journal
 from .ranges import Ranges
 
@@ -78,13 +86,13 @@ def _parse_pool(text: str, subnet_size: int) -> tuple[int, int, int]:
 class AddressSpace:
     """The leases in one address family, and the free blocks of its pools."""
 
-    __slots__ = ("_free", "_leases", "_partial", "_pools", "_starts", "bits", "size")
+    __slots__ = ("_leases", "_partial", "_pools", "_starts", "bits", "free", "size")
 
     def __init__(self, bits: int, size: int) -> None:
         self.bits: int = bits
         self.size: int = min(size, bits)
         self._pools = Ranges()  # the blocks of all pools
-        self._free = Ranges()  # the blocks without any lease
+        self.free: Ranges = Ranges()  # the blocks without any lease
         self._partial: dict[int, int] = {}  # block -> number of smaller leases in it
         self._leases: dict[int, int] = {}  # first address -> prefix length
         self._starts: list[int] = []  # the first addresses, sorted
@@ -94,21 +102,14 @@ class AddressSpace:
         block = first >> (self.bits - self.size)
         return block, block + (1 << max(self.size - prefix, 0))
 
+    def first_address(self, block: int) -> int:
+        return block << (self.bits - self.size)
+
     def add_pool(self, first: int, prefix: int) -> tuple[int, int]:
         span = self.blocks(first, prefix)
         self._pools.add(*span)
-        self._free.add(*span)
+        self.free.add(*span)
         return span
-
-    def lowest(self, span: tuple[int, int]) -> int | None:
-        """Return the first address of the lowest free block in ``span``; None if there is none."""
-        block = self._free.lowest(*span)
-        return None if block is None else block << (self.bits - self.size)
-
-    def highest(self, span: tuple[int, int]) -> int | None:
-        """Return the first address of the highest free block in ``span``; None if there is none."""
-        block = self._free.highest(*span)
-        return None if block is None else block << (self.bits - self.size)
 
     def overlapping(self, first: int, prefix: int) -> tuple[int, int] | None:
         """Return a lease (first address, prefix) that overlaps this subnet, or None."""
@@ -130,7 +131,7 @@ class AddressSpace:
         low, high = self.blocks(first, prefix)
         if prefix > self.size:
             self._partial[low] = self._partial.get(low, 0) + 1
-        self._free.remove(low, high)
+        self.free.remove(low, high)
 
     def release(self, first: int, prefix: int) -> None:
         del self._starts[bisect_left(self._starts, first)]
@@ -142,16 +143,13 @@ class AddressSpace:
                 return
             del self._partial[low]
         for pool_low, pool_high in self._pools:
-            self._free.add(max(low, pool_low), min(high, pool_high))
+            self.free.add(max(low, pool_low), min(high, pool_high))
 
     def holds(self, first: int, prefix: int) -> bool:
         return self._leases.get(first) == prefix
 
     def leases(self) -> Iterator[tuple[int, int]]:
         return ((first, self._leases[first]) for first in self._starts)
-
-    def free_blocks(self) -> int:
-        return self._free.count()
 
     def __len__(self) -> int:
         return len(self._starts)
@@ -202,9 +200,9 @@ class AddressPool:
         if subnet is not None:
             return self._take_given(subnet)
         for space, span in self._spans:
-            first = space.lowest(span)
-            if first is not None:
-                return self._take(space, first, self.subnet_size)
+            block = space.free.lowest(*span)
+            if block is not None:
+                return self._take(space, space.first_address(block), self.subnet_size)
         raise PoolExhausted(self.pools, self.subnet_size)
 
     def allocate_last(self) -> str:
@@ -214,9 +212,9 @@ class AddressPool:
             PoolExhausted: no pool has a free subnet.
         """
         for space, span in reversed(self._spans):
-            first = space.highest(span)
-            if first is not None:
-                return self._take(space, first, self.subnet_size)
+            block = space.free.highest(*span)
+            if block is not None:
+                return self._take(space, space.first_address(block), self.subnet_size)
         raise PoolExhausted(self.pools, self.subnet_size)
 
     def allocate_ingress(self) -> str:
@@ -226,7 +224,7 @@ class AddressPool:
         This is the last /20 of the last pool if that is a /12 or larger. Otherwise, or if it is not
         free, it is the result of :meth:`allocate_last`.
         """
-        bits, first, prefix = self._parse(self.pools[-1])
+        bits, first, prefix = parse_subnet(self.pools[-1])
         is_large = bits == IPV4_BITS and prefix <= INGRESS_POOL_PREFIX
         if is_large and self.subnet_size > INGRESS_PREFIX:
             start = first + (1 << (bits - prefix)) - (1 << (bits - INGRESS_PREFIX))
@@ -240,7 +238,7 @@ class AddressPool:
         Raises:
             NotLeased: it is not leased.
         """
-        bits, first, prefix = self._parse(subnet)
+        bits, first, prefix = parse_subnet(subnet)
         space = self._spaces[bits]
         if not space.holds(first, prefix):
             raise NotLeased(f"subnet {subnet} is not leased")
@@ -263,10 +261,10 @@ class AddressPool:
 
     def free_count(self) -> int:
         """Return the number of subnets that :meth:`allocate` can still choose."""
-        return sum(space.free_blocks() for space in self._spaces.values())
+        return sum(space.free.count() for space in self._spaces.values())
 
     def __contains__(self, subnet: SubnetLike) -> bool:
-        bits, first, prefix = self._parse(subnet)
+        bits, first, prefix = parse_subnet(subnet)
         return self._spaces[bits].holds(first, prefix)
 
     def __iter__(self) -> Iterator[str]:
@@ -282,15 +280,8 @@ class AddressPool:
     def __repr__(self) -> str:
         return f"<AddressPool {' '.join(self.pools)} /{self.subnet_size}: {len(self)} leased>"
 
-    @staticmethod
-    def _parse(subnet: SubnetLike) -> tuple[int, int, int]:
-        try:
-            return parse_cidr(subnet_text("subnet", subnet))
-        except ValueError:
-            raise InvalidArgument(f"ipam configuration: invalid subnet {subnet}") from None
-
     def _take_given(self, subnet: SubnetLike) -> str:
-        bits, first, prefix = self._parse(subnet)
+        bits, first, prefix = parse_subnet(subnet)
         space = self._spaces[bits]
         other = space.overlapping(first, prefix)
         if other is not None:

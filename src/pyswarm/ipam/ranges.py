@@ -69,16 +69,8 @@ class Ranges:
         member = min(self._highs[at], high) - 1
         return member if member >= low else None
 
-    def __contains__(self, number: int) -> bool:
-        at = bisect_right(self._highs, number)
-        return at < len(self._lows) and self._lows[at] <= number
-
     def __iter__(self) -> Iterator[tuple[int, int]]:
         return zip(self._lows, self._highs, strict=True)
-
-    def __len__(self) -> int:
-        """Return the number of ranges, not of members."""
-        return len(self._lows)
 
     def count(self) -> int:
         return sum(self._highs) - sum(self._lows)

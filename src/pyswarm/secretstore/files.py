@@ -8,6 +8,7 @@ host.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import cache
 
 import attrs
 
@@ -59,13 +60,7 @@ def files_for_task(spec: TaskSpec, read: Callable[[Kind, str], bytes]) -> tuple[
     ``read(kind, id)`` returns a payload, and is called once for each object. It decides whether the
     task may read it, and its exceptions pass through.
     """
-    payloads: dict[tuple[Kind, str], bytes] = {}
-
-    def payload(kind: Kind, id: str) -> bytes:
-        if (kind, id) not in payloads:
-            payloads[kind, id] = read(kind, id)
-        return payloads[kind, id]
-
+    payload = cache(read)
     return tuple(attrs.evolve(file, data=payload(file.kind, file.id)) for file in empty_files(spec))
 
 

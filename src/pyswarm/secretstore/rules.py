@@ -10,7 +10,7 @@ import re
 from collections.abc import Sequence
 from typing import Literal
 
-from pyswarm.errors import AlreadyExists, InvalidArgument, NotFound
+from pyswarm.errors import AlreadyExists, InvalidArgument
 from pyswarm.model.specs import ConfigSpec, SecretSpec
 from pyswarm.model.validate import validate_name
 
@@ -64,11 +64,6 @@ def check_only_labels_changed(
 def already_exists_error(kind: Kind, name: str) -> AlreadyExists:
     """Return the error for a name that is taken (names ignore case)."""
     return AlreadyExists(f"{kind} {name} already exists", details={"name": name})
-
-
-def not_found_error(kind: Kind, id: str) -> NotFound:
-    """Return the error for an id that does not exist."""
-    return NotFound(f"{kind} {id} not found", details={"id": id})
 
 
 def in_use_error(kind: Kind, name: str, service_names: Sequence[str]) -> InvalidArgument:

@@ -34,7 +34,6 @@ from pyswarm.secretstore.rules import (
     check_name,
     check_payload_size,
     in_use_error,
-    not_found_error,
 )
 from pyswarm.secretstore.sealer import Sealer
 
@@ -108,7 +107,7 @@ class SecretStore:
         id = self._id_by_name.get(id_or_name.lower(), id_or_name)
         secret = self._secrets.get(id)
         if secret is None:
-            raise not_found_error("secret", id_or_name)
+            raise NotFound(f"secret {id_or_name} not found", details={"id": id_or_name})
         return secret
 
     def list(self) -> tuple[Secret, ...]:

@@ -23,7 +23,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from functools import lru_cache
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgpack
 
@@ -48,13 +48,6 @@ because queries read them on top of the committed rows."""
 Get = Callable[[str, str], Any]  # ``get(kind, id)`` returns an object, or None
 
 
-class DecodedEntry(NamedTuple):
-    """A decoded entry."""
-
-    stamp: float
-    overlays: dict[str, dict[str, Change]]
-
-
 # -- writing
 
 
@@ -67,25 +60,12 @@ def encode_entry(
 ) -> bytes:
     """Encode net changes. ``get`` reads the state after them. ``known`` has the fields of some
     changes already, by their ``id()``."""
-    specs: list[Fields] = []
-    reasons = _Reasons()
+    reasons, tasks = _Reasons(), TaskWriter(lambda id: get("service", id))
     groups = []
     for kind, overlay in overlays.items():
-        if not overlay:
-            continue
-        if kind == "task":
-            writer = TaskWriter(lambda id: get("service", id))
-            items = [
-                _task_item(change, writer, reasons)
-                for change in overlay.values()
-                if change[1] is not None or change[2] is not None
-            ]
-            specs = writer.specs
-        else:
-            items = _items(overlay.values(), reasons, known or {})
-        if items:
+        if overlay and (items := _items(overlay.values(), reasons, tasks, known or {})):
             groups.append([kind, items])
-    body = [stamp, reasons.listed, specs, groups]
+    body = [stamp, reasons.listed, tasks.specs, groups]
     return (_HEADER if format == FORMAT else MAGIC + bytes([stated(format)])) + pack(body)
 
 
@@ -113,35 +93,28 @@ class _Reasons:
 
 
 def _items(
-    changes: Iterable[Change], reasons: _Reasons, known: Mapping[int, Fields]
+    changes: Iterable[Change], reasons: _Reasons, tasks: TaskWriter, known: Mapping[int, Fields]
 ) -> list[list[Any]]:
     items: list[list[Any]] = []
     for change in changes:
-        _, old, new, reason = change
+        kind, old, new, reason = change
         if new is not None:
             number = reasons.number(reason)
-            fields = known.get(id(change)) or written_fields(old, new)
+            if kind == "task":
+                fields = tasks.new(new) if old is None else tasks.changed(old, new)
+            else:
+                fields = known.get(id(change)) or written_fields(old, new)
             items.append([number, fields] if old is None else [number, new.id, fields])
         elif old is not None:
             items.append([reasons.number(reason), old.id])
     return items
 
 
-def _task_item(change: Change, writer: TaskWriter, reasons: _Reasons) -> list[Any]:
-    _, old, new, reason = change
-    number = reasons.number(reason)
-    if new is None:
-        return [number, old.id]
-    if old is None:
-        return [number, writer.new(new)]
-    return [number, new.id, writer.changed(old, new)]
-
-
 # -- reading
 
 
-def decode_entry(data: bytes, version: int, get: Get) -> DecodedEntry:
-    """Decode the net changes of an entry; ``get`` reads the state before them.
+def decode_entry(data: bytes, version: int, get: Get) -> tuple[float, Overlays]:
+    """Decode the stamp and the net changes of an entry; ``get`` reads the state before them.
 
     Raises:
         InvalidArgument: the data is not an entry.
@@ -208,7 +181,7 @@ class _EntryReader:
         if specs:
             self._tasks.add_specs(specs)
 
-    def read(self) -> DecodedEntry:
+    def read(self) -> tuple[float, Overlays]:
         for kind, items in self._groups:
             if kind not in KINDS:
                 raise InvalidArgument(f"unknown kind of object {kind!r}")
@@ -217,7 +190,7 @@ class _EntryReader:
                 change = self._change(kind, item)
                 overlay[change.id] = change
         del self._tasks  # it refers to this reader, and the cycle would keep a dropped store alive
-        return DecodedEntry(self._stamp, self._overlays)
+        return self._stamp, self._overlays
 
     def _service(self, id: str) -> Any:
         change = self._overlays["service"].get(id) if "service" in self._overlays else None

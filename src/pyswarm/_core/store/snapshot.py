@@ -113,16 +113,10 @@ class Digest:
 def _object_hash(kind: str, obj: Any, spec_digests: dict[int, bytes]) -> int:
     if kind != "task":
         return int.from_bytes(_hash([kind, encode(obj)]), "big")
+    if id(obj.spec) not in spec_digests:  # computed once for all tasks that share the object
+        spec_digests[id(obj.spec)] = _hash(encode(obj.spec))
     plain = encoder_of(Task, ("spec",))(obj)
-    return int.from_bytes(_hash([kind, plain, _spec_digest(obj, spec_digests)]), "big")
-
-
-def _spec_digest(task: Task, known: dict[int, bytes]) -> bytes:
-    """Return the hash of a task's spec, computed once for all tasks that share the object."""
-    digest = known.get(id(task.spec))
-    if digest is None:
-        digest = known[id(task.spec)] = _hash(encode(task.spec))
-    return digest
+    return int.from_bytes(_hash([kind, plain, spec_digests[id(obj.spec)]]), "big")
 
 
 def _hash(body: Any) -> bytes:

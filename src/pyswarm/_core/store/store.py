@@ -145,8 +145,8 @@ class Store(Reader):
             Internal: the entry does not fit this state; the store is unchanged.
         """
         assert version > self.version, (version, self.version)
-        entry = decode_entry(data, version, self.get)
-        return self._install_overlays(version, entry.stamp, entry.overlays)
+        stamp, overlays = decode_entry(data, version, self.get)
+        return self._install_overlays(version, stamp, overlays)
 
     def mirror(
         self, version: int, stamp: float, changes: Mapping[str, Mapping[str, Change]]
@@ -194,7 +194,7 @@ class Store(Reader):
         self._find_swarm()
 
     def restored(self, version: int, stamp: float) -> None:
-        """Finish a restored store; for :class:`SnapshotReader`."""
+        """Set the version and the stamp of a restored store; for :class:`SnapshotReader`."""
         self.version = version
         self.stamp = stamp
         self._history = CommitHistory(version, self._history.changes_max)
@@ -272,7 +272,8 @@ class Store(Reader):
 
     def stamp_of(self, version: int) -> float | None:
         """Return the time of the commit with this version, or None if the history lacks it."""
-        return self._history.stamp_of(version)
+        commit = next(self._history.after(version - 1), None)
+        return commit.stamp if commit is not None and commit.version == version else None
 
     def requests_after(self, version: int) -> Iterator[RequestRecord]:
         """Yield the records of the requests after ``version``, newest first."""
@@ -339,8 +340,6 @@ class SnapshotReader:
     def __init__(self) -> None:
         self._store = Store()
         self._counts: dict[str, int] | None = None
-        self._stamp = 0.0
-        self._version = 0
         # A reference to this reader would form a cycle, which keeps a dropped store in memory.
         self._tasks = TaskReader(partial(self._store.get, "service"))
 
@@ -364,7 +363,6 @@ class SnapshotReader:
                 raise InvalidArgument(
                     f"truncated snapshot: {actual_count} of {count} of kind {kind}"
                 )
-        self._store.restored(self._version, self._stamp)
         return self._store
 
     def _begin(self, chunk: bytes) -> None:
@@ -374,7 +372,8 @@ class SnapshotReader:
         for kind in counts:
             if kind not in KINDS:
                 raise InvalidArgument(f"unknown kind of object {kind!r}")
-        self._version, self._stamp, self._counts = int(version), float(stamp), dict(counts)
+        self._store.restored(int(version), float(stamp))
+        self._counts = dict(counts)
 
     def _add(self, kind: str, specs: list[Any], items: list[Any]) -> None:
         if kind not in KINDS:

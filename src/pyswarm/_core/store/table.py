@@ -26,7 +26,7 @@ X = TypeVar("X", bound=Index)
 class Table:
     """The rows and indexes of one kind."""
 
-    __slots__ = ("_active", "_indexes", "_prefixes", "kind", "rows")
+    __slots__ = ("_indexes", "_prefixes", "kind", "rows")
 
     def __init__(self, kind: str) -> None:
         self.kind: str = kind
@@ -34,7 +34,6 @@ class Table:
         # leave, in every turn, to find its first row.
         self.rows: dict[str, Any] = OrderedDict() if kind == "request" else {}
         self._indexes = eager_indexes(kind)
-        self._active = tuple(self._indexes.values())
         self._prefixes: PrefixIndex | None = None
 
     def index(self, name: str) -> Index:
@@ -45,7 +44,6 @@ class Table:
             for obj in self.rows.values():
                 index.add(obj)
             self._indexes[name] = index
-            self._active = tuple(self._indexes.values())
         return index
 
     def sorted_names(self) -> SortedNameIndex:
@@ -63,7 +61,6 @@ class Table:
     def _special(self, name: str, build: Callable[[Any], X], source: Iterable[Any]) -> X:
         if name not in self._indexes:
             self._indexes[name] = build(source)
-            self._active = tuple(self._indexes.values())
         return cast("X", self._indexes[name])
 
     def ids_with_prefix(self, prefix: str) -> list[str]:
@@ -76,13 +73,13 @@ class Table:
         """Add the objects of a snapshot, in its order."""
         for obj in objects:
             self.rows[obj.id] = obj
-            for index in self._active:
+            for index in self._indexes.values():
                 index.add(obj)
 
     def install(self, overlay: Mapping[str, Change], out: list[Change]) -> None:
         """Apply net changes, and append them to ``out``, except for objects that were created and
         deleted within one turn."""
-        rows, active, prefixes = self.rows, self._active, self._prefixes
+        rows, active, prefixes = self.rows, tuple(self._indexes.values()), self._prefixes
         for id, change in overlay.items():
             _, old, new, _ = change
             if new is None:

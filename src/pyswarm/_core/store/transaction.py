@@ -13,6 +13,8 @@ from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, 
 from itertools import filterfalse
 from typing import Any, NamedTuple, Protocol, TypeVar
 
+import attrs
+
 from pyswarm._base.machine import Caller, Reason
 from pyswarm._core.store.change import Change
 from pyswarm._core.store.indexes import NAMED_KINDS, Keys
@@ -53,16 +55,14 @@ class RollbackListener(Protocol):
         rolled back."""
 
 
+@attrs.define(eq=False)
 class Delta:
     """The effect of a transaction's writes on one index: key → id → whether it is there now."""
 
-    __slots__ = ("_keys", "_kind", "moves", "position")
-
-    def __init__(self, kind: str, keys: Keys) -> None:
-        self._kind = kind
-        self._keys = keys
-        self.moves: dict[Hashable, dict[str, bool]] = {}
-        self.position: int = 0
+    _kind: str
+    _keys: Keys
+    moves: dict[Hashable, dict[str, bool]] = attrs.Factory(dict)
+    position: int = 0
 
     def catch_up(self, log: list[Change]) -> None:
         """Apply the writes since the last call."""
@@ -106,7 +106,6 @@ class Transaction(Reader):
         "_count_changes",
         "_deltas",
         "_followers",
-        "_format",
         "_log",
         "_overlays",
         "_priors",
@@ -117,6 +116,7 @@ class Transaction(Reader):
         "bytes_max",
         "caller",
         "changes_max",
+        "format",
         "hides",
         "is_fork",
         "now",
@@ -136,7 +136,8 @@ class Transaction(Reader):
         format: int = FORMAT,
     ) -> None:
         self._tables = tables
-        self._format = format
+        self.format: int = format
+        """The storage format of the writes. It follows a change of ``Swarm.format`` at once."""
         self._overlays: dict[str, dict[str, Change]] = {kind: {} for kind in tables}
         self._log: list[Change] = []
         self._priors: list[Change | None] = []  # for each write, the net change before it
@@ -163,14 +164,9 @@ class Transaction(Reader):
     def as_of(self) -> tuple[float, int]:
         return self.swarm.token_time(self.now) if self.has_swarm else self.now, self.version
 
-    @property
-    def format(self) -> int:
-        """The storage format of the writes. It follows a change of ``Swarm.format`` at once."""
-        return self._format
-
     def found_in(self, format: int) -> None:
         """Set the format of the transaction that creates the swarm, before its first write."""
-        self._format = format
+        self.format = format
 
     # -- writing
 
@@ -181,8 +177,8 @@ class Transaction(Reader):
         Raises:
             AlreadyExists: its id is taken, or its name if names of its kind are unique.
         """
-        if self._format < FORMAT:
-            obj = within(obj, self._format)
+        if self.format < FORMAT:
+            obj = within(obj, self.format)
         kind = KIND_OF[obj.__class__]
         id: str = obj.id  # type: ignore[attr-defined]
         prior = self._overlays[kind].get(id)
@@ -209,8 +205,8 @@ class Transaction(Reader):
             NotFound: the object was deleted.
             AlreadyExists: the new name is taken.
         """
-        if self._format < FORMAT:
-            obj = within(obj, self._format)
+        if self.format < FORMAT:
+            obj = within(obj, self.format)
         kind = KIND_OF[obj.__class__]
         id: str = obj.id  # type: ignore[attr-defined]
         prior = self._overlays[kind].get(id)
@@ -264,10 +260,10 @@ class Transaction(Reader):
     def _write(
         self, kind: str, id: str, prior: Change | None, old: Any, new: Any, because: Reason
     ) -> None:
-        if self.caller is not None and self._format >= CALLERS_FORMAT:
+        if self.caller is not None and self.format >= CALLERS_FORMAT:
             because = Reason(because.code, because.args, self.caller)
         if kind == "swarm" and old is not None and new is not None and new.format > old.format:
-            self._format = new.format
+            self.format = new.format
         change: Change = _new_change(Change, (kind, old, new, because))
         self._log.append(change)
         self._priors.append(prior)
@@ -322,7 +318,7 @@ class Transaction(Reader):
             elif change[2] is None:
                 self._count_changes[kind] += 1
             elif kind == "swarm" and change[2].format > change[1].format:
-                self._format = change[1].format
+                self.format = change[1].format
             if prior is None:
                 del self._overlays[kind][change.id]
             else:
@@ -433,7 +429,9 @@ class Transaction(Reader):
             objects = [rows[id] for id in ids] if ids else []
         else:
             moved = self._delta(kind, index).moves.get(key, {})
-            objects = self._select_with_delta(ids, moved, rows, overlay)
+            wanted = [id for id in ids if moved.get(id, True)]
+            wanted += [id for id, is_present in moved.items() if is_present and id not in ids]
+            objects = [rows[id] if (c := overlay.get(id)) is None else c[2] for id in wanted]
         if self.hides is None or kind != "task":
             return objects
         return list(filterfalse(self.hides, objects))
@@ -443,17 +441,6 @@ class Transaction(Reader):
         ids = self._tables[kind].index(index).ids(key)
         moved = self._delta(kind, index).moves.get(key, {})
         return len(ids) + sum(is_present - (id in ids) for id, is_present in moved.items())
-
-    @staticmethod
-    def _select_with_delta(
-        ids: Collection[str],
-        moved: dict[str, bool],
-        rows: dict[str, Any],
-        overlay: dict[str, Change],
-    ) -> list[Any]:
-        wanted = [id for id in ids if moved.get(id, True)]
-        wanted += [id for id, is_present in moved.items() if is_present and id not in ids]
-        return [rows[id] if (c := overlay.get(id)) is None else c[2] for id in wanted]
 
     def _delta(self, kind: str, index: str) -> Delta:
         delta = self._deltas.get((kind, index))

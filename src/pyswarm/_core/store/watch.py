@@ -16,10 +16,11 @@ from bisect import bisect_right
 from collections.abc import Callable, Collection, Iterator
 from math import inf
 
-from pyswarm._core.store.change import Change, Commit
+from pyswarm._core.store.change import Commit
 from pyswarm._core.store.packing import PackedCommits, pack
 from pyswarm._core.store.sizes import retained_size
 from pyswarm.errors import Compacted, ResourceExhausted
+from pyswarm.model.objects import KINDS
 
 HISTORY_CHANGES_MAX = 100_000
 """The most changes that the history keeps."""
@@ -38,6 +39,8 @@ RUN_CHANGES_MAX = 2000  # a run with a very large commit would take too long to 
 PACK_EVERY_S = 0.5
 """At most one run is compressed in this time. That keeps up with a small application, and limits
 the cost for a busy swarm to about 1 % of a core."""
+
+_PACKED_KINDS = frozenset(KINDS) - {"request"}
 
 CHANGE_MEMORY_BYTES = 200  # the minimum memory of an uncompressed change and its old object
 
@@ -112,7 +115,7 @@ class CommitHistory:
         self._unpacked = self._dropped + end
         if changes > RUN_CHANGES_MAX:
             return
-        run = [_without_records(commit) for commit in self._read(start, end)]
+        run = [_with_only(_PACKED_KINDS, commit) for commit in self._read(start, end)]
         if (packed := pack(run, size + changes * CHANGE_MEMORY_BYTES)) is not None:
             self._commits[start:end] = [packed] * len(run)
             self.packed = run[-1].version
@@ -133,12 +136,10 @@ class CommitHistory:
                     unpacked = item.unpack()
                 yield unpacked[version]
 
-    def open(self, watch: Watch, after: int | None, version: int) -> int:
+    def open(self, watch: Watch, after: int) -> int:
         """Register a watch and return its cursor; see :meth:`Store.watch`."""
         if len(self._watches) >= WATCHES_MAX:
             raise ResourceExhausted(f"more than {WATCHES_MAX} watches")
-        if after is None:
-            after = version
         if after < self.compacted:
             raise self.compacted_error(after)
         self._watches[watch] = None
@@ -165,11 +166,6 @@ class CommitHistory:
         first = bisect_right(self._versions, version, self._first)
         return self._read(first, len(self._commits), kinds)
 
-    def stamp_of(self, version: int) -> float | None:
-        """Return the time of the commit with this version, or None if there is none."""
-        commit = next(self.after(version - 1), None)
-        return commit.stamp if commit is not None and commit.version == version else None
-
     def compacted_error(self, after: int) -> Compacted:
         """Return the error for a watch that starts at a version before the history."""
         return Compacted(
@@ -179,8 +175,8 @@ class CommitHistory:
         )
 
 
-def _without_records(commit: Commit) -> Commit:
-    return commit._replace(changes=tuple(one for one in commit.changes if one.kind != "request"))
+def _with_only(kinds: frozenset[str], commit: Commit) -> Commit:
+    return commit._replace(changes=tuple(one for one in commit.changes if one.kind in kinds))
 
 
 class Watch:
@@ -205,7 +201,7 @@ class Watch:
         self.kinds: frozenset[str] | None = None if kinds is None else frozenset(kinds)
         self.wake: Callable[[], None] | None = wake
         self.version: int = version if after is None else after
-        self._cursor = history.open(self, after, version)
+        self._cursor = history.open(self, self.version)
         self._ended = False
 
     def take(self, count: int = 1000) -> list[Commit]:
@@ -242,13 +238,8 @@ class Watch:
         self.version = commits[-1].version
         if self.kinds is None:
             return commits
-        taken = [c._replace(changes=self._matching(c)) for c in commits]
+        taken = [_with_only(self.kinds, commit) for commit in commits]
         return [commit for commit in taken if commit.changes]
-
-    def _matching(self, commit: Commit) -> tuple[Change, ...]:
-        kinds = self.kinds
-        assert kinds is not None
-        return tuple(change for change in commit.changes if change.kind in kinds)
 
     def close(self) -> None:
         self._ended = True
