@@ -118,13 +118,6 @@ def slot_of(task: Task) -> int | str:
     return task.slot or task.node_id
 
 
-def budget_of(
-    limit: int, replicas: int, tasks: Iterable[Task], node_of: Callable[[str], Node | None]
-) -> Budget:
-    """Return the state of a budget of ``limit`` for a service with these tasks."""
-    return Budget(limit, replicas, available_slots(tasks, node_of))
-
-
 def available_slots(
     tasks: Iterable[Task], node_of: Callable[[str], Node | None]
 ) -> dict[int | str, dict[str, None]]:

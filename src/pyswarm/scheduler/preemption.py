@@ -23,7 +23,7 @@ from heapq import heappop, heappush, nsmallest
 from operator import attrgetter
 from typing import Any, NamedTuple
 
-from pyswarm.model.budgets import Budget, budget_of
+from pyswarm.model.budgets import Budget, available_slots
 from pyswarm.model.objects import Task
 from pyswarm.scheduler.answers import NodeAnswers
 from pyswarm.scheduler.filters import FILTERS
@@ -316,8 +316,8 @@ class Preemption:
         """Return the state of a service's budget, or None if it has no budget."""
         state = self._state
         if service_id not in self._budgets and (limits := state.policy(service_id).budget):
-            tasks = state.tasks_of(service_id)
-            self._budgets[service_id] = budget_of(*limits, tasks, lambda id: state.by_id[id].node)
+            slots = available_slots(state.tasks_of(service_id), lambda id: state.by_id[id].node)
+            self._budgets[service_id] = Budget(*limits, slots)
         return self._budgets.get(service_id)
 
     def _choose(

@@ -14,7 +14,7 @@ from pyswarm.model import (
     UpdateState,
     replace,
 )
-from pyswarm.model.budgets import budget_of
+from pyswarm.model.budgets import Budget, available_slots
 from pyswarm.model.specs import Placement
 
 from .harness import WHY, Program, ReconcilerHarness, make_spec
@@ -89,7 +89,8 @@ def test_nothing_changes_if_the_budget_refuses():
     world = begin()
     old, _ = roles(world)
     tx = world.store.fork(world.now)
-    new, budget = new_task(tx, world.service(WEB), Rng(5), slot=1), budget_of(0, 1, [old], tx.node)
+    new = new_task(tx, world.service(WEB), Rng(5), slot=1)
+    budget = Budget(0, 1, available_slots([old], tx.node))
     assert not change_slot(tx, WHY, create=new, stop=[old], budget=budget)
     assert tx.is_empty
 
