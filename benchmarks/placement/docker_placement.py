@@ -34,7 +34,7 @@ from harness.swarmkit_placement import as_placement, outcomes
 from pyswarm import AddService, Cluster, Unavailable
 from pyswarm._base.env import Rng
 from pyswarm._base.machine import Reason
-from pyswarm._core.node.whatif import what_if
+from pyswarm._core.node.whatif import Prediction
 from pyswarm._core.store import Change, Store
 from pyswarm._io.docker_client import EngineAddress, EngineClient
 from pyswarm.model import Replicated, ServiceSpec, Task, TaskState
@@ -161,7 +161,7 @@ def counted(tasks: list[Task]) -> Counter[str]:
 
 
 def foreseen(store: Store, spec: ServiceSpec, now: float) -> Counter[str]:
-    plan = what_if(store, AddService(spec), now, Rng(1), is_own=False)
+    plan = Prediction(store, AddService(spec), now, Rng(1), is_own=False).immediate_result()
     made = [change.new for change in plan.changes if change.kind == "task" and change.old is None]
     return counted(made)
 

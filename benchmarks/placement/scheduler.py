@@ -61,7 +61,7 @@ class World:
         for number in range(nodes):
             tx.create(_node(number, plugin and number % 3 == 0, levels, cpus), WHY)
         self.store.install(tx)
-        self.placer = Placer.rebuild(self.store, NOW)
+        self.placer = Placer(self.store, NOW)
         self.watch = self.store.watch()
 
     def begin(self) -> Any:
@@ -388,7 +388,7 @@ def explain_row() -> Row:
     tasks = world.store.tasks_of_service("service0")[:100]
     with Collections() as pauses:
         start = perf_counter()
-        explainer = Explainer(Placer.rebuild(world.store, NOW).scheduler)
+        explainer = Explainer(Placer(world.store, NOW).scheduler)
         for task in tasks:
             explainer.explain(task)
         took = perf_counter() - start

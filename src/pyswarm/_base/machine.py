@@ -1,9 +1,8 @@
-"""The two protocols of the sans-IO core: machines and reconcilers.
+"""The protocol of the sans-IO core's machines.
 
-A :class:`Machine` takes one input at a time and returns effects. A :class:`Reconciler` reads what
-changed in the store and writes what must follow into the open transaction. Neither reads a clock,
-draws random numbers or waits: the caller passes ``now`` and ``rng``. So one driver, one simulator
-and one recorder serve all of them.
+A :class:`Machine` takes one input at a time and returns effects. It does not read a clock, draw
+random numbers or wait: the caller passes ``now``. So one driver, one simulator and one recorder
+serve all machines.
 
 An effect is a value that names its recipient. An effect after a commit is only a hint, because it
 can be derived again from the store. A receiver treats a repeated effect as done.
@@ -17,7 +16,6 @@ from typing import TYPE_CHECKING, Protocol, TypeVar, runtime_checkable
 
 import attrs
 
-from pyswarm._base.env import Rng
 from pyswarm._base.exports import exported_by
 
 if TYPE_CHECKING:
@@ -29,8 +27,6 @@ else:
     Use ``attrs.frozen`` for anything that is stored or that an application keeps."""
 
 InputT = TypeVar("InputT", contravariant=True)
-TxT = TypeVar("TxT", contravariant=True)
-ChangeT = TypeVar("ChangeT", contravariant=True)
 
 
 class Effect:
@@ -89,23 +85,4 @@ class Machine(Protocol[InputT]):
 
     def wake_at(self) -> float | None:
         """Return when the next step is due without another input; None if there is none."""
-        ...
-
-
-@runtime_checkable
-class Reconciler(Protocol[TxT, ChangeT]):
-    """Brings the store in line with what users want.
-
-    ``now`` is cluster time. A reconciler's fields are only a cache: the class method
-    ``rebuild(view, now)`` creates a new reconciler from the store, which makes the same decisions
-    as a reconciler that has been running all along.
-    """
-
-    def reconcile(self, tx: TxT, changed: Sequence[ChangeT], now: float, rng: Rng, /) -> None:
-        """Write what follows from the changes, and from deadlines up to ``now``."""
-        ...
-
-    def wake_at(self) -> float | None:
-        """Return the cluster time of the next deadline; 0.0 if work did not fit into the last
-        turn."""
         ...

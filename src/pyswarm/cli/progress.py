@@ -19,9 +19,8 @@ from typing import TYPE_CHECKING
 import attrs
 
 from pyswarm import Blocked, Converged, Failed, Outcome
-from pyswarm._core.orchestrator.approval import is_paused_for_approval
 from pyswarm._core.orchestrator.budget import budget_waits
-from pyswarm._core.orchestrator.conditions import service_note
+from pyswarm._core.orchestrator.conditions import is_paused_for_approval, service_note
 from pyswarm._core.orchestrator.diagnosis import (
     describe_activity,
     has_problem,

@@ -360,7 +360,7 @@ def check_rebuilt_reconcilers(
     if any(at is not None and at <= now for at in deadlines):
         return []
     tx = store.fork(now)
-    rebuilt = [type(reconciler).rebuild(store, now) for reconciler in originals]
+    rebuilt = [type(reconciler)(store, now) for reconciler in originals]
     Reconcilers((reconciler, rng.child(type(reconciler).__name__)) for reconciler in rebuilt).run(
         tx, now
     )

@@ -19,7 +19,7 @@ from pyswarm._core.store.reader import free_id
 from pyswarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, PermissionDenied
 from pyswarm.model import Availability, Network, Node, Task, TaskSpec, TaskState, replace
 from pyswarm.model.requests import SetAttachments
-from pyswarm.model.specs import AttachmentSpec, NetworkAttachmentConfig
+from pyswarm.model.specs import NetworkAttachmentConfig
 
 ALIAS = re.compile(r"[^\s#]{1,253}")  # aliases become words of hosts files
 
@@ -50,7 +50,7 @@ def set_attachments(tx: Transaction, request: SetAttachments, context: Context) 
             spec = replace(task.spec, networks=(config,))
             tx.update(replace(task, spec=spec, networks=networks), Reason("attach-container"))
     for config in wanted.values():
-        _create(tx, node, runtime, config, context)
+        _create(tx, node, TaskSpec(attachment=runtime, networks=(config,)), context)
 
 
 def _resolve_config(view: Reader, config: NetworkAttachmentConfig) -> NetworkAttachmentConfig:
@@ -67,24 +67,19 @@ def _resolve_config(view: Reader, config: NetworkAttachmentConfig) -> NetworkAtt
     return replace(config, target=network.id)
 
 
-def _create(
-    tx: Transaction,
-    node: Node,
-    runtime: AttachmentSpec,
-    config: NetworkAttachmentConfig,
-    context: Context,
-) -> None:
+def _create(tx: Transaction, node: Node, spec: TaskSpec, context: Context) -> None:
     if node.spec.availability is not Availability.ACTIVE:
         raise FailedPrecondition(
             f"the availability of node {node.hostname} is {node.spec.availability}",
             hint="only active nodes can attach containers to the swarm's networks",
         )
+    [config] = spec.networks
     for address in config.addresses:
         _check_address(tx, tx.need("network", config.target), address)
     task = Task(
         id=free_id(tx, "task", context.rng),
         service_id="",
-        spec=TaskSpec(attachment=runtime, networks=(config,)),
+        spec=spec,
         node_id=node.id,
         message="created",
         status_at=tx.now,

@@ -71,7 +71,9 @@ class RequestForwarder:
         self._last_number = rng.getrandbits(32)
         self.forwarded: dict[int, _Forwarded] = {}
         self._numbers: dict[str, list[int]] = {}  # the keys of `forwarded`, by request id
-        self._due_at = inf  # at or before the earliest deadline, so that a step need not search
+        self.due_at: float = inf
+        """When to call :meth:`expire`, if a request is waiting. It is at or before the earliest
+        deadline, so that a step need not search."""
         self._served: OrderedDict[tuple[str, int], None] = OrderedDict()
 
     def ask(
@@ -98,7 +100,7 @@ class RequestForwarder:
         expires_at = now + FORWARD_TIMEOUT_S
         if deadline is not None:
             expires_at = min(expires_at, deadline)
-        self._due_at = min(self._due_at, expires_at) if self.forwarded else expires_at
+        self.due_at = min(self.due_at, expires_at) if self.forwarded else expires_at
         self.forwarded[self._last_number] = _Forwarded(
             leader.node_id, leader.addr, done, expires_at, request_id
         )
@@ -151,10 +153,10 @@ class RequestForwarder:
 
     def expire(self, now: float) -> None:
         """Fail the requests whose deadline has passed."""
-        if now < self._due_at:
+        if now < self.due_at:
             return
         self._fail_matching("the leader did not answer in time", lambda call: now >= call.deadline)
-        self._due_at = min((call.deadline for call in self.forwarded.values()), default=inf)
+        self.due_at = min((call.deadline for call in self.forwarded.values()), default=inf)
 
     def on_connection_lost(self, addr: str) -> None:
         """Fail all requests forwarded to ``addr``, because the connection broke."""
@@ -170,10 +172,6 @@ class RequestForwarder:
                 hint = "retry with the same request id"
                 error = Unavailable(reason, outcome="unknown", hint=hint)
                 self._finish(number, None, error)
-
-    def wake_at(self) -> float:
-        """Return when to call :meth:`expire`. At least one request must be waiting."""
-        return self._due_at
 
     def close(self) -> None:
         """Fail all requests, because the node is stopping."""

@@ -89,7 +89,7 @@ class ManagerChecks:
                 self._review_time(leader, now)
                 if self._clock.is_set:
                     self._review_digests(leader, store, now)
-                self._send_checks(leader, store, members, now)
+                self._send_checks(leader, members, now)
         self._update_due_at()
 
     def _update_due_at(self) -> None:
@@ -194,7 +194,7 @@ class ManagerChecks:
             leader.checks_to_comparison = divergence.PAUSE_MIN_CHECKS
 
     def _send_checks(
-        self, leader: _LeaderChecks, store: Store, members: dict[int, ManagerAddress], now: float
+        self, leader: _LeaderChecks, members: dict[int, ManagerAddress], now: float
     ) -> None:
         check = ManagerCheck(
             leader.term,

@@ -38,7 +38,7 @@ class ClusterClock:
     """One manager's reading of cluster time. It converts the node's monotonic clock to cluster
     time and back."""
 
-    __slots__ = ("_offset", "_steps", "_term", "_wall_ahead", "is_set")
+    __slots__ = ("_offset", "_steps", "_term", "is_set", "wall_ahead")
 
     def __init__(self, stamp: float, wall: float, now: float) -> None:
         self._offset = stamp - now
@@ -81,15 +81,15 @@ class ClusterClock:
 
     def set_wall_clock(self, wall: float, now: float) -> None:
         """Record the wall-clock time at monotonic ``now``."""
-        self._wall_ahead = wall - now
+        self.wall_ahead: float = wall - now
 
     def wall(self, at: float) -> float:
         """Return the wall clock's time at a moment of cluster time."""
-        return self.monotonic(at) + self._wall_ahead
+        return self.monotonic(at) + self.wall_ahead
 
     def monotonic_at(self, wall: float) -> float:
         """Return the monotonic time at which the wall clock will show ``wall``."""
-        return wall - self._wall_ahead
+        return wall - self.wall_ahead
 
     def at(self, now: float) -> float:
         """Return cluster time at monotonic ``now``."""

@@ -49,18 +49,7 @@ STEPS_PER_SLICE = 32
 work."""
 
 
-def run_batch(tx: Transaction, request: requests.Together, context: Context) -> Lock | None:
-    """Run all steps of a batch without pausing; see :func:`run_batch_in_slices`."""
-    slices = run_batch_in_slices(tx, request, context)
-    try:
-        while True:
-            next(slices)
-    except StopIteration as end:
-        lock: Lock | None = end.value
-        return lock
-
-
-def run_batch_in_slices(
+def run_batch(
     tx: Transaction, request: requests.Together, context: Context
 ) -> Generator[None, None, Lock | None]:
     """Run the steps in order, with a pause (``yield``) after every :data:`STEPS_PER_SLICE` steps.
@@ -153,10 +142,9 @@ HANDLERS: dict[type, Callable[[Transaction, Any, Context], Any]] = {
     requests.AssignSubnets: networks.assign_subnets,
     requests.SubnetsReleased: networks.subnets_released,
     requests.SetAttachments: attachments.set_attachments,
-    requests.Together: run_batch,
 }
-"""The function for each request class. ``RegisterNode``, ``SetNodeStates`` and ``RecordStatuses``
-come from the leader's dispatcher rather than from users."""
+"""The function for each request class but ``Together``, which :func:`run_batch` runs.
+``RegisterNode``, ``SetNodeStates`` and ``RecordStatuses`` come from the leader's dispatcher."""
 
 
 def run(tx: Transaction, body: Any, context: Context) -> Any:

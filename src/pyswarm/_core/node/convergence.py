@@ -11,21 +11,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from pyswarm._core.node.convergence_results import (
-    Blocked as Blocked,
-    Converged as Converged,
-    Failed as Failed,
-    Outcome as Outcome,
-    Progress as Progress,
-)
+from pyswarm._core.node.convergence_results import Blocked, Converged, Failed, Outcome, Progress
 from pyswarm._core.node.waiting import is_waiting_for_placement, lasting_obstacles
-from pyswarm._core.orchestrator.approval import is_paused_for_approval
 from pyswarm._core.orchestrator.budget import budget_waits, may_free_budget
+from pyswarm._core.orchestrator.conditions import has_never_run, is_paused_for_approval
 from pyswarm._core.orchestrator.depends_on import awaited_services
 from pyswarm._core.orchestrator.global_ import occupants, wants_task_on
 from pyswarm._core.orchestrator.moves import is_updating
 from pyswarm._core.orchestrator.rollout import Key, Rollout, settings
-from pyswarm._core.orchestrator.schedules import has_never_run
 from pyswarm._core.orchestrator.task import (
     Outdated,
     has_ended,
@@ -52,6 +45,7 @@ from pyswarm.model import (
 )
 from pyswarm.model.backoff import ended_by_itself
 from pyswarm.model.draining import is_graceful
+from pyswarm.model.specs import total_completions
 from pyswarm.model.step_notes import split_note
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.explain import Explanation
@@ -180,8 +174,7 @@ class ConvergenceWatcher:
         done = [task for task in tasks if task.state is TaskState.COMPLETE]
         slots = by_slot(tasks)
         if isinstance(mode, ReplicatedJob):
-            total = mode.total_completions
-            wanted = mode.max_concurrent if total is None else total
+            wanted = total_completions(mode)
         else:
             slots = {key: slots.get(key, []) for key in _node_slots(view, service)}
             wanted = len(slots)

@@ -13,7 +13,6 @@ from collections.abc import Mapping
 
 from pyswarm._core.store import Store
 from pyswarm._core.store.comparison import SlicedDigest
-from pyswarm.errors import FailedPrecondition
 from pyswarm.model import Swarm
 from pyswarm.raft import Configuration
 
@@ -35,16 +34,6 @@ REPEAT_AFTER_CHECKS = 5
 A step of the clock or a short history may have kept it from rebuilding the version."""
 
 SLICE_PAUSE_S = 0.02
-
-
-def diverged_error(hint: str) -> FailedPrecondition:
-    """Return the error with which a manager stops if its state differs."""
-    return FailedPrecondition(
-        "this manager has stopped, because its copy of the swarm's state differs from that of the "
-        "majority of the managers; its files are kept",
-        hint=hint,
-        details={"refusal": DIVERGED},
-    )
 
 
 class OwnDigest:

@@ -6,7 +6,7 @@ managers with the same strategy and filters give the same answer at the same ver
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable
 
 import attrs
 
@@ -35,29 +35,30 @@ def explain_task(
     lacks. For an assigned task, it has the ranking of the nodes at cluster time ``now`` (if ``now``
     is 0, all recorded task failures count against their nodes)."""
     if _is_new(task):
-        return _missing_address(Allocator.rebuild(view, 0.0), view, task)
-    explainer = Explainer(Placer.rebuild(view, now, make_scheduler).scheduler)
-    service, tasks = view.service(task.service_id), view.tasks_of_service(task.service_id)
+        return _missing_address(Allocator(view, 0.0), view, task)
+    return _placement_explainer(view, task.service_id, make_scheduler, now)(task)
+
+
+def _placement_explainer(
+    view: Reader, service_id: str, make_scheduler: MakeScheduler, now: float
+) -> Callable[[Task], Explanation]:
+    """Return a function that explains a task of this service. It notes the results of the task's
+    health checks, why the tasks before it failed, and what waits for the service's budget."""
+    explainer = Explainer(Placer(view, now, make_scheduler).scheduler)
+    service, tasks = view.service(service_id), view.tasks_of_service(service_id)
     waits = budget_waits(service, tasks, view.node) if service is not None else {}
-    return _explain_with_notes(explainer, view, task, now, last_failures(tasks), waits)
+    failures = last_failures(tasks)
 
+    def explain(task: Task) -> Explanation:
+        current_problem = describe_problem(task) if task.state >= TaskState.ASSIGNED else ""
+        earlier_failure = "" if task.state in FAILED else failures.get(slot_identity(task), "")
+        history = failed_before(retry_note(task, now or None), earlier_failure)
+        note = "; ".join(filter(None, (current_problem, history, waits.get(task.id))))
+        return attrs.evolve(
+            explainer.explain(task), note=note, lacks=_attachment_problem(view, task)
+        )
 
-def _explain_with_notes(
-    explainer: Explainer,
-    view: Reader,
-    task: Task,
-    now: float,
-    failures: Mapping[tuple[str, int | str], str],
-    waits: Mapping[str, str],
-) -> Explanation:
-    """Explain a task, and note the results of its health checks, why the tasks before it failed,
-    and what waits for its service's budget."""
-    explanation = explainer.explain(task)
-    current_problem = describe_problem(task) if task.state >= TaskState.ASSIGNED else ""
-    earlier_failure = "" if task.state in FAILED else failures.get(slot_identity(task), "")
-    history = failed_before(retry_note(task, now or None), earlier_failure)
-    notes = filter(None, (current_problem, history, waits.get(task.id)))
-    return attrs.evolve(explanation, note="; ".join(notes), lacks=_attachment_problem(view, task))
+    return explain
 
 
 def _missing_address(allocator: Allocator, view: Reader, task: Task) -> Explanation:
@@ -71,17 +72,14 @@ def explain_service(
     view: Reader, service: Service, make_scheduler: MakeScheduler = Scheduler, now: float = 0.0
 ) -> tuple[Explanation, ...]:
     """Explain each task that should run for a service; unplaced tasks come first."""
-    explainer = Explainer(Placer.rebuild(view, now, make_scheduler).scheduler)
+    explain = _placement_explainer(view, service.id, make_scheduler, now)
     all_tasks = view.tasks_of_service(service.id)
-    failures, waits = last_failures(all_tasks), budget_waits(service, all_tasks, view.node)
     tasks = [task for task in all_tasks if is_wanted(task) or _is_unfinished_job(task)]
     tasks.sort(key=lambda task: (task.state > TaskState.PENDING, task.slot, task.node_id))
     del tasks[EXPLAINED_MAX:]
-    allocator = Allocator.rebuild(view, 0.0) if any(map(_is_new, tasks)) else None
+    allocator = Allocator(view, 0.0) if any(map(_is_new, tasks)) else None
     return Explanations(
-        _missing_address(allocator, view, task)
-        if allocator is not None and _is_new(task)
-        else _explain_with_notes(explainer, view, task, now, failures, waits)
+        _missing_address(allocator, view, task) if allocator and _is_new(task) else explain(task)
         for task in tasks
     )
 
@@ -102,13 +100,11 @@ def _attachment_problem(view: Reader, task: Task) -> str:
 
 def unattached_network(view: Reader, task: Task) -> Network | None:
     """Return a network of a placed task on which its node has no address."""
-    if view.is_mirror:
-        return None
     node = view.node(task.node_id) if task.networks and may_hold_node(task) else None
-    attached = (
-        [attachment.network_id for attachment in node.attachments] if node is not None else []
-    )
-    for attachment in task.networks if node is not None else ():
+    if node is None or view.is_mirror:
+        return None
+    attached = [attachment.network_id for attachment in node.attachments]
+    for attachment in task.networks:
         if attachment.addresses and attachment.network_id not in attached:
             return view.network(attachment.network_id)
     return None

@@ -28,8 +28,7 @@ def create_extension(tx: Transaction, request: CreateExtension, context: Context
     if tx.by_name("extension", spec.name) is not None:
         raise AlreadyExists(f"extension {spec.name} already exists")
     extension = Extension(id=request.id or free_id(tx, "extension", context.rng), spec=spec)
-    written: Extension = tx.create(extension, Reason("create-extension", (spec.name,)))
-    return written
+    return tx.create(extension, Reason("create-extension", (spec.name,)))
 
 
 def remove_extension(tx: Transaction, request: RemoveExtension, context: Context) -> None:
@@ -61,8 +60,7 @@ def create_resource(tx: Transaction, request: CreateResource, context: Context) 
     if tx.by_name("resource", spec.name) is not None:
         raise AlreadyExists(f"A resource with name {spec.name} already exists")
     resource = Resource(id=request.id or free_id(tx, "resource", context.rng), spec=spec)
-    written: Resource = tx.create(resource, Reason("create-resource", (spec.name,)))
-    return written
+    return tx.create(resource, Reason("create-resource", (spec.name,)))
 
 
 def update_resource(tx: Transaction, request: UpdateResource, context: Context) -> Resource:
@@ -76,14 +74,13 @@ def update_resource(tx: Transaction, request: UpdateResource, context: Context) 
     if request.spec.kind != resource.spec.kind:
         raise InvalidArgument("cannot change resource kind")
     try:
-        written: Resource = tx.update(
+        return tx.update(
             replace(resource, spec=request.spec),
             Reason("update-resource", (resource.spec.name,)),
             expect=request.version,
         )
     except OutOfSequence as stale:
         raise InvalidArgument(stale.message, hint=stale.hint) from None
-    return written
 
 
 def remove_resource(tx: Transaction, request: RemoveResource, context: Context) -> None:

@@ -208,12 +208,12 @@ class Formation:
         self._expect = expect
         self._runs_to_confirm: dict[str, str] = {}
         self._listed_at: dict[str, float] = {}
-        self._member_swarms: dict[str, str] = {}
+        self._member_addrs: list[str] = []
 
     def list_peers(self, addrs: Iterable[str], now: float) -> None:
         """Record the addresses that ``peers`` currently resolves to. Forget addresses that it no
         longer lists, unless a member of a swarm answers there."""
-        self._listed_at.update(dict.fromkeys((*addrs, *self._member_swarms), now))
+        self._listed_at.update(dict.fromkeys((*addrs, *self._member_addrs), now))
         self._listed_at = {
             addr: at for addr, at in self._listed_at.items() if now < at + FORGET_AFTER_S
         }
@@ -230,9 +230,7 @@ class Formation:
         check_unique(self.own, survey)
         states = states_of(survey)
         runs = {addr: peer.run for addr, peer in states.items()}
-        self._member_swarms = {
-            addr: peer.swarm_id for addr, peer in states.items() if peer.swarm_id
-        }
+        self._member_addrs = [addr for addr, peer in states.items() if peer.swarm_id]
         if self.own.swarm_id:
             return self._rejoin(states)
         states = _without_strays(states)
@@ -307,12 +305,10 @@ class Formation:
             return _waiting_error(
                 f"{self._expect} replicas, but the peers are only {count}", states
             )
+        if is_first:
+            return None
         if is_first is not None:
-            return (
-                None
-                if is_first
-                else _waiting_error("the first of the peers to found the swarm", ())
-            )
+            return _waiting_error("the first of the peers to found the swarm", ())
         if differing := [addr for addr, peer in states.items() if peer.peers != self.own.peers]:
             return _waiting_error(
                 f"these peers to list exactly {', '.join(self.own.peers)}", differing

@@ -25,6 +25,7 @@ import attrs
 from pyswarm._base.env import Rng
 from pyswarm._base.machine import Reason
 from pyswarm._core.dispatch import Dispatcher
+from pyswarm._core.dispatch.dispatcher import Statuses
 from pyswarm._core.node import control, replacement, voters
 from pyswarm._core.node.access import run_limited
 from pyswarm._core.node.admission import Admission
@@ -34,6 +35,7 @@ from pyswarm._core.node.config import NodeConfig
 from pyswarm._core.node.context import Context
 from pyswarm._core.node.expiry import ExpiryTimers
 from pyswarm._core.node.history import HISTORY_FORMAT, Mark, add_mark
+from pyswarm._core.node.inputs import AdvanceTokens, Reinstate, Supersede
 from pyswarm._core.node.join import has_other_issuer
 from pyswarm._core.node.locks import check_fences
 from pyswarm._core.node.membership import (
@@ -49,7 +51,7 @@ from pyswarm._core.node.networks import create_predefined
 from pyswarm._core.node.nodes import drop_replica
 from pyswarm._core.node.outbox import Outbox
 from pyswarm._core.node.plugins import scheduler_for
-from pyswarm._core.node.reconcilers import TurnReconciler, concerns_reconcilers
+from pyswarm._core.node.reconcilers import concerns_reconcilers
 from pyswarm._core.node.rights import record_role_changes, role_for
 from pyswarm._core.node.services import admit_automatic_rollback
 from pyswarm._core.node.succession import Succession
@@ -66,7 +68,7 @@ from pyswarm._core.node.turn import (
 from pyswarm._core.node.upgrade import REGISTRATION_S, UndoWindow, move_format, run_in_needed_format
 from pyswarm._core.orchestrator.allocate import Allocator
 from pyswarm._core.orchestrator.leases import Leases
-from pyswarm._core.orchestrator.order import RECONCILERS
+from pyswarm._core.orchestrator.order import RECONCILERS, Reconciler
 from pyswarm._core.orchestrator.schedules import Schedules, run_due
 from pyswarm._core.store import TURN_CHANGES_MAX, Change, Commit, Store, Transaction
 from pyswarm.errors import FailedPrecondition, Internal, SwarmError, Unavailable, exception_text
@@ -97,6 +99,7 @@ from pyswarm.model.requests import (
     Together,
     UpdateNode,
 )
+from pyswarm.model.session import ManagerAddress
 from pyswarm.raft import Probe, PromoteMember, Replica
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.node import RECONNECTING, is_up
@@ -196,8 +199,8 @@ class Leadership:
         self._vote_changes = ChangeProposer(replica, config.tick_s)
         self._stalls = voters.StallDetector()
         self._demotions: deque[tuple[Request, Done, Probe]] = deque()
-        self.namesake_probes: dict[str, Probe] = {}  # for ``replacement.predecessors``
         """The requests that wait for the remaining voters to answer."""
+        self.namesake_probes: dict[str, Probe] = {}  # for ``replacement.predecessors``
         self._plugin_errors: PluginErrors = {}  # those of the current scheduler
         self._logged_errors: set[object] = set()  # their keys
         self._supervisor = ReconcilerSupervisor(
@@ -277,11 +280,8 @@ class Leadership:
     def _share_leases(self) -> None:
         """Let requests use the current allocator's leases, or separate leases if the allocator is
         set aside."""
-        allocator = next(
-            (reconciler for reconciler in self.reconcilers if isinstance(reconciler, Allocator)),
-            None,
-        )
-        leases = Leases.rebuild(self._store) if allocator is None else allocator.leases
+        allocators = [one for one in self.reconcilers if isinstance(one, Allocator)]
+        leases = allocators[0].leases if allocators else Leases.rebuild(self._store)
         self._context = attrs.evolve(self._context, leases=leases)
 
     # -- work -------------------------------------------------------------------------------
@@ -321,7 +321,7 @@ class Leadership:
         except SwarmError as error:
             self._reject(request, done, error)
             return
-        run: Any = control.run_batch_in_slices if isinstance(body, Together) else control.run
+        run: Any = control.run_batch if isinstance(body, Together) else control.run
         if replaced:
             run = partial(self._run_replacing, replaced)
         elif may_change_managers and (
@@ -391,22 +391,24 @@ class Leadership:
             return FailedPrecondition(UNUSED_COPY, hint=UNUSED_COPY_HINT)
         return superseded_error() if self.is_superseded else None
 
-    def supersede(self, reason: str, *, is_by_copy: bool, is_final: bool) -> None:
-        """Refuse further writes, because the backup has continued without this swarm."""
-        is_known = self._has_unused_copy if is_by_copy else self.is_superseded
-        self._has_unused_copy = is_by_copy
-        if not is_known:
-            hint = UNUSED_COPY_HINT if is_by_copy else SUPERSEDED_HINT
-            self._out.observe("backup.superseded", "critical", reason=reason, hint=hint)
-            self._set_superseded(self.is_superseded or not is_by_copy)
-        if is_final and self._store.swarm.format >= FINAL_FORMAT:
-            self._queue.append(Work(partial(_finalize, self._replica.epoch)))
-
-    def reinstate(self) -> None:
-        """Accept writes again, because the backup location belongs to this swarm."""
-        self._has_unused_copy = False
-        self._set_superseded(False)
-        self._out.observe("backup.recovered", "info")
+    def follow_backup(self, finding: Supersede | Reinstate | AdvanceTokens) -> None:
+        """Act on what the backup shows about this swarm."""
+        match finding:
+            case Supersede(reason, is_by_copy, is_final):
+                is_known = self._has_unused_copy if is_by_copy else self.is_superseded
+                self._has_unused_copy = is_by_copy
+                if not is_known:
+                    hint = UNUSED_COPY_HINT if is_by_copy else SUPERSEDED_HINT
+                    self._out.observe("backup.superseded", "critical", reason=reason, hint=hint)
+                    self._set_superseded(self.is_superseded or not is_by_copy)
+                if is_final and self._store.swarm.format >= FINAL_FORMAT:
+                    self._queue.append(Work(partial(_finalize, self._replica.epoch)))
+            case Reinstate():
+                self._has_unused_copy = False
+                self._set_superseded(False)
+                self._out.observe("backup.recovered", "info")
+            case AdvanceTokens(token_time):
+                self._queue.append(Work(partial(_advance_tokens, token_time)))
 
     def _set_superseded(self, is_superseded: bool) -> None:
         # Older formats cannot store this, so each new leader has to detect it again.
@@ -414,10 +416,6 @@ class Leadership:
             epoch = self._replica.epoch if is_superseded else None
             self._queue.append(Work(partial(_supersede, epoch)))
         self.is_superseded = is_superseded
-
-    def advance_tokens(self, token_time: float) -> None:
-        """Make further fencing tokens greater than those that were made from ``token_time``."""
-        self._queue.append(Work(partial(_advance_tokens, token_time)))
 
     def register(self, identity: Identity, addr: str, body: RegisterNode, now: float) -> None:
         """Register the node of an agent that opens a session. The node is ready once the turn is
@@ -472,7 +470,7 @@ class Leadership:
         node = self._store.node(node_id)
         return node is not None and role_for(node) is Role.MANAGER
 
-    def managers(self) -> tuple[Any, ...]:
+    def managers(self) -> tuple[ManagerAddress, ...]:
         """Return the addresses of the managers."""
         configuration = self._replica.configuration
         if self._managers[0] is not configuration:
@@ -609,25 +607,20 @@ class Leadership:
             if works and size > TURN_BYTES_MAX:
                 break
             works.append(self._queue.popleft())
-        if self.dispatcher is not None and self.dispatcher.has_reports:
-            works.extend(self._status_report_work(self.dispatcher))
+        if (dispatcher := self.dispatcher) is not None and dispatcher.has_reports:
+            reports = dispatcher.take_reports(TURN_CHANGES_MAX // 2, bytes_max=TURN_BYTES_MAX)
+            works += [self._report_work(dispatcher, *report) for report in reports]
         return works
 
-    def _status_report_work(self, dispatcher: Dispatcher) -> Iterable[Work]:
-        own_id = self._config.identity.node_id
-        reports = dispatcher.take_reports(TURN_CHANGES_MAX // 2, bytes_max=TURN_BYTES_MAX)
-        for node_id, sequence, statuses in reports:
-            body = RecordStatuses(node_id, statuses, own_id)
-
-            def run(tx: Transaction, body: RecordStatuses = body) -> None:
-                control.run(tx, body, self._context)
-
-            def done(
-                _: Any, __: SwarmError | None, node_id: str = node_id, sequence: int = sequence
-            ) -> None:
-                dispatcher.recorded(node_id, sequence)
-
-            yield Work(run, done)
+    def _report_work(
+        self, dispatcher: Dispatcher, node_id: str, sequence: int, statuses: Statuses
+    ) -> Work:
+        """Return the work that records an agent's report, and then acknowledges it."""
+        body = RecordStatuses(node_id, statuses, self._config.identity.node_id)
+        return Work(
+            lambda tx: control.run(tx, body, self._context),
+            lambda *_: dispatcher.recorded(node_id, sequence),
+        )
 
     def _is_due(self, cluster_now: float) -> bool:
         if self.dispatcher is not None and self.dispatcher.has_reports:
@@ -648,7 +641,7 @@ class Leadership:
         """Queue the move to this release's format once it is due."""
         if now >= self._move_at and self._undo_window.remaining_s(self.clock.at(now)) <= 0:
             self._move_at = now + REGISTRATION_S
-            self._queue.append(Work(partial(_move_format, self._store)))
+            self._queue.append(Work(partial(move_format, self._store)))
 
     def transaction_for(self, index: int, term: int) -> Transaction | None:
         """Return the transaction that was committed as this entry, if this leadership proposed
@@ -776,11 +769,6 @@ class Leadership:
     # -- deadlines and shutdown --------------------------------------------------------------
 
     @property
-    def is_deciding(self) -> bool:
-        """True between two slices of a large decision."""
-        return self._deciding is not None
-
-    @property
     def is_idle(self) -> bool:
         """True if no work is in progress or queued, so that all changes are committed."""
         has_reports = self.dispatcher is not None and self.dispatcher.has_reports
@@ -788,7 +776,7 @@ class Leadership:
         return self._turn is None and self._membership_index is None and not has_work
 
     @property
-    def reconcilers(self) -> list[TurnReconciler]:
+    def reconcilers(self) -> list[Reconciler]:
         """The reconcilers, in the order of a round."""
         return list(self._supervisor.reconcilers)
 
@@ -848,10 +836,6 @@ class Leadership:
             Reason("found"),
         )
         create_predefined(tx, self._context)
-
-
-def _move_format(store: Store, tx: Transaction) -> None:
-    move_format(store, tx)
 
 
 def _run_in_scope(

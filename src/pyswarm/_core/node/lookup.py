@@ -98,10 +98,11 @@ def list_objects(
         if test is None:
             raise InvalidArgument(f"invalid filter '{key}' for {kind}s")
         _check_choices(kind, key, values)
-        tests.append((test, _resolve_ids(reader, kind, key, values, self_id)))
+        wanted[key] = _resolve_ids(reader, kind, key, values, self_id)
+        tests.append((test, wanted[key]))
     return [
         item
-        for item in _candidates(reader, kind, wanted, self_id)
+        for item in _candidates(reader, kind, wanted)
         if all(any(test(item, value) for value in values) for test, values in tests)
     ]
 
@@ -133,16 +134,12 @@ def _resolve_ids(reader: Reader, kind: str, key: str, values: list[Any], self_id
     return values if key.endswith("label") else [str(value) for value in values]
 
 
-def _candidates(
-    reader: Reader, kind: str, wanted: Mapping[str, list[Any]], self_id: str
-) -> Iterable[Any]:
+def _candidates(reader: Reader, kind: str, wanted: Mapping[str, list[Any]]) -> Iterable[Any]:
     """Return the objects to filter, narrowed down by an index where possible."""
     if kind == "task" and len(wanted.get("service", ())) == 1:
-        service = find(reader, "service", str(wanted["service"][0]))
-        return reader.tasks_of_service(service.id)
+        return reader.tasks_of_service(wanted["service"][0])
     if kind == "task" and len(wanted.get("node", ())) == 1:
-        node = find(reader, "node", str(wanted["node"][0]), self_id=self_id)
-        return _without_attachments(reader.tasks_of_node(node.id))
+        return _without_attachments(reader.tasks_of_node(wanted["node"][0]))
     if kind == "task":
         return _without_attachments(reader.tasks())
     if kind == "secret":
@@ -171,10 +168,6 @@ def _labels(item: Any) -> Labels:
     return getattr(item.spec, "labels", {})
 
 
-def _matches_mode(service: Any, value: str) -> bool:
-    return MODE_WORDS[type(service.spec.mode)] == value
-
-
 def _matches_desired_state(task: Any, value: str) -> bool:
     """Return whether a task meets Docker's filter: ``running`` and ``accepted`` mean tasks that
     should run, and ``shutdown`` means all other tasks."""
@@ -199,7 +192,7 @@ _FILTERS: dict[tuple[str, str], Any] = {
     ("", "id"): lambda item, value: item.id.startswith(value),
     ("", "name"): lambda item, value: _name(item).startswith(value),
     ("", "label"): lambda item, matches: matches(_labels(item)),
-    ("service", "mode"): _matches_mode,
+    ("service", "mode"): lambda service, value: MODE_WORDS[type(service.spec.mode)] == value,
     ("task", "service"): lambda task, value: task.service_id == value,
     ("task", "node"): lambda task, value: task.node_id == value,
     ("task", "slot"): lambda task, value: str(task.slot) == value,

@@ -69,7 +69,7 @@ from pyswarm._core.node.join import (
     has_other_issuer,
     join_request,
 )
-from pyswarm._core.node.manager import RECOVERING, REMOVED, Manager
+from pyswarm._core.node.manager import RECOVERING, REMOVED, Manager, refusal_error
 from pyswarm._core.node.messages import (
     AttachmentRequest,
     ForwardReply,
@@ -143,7 +143,8 @@ class NodeMachine:
         self._now = now
         self._wall_offset = 0.0
         self._forwarder = RequestForwarder(self._out, self._rng.child("calls"))
-        self._managers = config.managers
+        self.managers: tuple[ManagerAddress, ...] = config.managers
+        """The managers this node knows of."""
         self._shutdown: Shutdown | None = None
         self._halt_reason = "stopped"
         self._refusal = ""  # the `disk_refusal` of a node that has no log to store it in
@@ -195,11 +196,6 @@ class NodeMachine:
         """Why this node's disk must not be used again, or "". The node halts if it is set."""
         return self._refusal if self.manager is None else self.manager.replica.disk_refusal
 
-    @property
-    def managers(self) -> tuple[ManagerAddress, ...]:
-        """The managers this node knows of."""
-        return self._managers
-
     # -- the machine ------------------------------------------------------------------------
 
     def step(self, now: float, input: NodeInput) -> Sequence[Effect]:
@@ -223,7 +219,7 @@ class NodeMachine:
             if earliest is None or at < earliest:
                 earliest = at
         if self._forwarder.forwarded:
-            earliest = earlier(earliest, self._forwarder.wake_at())
+            earliest = earlier(earliest, self._forwarder.due_at)
         if self._shutdown is not None and (due := self._shutdown.wake_at()) is not None:
             earliest = earlier(earliest, due)
         return earliest
@@ -268,15 +264,9 @@ class NodeMachine:
             case PeerSeen(position, has_leader):
                 if self.manager is not None:
                     self.manager.forks.meet(position, is_led=has_leader)
-            case Supersede(reason, is_by_copy, is_final):
-                if self.manager is not None and (leadership := self.manager.leadership) is not None:
-                    leadership.supersede(reason, is_by_copy=is_by_copy, is_final=is_final)
-            case Reinstate():
+            case Supersede() | Reinstate() | AdvanceTokens():
                 if self.manager is not None and self.manager.leadership is not None:
-                    self.manager.leadership.reinstate()
-            case AdvanceTokens(token_time):
-                if self.manager is not None and self.manager.leadership is not None:
-                    self.manager.leadership.advance_tokens(token_time)
+                    self.manager.leadership.follow_backup(input)
             case Stop(keep_tasks):
                 self._stop(keep_tasks=keep_tasks)
 
@@ -358,21 +348,17 @@ class NodeMachine:
             case LeaveNotice(request_id, force):
                 body = LeaveNode(identity.node_id, force)
                 self._submit(Request(request_id, body, identity), ignore_outcome, None)
-            case JoinReply():
-                pass
-            case SessionRefused():
-                if identity.is_manager and self._is_removed(message):
+            case SessionRefused() if identity.is_manager:
+                if self._is_removed(message):
                     self._halt_reason = "removed"
                     self._stop()
-                elif identity.is_manager and self._is_never_readmitted(message):
+                elif self._is_never_readmitted(message):
                     self._refuse_without_log(OUTDATED)
-                elif identity.is_manager and self.manager and self._has_left_rotation(message):
+                elif self.manager and self._has_left_rotation(message):
                     self.manager.replica.refuse_disk(REMOVED)
-                # A refusal from a former manager is still accepted, but a refusal from any other
-                # worker is ignored.
-                if identity.is_manager or any(
-                    manager.node_id == peer.node_id for manager in self._managers
-                ):
+                self._from_leader(peer, message)
+            case SessionRefused():  # the only workers that may refuse are former managers
+                if any(manager.node_id == peer.node_id for manager in self.managers):
                     self._from_leader(peer, message)
             case _:
                 if identity.role is Role.MANAGER:
@@ -480,60 +466,48 @@ class NodeMachine:
 
     def _handle_join(self, addr: str, message: JoinRequest) -> None:
         """Pass a join request, with its token, to the leader."""
+        request_id = message.request_id
 
         def answer(value: object, error: SwarmError | None) -> None:
-            reply = JoinReply(message.request_id, error=error)
             if isinstance(value, Node):
-                reply = JoinReply(
-                    message.request_id,
-                    value.id,
-                    value.spec.desired_role,
-                    self.identity.swarm_id,
-                    self._known_managers(),
-                )
-            elif error is None:
-                reply = attrs.evolve(reply, error=PermissionDenied(JOINED_AND_REMOVED))
+                role, swarm_id = value.spec.desired_role, self.identity.swarm_id
+                reply = JoinReply(request_id, value.id, role, swarm_id, self._known_managers())
+            else:
+                reply = JoinReply(request_id, error=error or PermissionDenied(JOINED_AND_REMOVED))
             self._out.send("", addr, reply)
 
         self._submit(join_request(message), answer, None)
 
     def _known_managers(self) -> tuple[ManagerAddress, ...]:
         leadership = self.manager.leadership if self.manager is not None else None
-        if leadership is not None:
-            return tuple(leadership.managers())
-        return self._managers
+        return self.managers if leadership is None else leadership.managers()
 
     # -- requests ---------------------------------------------------------------------------
 
     def _handle_call(self, call: Call) -> None:
-        token = call.token
+        body, reply = call.body, partial(self._out.reply, call.token)
         if self._shutdown is not None:
-            self._out.reply(token, error=Unavailable("this node is stopping"))
-        elif isinstance(call.body, Leave):
-            self._leave(token)
-        elif isinstance(call.body, HandOver):
+            reply(error=Unavailable("this node is stopping"))
+        elif isinstance(body, Leave):
+            self._leave(call.token)
+        elif isinstance(body, HandOver):
             self._hand_over()
-            self._out.reply(token)
+            reply()
         elif self.manager is None:
-            if isinstance(call.body, Request) and isinstance(call.body.body, SetAttachments):
+            if isinstance(body, Request) and isinstance(body.body, SetAttachments):
                 leader = self.agent.manager if self.agent.session_id else None
-                done = partial(self._out.reply, token)
-                message = partial(AttachmentRequest, body=call.body.body)
-                self._forwarder.ask(leader, message, done, self._now, call.deadline)
+                message = partial(AttachmentRequest, body=body.body)
+                self._forwarder.ask(leader, message, reply, self._now, call.deadline)
             else:
-                self._out.reply(token, error=FailedPrecondition(NOT_A_MANAGER))
-        elif self.manager.disk_error and (
-            rejection := self.manager.disk_rejection(call.body, self._now)
-        ):
-            self._out.reply(token, error=rejection)
-        elif isinstance(call.body, Barrier):
-            self.manager.read(lambda error: self._out.reply(token, None, error), self._now)
-        elif isinstance(call.body, Request):
-            self._submit(
-                call.body, lambda value, error: self._out.reply(token, value, error), call.deadline
-            )
+                reply(error=FailedPrecondition(NOT_A_MANAGER))
+        elif self.manager.disk_error and (error := self.manager.disk_rejection(body, self._now)):
+            reply(error=error)
+        elif isinstance(body, Barrier):
+            self.manager.read(partial(reply, None), self._now)
+        elif isinstance(body, Request):
+            self._submit(body, reply, call.deadline)
         else:
-            raise AssertionError(f"not a call: {call.body!r}")
+            raise AssertionError(f"not a call: {body!r}")
 
     def _submit(self, request: Request, done: Done, deadline: float | None) -> None:
         """Submit a request to the leader, which may be this node."""
@@ -629,7 +603,7 @@ class NodeMachine:
         last run."""
         if not self._has_seeded_managers:
             self._has_seeded_managers = True
-            self._step_agent(ManagersKnown(self._managers))
+            self._step_agent(ManagersKnown(self.managers))
 
     def _follow_leader(self, manager: Manager) -> None:
         """Notify a manager's agent of a new leader. The replica learns of the new leader before the
@@ -641,7 +615,7 @@ class NodeMachine:
         if leader is not None and leader != self._leader:
             self._leader = leader
             self._forwarder.on_leader_changed(leader.addr)
-            known = tuple(self._known_managers()) or self._managers
+            known = self._known_managers() or self.managers
             # The leader comes last, in case another manager had its address before.
             self._step_agent(ManagersKnown((*known, leader), leader.addr))
         # If the configuration does not list the leader yet, its address may still change.
@@ -665,8 +639,8 @@ class NodeMachine:
         self.manager.set_wall_clock(self._now + self._wall_offset, self._now)
 
     def _note_managers(self, managers: tuple[ManagerAddress, ...]) -> None:
-        if managers and managers != self._managers:
-            self._managers = managers
+        if managers and managers != self.managers:
+            self.managers = managers
             self._save_record()
             # A session may have reported newer managers, but the agent should try these addresses
             # too.
@@ -677,7 +651,7 @@ class NodeMachine:
         other node has the swarm, so this node would wait forever."""
         if self.config.bootstrap is not None:
             return
-        knows_others = any(known.node_id != self.node_id for known in self._managers)
+        knows_others = any(known.node_id != self.node_id for known in self.managers)
         is_alone = not knows_others and not manager.replica.configuration.members
         if manager.replica.is_leader_ready or is_alone:
             self._halt("failed", FailedPrecondition(INIT_UNFINISHED, hint=INIT_AGAIN_HINT))
@@ -695,22 +669,15 @@ class NodeMachine:
             if is_removed and not manager.replica.has_outdated_disk:
                 self._accept_removal(manager)
             if manager.replica.has_outdated_disk:
-                self._halt("failed", manager.disk_lost_error)
+                self._halt("failed", refusal_error(manager.replica.id, self.disk_refusal))
                 return
-        if node is None:
+        if self.manager is not None or node is None or (status := node.manager) is None:
             return
-        manager_status = node.manager
-        if (
-            self.manager is None
-            and manager_status is not None
-            and manager_status.member_id not in self._former_member_ids
-        ):
+        if status.member_id not in self._former_member_ids:
             self.identity = Identity(self.node_id, Role.MANAGER, self.identity.swarm_id)
-            self._join_raft_group(
-                RecoveredLog(manager_status.member_id, HardState(epoch=manager_status.epoch))
-            )
+            self._join_raft_group(RecoveredLog(status.member_id, HardState(epoch=status.epoch)))
             self._save_record()
-            self._out.observe("seat.taken", member=manager_status.member_id)
+            self._out.observe("seat.taken", member=status.member_id)
 
     def _accept_removal(self, manager: Manager) -> None:
         """Leave the Raft group. A replica that may have writes which the swarm lacks refuses its
@@ -742,7 +709,7 @@ class NodeMachine:
             member_id=replica.id if replica is not None else 0,
             epoch=replica.epoch if replica is not None else 0,
             incarnation=self.config.incarnation,
-            managers=self._managers,
+            managers=self.managers,
         )
 
     def _save_record(self) -> None:
@@ -759,7 +726,7 @@ class NodeMachine:
         if self._halt_reason == "stopped" and self._leader_format >= STOP_NOTICE_FORMAT:
             if self.agent.session_id and self.agent.manager is not None:
                 rounds.append((self.agent.manager,))
-            rounds.append(self._managers)
+            rounds.append(self.managers)
         reports_tasks = not (keep_tasks or self.is_swarm_ending)
         tasks = self.agent.tasks() if self._leader_format >= STOPPING_TASKS_FORMAT else ()
         live = [id for id, status in tasks if reports_tasks and status.state <= TaskState.RUNNING]

@@ -20,7 +20,7 @@ from pyswarm._core.node.calls import Barrier
 from pyswarm._core.node.checks import CHECKS_FORMAT, ManagerChecks
 from pyswarm._core.node.clock import ClusterClock, Timings
 from pyswarm._core.node.config import NodeConfig, RecoveredLog
-from pyswarm._core.node.divergence import DIVERGED, diverged_error
+from pyswarm._core.node.divergence import DIVERGED
 from pyswarm._core.node.effects import PersistLog, Published, WrapKeys
 from pyswarm._core.node.expiry import ExpiryTimers
 from pyswarm._core.node.forks import ForkGuard
@@ -128,7 +128,6 @@ class Manager:
         self.config = config
         self.out = out
         self.leadership: Leadership | None = None
-        self._wall_offset = 0.0
         self._woken_at = now
         self._rng = rng
         self._now = now
@@ -171,7 +170,15 @@ class Manager:
         self._raft_config = attrs.evolve(config.raft or RaftConfig(id=1), id=log.member_id)
         if replica_policy(config.description) is not None:
             self._raft_config = attrs.evolve(self._raft_config, batch_learners=True)
-        self.replica: Replica = self._create_replica(log)
+        self.replica: Replica = Replica(
+            self._raft_config,
+            rng.child("raft"),
+            hard_state=log.hard_state,
+            snapshot=log.snapshot,
+            entries=log.entries,
+            bootstrap=self._first_configuration(log),
+            counts_starts=True,
+        )
         self.forks: ForkGuard = ForkGuard(self)
         self._pipeline = Pipeline(self.replica)
         self.replies: HeldReplies = HeldReplies(self.replica, lambda: self._now)
@@ -183,22 +190,11 @@ class Manager:
         self._suspects: Suspects | None = None
         self.undo_window: UndoWindow = UndoWindow(self.store)
         self.clock: ClusterClock = ClusterClock(self.store.stamp, now, now)
-        self.clock.follow(self.store, log.snapshot.term if log.snapshot else 0, now)
+        self.clock.follow(self.store, self.applied_term, now)
         self.checks: ManagerChecks = ManagerChecks(self.replica, self.clock, out, config.tick_s)
         self._wrap_keys()
         if len(self.replica.configuration.voters) == 1:
             self.replica.campaign()
-
-    def _create_replica(self, log: RecoveredLog) -> Replica:
-        return Replica(
-            self._raft_config,
-            self._rng.child("raft"),
-            hard_state=log.hard_state,
-            snapshot=log.snapshot,
-            entries=log.entries,
-            bootstrap=self._first_configuration(log),
-            counts_starts=True,
-        )
 
     def _first_configuration(self, log: RecoveredLog) -> Configuration | None:
         """Return the initial configuration of a swarm's first manager. A joining manager gets None,
@@ -228,7 +224,7 @@ class Manager:
         self._last_heard_at[message.from_] = self._now
         self.replica.step(message)
         if self.replica.leader in (message.from_, self.replica.id):
-            self.confirmed_at = self._now + self._wall_offset
+            self.confirmed_at = self._now + self.clock.wall_ahead
         if self.replica.leader == message.from_:
             self._leader_heard_at, self._followed = self._now, message.from_
         if type(message) is Started and self._runs.get(message.from_) != message.run:
@@ -282,7 +278,6 @@ class Manager:
 
     def set_wall_clock(self, wall: float, now: float) -> None:
         """Record the wall-clock time at monotonic ``now``."""
-        self._wall_offset = wall - now
         self._woken_at = now
         self.clock.set_wall_clock(wall, now)
 
@@ -332,7 +327,7 @@ class Manager:
 
     def wake_at(self) -> float:
         """Return the monotonic time of the next deadline or tick that has work."""
-        if self.snapshots.is_taking or self._unapplied:
+        if self.snapshots.taker is not None or self._unapplied:
             return self._now
         tick_s, leadership = self.config.tick_s, self.leadership
         idle_ticks = self.replica.quiet_ticks()
@@ -359,11 +354,11 @@ class Manager:
         if not isinstance(answer, KeysWrapped) and answer.seat != self.replica.id:
             return  # ``seat`` is a member id, so this is about the log of an earlier membership
         match answer:
-            case Persisted() if answer.error is None:
-                self._on_persisted(answer.number)
-            case Persisted(_, _, error, is_final):
-                assert error is not None
-                self._on_write_failed(error, is_final)
+            case Persisted():
+                if answer.error is None:
+                    self._on_persisted(answer.number)
+                else:
+                    self._on_write_failed(answer.error, answer.is_final)
             case SnapshotSaved(index, _, error):
                 self.snapshots.on_saved(index, error, self._now)
             case KeysWrapped(needs_snapshot):
@@ -466,12 +461,6 @@ class Manager:
             if (own := self._member_addresses.get(self.replica.id)) is not None:
                 self._member_addresses[self.replica.id] = attrs.evolve(own, addr=self.config.addr)
         return self._member_addresses
-
-    @property
-    def disk_lost_error(self) -> SwarmError | None:
-        """The error with which this member must stop if its disk is refused, or None."""
-        refusal = self.replica.disk_refusal
-        return refusal_error(self.replica.id, refusal) if refusal else None
 
     @property
     def is_restoring(self) -> bool:
@@ -596,7 +585,7 @@ class Manager:
         is_timed = clock.is_set
         if not store.has_swarm or store.swarm.format < CHECKS_FORMAT:
             # No other manager's clock can be consulted.
-            clock.skip(max(self._now + self._wall_offset - clock.at(self._now), 0.0))
+            clock.skip(max(self._now + clock.wall_ahead - clock.at(self._now), 0.0))
             clock.lead(store, term, self._now)
             is_timed = False
         elif is_timed:
@@ -775,11 +764,8 @@ class Manager:
 
     def no_leader_error(self) -> Unavailable:
         """Return the error for a swarm without a leader, with the number of reachable managers."""
-        status = self.replica.status()
-        voters = status.configuration.voters
-        reachable = sum(
-            1 for voter in voters if voter == self.replica.id or self.is_reachable(voter)
-        )
+        voters = self.replica.configuration.voters
+        reachable = sum(voter == self.replica.id or self.is_reachable(voter) for voter in voters)
         hint = (
             f"{reachable} of {len(voters)} managers can be reached, {len(voters) // 2 + 1} "
             "are needed"
@@ -803,12 +789,9 @@ class Manager:
     @property
     def leader(self) -> ManagerAddress | None:
         """The node that leads, as far as this member knows."""
-        leader = self.replica.leader
-        return (
-            None
-            if leader is None
-            else self._addresses_by_member().get(leader) or self._peers.get(leader)
-        )
+        if (leader := self.replica.leader) is None:
+            return None
+        return self._addresses_by_member().get(leader) or self._peers.get(leader)
 
     def close(self) -> None:
         """Resign, and fail all requests and reads that still wait for this member."""
@@ -823,7 +806,12 @@ class Manager:
 def refusal_error(member_id: int, refusal: str) -> SwarmError:
     """Return the error of a manager whose disk is refused for this reason."""
     if refusal == DIVERGED:
-        return diverged_error("demote and remove the node, and join it again from a new directory")
+        return FailedPrecondition(
+            "this manager has stopped, because its copy of the swarm's state differs from that of "
+            "the majority of the managers; its files are kept",
+            hint="demote and remove the node, and join it again from a new directory",
+            details={"refusal": DIVERGED},
+        )
     if refusal == STRAY:
         return ForeignPeer("this replica gives up its swarm, which has stored no data of its own")
     if refusal == LEFT_OUT:

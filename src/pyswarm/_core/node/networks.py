@@ -12,7 +12,6 @@ from pyswarm._core.orchestrator.address_usage import (
     awaits_subnets,
     contains,
     has_custom_ipam,
-    is_managed,
 )
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.store import Reader, Transaction
@@ -66,10 +65,7 @@ def create_predefined(tx: Transaction, context: Context) -> None:
 
 def _create(tx: Transaction, spec: NetworkSpec, context: Context) -> Network:
     network = Network(id=free_id(tx, "network", context.rng), spec=spec)
-    written: Network = tx.create(
-        context.leases.allocate(tx, network), Reason("create-network", (spec.name,))
-    )
-    return written
+    return tx.create(context.leases.allocate(tx, network), Reason("create-network", (spec.name,)))
 
 
 def assign_subnets(tx: Transaction, request: AssignSubnets, context: Context) -> Network:
@@ -108,7 +104,7 @@ def _check_driver(view: Reader, spec: NetworkSpec) -> None:
             f"error during lookup of plugin {spec.ipam.driver}: there is no such IPAM driver",
             hint=f"leave the driver out, or use one of: {', '.join(_ipam_drivers(view))}",
         )
-    if not is_managed(Network("", spec)):
+    if Network("", spec).is_node_local:
         raise InvalidArgument(
             f"network {spec.name} gets its addresses from each node, not from an IPAM driver",
             hint="leave the IPAM driver out, or use an overlay network",
@@ -150,8 +146,6 @@ def remove_network(tx: Transaction, request: RemoveNetwork, context: Context) ->
             f"network {network.spec.name} ({network.id}) is a swarm predefined network "
             "and cannot be removed"
         )
-    if network.spec.ingress:
-        _check_ingress_unused(tx)
     _check_unused(tx, network)
     tx.delete("network", network.id, Reason("remove-network", (network.spec.name,)))
     driver = network.spec.ipam.driver
@@ -160,14 +154,11 @@ def remove_network(tx: Transaction, request: RemoveNetwork, context: Context) ->
         tx.update(replace(tx.swarm, subnet_releases=releases), because("subnets-due", driver))
 
 
-def _check_ingress_unused(reader: Reader) -> None:
-    for service in reader.services_using("ingress", ""):
+def _check_unused(reader: Reader, network: Network) -> None:
+    for service in reader.services_using("ingress", "") if network.spec.ingress else ():
         raise FailedPrecondition(
             f"ingress network cannot be removed because service {service.id} depends on it"
         )
-
-
-def _check_unused(reader: Reader, network: Network) -> None:
     for service in reader.services_using("network", network.id):
         raise FailedPrecondition(f"network {network.id} is in use by service {service.id}")
     for task in reader.tasks_using_network(network.id):

@@ -75,8 +75,7 @@ def join_node(tx: Transaction, request: JoinNode, context: Context) -> Node:
         description=request.description,
         addr=request.addr,
     )
-    written: Node = tx.create(node, Reason("join", (str(role),)))
-    return written
+    return tx.create(node, Reason("join", (str(role),)))
 
 
 def role_of(reader: Reader, token: str) -> Role:
@@ -101,11 +100,10 @@ def update_node(tx: Transaction, request: UpdateNode, context: Context) -> Node:
         _check_demotion(tx)
     if not node.should_be_manager and not demotes:
         _check_format(tx, node.description)
-    written: Node = tx.update(
+    return tx.update(
         replace(node, spec=spec, left_seat=node.left_seat and not demotes),
         Reason("update-node", (node.hostname,)),
     )
-    return written
 
 
 def _check_format(reader: Reader, description: NodeDescription | None) -> None:
@@ -196,8 +194,7 @@ def register_node(tx: Transaction, request: RegisterNode, context: Context) -> N
         message=outage or labels.get(PROBLEM_LABEL, ""),
         down_at=down_at,
     )
-    written: Node = tx.update(changed, Reason("session-opened"))
-    return written
+    return tx.update(changed, Reason("session-opened"))
 
 
 def set_node_states(tx: Transaction, request: SetNodeStates, context: Context) -> None:

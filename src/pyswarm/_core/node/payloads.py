@@ -48,7 +48,7 @@ def create_payload(
         check_payload_size(kind, request.payload.length if request.payload else 0)
     cls: Any = Secret if isinstance(spec, SecretSpec) else Config
     id = free_id(tx, kind, context.rng)
-    created = cls(
+    created: Secret | Config = cls(
         id, spec, request.payload, tx.version, tx.now, tx.now, version_of=request.version_of
     )
     created = replace(created, has_recorded_origin=True)
@@ -68,10 +68,9 @@ def create_payload(
     else:
         check_not_rotated(tx, kind, spec.name)
     try:
-        written: Secret | Config = tx.create(created, Reason(f"create-{kind}", (spec.name,)))
+        return tx.create(created, Reason(f"create-{kind}", (spec.name,)))
     except AlreadyExists:  # the conflict is in the name, since the id is new
         raise already_exists_error(kind, spec.name) from None
-    return written
 
 
 def update_payload(
@@ -79,15 +78,14 @@ def update_payload(
 ) -> Secret | Config:
     """Update the labels of a secret or config, or swap names between two versions of it."""
     kind: Kind = "secret" if isinstance(request, UpdateSecret) else "config"
-    obj: Any = tx.need(kind, request.id)
+    obj: Secret | Config = tx.need(kind, request.id)
     spec = replace(obj.spec, labels=request.labels)
     changed = replace(obj, spec=spec)
     because = Reason(f"update-{kind}", (spec.name,))
     if request.name and request.name != spec.name:
         check_version(obj.version, request.version)
         return _swap_names(tx, kind, changed, request.name, because)
-    written: Secret | Config = tx.update(changed, because, expect=request.version)
-    return written
+    return tx.update(changed, because, expect=request.version)
 
 
 def _swap_names(

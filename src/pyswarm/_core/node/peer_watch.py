@@ -99,15 +99,11 @@ class PeerWatch:
 
     def successor(self, own: PeerState, now: float) -> PeerState | None:
         """Return a peer to whose swarm this replica must yield, or None."""
-        return next(
-            (
-                seen.peer
-                for seen in self._sightings.values()
-                if now < seen.at + SUCCESSOR_AGE_MAX_S and seen.peer.has_leader
-                if seen.peer.outranks(own)
-            ),
-            None,
-        )
+        for seen in self._sightings.values():
+            is_recent = now < seen.at + SUCCESSOR_AGE_MAX_S
+            if is_recent and seen.peer.has_leader and seen.peer.outranks(own):
+                return seen.peer
+        return None
 
 
 def _conflict(own: PeerState, peer: PeerState) -> tuple[str, ...]:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from operator import attrgetter
+from typing import Any
 
 import attrs
 
@@ -28,7 +29,7 @@ from pyswarm._core.orchestrator.place import Placer
 from pyswarm._core.orchestrator.restart import Restarts
 from pyswarm._core.orchestrator.rollout import progress
 from pyswarm._core.orchestrator.runs import SlotState, slot_state
-from pyswarm._core.orchestrator.task import is_unplaced, may_hold_node
+from pyswarm._core.orchestrator.task import by_slot_number, is_unplaced, may_hold_node
 from pyswarm._core.orchestrator.update import Updates
 from pyswarm._core.store import Change, Commit, Reader, Store, Transaction
 from pyswarm.errors import Internal
@@ -70,22 +71,21 @@ class Preview:
         admission: Admission = Admission(),
     ) -> None:
         self.store: Store = copy_of(store)
-        self._now = max(now, store.stamp)
+        self.now: float = max(now, store.stamp)
+        """The time of the next turn."""
         set_aside = {service.id: None for service in store.services() if service.set_aside}
         self._reconcilers = reconcilers = Reconcilers(set_aside=set_aside)
+        rebuilt: dict[type, Any] = {}
         for cls in RECONCILERS:
             if cls not in (Certificates, KeyManager, UnusedCode):  # these never affect a task
-                view = reconcilers.view_for(cls, self.store, self._now)
-                rebuilt = rebuild(cls, view, self._now, make_scheduler, self._admit_rollback)
-                reconcilers.add(rebuilt, rng.child(cls.__name__))
+                view = reconcilers.view_for(cls, self.store, self.now)
+                rebuilt[cls] = rebuild(cls, view, self.now, make_scheduler, self._admit_rollback)
+                reconcilers.add(rebuilt[cls], rng.child(cls.__name__))
         admission = attrs.evolve(admission, is_dry_run=True)
-        allocator = next(member for member in reconcilers if isinstance(member, Allocator))
-        self._context = Context(rng, allocator.leases, admission=admission)
-        self._delaying = [
-            reconciler for reconciler in reconcilers if isinstance(reconciler, Updates | Restarts)
-        ]
-        placer = next(reconciler for reconciler in reconcilers if isinstance(reconciler, Placer))
-        self.scheduler: Scheduler = placer.scheduler
+        self._context = Context(rng, rebuilt[Allocator].leases, admission=admission)
+        self._updates: Updates = rebuilt[Updates]
+        self._restarts: Restarts = rebuilt[Restarts]
+        self.scheduler: Scheduler = rebuilt[Placer].scheduler
         self._unreported = {task.id: None for task in store.tasks() if _next_state(task)}
         self.decisions: dict[tuple[str, str], Change] = {}
         """The net change of each object by kind and id, as of the last write by a request or a
@@ -129,13 +129,13 @@ class Preview:
 
         If ``action`` raises, the preview must not be used again.
         """
-        tx = self.store.begin(self.store.version + 1, self._now)
+        tx = self.store.begin(self.store.version + 1, self.now)
         if action is None:
             self._report(tx)
         mark = tx.mark()
         if action is not None:
             action(tx, self._context)
-        self._reconcilers.run(tx, self._now)
+        self._reconcilers.run(tx, self.now)
         for change in tx.changes_since(mark):
             self._record(tx, change)
         self.commits.append(commit := self.store.install(tx))
@@ -146,14 +146,14 @@ class Preview:
                 self._unchecked[(new or old).service_id] = None
                 if new is not None and is_unplaced(new):
                     self._unplaced[new.id] = None
-        self._now += TURN_S
+        self.now += TURN_S
 
     def settle_in_steps(self) -> Iterator[None]:
         """Run turns until nothing changes any more, and yield before each turn."""
         turns = tasks = 0
         while (due_at := self._due_at()) is not None:
             yield
-            self._now = max(self._now, due_at)
+            self.now = max(self.now, due_at)
             self.turn()
             turns, tasks = turns + 1, max(tasks, self.store.count("task"))
             if turns > TURNS_PER_TASK_MAX * (tasks + 1):
@@ -172,14 +172,9 @@ class Preview:
         tasks = filter(None, map(self.store.task, self._unreported))
         return [task for task in tasks if _will_report(self.store, task)]
 
-    @property
-    def now(self) -> float:
-        """The time of the next turn."""
-        return self._now
-
     def wait_until(self, time: float) -> None:
         """Let time pass without running a turn."""
-        self._now = max(self._now, time)
+        self.now = max(self.now, time)
 
     def report(self, task_ids: Iterable[str]) -> None:
         """Run a turn in which only these tasks start or stop."""
@@ -191,21 +186,19 @@ class Preview:
     def advance(self) -> bool:
         """Run the next turn that is due. Return False if there is none."""
         if (due_at := self._due_at()) is not None:
-            self._now = max(self._now, due_at)
+            self.now = max(self.now, due_at)
             self.turn()
         return due_at is not None
 
     def next_update_at(self) -> float | None:
         """Return when the next delay or monitoring period of a rolling update ends."""
-        return next(
-            reconciler for reconciler in self._delaying if isinstance(reconciler, Updates)
-        ).wake_at()
+        return self._updates.wake_at()
 
     def _due_at(self) -> float | None:
         next_deadline = self._reconcilers.wake_at()
-        if self._unreported or (next_deadline is not None and next_deadline <= self._now):
-            return self._now
-        deadlines = (reconciler.wake_at() for reconciler in self._delaying)
+        if self._unreported or (next_deadline is not None and next_deadline <= self.now):
+            return self.now
+        deadlines = (self._updates.wake_at(), self._restarts.wake_at())
         return min((at for at in deadlines if at is not None), default=None)
 
     def _report(self, tx: Transaction) -> None:
@@ -250,7 +243,7 @@ class Preview:
         for task in filter(is_unplaced, tasks):
             if task.state is TaskState.NEW:
                 if task.service_id not in reasons:
-                    error = Allocator.rebuild(self.store, self._now).obstacle(self.store, task)
+                    error = Allocator(self.store, self.now).obstacle(self.store, task)
                     reasons[task.service_id] = error.message if error else "no address yet"
                 task = replace(task, state=TaskState.PENDING, err=reasons[task.service_id])
             pending.append(task)
@@ -300,10 +293,8 @@ def abandoned_slots(service: Service, tasks: Iterable[Task]) -> int:
     because the restart policy does not replace their tasks. It is 0 for any other service."""
     if not isinstance(service.spec.mode, ReplicatedJob) or service.job_status is None:
         return 0
-    slots: dict[int, list[Task]] = {}
-    for task in sorted(tasks, key=attrgetter("created_at")):
-        if task.job_iteration == service.job_status.iteration:
-            slots.setdefault(task.slot, []).append(task)
+    current = (task for task in tasks if task.job_iteration == service.job_status.iteration)
+    slots = by_slot_number(sorted(current, key=attrgetter("created_at")))
     return sum(
         slot_state(history) is SlotState.OVER
         and all(task.state is not TaskState.COMPLETE for task in history)

@@ -9,11 +9,12 @@ aside* and hidden from it (see :mod:`~pyswarm._core.node.supervisor`).
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator
-from typing import Any, Protocol
+from typing import Any
 
 import attrs
 
 from pyswarm._base.env import Rng
+from pyswarm._core.orchestrator.order import Reconciler
 from pyswarm._core.store import Change, Changes, Reader, Store, Transaction
 from pyswarm.errors import Internal
 from pyswarm.model.objects import KINDS
@@ -34,19 +35,9 @@ SLICE_CHANGES = 512
 decision pauses, so that the node can handle other inputs."""
 
 
-class TurnReconciler(Protocol):
-    """A reconciler as the turn sees it. If it has an attribute ``watches``, a frozen set of kinds,
-    it runs after changes of those kinds only. If it has a static method ``must_see(obj)``, the
-    objects for which that method returns true are not hidden when they are set aside."""
-
-    def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng, /) -> None: ...
-
-    def wake_at(self) -> float | None: ...
-
-
 @attrs.define
 class _Member:
-    reconciler: TurnReconciler
+    reconciler: Reconciler
     rng: Rng
     watches: frozenset[str]
     due_at: float | None = None
@@ -63,7 +54,10 @@ class Reconcilers:
     """The reconcilers in the order of a round, each with its own random number generator."""
 
     def __init__(
-        self, members: Iterable[tuple[TurnReconciler, Rng]] = (), *, set_aside: Collection[str] = ()
+        self,
+        members: Iterable[tuple[Reconciler, Rng]] = (),
+        *,
+        set_aside: Collection[str] = (),
     ) -> None:
         self._set_aside = set_aside
         self._members: list[_Member] = []
@@ -74,7 +68,7 @@ class Reconcilers:
         for reconciler, rng in members:
             self.add(reconciler, rng)
 
-    def add(self, reconciler: TurnReconciler, rng: Rng) -> None:
+    def add(self, reconciler: Reconciler, rng: Rng) -> None:
         """Add a reconciler at the end of the round."""
         member = _Member(reconciler, rng, getattr(reconciler, "watches", WATCHED))
         self._stale_deadlines[len(self._members)] = member
@@ -110,7 +104,7 @@ class Reconcilers:
         member.reconciler.reconcile(tx, changed, now, member.rng)
         tx.hides = None
 
-    def __iter__(self) -> Iterator[TurnReconciler]:
+    def __iter__(self) -> Iterator[Reconciler]:
         return iter([member.reconciler for member in self._members])
 
     def wake_at(self) -> float | None:

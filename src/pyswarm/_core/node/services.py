@@ -6,6 +6,7 @@ reconcilers create its tasks, assign addresses and choose nodes.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 import attrs
@@ -17,8 +18,8 @@ from pyswarm._core.node.lookup import find
 from pyswarm._core.node.rotations import without_reverted_rotations
 from pyswarm._core.node.stack_record import delete_unused_undo_plan
 from pyswarm._core.node.update_order import check_rollback_order, check_update_order
-from pyswarm._core.orchestrator.approval import awaits_approval
 from pyswarm._core.orchestrator.autoscale import REASON_MAX
+from pyswarm._core.orchestrator.conditions import awaits_approval
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.replicated import remove_replicas
 from pyswarm._core.orchestrator.rollbacks import check_not_rolled_back, rollback_record
@@ -37,6 +38,7 @@ from pyswarm.errors import (
 from pyswarm.model import (
     GlobalJob,
     JobStatus,
+    Network,
     Replicated,
     ReplicatedJob,
     Service,
@@ -49,9 +51,8 @@ from pyswarm.model.formats import check_within
 from pyswarm.model.label_settings import fields_from_labels, pause_after, schedule_of
 from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.limits import check_spec
-from pyswarm.model.references import names_in, with_names
+from pyswarm.model.references import names_in, with_names, with_networks
 from pyswarm.model.requests import CreateService, RemoveService, RemoveTask, UpdateService
-from pyswarm.model.specs import NetworkAttachmentConfig, TaskSpec
 from pyswarm.model.validate import check_name_servers, validate_service_spec
 from pyswarm.scheduler import Constraint
 from pyswarm.scheduler.policy import check_policy
@@ -82,8 +83,7 @@ def create_service(tx: Transaction, request: CreateService, context: Context) ->
         after=tuple([(_service_id(tx, name), condition) for name, condition in request.after]),
         placement_format=placement_format(spec),
     )
-    written: Service = tx.create(service, Reason("create-service", (spec.name,)))
-    return written
+    return tx.create(service, Reason("create-service", (spec.name,)))
 
 
 def _service_id(reader: Reader, name: str) -> str:
@@ -146,8 +146,9 @@ def _write_update(
             return _write_without_rollout(tx, service, spec, reason, request.version)
     elif pause_after(spec):
         status = UpdateStatus(UpdateState.UPDATING, "update in progress", tx.now)
-    approved = _last_approved(service)
-    return _write_spec(tx, approved, spec, tx.version, status, reason, request.version, context)
+    changed = _with_spec(tx, _last_approved(service), spec, context, is_rollback=False)
+    changed = replace(changed, spec_version=tx.version, update_status=status)
+    return tx.update(changed, reason, expect=_expected_version(service, request.version))
 
 
 def _check_same_mode(spec: ServiceSpec, current: ServiceSpec) -> None:
@@ -181,8 +182,7 @@ def _write_without_rollout(
         previous_spec=previous and attrs.evolve(previous, mode=spec.mode),
         update_status=status,
     )
-    written: Service = tx.update(changed, reason, expect=_expected_version(service, seen_version))
-    return written
+    return tx.update(changed, reason, expect=_expected_version(service, seen_version))
 
 
 def _rescale(
@@ -218,8 +218,7 @@ def _resume_update(tx: Transaction, service: Service, seen_version: int) -> Serv
         )
     changed = replace(service, update_status=_resumed_status(status, tx.now))
     reason = Reason("resume-service", (service.spec.name,))
-    written: Service = tx.update(changed, reason, expect=_expected_version(service, seen_version))
-    return written
+    return tx.update(changed, reason, expect=_expected_version(service, seen_version))
 
 
 _RESUMED_STATES = {
@@ -233,33 +232,19 @@ def _resumed_status(status: UpdateStatus, now: float) -> UpdateStatus:
     return attrs.evolve(status, state=state, message=message, resumed_at=now)
 
 
-def _write_spec(
-    tx: Transaction,
-    service: Service,
-    spec: ServiceSpec,
-    spec_version: int,
-    status: UpdateStatus | None,
-    reason: Reason,
-    seen_version: int,
-    context: Context,
-    *,
-    is_rollback: bool = False,
+def _with_spec(
+    tx: Transaction, service: Service, spec: ServiceSpec, context: Context, *, is_rollback: bool
 ) -> Service:
-    """Write ``spec``, and keep the current spec as the previous spec. ``seen_version`` is the
-    version of the service that the caller read."""
-    changed = replace(
+    """Return the service with ``spec``, and with its current spec as the previous spec."""
+    return replace(
         service,
         spec=spec,
-        spec_version=spec_version,
         spec_written=tx.version,
         previous_spec=service.spec,
         previous_spec_version=service.spec_version,
-        update_status=status,
         job_status=_job_status(tx, service, spec, context, is_rollback=is_rollback),
         placement_format=placement_format(spec, service.spec),
     )
-    written: Service = tx.update(changed, reason, expect=_expected_version(service, seen_version))
-    return written
 
 
 def _job_status(
@@ -306,9 +291,9 @@ def _roll_back(tx: Transaction, service: Service, version: int, context: Context
         service = replace(service, rolled_back=rollback_record(tx, service, status.message))
     reason = Reason("roll-back-service", (service.spec.name,))
     spec_version = service.previous_spec_version if spec == previous else tx.version
-    return _write_spec(
-        tx, service, spec, spec_version, status, reason, version, context, is_rollback=True
-    )
+    changed = _with_spec(tx, service, spec, context, is_rollback=True)
+    changed = replace(changed, spec_version=spec_version, update_status=status)
+    return tx.update(changed, reason, expect=_expected_version(service, version))
 
 
 def admit_automatic_rollback(tx: Transaction, service: Service, context: Context) -> Service:
@@ -368,9 +353,7 @@ def remove_service(tx: Transaction, request: RemoveService, context: Context) ->
 
 
 def remove_task(tx: Transaction, request: RemoveTask, context: Context) -> None:
-    """Delete one task, in any state."""
-    if tx.task(request.task_id) is None:
-        raise NotFound(f"task {request.task_id} not found")
+    """Delete one task, in any state. Raises ``NotFound``."""
     tx.delete("task", request.task_id, Reason("remove-task"))
 
 
@@ -383,8 +366,9 @@ def _validate_spec(tx: Transaction, spec: ServiceSpec, context: Context) -> Serv
     )
     stored = tx.by_name("service", spec.name)
     check_name_servers(spec, stored.spec if stored is not None else None)
-    spec = _with_network_ids(tx, spec)
-    _check_ingress(tx, spec, context)
+    spec = with_networks(spec, partial(_network_id, tx))  # specs are stored with ids
+    if uses_ingress(spec.endpoint) and not context.leases.ingress(tx):
+        raise FailedPrecondition("service needs ingress network, but no ingress network is present")
     check_references(spec.task, tx.get)
     return spec
 
@@ -407,33 +391,16 @@ def _run_admission(
     return _validate_spec(tx, step.spec, context)
 
 
-def _with_network_ids(reader: Reader, spec: ServiceSpec) -> ServiceSpec:
-    """Replace the names of networks by their ids, because specs are stored with ids."""
-    if not spec.task.networks:
-        return spec
-    resolved = tuple(_resolve_network(reader, config) for config in spec.task.networks)
-    if resolved == spec.task.networks:
-        return spec
-    task: TaskSpec = attrs.evolve(spec.task, networks=resolved)
-    return attrs.evolve(spec, task=task)
-
-
-def _resolve_network(reader: Reader, config: NetworkAttachmentConfig) -> NetworkAttachmentConfig:
-    network: Any = reader.network(config.target) or reader.by_name("network", config.target)
+def _network_id(reader: Reader, target: str) -> str:
+    """Return the id of a network that a service may use, given by its id or name."""
+    network: Network | None = reader.network(target) or reader.by_name("network", target)
     if network is None:
-        raise NotFound(f"network {config.target} not found")
+        raise NotFound(f"network {target} not found")
     if network.spec.ingress:
         raise InvalidArgument(
             f'Service cannot be explicitly attached to the ingress network "{network.spec.name}"'
         )
-    if network.id == config.target:
-        return config
-    return attrs.evolve(config, target=network.id)
-
-
-def _check_ingress(tx: Transaction, spec: ServiceSpec, context: Context) -> None:
-    if uses_ingress(spec.endpoint) and not context.leases.ingress(tx):
-        raise FailedPrecondition("service needs ingress network, but no ingress network is present")
+    return network.id
 
 
 # The format that introduced the constraint forms that Docker Swarm lacks.

@@ -54,13 +54,12 @@ def update_swarm(tx: Transaction, request: UpdateSwarm, context: Context) -> Swa
         swarm = replace(swarm, sealing_keys=keys, keys_version=tx.version)
     if request.remove_plugin:
         swarm = replace(swarm, plugins=without_plugin(tx, request.remove_plugin))
-    written: Swarm = tx.update(
+    return tx.update(
         replace(
             swarm, spec=spec, root_ca=root, unlock_key=unlock_key, certificates_until=valid_until
         ),
         Reason("update-swarm"),
     )
-    return written
 
 
 def _with_key(keys: tuple[SealingKey, ...], key: bytes) -> tuple[SealingKey, ...]:

@@ -43,7 +43,7 @@ Announce = Callable[[ManagerAddress | None, tuple[str, ...], Done], None]
 argument has the ids of the tasks that have yet to end."""
 
 
-def stop_request(node_id: str, tasks: tuple[str, ...] = ()) -> Request:
+def stop_request(node_id: str, tasks: tuple[str, ...]) -> Request:
     """Return the request that announces a node's stop. It needs no id, as it can be repeated."""
     message = STOPPING if tasks else STOPPED
     return Request("", SetNodeStates(((node_id, NodeState.DISCONNECTED, message),), tasks))
@@ -57,8 +57,8 @@ class Shutdown:
         self,
         announce: Announce,
         rounds: Sequence[Sequence[ManagerAddress]],
-        tasks: Sequence[str] = (),
-        unfinished_tasks: Callable[[], tuple[str, ...]] = tuple,
+        tasks: Sequence[str],
+        unfinished_tasks: Callable[[], tuple[str, ...]],
     ) -> None:
         self._announce = announce
         self._all_rounds, self._rounds = rounds, list(rounds)
@@ -180,11 +180,9 @@ def _successor(manager: Manager) -> int | None:
         if follower.voter and follower.heard_ticks_ago is not None and follower.id in active
         if follower.id in nodes and nodes[follower.id].state is not NodeState.DISCONNECTED
     ]
-    return (
-        max(candidates, key=lambda follower: (follower.match, -follower.id)).id
-        if candidates
-        else None
-    )
+    if not candidates:
+        return None
+    return max(candidates, key=lambda follower: (follower.match, -follower.id)).id
 
 
 def _hands_over_vote(manager: Manager) -> bool:

@@ -83,10 +83,9 @@ class Snapshots:
     def __init__(self, replica: Replica, out: Outbox, index: int) -> None:
         self.index: int = index  # the last log index that the latest snapshot covers
         self.count: int = 0  # snapshots taken since the start
-        self.is_taking: bool = False  # whether a slice is waiting to be encoded
+        self.taker: SnapshotTaker | None = None  # set while a slice is waiting to be encoded
         self._replica = replica
         self._out = out
-        self._taker: SnapshotTaker | None = None
         self._saving: Snapshot | None = None
         self._required_index: int | None = None
         self._not_before = float("-inf")
@@ -101,16 +100,16 @@ class Snapshots:
 
     def work(self, store: Store, now: float) -> None:
         """Begin a snapshot if one is due, or encode the next slice."""
-        taker = self._taker
+        taker = self.taker
         if taker is None:
             applied = self._replica.applied_index
             is_new = applied != self._checked_index
             if is_new and self._saving is None and self._is_due(store, applied, now):
-                self._taker, self.is_taking = SnapshotTaker(store, applied), True
+                self.taker = SnapshotTaker(store, applied)
         elif self._replica.entry(taker.index) is None:  # the leader's snapshot has just arrived
-            self._taker, self.is_taking = None, False
+            self.taker = None
         elif taker.step():
-            self._taker, self.is_taking = None, False
+            self.taker = None
             self._saving = self._replica.snapshot_at(taker.index, taker.chunks)
             settings = store.swarm.spec.raft
             self._keep_entries = settings.log_entries_for_slow_followers
@@ -156,8 +155,7 @@ class Snapshots:
 
     def on_restore(self, index: int) -> None:
         """Note that the leader's snapshot at ``index`` replaces the whole store."""
-        self._taker = self._saving = None
-        self.is_taking = False
+        self.taker = self._saving = None
         self._set_index(index)
 
     def _set_index(self, index: int) -> None:

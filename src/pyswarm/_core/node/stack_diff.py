@@ -17,7 +17,7 @@ from pyswarm._base.env import Rng
 from pyswarm._base.exports import exported_by
 from pyswarm._core.node.admission import Admission
 from pyswarm._core.node.batch import error_details
-from pyswarm._core.node.whatif import WhatIf, what_if
+from pyswarm._core.node.whatif import Prediction, WhatIf
 from pyswarm._core.orchestrator.task import Outdated, is_wanted
 from pyswarm._core.store import Reader, Store
 from pyswarm.compose.stack import IMAGE
@@ -117,12 +117,12 @@ def changes_of(
     admission: Admission = Admission(),
 ) -> tuple[StackChange, ...]:
     """Return what ``steps`` would do to ``store``. Raises the errors that the request would raise.
-    ``is_own`` is explained in :func:`~pyswarm._core.node.whatif.what_if`."""
+    ``is_own`` is explained in :class:`~pyswarm._core.node.whatif.Prediction`."""
     if not steps:
         return ()
-    prediction = what_if(
+    prediction = Prediction(
         store, Together(steps), now, rng, make_scheduler, is_own=is_own, admission=admission
-    )
+    ).immediate_result()
     services = {
         change.id: change.new for change in prediction.changes if isinstance(change.new, Service)
     }

@@ -69,19 +69,14 @@ def inverse_steps(view: Reader, steps: Iterable[Step]) -> tuple[Step, ...]:
     labels are not undone, and removed old versions of secrets and configs are not restored."""
     steps = tuple(steps)
     removed_ids = {step.id for step in steps if isinstance(step, RemoveSecret | RemoveConfig)}
-    return tuple(
-        inverse
-        for step in steps
-        if not (
-            isinstance(step, RemoveSecret | RemoveConfig)
-            and _is_superseded(view, step, removed_ids)
-        )
-        for inverse in _inverse_step(view, step)
-    )
+    undone = (step for step in steps if not _removes_old_version(view, step, removed_ids))
+    return tuple(inverse for step in undone for inverse in _inverse_step(view, step))
 
 
-def _is_superseded(view: Reader, step: RemoveSecret | RemoveConfig, removed_ids: set[str]) -> bool:
-    """Return whether another version of the removed secret or config stays."""
+def _removes_old_version(view: Reader, step: Step, removed_ids: set[str]) -> bool:
+    """Return whether a step removes a secret or config of which another version stays."""
+    if not isinstance(step, RemoveSecret | RemoveConfig):
+        return False
     kind = KINDS[step.__class__]
     old = view.get(kind, step.id)
     return old is not None and any(
@@ -95,14 +90,12 @@ def _is_superseded(view: Reader, step: RemoveSecret | RemoveConfig, removed_ids:
 def _inverse_step(view: Reader, step: Step) -> Iterator[Step]:
     if isinstance(step, CreateService):
         yield RemoveService(step.spec.name)
-    elif isinstance(step, UpdateService):
-        service = view.service(step.service_id)
-        if service is not None:
-            yield UpdateService(service.id, 0, _with_network_names(view, service.spec))
-    elif isinstance(step, RemoveService):
-        service = view.service(step.service_id)
-        if service is not None:
-            yield CreateService(_with_network_names(view, service.spec))
+    elif isinstance(step, UpdateService | RemoveService):
+        if (service := view.service(step.service_id)) is not None:
+            # Networks are recorded by name, because a recreated network has another id.
+            spec = with_networks(service.spec, lambda id: view.name_of("network", id) or id)
+            is_update = isinstance(step, UpdateService)
+            yield UpdateService(service.id, 0, spec) if is_update else CreateService(spec)
     elif isinstance(step, RemoveNetwork):
         if (network := view.network(step.id)) is not None:
             yield CreateNetwork(network.spec)
@@ -120,11 +113,6 @@ def _inverse_step(view: Reader, step: Step) -> Iterator[Step]:
 def _origin(version: Payload) -> str:
     """Return the name of which a restored secret or config is to remain a version, or ""."""
     return version.predecessors.first_name if version.predecessors else version.version_of
-
-
-def _with_network_names(view: Reader, spec: ServiceSpec) -> ServiceSpec:
-    """Return ``spec`` with its networks by name, because a recreated network has another id."""
-    return with_networks(spec, lambda id: view.name_of("network", id) or id)
 
 
 # -- rolling back

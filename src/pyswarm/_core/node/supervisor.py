@@ -27,7 +27,7 @@ from pyswarm._core.node.clock import earlier
 from pyswarm._core.node.outbox import Outbox
 from pyswarm._core.node.reconcilers import SLICE_CHANGES, Reconcilers
 from pyswarm._core.node.turn import reserve_for_reconcilers
-from pyswarm._core.orchestrator.order import StoreReconciler, rebuild
+from pyswarm._core.orchestrator.order import Reconciler, rebuild
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.update import AdmitRollback
 from pyswarm._core.store import Change, Store, Transaction, expire_requests
@@ -65,7 +65,7 @@ class ReconcilerSupervisor:
     def __init__(
         self,
         store: Store,
-        classes: Sequence[type[StoreReconciler]],
+        classes: Sequence[type[Reconciler]],
         make_scheduler: MakeScheduler,
         admit_rollback: AdmitRollback,
         rng: Rng,
@@ -77,7 +77,7 @@ class ReconcilerSupervisor:
         self._admit_rollback = admit_rollback
         self._out = out
         self.reconcilers: Reconcilers = Reconcilers()
-        self.unbuilt: deque[type[StoreReconciler]] = deque()
+        self.unbuilt: deque[type[Reconciler]] = deque()
         self.set_aside: dict[str, str] = {}
         """The error for each suspect that is set aside, by the object's id or the reconciler's
         name."""
@@ -129,7 +129,7 @@ class ReconcilerSupervisor:
             self._retry_at = tx.now
         return decided
 
-    def _add(self, reconcilers: Reconcilers, cls: type[StoreReconciler], now: float) -> None:
+    def _add(self, reconcilers: Reconcilers, cls: type[Reconciler], now: float) -> None:
         view = reconcilers.view_for(cls, self._store, now)
         reconciler = rebuild(cls, view, now, self._make_scheduler, self._admit_rollback)
         reconcilers.add(reconciler, self._rngs[cls])

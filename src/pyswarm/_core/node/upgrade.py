@@ -43,15 +43,13 @@ def is_older_manager(node: Node | None, format: int = FORMAT) -> bool:
     return not has_gone and format_of(node.description) < format
 
 
-def move_format(store: Store, tx: Transaction) -> bool:
-    """Move the swarm to this release's format, unless it has an older manager. Return whether the
-    swarm has that format now."""
+def move_format(store: Store, tx: Transaction) -> None:
+    """Move the swarm to this release's format, unless it has an older manager."""
     if tx.swarm.format < FORMAT and not any(map(is_older_manager, tx.nodes())):
         reason = Reason("format", (FORMAT,))
         tx.update(replace(tx.swarm, format=FORMAT), reason)
         if not tx.swarm.state_quota:  # only the writes after the move can have this field
             tx.update(replace(tx.swarm, state_quota=first_quota(store)), reason)
-    return tx.swarm.format >= FORMAT
 
 
 def run_in_needed_format(
@@ -73,7 +71,8 @@ def run_in_needed_format(
             raise
         tx.rollback(savepoint)
         is_current_update = isinstance(body, UpdateSwarm) and body.version == tx.swarm.version
-        if not move_format(store, tx):
+        move_format(store, tx)
+        if tx.swarm.format < FORMAT:
             name_older_managers(error, filter(is_older_manager, tx.nodes()))
             raise
     if is_current_update:  # the move is no conflict, although it gives the swarm a new version

@@ -31,8 +31,7 @@ def create_volume(tx: Transaction, request: CreateVolume, context: Context) -> V
     if tx.by_name("volume", spec.name) is not None:
         raise AlreadyExists(f"volume {spec.name} already exists")
     volume = Volume(id=request.id or free_id(tx, "volume", context.rng), spec=spec)
-    written: Volume = tx.create(volume, Reason("create-volume", (spec.name,)))
-    return written
+    return tx.create(volume, Reason("create-volume", (spec.name,)))
 
 
 def _check_secrets(reader: Reader, spec: VolumeSpec) -> None:
@@ -46,12 +45,11 @@ def update_volume(tx: Transaction, request: UpdateVolume, context: Context) -> V
     volume: Volume = tx.need("volume", request.id)
     for field in _fixed_fields_changed(volume.spec, request.spec):
         raise InvalidArgument(f"{field} cannot be updated")
-    written: Volume = tx.update(
+    return tx.update(
         replace(volume, spec=request.spec),
         Reason("update-volume", (volume.spec.name,)),
         expect=request.version,
     )
-    return written
 
 
 def _fixed_fields_changed(old: VolumeSpec, new: VolumeSpec) -> Iterator[str]:

@@ -122,9 +122,9 @@ def member_states(
     *,
     led_s: float,
     tick_s: float,
-    stalls: StallDetector | None = None,
-    resumed_at: float = 0.0,
-    former_leader: tuple[int, float] = (0, 0.0),
+    stalls: StallDetector,
+    resumed_at: float,
+    former_leader: tuple[int, float],
 ) -> list[MemberState]:
     """Return the states of the members whose ``nodes`` are given by member id, as seen at the
     cluster time ``now`` by a leader that has led for ``led_s`` seconds. ``former_leader`` is the
@@ -132,7 +132,7 @@ def member_states(
     status, active = replica.status(), replica.active_members()
     followers = {follower.id: follower for follower in status.followers}
     latest = max((node.version for node in nodes.values()), default=0)
-    stalled = stalls.stalled(status, led_s) if stalls is not None else []
+    stalled = stalls.stalled(status, led_s)
     states = []
     for id, node in nodes.items():
         follower = followers.get(id)

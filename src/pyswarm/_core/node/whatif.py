@@ -9,7 +9,6 @@ answer alone.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import islice
 from typing import Any
 
 import attrs
@@ -319,35 +318,21 @@ class Prediction:
             FrozenDict(unfinished_drains(store, store.nodes()) if is_at_rest else {}),
         )
 
+    def immediate_result(self) -> WhatIf:
+        """Return only the effects of the first turn, without settling. A task that waits only until
+        other tasks have stopped counts as placed."""
+        immediate = self.result()
+        if not immediate.unmet:
+            return immediate
+        ids = {task.id: None for task in _tasks_of(immediate.placement)}
+        self._preview.advance()
+        plan = self.result().placement
+        planned = [task for task in _tasks_of(plan) if task.id in ids]
+        return attrs.evolve(immediate, placement=Plan(plan.scheduler, planned, plan.service_names))
 
-def what_if(
-    store: Store,
-    changes: Hypothesis | Sequence[Hypothesis],
-    now: float,
-    rng: Rng,
-    make_scheduler: MakeScheduler = Scheduler,
-    *,
-    is_own: bool = True,
-    admission: Admission = Admission(),
-) -> WhatIf:
-    """Return only the immediate effects of a :class:`Prediction`: the effects of its first turn. A
-    task that waits only until other tasks have stopped counts as placed."""
-    prediction = Prediction(
-        store, changes, now, rng, make_scheduler, is_own=is_own, admission=admission
-    )
-    immediate = prediction.result()
-    if not immediate.unmet:
-        return immediate
-    ids = {assignment.task.id: None for assignment in immediate.placement.assignments}
-    ids |= {pending.task.id: None for pending in immediate.unmet}
-    # This runs one turn, because the generator yields before each turn.
-    list(islice(prediction.settle_in_steps(), 2))
-    plan = prediction.result().placement
-    tasks = [assignment.task for assignment in plan.assignments] + [
-        pending.task for pending in plan.pending
-    ]
-    planned = [task for task in tasks if task.id in ids]
-    return attrs.evolve(immediate, placement=Plan(plan.scheduler, planned, plan.service_names))
+
+def _tasks_of(plan: Plan) -> list[Task]:
+    return [one.task for one in plan.assignments] + [one.task for one in plan.pending]
 
 
 def _leaving(preview: Preview) -> Iterator[Task]:
@@ -387,7 +372,7 @@ def _apply_hypothesis(
             marks = tuple((move.task_id, move.target_id) for move in moves)
             control.run(tx, MoveTasks(marks), context)
         case Together():
-            control.run(tx, change, context)
+            list(control.run_batch(tx, change, context))  # a preview needs no pauses
         case Remove(reference):
             control.run(tx, RemoveService(find(tx, "service", reference).id), context)
         case _:

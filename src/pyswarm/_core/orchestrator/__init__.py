@@ -3,7 +3,7 @@ needs. Each reconciler has its own file.
 
 A reconciler reads what changed and writes the consequences into the open transaction. The leader
 calls all of them (``order.RECONCILERS``) until none of them writes anything. Their fields are
-caches: ``rebuild`` creates an equivalent reconciler from the store.
+caches, which their constructors rebuild from the store.
 
 A turn has a limited number of writes (``tx.room``). When they are used up, the turn is *full*: a
 reconciler keeps its remaining work queued, and its ``wake_at`` returns 0.0 to ask for another turn.

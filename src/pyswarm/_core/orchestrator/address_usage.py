@@ -15,15 +15,10 @@ from contextlib import suppress
 from pyswarm._core.orchestrator.recent import Age, RecentHolders
 from pyswarm.errors import InvalidArgument
 from pyswarm.ipam import AddressesExhausted, AddressInUse, Subnet
-from pyswarm.model.objects import VXLAN_OPTION as VXLAN_OPTION, Network
+from pyswarm.model.objects import Network
 from pyswarm.model.specs import NetworkAttachmentConfig, NetworkSpec
 
 DEFAULT_IPAM = "default"
-
-
-def is_managed(network: Network) -> bool:
-    """Return whether the managers allocate this network's addresses."""
-    return not network.is_node_local
 
 
 def has_custom_ipam(spec: NetworkSpec) -> bool:
@@ -33,7 +28,7 @@ def has_custom_ipam(spec: NetworkSpec) -> bool:
 
 def awaits_subnets(network: Network) -> bool:
     """Return whether a custom IPAM driver has yet to lease this network's subnets."""
-    return not network.ipam and has_custom_ipam(network.spec) and is_managed(network)
+    return not network.ipam and has_custom_ipam(network.spec) and not network.is_node_local
 
 
 class NetworkLeases:
@@ -150,10 +145,8 @@ class NetworkLeases:
             return subnet.with_prefix(subnet.allocate(requested[0]))
         _search_from(subnets, self._recent.last() or ())
         for subnet in subnets[:-1]:
-            try:
+            with suppress(AddressesExhausted):
                 return subnet.with_prefix(subnet.allocate())
-            except AddressesExhausted:
-                continue
         return subnets[-1].with_prefix(subnets[-1].allocate())
 
     def _subnet_of(self, address: str) -> Subnet:

@@ -22,7 +22,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from pyswarm._base.env import Rng
-from pyswarm._core.orchestrator.address_usage import NetworkLeases, awaits_subnets, is_managed
+from pyswarm._core.orchestrator.address_usage import NetworkLeases, awaits_subnets
 from pyswarm._core.orchestrator.backlog import Backlog
 from pyswarm._core.orchestrator.leases import Leases
 from pyswarm._core.orchestrator.ports import IngressPorts, is_ingress
@@ -63,7 +63,9 @@ class Allocator:
 
     watches: frozenset[str] = frozenset({"swarm", "network", "service", "node", "task"})
 
-    def __init__(self) -> None:
+    def __init__(self, view: Reader, now: float) -> None:
+        """Lease the addresses and ports of the stored objects, then mark as dirty every object that
+        may still need an allocation."""
         self._networks: dict[str, NetworkLeases] = {}  # by network
         self._ingress: str = ""  # the ingress network's id
         self._ports = IngressPorts()
@@ -72,7 +74,7 @@ class Allocator:
         self._task_counts: dict[str, dict[str, int]] = {}
         # Network -> the nodes on which tasks use it.
         self._nodes_by_network: dict[str, dict[str, None]] = {}
-        self.leases: Leases = Leases()
+        self.leases: Leases = Leases.rebuild(view)
         """The subnets and published ports in use; requests are checked against them."""
         # Objects to reconcile, by kind; the kinds are handled in this order.
         self._dirty: dict[str, dict[str, None]] = {
@@ -82,12 +84,6 @@ class Allocator:
         self._tasks: Backlog[tuple[bool, Age]] = Backlog()
         self._blocked: dict[Missing, dict[tuple[str, str], None]] = {}
 
-    @classmethod
-    def rebuild(cls, view: Reader, now: float) -> Allocator:
-        """Lease the addresses and ports of the stored objects, then mark as dirty every object that
-        may still need an allocation."""
-        self = cls()
-        self.leases = Leases.rebuild(view)
         for network in view.networks():
             self._on_network(None, network)
         for service in view.services():
@@ -101,7 +97,6 @@ class Allocator:
             self._count_usage(task, 1)
             if task.state is TaskState.NEW:
                 self._dirty["task"][task.id] = None
-        return self
 
     def used(self) -> dict[str, int]:
         """Return the number of addresses in use on each network, by id."""
@@ -192,7 +187,7 @@ class Allocator:
                 network.ipam_error or f"IPAM driver {network.spec.ipam.driver} has not answered"
             )
             raise NotFound(f"network {network.spec.name} has no subnet: {reason}")
-        if leases is None and is_managed(network):
+        if leases is None and not network.is_node_local:
             hint = "remove another network to free a subnet"
             raise NotFound(f"network {network.spec.name} has no subnet", hint=hint)
         return leases
@@ -208,7 +203,7 @@ class Allocator:
                 self._dirty["node"].update(dict.fromkeys(self._task_counts))
             self._dirty["node"].update(self._nodes_by_network.get(old.id, ()))
             self._retry_waiting(_POOLS)
-        elif is_managed(new):
+        elif not new.is_node_local:
             if new.id not in self._networks and new.ipam:
                 self._networks[new.id] = NetworkLeases(new)
                 if new.spec.ingress:
@@ -267,7 +262,7 @@ class Allocator:
             self._stop_waiting("task", old.id, old.spec, ("service", old.service_id))
         if new is not None and new.networks and new.state > TaskState.PENDING:
             self._on_placed(new)
-        if old is None or not old.networks:
+        if old is None:
             return
         for attachment in old.networks:
             if new is None:
@@ -390,20 +385,14 @@ class Allocator:
         wanted = self._vip_networks(tx, service)
         if wanted is None:
             return
-        current_vips = _vips(service)
-        spec = endpoint_spec(service)
-        current = service.endpoint
-        is_unchanged = current is not None and current.spec == spec
-        if current is None and not wanted and not spec.ports:
-            is_unchanged = True  # the service needs no leases, and never had any
-        if is_unchanged and [vip.network_id for vip in current_vips] == wanted:
+        if self._is_allocated(tx, service):
             # Its tasks may have started to wait meanwhile.
             self._retry_waiting(("service", service.id))
             return
         holder = f"service {service.id}"
         vips: list[VirtualIP] = []
         added: list[NetworkLeases] = []
-        kept = {vip.network_id: vip for vip in current_vips}
+        kept = {vip.network_id: vip for vip in _vips(service)}
         try:
             for network_id in wanted:
                 if network_id in kept:
@@ -427,9 +416,9 @@ class Allocator:
         for network_id in kept:
             if network_id not in wanted:
                 self._forget(network_id, holder)
-        if current is not None and any(map(is_ingress, current.ports)):
+        if service.endpoint is not None and any(map(is_ingress, service.endpoint.ports)):
             self._retry_waiting(_PORTS)
-        endpoint = Endpoint(spec=spec, ports=ports, virtual_ips=tuple(vips))
+        endpoint = Endpoint(spec=endpoint_spec(service), ports=ports, virtual_ips=tuple(vips))
         tx.update(replace(service, endpoint=endpoint), because("endpoint-allocated"))
         self._retry_waiting(("service", service.id))
 
@@ -450,7 +439,7 @@ class Allocator:
             wanted.append(self._ingress)
         for config in service.spec.task.networks:
             network = view.network(config.target)
-            if network is None or (is_managed(network) and network.id not in self._networks):
+            if network is None or (not network.is_node_local and network.id not in self._networks):
                 self._wait(("network", config.target), "service", service.id)
                 return None
             if network.id not in wanted:

@@ -10,10 +10,7 @@ from __future__ import annotations
 
 import attrs
 
-from pyswarm._core.orchestrator.conditions import (
-    awaits_approval as awaits_approval,
-    is_paused_for_approval as is_paused_for_approval,
-)
+from pyswarm._core.orchestrator.conditions import awaits_approval
 from pyswarm._core.orchestrator.task import Outdated, endpoint_spec, has_ended, missing_file
 from pyswarm._core.store import Reader
 from pyswarm.model.budgets import MAX_UNAVAILABLE

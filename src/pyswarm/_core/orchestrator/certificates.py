@@ -34,20 +34,15 @@ class Certificates:
 
     watches: frozenset[str] = frozenset({"swarm", "node"})
 
-    def __init__(self) -> None:
+    def __init__(self, view: Reader, now: float) -> None:
+        """Start from the rotation in progress and the certificate of every node."""
         self._rotation: RootRotation | None = None
         self._outdated: dict[str, None] = {}  # nodes without a certificate of the next root
         self._waiting: Backlog[str] = Backlog()  # the outdated nodes that can be asked to renew
         self._asked: Deadlines[str] = Deadlines()  # the nodes asked in this round, until it ends
         self._renewed: Backlog[str] = Backlog()  # nodes whose request to renew is to be cleared
-
-    @classmethod
-    def rebuild(cls, view: Reader, now: float) -> Certificates:
-        """Start from the rotation in progress and the certificate of every node."""
-        self = cls()
         if view.has_swarm:
             self._read_all_nodes(view, now)
-        return self
 
     def wake_at(self) -> float | None:
         """Return 0.0 while work is left. Otherwise, return the end of the current round if nodes

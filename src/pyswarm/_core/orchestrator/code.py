@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Self
 
 from pyswarm._base.env import Rng
 from pyswarm._core.orchestrator.reasons import because
@@ -20,14 +19,10 @@ class UnusedCode:
 
     watches: frozenset[str] = frozenset({"config"})
 
-    def __init__(self, due_at: float | None = None) -> None:
-        self._due_at = due_at
-
-    @classmethod
-    def rebuild(cls, view: Reader, now: float) -> Self:
+    def __init__(self, view: Reader, now: float) -> None:
         """Schedule a search if there is code."""
         has_code = any(is_part_name(config.spec.name) for config in view.configs())
-        return cls(_next_search(now) if has_code else None)
+        self._due_at = _next_search(now) if has_code else None
 
     @staticmethod
     def must_see(obj: object) -> bool:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from pyswarm._core.orchestrator.task import is_wanted
 from pyswarm._core.store import Reader
 from pyswarm.model.objects import Service, Task
-from pyswarm.model.specs import Replicated, ReplicatedJob
+from pyswarm.model.specs import Replicated, ReplicatedJob, total_completions
 from pyswarm.model.states import TaskState
 
 STARTED, HEALTHY, COMPLETED = "started", "healthy", "completed"
@@ -27,7 +27,9 @@ def _is_met(view: Reader, service_id: str, condition: str) -> bool:
         return True  # the service will never have tasks
     tasks = view.tasks_of_service(service_id)
     if condition == COMPLETED:
-        return sum(task.state is TaskState.COMPLETE for task in tasks) >= _completions(service)
+        mode = service.spec.mode
+        needed = total_completions(mode) if isinstance(mode, ReplicatedJob) else 1
+        return sum(task.state is TaskState.COMPLETE for task in tasks) >= needed
     return any(_counts_as_started(task, condition) for task in tasks)
 
 
@@ -40,11 +42,3 @@ def _counts_as_started(task: Task, condition: str) -> bool:
     has_check = container is not None and container.healthcheck is not None
     required_state = TaskState.STARTING if condition == STARTED and has_check else TaskState.RUNNING
     return is_wanted(task) and required_state <= task.state <= TaskState.RUNNING
-
-
-def _completions(service: Service) -> int:
-    """Return the number of completions that a job needs; 1 for any other service."""
-    mode = service.spec.mode
-    if isinstance(mode, ReplicatedJob):
-        return mode.max_concurrent if mode.total_completions is None else mode.total_completions
-    return 1

@@ -46,6 +46,7 @@ from pyswarm.model.faults import OUTAGE_CODE, reported_faults
 from pyswarm.model.objects import UNHEALTHY
 from pyswarm.model.policies import policy_of, untolerated
 from pyswarm.model.replicas import has_stopped, replica_policy
+from pyswarm.model.specs import total_completions
 from pyswarm.model.states import TaskOrigin
 
 if TYPE_CHECKING:
@@ -356,7 +357,7 @@ def _rejection_reason(node: Node, tolerations: tuple[str, ...]) -> str:
 def _wanted_count(service: Service, slots: int) -> int:
     mode = service.spec.mode
     if isinstance(mode, ReplicatedJob):
-        return mode.max_concurrent if mode.total_completions is None else mode.total_completions
+        return total_completions(mode)
     return mode.replicas if isinstance(mode, Replicated) else slots
 
 

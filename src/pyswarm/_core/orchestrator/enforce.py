@@ -33,18 +33,11 @@ class Enforcer:
 
     watches: frozenset[str] = frozenset({"service", "node"})
 
-    def __init__(self) -> None:
-        self._due: dict[str, None] = {}
-
-    @classmethod
-    def rebuild(cls, view: Reader, now: float) -> Enforcer:
+    def __init__(self, view: Reader, now: float) -> None:
         """Create the reconciler with every node queued for a check."""
-        self = cls()
-        self._due = dict.fromkeys(node.id for node in view.nodes())
-        return self
+        self._due: dict[str, None] = dict.fromkeys(node.id for node in view.nodes())
 
     def wake_at(self) -> float | None:
-        """Return 0.0 while nodes remain that the last turn had no room to check."""
         return 0.0 if self._due else None
 
     def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng, /) -> None:
@@ -146,20 +139,14 @@ class _FreeResources:
         reserved = task.spec.resources.reservations
         if 0 < reserved.nano_cpus > self.nano_cpus or 0 < reserved.memory_bytes > self.memory_bytes:
             return False
-        if not self._take_generic(task):
-            return False
-        self.nano_cpus -= reserved.nano_cpus
-        self.memory_bytes -= reserved.memory_bytes
-        return True
-
-    def _take_generic(self, task: Task) -> bool:
-        """Subtract the task's generic resources; False if the node no longer has them."""
         units, assigned = self.generic, task.assigned_generic
         if not all(
             resource.kind in units and units[resource.kind].can_hold(resource)
             for resource in assigned
         ):
             return False
+        self.nano_cpus -= reserved.nano_cpus
+        self.memory_bytes -= reserved.memory_bytes
         for resource in assigned:
             units[resource.kind].hold(resource, 1)
         return True

@@ -23,6 +23,7 @@ instead, because many nodes may come back together.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Sequence
 
 import attrs
@@ -60,21 +61,16 @@ class GlobalServices:
 
     watches: frozenset[str] = frozenset({"service", "node", "task"})
 
-    def __init__(self) -> None:
+    def __init__(self, view: Reader, now: float) -> None:
+        """Create the reconciler with every node queued for a check against every global service."""
         self._services: dict[str, None] = {}  # all global services
         # Global services with constraints on neighbours.
         self._with_neighbour_constraints: dict[str, None] = {}
         self._nodes: dict[str, None] = {}  # nodes to check against all global services
-        self._pending_nodes: dict[str, Backlog[str]] = {}  # service -> nodes to check for it
-
-    @classmethod
-    def rebuild(cls, view: Reader, now: float) -> GlobalServices:
-        """Create the reconciler with every node queued for a check against every global service."""
-        self = cls()
+        self._pending_nodes = defaultdict[str, Backlog[str]](Backlog)  # nodes to check, by service
         for service in view.services():
             if is_global(service):
                 self._track(view, service)
-        return self
 
     def wake_at(self) -> float | None:
         return 0.0 if self._nodes or self._pending_nodes else None
@@ -92,27 +88,23 @@ class GlobalServices:
                 if self._services and _may_advance_drain(tx, change):
                     self._nodes[change.old.node_id] = None
                 if _may_free_node(change) and change.old.service_id in self._services:
-                    self._pending_nodes_of(change.old.service_id).add(change.old.node_id)
+                    self._pending_nodes[change.old.service_id].add(change.old.node_id)
         for node_id in self._nodes:
             for service_id in self._services:
-                self._pending_nodes_of(service_id).add(node_id)
+                self._pending_nodes[service_id].add(node_id)
         self._nodes = {}
         for service_id in sorted(self._pending_nodes, key=lambda key: service_order(tx, key)):
             service = tx.service(service_id)
-            if service is None or not is_global(service):
-                del self._pending_nodes[service_id]
-                continue
-            if not self._reconcile(tx, service, rng):
+            if service is not None and is_global(service) and not self._reconcile(tx, service, rng):
                 return
             del self._pending_nodes[service_id]
 
     def _on_service(self, tx: Transaction, change: Change) -> None:
         new: Service | None = change.new
         if new is None or not is_global(new):
-            id = change.id
-            self._services.pop(id, None)
-            self._with_neighbour_constraints.pop(id, None)
-            self._pending_nodes.pop(id, None)
+            self._services.pop(change.id, None)
+            self._with_neighbour_constraints.pop(change.id, None)
+            self._pending_nodes.pop(change.id, None)
         elif change.old is None or _is_relevant(change.old, new):
             self._track(tx, new)
 
@@ -124,7 +116,10 @@ class GlobalServices:
             self._with_neighbour_constraints[service.id] = None
         else:
             self._with_neighbour_constraints.pop(service.id, None)
-        self._queue_all_nodes(view, service.id)
+        nodes = self._pending_nodes[service.id]
+        nodes.update(node.id for node in view.nodes())
+        # Tasks may be left on nodes that were removed.
+        nodes.update(task.node_id for task in view.tasks_of_service(service.id))
 
     def _on_neighbour(self, change: Change) -> None:
         """Check a node that gained or lost a task, for services with constraints on neighbours."""
@@ -133,19 +128,7 @@ class GlobalServices:
             task: Task = change.new or change.old
             for service_id in self._with_neighbour_constraints:
                 if service_id != task.service_id:
-                    self._pending_nodes_of(service_id).update(id for id, _ in (old, new) if id)
-
-    def _queue_all_nodes(self, view: Reader, service_id: str) -> None:
-        nodes = self._pending_nodes_of(service_id)
-        nodes.update(node.id for node in view.nodes())
-        # Tasks may be left on nodes that were removed.
-        nodes.update(task.node_id for task in view.tasks_of_service(service_id))
-
-    def _pending_nodes_of(self, service_id: str) -> Backlog[str]:
-        nodes = self._pending_nodes.get(service_id)
-        if nodes is None:
-            nodes = self._pending_nodes[service_id] = Backlog()
-        return nodes
+                    self._pending_nodes[service_id].update(id for id, _ in (old, new) if id)
 
     def _reconcile(self, tx: Transaction, service: Service, rng: Rng) -> bool:
         """Check the pending nodes of one service. Return False if the turn is full."""

@@ -17,11 +17,12 @@ from collections.abc import Sequence
 
 from pyswarm._base.env import Rng
 from pyswarm._core.orchestrator.backlog import Backlog, ServiceBacklog
+from pyswarm._core.orchestrator.conditions import has_never_run
 from pyswarm._core.orchestrator.fit import may_change_fit, meets_constraints
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.replicated import WRITES_PER_TASK
 from pyswarm._core.orchestrator.runs import Run, SlotState, slot_state
-from pyswarm._core.orchestrator.schedules import has_never_run, may_overlap
+from pyswarm._core.orchestrator.schedules import may_overlap
 from pyswarm._core.orchestrator.slot import change_slot
 from pyswarm._core.orchestrator.task import (
     has_ended,
@@ -34,7 +35,7 @@ from pyswarm._core.orchestrator.task import (
 )
 from pyswarm._core.store import Changes, Reader, Transaction
 from pyswarm.model.objects import Node, Service, Task
-from pyswarm.model.specs import GlobalJob, ReplicatedJob
+from pyswarm.model.specs import GlobalJob, ReplicatedJob, total_completions
 from pyswarm.model.states import Availability, NodeState, TaskState
 
 RUNS_KEPT = 5
@@ -47,22 +48,17 @@ class Jobs:
 
     watches: frozenset[str] = frozenset({"service", "node", "task"})
 
-    def __init__(self) -> None:
+    def __init__(self, view: Reader, now: float) -> None:
+        """Create the reconciler with every job queued, except jobs that have obviously finished."""
         self._due = ServiceBacklog()  # jobs to reconcile
         self._global: dict[str, None] = {}  # all global jobs
         # The cached state of jobs that were reconciled before. For any other job, all tasks are
         # read when it is next reconciled.
         self._runs: dict[str, Run] = {}  # replicated jobs
         self._nodes: dict[str, Backlog[str]] = {}  # global jobs: the nodes to check again
-
-    @classmethod
-    def rebuild(cls, view: Reader, now: float) -> Jobs:
-        """Create the reconciler with every job queued, except jobs that have obviously finished."""
-        self = cls()
         for service in view.services():
             if not _has_finished(view, service):
                 self._on_service(None, service)
-        return self
 
     def wake_at(self) -> float | None:
         return 0.0 if self._due else None
@@ -89,8 +85,7 @@ class Jobs:
         assert service is not None
         if not is_job(service):
             return
-        is_same_spec = old is not None and new is not None and old.spec is new.spec
-        if is_same_spec and old is not None and old.job_status == service.job_status:
+        if old and new and old.spec is new.spec and old.job_status == new.job_status:
             return
         self._runs.pop(service.id, None)
         self._nodes.pop(service.id, None)
@@ -105,24 +100,20 @@ class Jobs:
         assert task is not None
         if task.job_iteration is None:
             return
-        if task.service_id in self._global:
-            if old is not None and _may_free_slot(old, new):
-                self._queue_node(task.service_id, old.node_id)
+        if old is not None and not _may_free_slot(old, new):
             return
         run = self._runs.get(task.service_id)
-        if run is None:  # a finished job may have lost one of its completions
-            if old is not None and _may_free_slot(old, new):
+        if task.service_id in self._global:
+            if old is not None:
+                self._queue_node(task.service_id, old.node_id)
+        elif run is None:
+            if old is not None:  # a finished job may have lost one of its completions
                 self._due.add(task.service_id)
-            return
-        if run.iteration != task.job_iteration:
-            return
-        if old is None:
-            if run.is_under_way(task.slot):
+        elif run.iteration == task.job_iteration:
+            if old is None and run.is_under_way(task.slot):
                 return  # this reconciler created the task and has counted it
-        elif not _may_free_slot(old, new):
-            return
-        run.touched[task.slot] = None
-        self._due.add(task.service_id)
+            run.touched[task.slot] = None
+            self._due.add(task.service_id)
 
     def _queue_node(self, service_id: str, node_id: str) -> None:
         self._due.add(service_id)
@@ -187,11 +178,7 @@ def _has_finished(view: Reader, service: Service) -> bool:
                 return False
         elif task.state is TaskState.COMPLETE:
             completed[task.slot] = None
-    return len(completed) >= _completions(mode)
-
-
-def _completions(mode: ReplicatedJob) -> int:
-    return mode.max_concurrent if mode.total_completions is None else mode.total_completions
+    return len(completed) >= total_completions(mode)
 
 
 def _may_free_slot(old: Task, new: Task | None) -> bool:
@@ -228,7 +215,7 @@ def _is_obsolete(task: Task, iteration: int, *, overlaps: bool) -> bool:
 
 
 def _fill_slots(tx: Transaction, service: Service, mode: ReplicatedJob, run: Run, rng: Rng) -> bool:
-    total = _completions(mode)
+    total = total_completions(mode)
     missing = min(mode.max_concurrent - run.under_way, total - len(run))
     allowed = max(tx.room // WRITES_PER_TASK, 1)
     while missing > 0 and (slot := run.next_free(total)) is not None:
@@ -258,14 +245,11 @@ def _fill_node(tx: Transaction, service: Service, node_id: str, rng: Rng) -> Non
     tasks = [
         task for task in tx.tasks_of_slot(service.id, 0, node_id) if task.job_iteration == iteration
     ]
-    if is_invalid_node(node):
+    if node is None or is_invalid_node(node):
         unfinished = [task for task in tasks if not has_ended(task)]
         change_slot(tx, because("node-unfit", node_id), stop=unfinished)
-        return
-    assert node is not None
-    if not _takes_jobs(node, service) or _is_satisfied(tasks):
-        return
-    _create(tx, service, rng, node_id=node_id)
+    elif _takes_jobs(node, service) and not _is_satisfied(tasks):
+        _create(tx, service, rng, node_id=node_id)
 
 
 def _takes_jobs(node: Node, service: Service) -> bool:

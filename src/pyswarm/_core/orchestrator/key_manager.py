@@ -6,11 +6,9 @@ that have passed since the Unix epoch. So the store needs only that number, and 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 from pyswarm._base.env import Rng
 from pyswarm._core.orchestrator.reasons import because
-from pyswarm._core.store import Change, Reader, Transaction
+from pyswarm._core.store import Changes, Reader, Transaction
 from pyswarm.model.replace import replace
 
 INTERVAL_S = 12 * 3600.0  # as in Swarm
@@ -21,25 +19,17 @@ class KeyManager:
 
     watches: frozenset[str] = frozenset({"swarm", "network"})
 
-    def __init__(self) -> None:
-        self._encrypted: dict[str, None] = {}
-        self._until = 0.0
-
-    @classmethod
-    def rebuild(cls, view: Reader, now: float) -> KeyManager:
+    def __init__(self, view: Reader, now: float) -> None:
         """Create the reconciler from the encrypted networks in the store."""
-        self = cls()
+        self._until = 0.0
         self._encrypted = {network.id: None for network in view.networks() if network.is_encrypted}
         self._read(view)
-        return self
 
     def wake_at(self) -> float | None:
         """Return the end of the interval; None without encrypted networks."""
         return self._until if self._encrypted else None
 
-    def reconcile(
-        self, tx: Transaction, changed: Sequence[Change], now: float, rng: Rng, /
-    ) -> None:
+    def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng, /) -> None:
         """Record the key interval that contains ``now``, unless it is already recorded."""
         for change in changed:
             if change.kind == "network":

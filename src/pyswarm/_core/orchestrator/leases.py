@@ -18,13 +18,13 @@ from typing import Any
 
 import attrs
 
-from pyswarm._core.orchestrator.address_usage import VXLAN_OPTION, awaits_subnets, is_managed
-from pyswarm._core.orchestrator.ports import PublishedPorts, check_ports, published_ports
+from pyswarm._core.orchestrator.address_usage import awaits_subnets
+from pyswarm._core.orchestrator.ports import PublishedPorts, published_ports
 from pyswarm._core.orchestrator.recent import RecentHolders
-from pyswarm._core.store import Change, Reader, Transaction
+from pyswarm._core.store import Reader, Transaction
 from pyswarm.errors import InvalidArgument
 from pyswarm.ipam import DEFAULT_POOLS, DEFAULT_SUBNET_SIZE, AddressPool, Journal, Subnet, VxlanIds
-from pyswarm.model.objects import Network, Swarm
+from pyswarm.model.objects import VXLAN_OPTION, Network, Swarm
 from pyswarm.model.specs import IPAMConfig, ServiceSpec
 
 
@@ -76,7 +76,7 @@ class Leases:
             PoolOverlap: a subnet of the spec overlaps another network's.
             InvalidArgument: a subnet, gateway, range or VXLAN id of the spec is invalid.
         """
-        if not is_managed(network) or network.ipam or (awaits_subnets(network) and not granted):
+        if network.is_node_local or network.ipam or (awaits_subnets(network) and not granted):
             return network
         self.follow(tx)
         assert self._pool is not None, "no swarm object yet"
@@ -95,10 +95,10 @@ class Leases:
         return attrs.evolve(network, ipam=configs, driver_state=state)
 
     def check_ports(self, tx: Transaction, spec: ServiceSpec, service_id: str) -> None:
-        """Refuse ports that other services publish; see :func:`.ports.check_ports`."""
+        """Refuse ports that other services publish; see :meth:`.PublishedPorts.check`."""
         if spec.endpoint is not None:
             self.follow(tx)
-            check_ports(tx, self._published, spec, service_id)
+            self._published.check(tx, spec, service_id)
 
     def ingress(self, tx: Transaction) -> str:
         self.follow(tx)
@@ -141,14 +141,11 @@ class Leases:
     def _catch_up(self, tx: Transaction) -> None:
         for change in tx.changes_since(self._position):
             if change[0] in ("network", "service", "swarm"):
-                self._apply(self._position, change)
+                mark = len(self._journal)
+                self._on_change(change.kind, change.old, change.new)
+                if len(self._journal) > mark:
+                    self._marks.append((self._position, mark))
             self._position += 1
-
-    def _apply(self, position: int, change: Change) -> None:
-        mark = len(self._journal)
-        self._on_change(change.kind, change.old, change.new)
-        if len(self._journal) > mark:
-            self._marks.append((position, mark))
 
     # -- handling changes
 

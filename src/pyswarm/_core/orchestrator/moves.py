@@ -113,21 +113,15 @@ class Moves:
 
     watches: frozenset[str] = frozenset({"service", "node", "task"})
 
-    def __init__(self) -> None:
+    def __init__(self, view: Reader, now: float) -> None:
+        """Create the reconciler, tracking every task that may have to move."""
         self._services: dict[str, _ServiceMoves] = {}
         self._due: Backlog[str] = Backlog()  # services to check
-
-    @classmethod
-    def rebuild(cls, view: Reader, now: float) -> Moves:
-        """Create the reconciler, tracking every task that may have to move."""
-        self = cls()
         for task in view.tasks():
             if is_wanted(task) and (task.move_to or task.takes_over or _must_leave(view, task)):
                 self._touch(task)
-        return self
 
     def wake_at(self) -> float | None:
-        """Return 0.0 while services remain that the last turn had no room to check."""
         return 0.0 if self._due else None
 
     def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng, /) -> None:

@@ -7,9 +7,9 @@ restarted, and before the reaper may delete it.
 
 from __future__ import annotations
 
-from typing import Protocol, Self
+from typing import Protocol
 
-from pyswarm._base.machine import Reconciler
+from pyswarm._base.env import Rng
 from pyswarm._core.orchestrator.allocate import Allocator
 from pyswarm._core.orchestrator.certificates import Certificates
 from pyswarm._core.orchestrator.code import UnusedCode
@@ -25,21 +25,30 @@ from pyswarm._core.orchestrator.reaper import Reaper
 from pyswarm._core.orchestrator.replicated import Replicated
 from pyswarm._core.orchestrator.restart import Restarts
 from pyswarm._core.orchestrator.update import AdmitRollback, Updates
-from pyswarm._core.store import Change, Reader, Transaction
+from pyswarm._core.store import Changes, Reader, Transaction
 from pyswarm.scheduler.policy import MakeScheduler
 
 
-class StoreReconciler(Reconciler[Transaction, Change], Protocol):
-    """A reconciler that reads and writes the store."""
+class Reconciler(Protocol):
+    """Brings the store in line with what users want. ``now`` is cluster time.
 
-    @classmethod
-    def rebuild(cls, view: Reader, now: float) -> Self:
-        """Create a reconciler from the store. It must make the same decisions as a reconciler that
-        has been running all along."""
-        ...
+    If it has an attribute ``watches``, a frozen set of kinds, it runs after changes of those kinds
+    only. If it has a static method ``must_see(obj)``, the objects for which that method returns
+    true are not hidden when they are set aside.
+    """
+
+    def __init__(self, view: Reader, now: float) -> None:
+        """Rebuild the fields, which are only a cache, from the store. The new reconciler must make
+        the same decisions as a reconciler that has been running all along."""
+
+    def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng, /) -> None:
+        """Write what follows from the changes, and from deadlines up to ``now``."""
+
+    def wake_at(self) -> float | None:
+        """Return the time of the next deadline; 0.0 if work did not fit into the last turn."""
 
 
-RECONCILERS: tuple[type[StoreReconciler], ...] = (
+RECONCILERS: tuple[type[Reconciler], ...] = (
     Replicated,
     GlobalServices,
     Jobs,
@@ -59,15 +68,15 @@ RECONCILERS: tuple[type[StoreReconciler], ...] = (
 
 
 def rebuild(
-    cls: type[StoreReconciler],
+    cls: type[Reconciler],
     view: Reader,
     now: float,
     make_scheduler: MakeScheduler,
     admit_rollback: AdmitRollback,
-) -> StoreReconciler:
+) -> Reconciler:
     """Rebuild a reconciler from the store, with the application's plug-ins if it uses any."""
     if issubclass(cls, Updates):
-        return cls.rebuild(view, now, admit_rollback)
+        return cls(view, now, admit_rollback)
     if issubclass(cls, Placer):
-        return cls.rebuild(view, now, make_scheduler)
-    return cls.rebuild(view, now)
+        return cls(view, now, make_scheduler)
+    return cls(view, now)

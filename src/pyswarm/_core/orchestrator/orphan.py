@@ -31,21 +31,16 @@ class Orphans:
 
     watches: frozenset[str] = frozenset({"node"})
 
-    def __init__(self) -> None:
-        self._deadlines: Deadlines[str] = Deadlines()  # by node id
-        self._due: Backlog[str] = Backlog()  # nodes whose deadline has passed
-
-    @classmethod
-    def rebuild(cls, view: Reader, now: float) -> Orphans:
+    def __init__(self, view: Reader, now: float) -> None:
         """Create the reconciler with the deadlines of nodes that are down, and queue the removed
         nodes that still have tasks."""
-        self = cls()
+        self._deadlines: Deadlines[str] = Deadlines()  # by node id
+        self._due: Backlog[str] = Backlog()  # nodes whose deadline has passed
         for node in view.nodes():
             self._update_deadline(node)
         for task in view.tasks():
             if may_hold_node(task) and view.node(task.node_id) is None:
                 self._due.add(task.node_id)
-        return self
 
     def wake_at(self) -> float | None:
         """Return the next deadline of a node that is down; 0.0 while work is left."""

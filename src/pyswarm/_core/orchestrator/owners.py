@@ -14,7 +14,7 @@ find and rely on an object that is about to be removed.
 
 from __future__ import annotations
 
-from typing import Any, Self
+from typing import Any
 
 from pyswarm._base.env import Rng
 from pyswarm._base.machine import Reason
@@ -75,14 +75,10 @@ class OwnedObjects:
 
     watches: frozenset[str] = frozenset({*OWNER_KINDS, "service", "task"})
 
-    def __init__(self) -> None:
+    def __init__(self, view: Reader, now: float) -> None:
+        """Find the objects whose owner is gone."""
         self._ownerless: dict[tuple[str, str], str] = {}  # (kind, id) → the former owner's name
         self._is_due = False
-
-    @classmethod
-    def rebuild(cls, view: Reader, now: float) -> Self:
-        """Find the objects whose owner is gone."""
-        self = cls()
         for kind in OWNABLE_KINDS:
             for obj in view.all(kind):
                 if obj.owner and not owner_exists(view, obj.owner):
@@ -92,10 +88,8 @@ class OwnedObjects:
             obj = view.get(kind, id)
             is_early = (name or obj.owner) in finalizing
             self._is_due |= _is_removable(view, kind, obj, is_early) or bool(_new_owner(view, name))
-        return self
 
     def wake_at(self) -> float | None:
-        """Return 0.0 if work is left for the next turn."""
         return 0.0 if self._is_due else None
 
     def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng) -> None:

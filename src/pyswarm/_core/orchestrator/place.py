@@ -49,18 +49,13 @@ class Placer:
 
     watches: frozenset[str] = frozenset({"network", "node", "service", "swarm", "task"})
 
-    def __init__(self, scheduler: Scheduler) -> None:
-        self.scheduler: Scheduler = scheduler
-        self._upgraded_in = 0  # the version of a turn that has just raised the swarm's format
-
-    @classmethod
-    def rebuild(cls, view: Reader, now: float, make_scheduler: MakeScheduler = Scheduler) -> Placer:
+    def __init__(self, view: Reader, now: float, make_scheduler: MakeScheduler = Scheduler) -> None:
         """Create the placer with a new scheduler, in which every pending task is queued."""
-        scheduler = load_scheduler(make_scheduler(), view, view.tasks())
-        for node_id in scheduler.failures.expire(now):
-            scheduler.improve(node_id)
-        scheduler.warm()
-        return cls(scheduler)
+        self.scheduler: Scheduler = load_scheduler(make_scheduler(), view, view.tasks())
+        self._upgraded_in = 0  # the version of a turn that has just raised the swarm's format
+        for node_id in self.scheduler.failures.expire(now):
+            self.scheduler.improve(node_id)
+        self.scheduler.warm()
 
     @staticmethod
     def must_see(obj: object) -> bool:

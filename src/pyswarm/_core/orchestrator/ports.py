@@ -1,7 +1,7 @@
 """Published ports: the conflict check of a request, and the allocation of ingress ports.
 
 An ingress port belongs to one service in the whole swarm. A port that the spec names is checked in
-the request (:func:`check_ports`). Otherwise the allocator chooses a port from 30000-32767, which
+the request (``PublishedPorts``). Otherwise the allocator chooses a port from 30000-32767, which
 the service keeps as long as it publishes the same target port. The scheduler takes care of host
 ports.
 """
@@ -48,7 +48,24 @@ class PublishedPorts:
             if use not in before:
                 insort(self._services_by_port.setdefault(use, []), service_key)
 
-    def other_publisher(self, use: PortUse, service_id: str) -> str:
+    def check(self, reader: Reader, spec: ServiceSpec, service_id: str) -> None:
+        """Refuse ports that a service other than ``service_id`` publishes ("" for a new service).
+
+        Several services may publish a host port: the scheduler puts them on different nodes.
+
+        Raises:
+            PortInUse: with Docker's message, which names the service.
+        """
+        for port in spec.endpoint.ports if spec.endpoint else ():
+            if not port.published_port:
+                continue
+            key = _key(port)
+            if holder := self._other_publisher((*key, True), service_id):
+                raise PortInUse(key[1], key[0], _name(reader, holder), holder)
+            if is_ingress(port) and (holder := self._other_publisher((*key, False), service_id)):
+                raise PortInUse(key[1], key[0], _name(reader, holder), holder, "host")
+
+    def _other_publisher(self, use: PortUse, service_id: str) -> str:
         """Return the oldest service other than ``service_id`` that publishes this port, or ""."""
         for _, holder in self._services_by_port.get(use, ())[:2]:
             if holder != service_id:
@@ -68,26 +85,6 @@ def published_ports(service: Service) -> tuple[PortUse, ...]:
         given = tuple(port for port in given if _target_key(port) in chosen)
     uses = ((*_key(port), is_ingress(port)) for port in (*requested, *given) if port.published_port)
     return tuple(dict.fromkeys(uses))
-
-
-def check_ports(
-    reader: Reader, published: PublishedPorts, spec: ServiceSpec, service_id: str
-) -> None:
-    """Refuse ports that a service other than ``service_id`` publishes ("" for a new service).
-
-    Several services may publish a port in host mode: the scheduler puts them on different nodes.
-
-    Raises:
-        PortInUse: with Docker's message, which names the service.
-    """
-    for port in spec.endpoint.ports if spec.endpoint else ():
-        if not port.published_port:
-            continue
-        key = _key(port)
-        if holder := published.other_publisher((*key, True), service_id):
-            raise PortInUse(key[1], key[0], _name(reader, holder), holder)
-        if is_ingress(port) and (holder := published.other_publisher((*key, False), service_id)):
-            raise PortInUse(key[1], key[0], _name(reader, holder), holder, "host")
 
 
 def _name(reader: Reader, service_id: str) -> str:

@@ -35,7 +35,7 @@ from pyswarm._core.orchestrator.task import (
 )
 from pyswarm._core.store import Change, Changes, Reader, Transaction
 from pyswarm.model.defaults import TASK_HISTORY
-from pyswarm.model.objects import Service, Swarm, Task
+from pyswarm.model.objects import Service, Task
 from pyswarm.model.states import TaskOrigin, TaskState
 
 SlotName = tuple[str, int, str]  # service id, slot, and node id (global services only)
@@ -46,18 +46,14 @@ class Reaper:
 
     watches: frozenset[str] = frozenset({"swarm", "service", "task"})
 
-    def __init__(self) -> None:
+    def __init__(self, view: Reader, now: float) -> None:
+        """Create the reaper, and queue every task marked for removal and every slot with several
+        tasks."""
         self._deleted_services: dict[str, None] = {}  # services whose tasks are not all marked yet
         self._removed: Backlog[str] = Backlog()  # tasks marked for removal
         self._slots: Backlog[SlotName] = Backlog()  # slots that may exceed their limit
         # By service, the slots that exceed their limit until a replacement has finished.
         self._over_limit: dict[str, dict[SlotName, None]] = {}
-
-    @classmethod
-    def rebuild(cls, view: Reader, now: float) -> Reaper:
-        """Create the reaper, and queue every task marked for removal and every slot with several
-        tasks."""
-        self = cls()
         seen: dict[SlotName, None] = {}
         for task in view.tasks():
             name = self._triage(view, task)
@@ -65,7 +61,6 @@ class Reaper:
                 self._slots.add(name)
             elif name is not None:
                 seen[name] = None
-        return self
 
     def wake_at(self) -> float | None:
         return 0.0 if self._deleted_services or self._removed or self._slots else None
@@ -85,8 +80,10 @@ class Reaper:
             self._mark_removed(tx)
         if self._removed:
             self._delete_removed(tx)
-        if self._slots:
-            self._trim(tx)
+        while self._slots and tx.room > 0 and (name := self._slots.first()) is not None:
+            if not self._trim_slot(tx, name):
+                return
+            self._slots.discard(name)
 
     def _queue(self, view: Reader, task: Task) -> None:
         name = self._triage(view, task)
@@ -117,12 +114,11 @@ class Reaper:
                 self._queue(tx, task)
 
     def _on_swarm(self, tx: Transaction, change: Change) -> None:
-        old: Swarm | None = change.old
-        new: Swarm | None = change.new
-        if old is None or new is None:
+        """Queue all slots after a change of the history limit, the only one that affects them."""
+        if change.old is None or change.new is None:
             return
-        limits = {old.spec.task_history_retention_limit, new.spec.task_history_retention_limit}
-        if len(limits) == 2:  # the only change that affects every slot
+        old, new = change.old.spec, change.new.spec
+        if old.task_history_retention_limit != new.task_history_retention_limit:
             for task in tx.tasks():
                 self._queue(tx, task)
 
@@ -142,12 +138,6 @@ class Reaper:
             task = tx.task(task_id)
             if task is not None and _is_reapable(task):
                 tx.delete("task", task_id, because("reaped"))
-
-    def _trim(self, tx: Transaction) -> None:
-        while tx.room > 0 and (name := self._slots.first()) is not None:
-            if not self._trim_slot(tx, name):
-                return
-            self._slots.discard(name)
 
     def _trim_slot(self, tx: Transaction, name: SlotName) -> bool:
         """Delete a slot's history beyond its limit. Return False if the turn is full."""

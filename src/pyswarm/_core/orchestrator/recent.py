@@ -21,31 +21,28 @@ _SLACK = 64
 class RecentHolders(Generic[V]):
     """Holders in order of creation, each with a value."""
 
-    __slots__ = ("_ages", "_order", "_values")
+    __slots__ = ("_holders", "_order")
 
     def __init__(self) -> None:
-        self._ages: dict[str, Age] = {}
-        self._values: dict[str, V] = {}
+        self._holders: dict[str, tuple[Age, V]] = {}
         self._order: list[tuple[Age, str]] = []
 
     def set(self, holder: str, age: Age, value: V) -> None:
-        self._values[holder] = value
-        if self._ages.get(holder) == age:
+        before, self._holders[holder] = self._holders.get(holder), (age, value)
+        if before is not None and before[0] == age:
             return
-        self._ages[holder] = age
         insort(self._order, (age, holder))
-        if len(self._order) > 2 * len(self._ages) + _SLACK:
-            self._order = sorted((key, name) for name, key in self._ages.items())
+        if len(self._order) > 2 * len(self._holders) + _SLACK:
+            self._order = sorted((key, name) for name, (key, _) in self._holders.items())
 
     def drop(self, holder: str) -> None:
-        if self._ages.pop(holder, None) is not None:
-            del self._values[holder]
+        self._holders.pop(holder, None)
 
     def last(self) -> V | None:
         """Return the value of the most recently created holder; None if there is none."""
         while self._order:
             age, holder = self._order[-1]
-            if self._ages.get(holder) == age:
-                return self._values[holder]
+            if (known := self._holders.get(holder)) is not None and known[0] == age:
+                return known[1]
             self._order.pop()
         return None

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterable, Mapping
+from itertools import count, islice
 
 from pyswarm._base.env import Rng
 from pyswarm._core.orchestrator.approval import approved_service
@@ -21,6 +22,7 @@ from pyswarm._core.orchestrator.backlog import ServiceBacklog
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.slot import change_slot
 from pyswarm._core.orchestrator.task import (
+    by_slot_number,
     is_replicated,
     is_wanted,
     may_hold_node,
@@ -43,17 +45,12 @@ class Replicated:
 
     watches: frozenset[str] = frozenset({"service", "task"})
 
-    def __init__(self) -> None:
-        self._dirty = ServiceBacklog()
-
-    @classmethod
-    def rebuild(cls, view: Reader, now: float) -> Replicated:
+    def __init__(self, view: Reader, now: float) -> None:
         """Create the reconciler with every replicated service queued."""
-        self = cls()
+        self._dirty = ServiceBacklog()
         for service in view.services():
             if is_replicated(service):
                 self._dirty.add(service.id)
-        return self
 
     def wake_at(self) -> float | None:
         return 0.0 if self._dirty else None
@@ -79,27 +76,22 @@ def _may_kill_slot(tx: Transaction, change: Change) -> bool:
     old: Task | None = change.old
     if old is None or not old.slot:
         return False
-    if change.new is None:
+    if (new := change.new) is None:
         if old.desired_state is TaskState.REMOVE:
             return False
         if is_wanted(old):
             return True
-        service = tx.service(old.service_id)
-        remaining = tx.tasks_of_slot(old.service_id, old.slot)
-        return service is not None and not updatable(remaining, service)
-    if not is_wanted(old) or is_wanted(change.new):
+    elif not is_wanted(old) or is_wanted(new) or new.desired_state is TaskState.REMOVE:
         return False
     service = tx.service(old.service_id)
-    if service is None or change.new.desired_state is TaskState.REMOVE:
-        return False
-    return not updatable(tx.tasks_of_slot(old.service_id, old.slot), service)
+    return service is not None and not updatable(tx.tasks_of_slot(service.id, old.slot), service)
 
 
 def _reconcile(tx: Transaction, service: Service, rng: Rng) -> bool:
     """Bring one service to its number of slots. Return False if the turn is full."""
     assert isinstance(service.spec.mode, ReplicatedMode)
     replicas = service.spec.mode.replicas
-    slots = _tasks_by_slot(tx, service)
+    slots = by_slot_number(tx.tasks_of_service(service.id))
     alive: dict[int, list[Task]] = {}
     dead: dict[int, list[Task]] = {}
     running = TaskState.RUNNING
@@ -115,7 +107,8 @@ def _reconcile(tx: Transaction, service: Service, rng: Rng) -> bool:
     done = True
     if (missing := replicas - len(alive)) > 0:
         allowed = max(tx.room // WRITES_PER_TASK, 1)
-        done = _create(tx, service, _free_slots(alive, min(missing, allowed)), rng) == missing
+        free = (slot for slot in count(1) if slot not in alive)
+        done = _create(tx, service, list(islice(free, min(missing, allowed))), rng) == missing
         # The numbers are sorted, so bisection counts the free slots below each dead slot.
         numbers = list(alive)
         free_before = {slot: slot - 1 - bisect_left(numbers, slot) for slot in dead}
@@ -136,7 +129,7 @@ def remove_replicas(tx: Transaction, service: Service, named: Iterable[Task]) ->
     """
     assert isinstance(service.spec.mode, ReplicatedMode)
     name, replicas = service.spec.name, service.spec.mode.replicas
-    others, removed = _tasks_by_slot(tx, service), {}
+    others, removed = by_slot_number(tx.tasks_of_service(service.id)), {}
     for task in named:
         if task.service_id != service.id:
             raise InvalidArgument(f"task {task.name} is not a task of service {name}")
@@ -157,41 +150,24 @@ def remove_replicas(tx: Transaction, service: Service, named: Iterable[Task]) ->
         change_slot(tx, because("scale-down", replicas), stop=stop, desired=TaskState.REMOVE)
 
 
-def _tasks_by_slot(view: Reader, service: Service) -> dict[int, list[Task]]:
-    slots: dict[int, list[Task]] = {}
-    for task in view.tasks_of_service(service.id):
-        slots.setdefault(task.slot, []).append(task)
-    return slots
-
-
-def _free_slots(alive: dict[int, list[Task]], count: int) -> list[int]:
-    free: list[int] = []
-    slot = 0
-    while len(free) < count:
-        slot += 1
-        if slot not in alive:
-            free.append(slot)
-    return free
-
-
 def _create(tx: Transaction, service: Service, slots: list[int], rng: Rng) -> int:
     """Create tasks in ``slots`` until the turn is full; return their number."""
     service = approved_service(service, tx)
-    for count, slot in enumerate(slots):
+    for created, slot in enumerate(slots):
         if tx.room <= 0:
-            return count
+            return created
         task = new_task(tx, service, rng, slot=slot)
         change_slot(tx, because("replica-missing", slot), create=task, is_vacant=True)
     return len(slots)
 
 
 def _remove(
-    tx: Transaction, slots: dict[int, list[Task]], code: str, count: int | None = None
+    tx: Transaction, slots: dict[int, list[Task]], code: str, replicas: int | None = None
 ) -> bool:
     """Remove all tasks of these slots. Tasks that cannot be running are deleted at once. Return
     False if the turn is full."""
     for slot, tasks in slots.items():
-        reason = because(code, slot if count is None else count)
+        reason = because(code, slot if replicas is None else replicas)
         for task in tasks:
             if task.desired_state is TaskState.REMOVE:
                 continue  # the reaper deletes it

@@ -74,21 +74,16 @@ class Restarts:
 
     watches: frozenset[str] = frozenset({"service", "node", "task"})
 
-    def __init__(self) -> None:
+    def __init__(self, view: Reader, now: float) -> None:
+        """Create the reconciler, and queue every task that may need a restart or a start."""
         self._to_check: Backlog[str] = Backlog()  # tasks to check
         self._delays: Deadlines[str] = Deadlines()  # by task id
         self._waiting: dict[str, dict[str, None]] = {}  # old task -> successors waiting for its end
         # Service -> tasks that start after it.
         self._waiting_for_service: dict[str, dict[str, None]] = {}
-
-    @classmethod
-    def rebuild(cls, view: Reader, now: float) -> Restarts:
-        """Create the reconciler, and queue every task that may need a restart or a start."""
-        self = cls()
         for task in view.tasks():
             if _needs_check(task, view):
                 self._to_check.add(task.id)
-        return self
 
     def wake_at(self) -> float | None:
         """Return the end of the next delay; 0.0 while work is left from the last turn."""
@@ -103,8 +98,7 @@ class Restarts:
                 self._on_node(tx, change)
             elif change.kind == "service" and self._waiting_for_service:
                 self._to_check.update(self._waiting_for_service.pop(change.id, ()))
-        for due in self._delays.pop_due(now):
-            self._to_check.add(due)
+        self._to_check.update(self._delays.pop_due(now))
         while self._to_check and tx.room > 0 and (task_id := self._to_check.pop()) is not None:
             task = tx.task(task_id)
             if task is not None and task.desired_state <= TaskState.COMPLETE:
@@ -302,16 +296,19 @@ def _successor(
         origin=origin,
         start_after=now + delay,
         replaces="" if is_failure and origin is TaskOrigin.RESTARTED else task.id,
-        failures=()
-        if is_pinned(service)
-        else failures_to_record(slot.tasks, service.spec_version, now),
-        failed_before=failed,
-        crash_counts_until=crash_counts_until(task) if is_same_spec else 0.0,
         succeeds=[task],
         kept_room=resources_to_keep(tx, [task]),
     )
-    if is_same_spec and _needs_probation(tx, service, task):
-        successor = replace(successor, is_on_probation=True)
+    if not is_pinned(service):
+        failures = failures_to_record(slot.tasks, service.spec_version, now)
+        successor = replace(successor, failures=failures)
+    if is_same_spec:
+        successor = replace(
+            successor,
+            failed_before=failed,
+            crash_counts_until=crash_counts_until(task),
+            is_on_probation=_needs_probation(tx, service, task),
+        )
     if is_moved and task.desired_state is TaskState.READY:
         successor = continuing_wait(tx, successor, task)
     reason = ("retry", failed, round(delay)) if failed > 1 else ("restart", task.id)

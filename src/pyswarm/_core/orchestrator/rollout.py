@@ -36,12 +36,10 @@ has the origin UPDATED and a ``start_after`` that is not before ``started_at``.
 from __future__ import annotations
 
 from enum import Enum
-from heapq import heapify, heappop, heappush
 
-import attrs
-
-from pyswarm._core.orchestrator.approval import awaits_approval
+from pyswarm._core.orchestrator.backlog import Backlog
 from pyswarm._core.orchestrator.budget import BudgetTracker, after_claims
+from pyswarm._core.orchestrator.conditions import awaits_approval
 from pyswarm._core.orchestrator.deadlines import Deadlines
 from pyswarm._core.orchestrator.global_ import occupants, wants_task_on
 from pyswarm._core.orchestrator.slot import Slot
@@ -105,10 +103,9 @@ def is_rollback(service: Service) -> bool:
 
 
 def settings(service: Service) -> UpdateConfig:
-    """Return the settings of the service's update or rollback; ``monitor`` is never None."""
-    rollback = is_rollback(service)
-    config = (rollback_config(service.spec) if rollback else service.spec.update) or _DEFAULT
-    return attrs.evolve(config, monitor=monitor(config, rollback=rollback))
+    """Return the settings of the service's update or rollback."""
+    config = rollback_config(service.spec) if is_rollback(service) else service.spec.update
+    return config or _DEFAULT
 
 
 def live_tasks(tasks: list[Task], service: Service, reader: Reader) -> list[Task]:
@@ -133,7 +130,7 @@ def progress(service: Service, reader: Reader) -> tuple[int, int]:
     status = service.update_status
     if status is None:
         return 0, 0
-    if status.state in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED):
+    if status.state.is_under_way:
         return min(len(Rollout(service, reader).up), status.slots_total), status.slots_total
     return status.slots_done, status.slots_total
 
@@ -176,8 +173,7 @@ def _trial_seconds(service: Service, config: UpdateConfig) -> float:
     has no trial."""
     if config.delay or config.failure_action is FailureAction.CONTINUE or is_rollback(service):
         return 0.0
-    assert config.monitor is not None
-    return min(UPDATE_TRIAL, config.monitor)
+    return min(UPDATE_TRIAL, monitor(config))
 
 
 def _is_process(task: Task) -> bool:
@@ -199,6 +195,7 @@ class Rollout:
     def __init__(self, service: Service, reader: Reader) -> None:
         self.service: Service = service
         self.settings: UpdateConfig = settings(service)
+        self._monitor_s = monitor(self.settings, rollback=is_rollback(service))
         self.outdated: Outdated = Outdated(service)
         self.busy: dict[Key, None] = {}
         self.up: dict[Key, float] = {}  # when the slot's task came up
@@ -212,15 +209,14 @@ class Rollout:
         self._budget = BudgetTracker()
         self._is_gang = policy_of(service.spec).is_gang
         self._restoring: dict[Key, None] = {}  # lost members of a gang that keep their old spec
+        self._dirty: dict[Key, Order] = {}
+        self._queue: Backlog[Order] = Backlog()  # the values of `_dirty`
+        self._unplaced: dict[Key, Order] = {}
         slots: dict[Key, list[Task]] = {}
         for task in reader.tasks_of_service(service.id):
             slots.setdefault(slot_key(task), []).append(task)
-        self._dirty: dict[Key, Order] = {}
-        self._unplaced: dict[Key, Order] = {}
         for key, tasks in slots.items():
             self._classify_slot(key, tasks, reader)
-        self._heap = list(self._dirty.values())
-        heapify(self._heap)
 
     @property
     def started_at(self) -> float:
@@ -234,13 +230,11 @@ class Rollout:
 
     def refresh(self, key: Key, reader: Reader) -> None:
         """Read the tasks of one slot again."""
-        tasks = reader.tasks_of_slot(self.service.id, *key)
         self._budget.touch(key)
-        self._dirty.pop(key, None)
-        self._unplaced.pop(key, None)
-        self._classify_slot(key, tasks, reader)
         if key in self._dirty:
-            heappush(self._heap, self._dirty[key])
+            self._queue.discard(self._dirty.pop(key))
+        self._unplaced.pop(key, None)
+        self._classify_slot(key, reader.tasks_of_slot(self.service.id, *key), reader)
 
     def _classify_slot(self, key: Key, tasks: list[Task], reader: Reader) -> None:
         phase, up_at = self.phase(tasks, reader)
@@ -257,6 +251,7 @@ class Rollout:
             phase, self._restoring[key] = SlotPhase.BUSY, None
         if phase is SlotPhase.DIRTY:
             self._dirty[key] = _order_of(key, tasks, reader)
+            self._queue.add(self._dirty[key])
         elif phase is SlotPhase.UNPLACED:
             self._unplaced[key] = _order_of(key, tasks, reader)
         elif phase is SlotPhase.BUSY:
@@ -396,8 +391,7 @@ class Rollout:
         """
         if not is_wanted(task) or not self._is_new_failure(task, tasks):
             return False
-        assert self.settings.monitor is not None
-        return not task.running_at or reported_at(task) - task.running_at <= self.settings.monitor
+        return not task.running_at or reported_at(task) - task.running_at <= self._monitor_s
 
     def next_slot(self, now: float, reader: Reader) -> Key | None:
         """Return the first dirty slot that may start; None if there is none, or ``parallelism`` is
@@ -412,10 +406,8 @@ class Rollout:
             return None
         if self.is_paused_for_approval or self._restoring or self._trial_ends_at(now) is not None:
             return None
-        while self._heap:
-            if self._dirty.get(key := self._heap[0][-1]) == self._heap[0]:
-                return self._first_within_budget(key, reader)
-            heappop(self._heap)
+        if (first := self._queue.first()) is not None:
+            return self._first_within_budget(first[-1], reader)
         return None if self.busy or self.up else next(iter(self.unplaced_slots()), None)
 
     def budget(self, reader: Reader) -> Budget | None:
@@ -461,10 +453,8 @@ class Rollout:
     def ends_at(self) -> float:
         """Return the end of the final monitoring period, if no slot is dirty, busy or delayed."""
         delay = self.settings.delay
-        monitor_s = self.settings.monitor
-        assert monitor_s is not None
         done_at = max(self.up.values()) + delay if self.up else self.started_at
-        return done_at + (delay + FINAL_SLACK if delay >= monitor_s else monitor_s)
+        return done_at + (delay + FINAL_SLACK if delay >= self._monitor_s else self._monitor_s)
 
     def wake_at(self, now: float) -> float | None:
         """Return the time at which the next step becomes possible without any other change."""

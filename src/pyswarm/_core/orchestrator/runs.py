@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from enum import Enum
 
 from pyswarm._core.orchestrator.backlog import Backlog
-from pyswarm._core.orchestrator.task import should_restart
+from pyswarm._core.orchestrator.task import by_slot_number, should_restart
 from pyswarm.model.objects import Task
 from pyswarm.model.states import TaskState
 
@@ -42,7 +42,7 @@ class Run:
 
     __slots__ = ("_freed", "_slots", "_unused", "iteration", "touched", "under_way")
 
-    def __init__(self, iteration: int, tasks: Sequence[Task] = ()) -> None:
+    def __init__(self, iteration: int, tasks: Sequence[Task]) -> None:
         self.iteration: int = iteration
         self.under_way: int = 0  # the number of slots in progress
         self.touched: dict[int, None] = {}
@@ -50,10 +50,7 @@ class Run:
         self._slots: dict[int, SlotState] = {}  # slots that are not free
         self._freed: Backlog[int] = Backlog()  # free slots below `_unused`
         self._unused = 0  # the lowest slot that was never used
-        slots: dict[int, list[Task]] = {}
-        for task in tasks:
-            slots.setdefault(task.slot, []).append(task)
-        for slot, slot_tasks in slots.items():
+        for slot, slot_tasks in by_slot_number(tasks).items():
             self.set(slot, slot_state(slot_tasks))
 
     def __len__(self) -> int:

@@ -13,14 +13,9 @@ from math import inf
 
 import attrs
 
-from pyswarm._core.orchestrator.conditions import (
-    handled_until as handled_until,
-    has_never_run as has_never_run,
-    next_run as next_run,
-)
+from pyswarm._core.orchestrator.conditions import handled_until, has_ended, next_run
 from pyswarm._core.orchestrator.deadlines import Deadlines
 from pyswarm._core.orchestrator.reasons import because
-from pyswarm._core.orchestrator.task import has_ended
 from pyswarm._core.store import Reader, Transaction
 from pyswarm.model.label_settings import SCHEDULE, overlap_of, schedule_of
 from pyswarm.model.objects import JobStatus, Service

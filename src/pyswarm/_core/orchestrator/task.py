@@ -23,7 +23,7 @@ from pyswarm._core.orchestrator.fit import has_finished_update, meets_constraint
 from pyswarm._core.store import Reader, Transaction
 from pyswarm._core.store.reader import free_id
 from pyswarm.model.backoff import ended_by_itself
-from pyswarm.model.objects import Endpoint, Failure, KeptRoom, Service, Task
+from pyswarm.model.objects import Endpoint, KeptRoom, Service, Task
 from pyswarm.model.references import names_in, reference_parts, references, with_names
 from pyswarm.model.replace import replace
 from pyswarm.model.specs import EndpointSpec, Global, Replicated, RestartPolicy, TaskSpec
@@ -84,6 +84,14 @@ def slot_key(task: Task) -> tuple[int, str]:
     return (task.slot, "" if task.slot else task.node_id)
 
 
+def by_slot_number(tasks: Iterable[Task]) -> dict[int, list[Task]]:
+    """Group the tasks of a replicated service or job by their slot."""
+    slots: dict[int, list[Task]] = {}
+    for task in tasks:
+        slots.setdefault(task.slot, []).append(task)
+    return slots
+
+
 def reported_at(task: Task) -> float:
     """Return when the task's state was last reported, in cluster time."""
     return task.applied_at or task.status_at
@@ -104,9 +112,6 @@ def new_task(
     origin: TaskOrigin = TaskOrigin.CREATED,
     start_after: float = 0.0,
     replaces: str = "",
-    failures: tuple[Failure, ...] = (),
-    failed_before: int = 0,
-    crash_counts_until: float = 0.0,
     takes_over: str = "",
     succeeds: Sequence[Task] = (),
     kept_room: KeptRoom | None = None,
@@ -138,12 +143,9 @@ def new_task(
         endpoint=_wanted_endpoint(service),
         log_driver=log_driver,
         job_iteration=service.job_status.iteration if service.job_status else None,
-        failures=failures,
-        failed_before=failed_before,
         takes_over=takes_over,
         queued_at=min(map(queued_at, succeeds)) if succeeds else 0.0,
         kept_room=kept_room,
-        crash_counts_until=crash_counts_until,
         is_in_replicated_job=is_job(service) and not is_pinned(service),
         incumbent=succeeds[0].id if succeeds else "",
     )
@@ -236,10 +238,7 @@ def updatable(slot_tasks: Sequence[Task], service: Service) -> list[Task]:
     live = [task for task in slot_tasks if task.desired_state <= TaskState.RUNNING]
     if live or not slot_tasks:
         return live
-    newest = slot_tasks[0]
-    for task in slot_tasks:
-        if task.created_at >= newest.created_at:
-            newest = task
+    newest = max(reversed(slot_tasks), key=lambda task: task.created_at)
     if newest.desired_state is TaskState.REMOVE:
         return []
     status = service.update_status
@@ -266,13 +265,8 @@ def predecessor(slot_tasks: Iterable[Task], reader: Reader) -> str:
     Of the tasks that may still run, this is the task in the most advanced state, because it takes
     longest to stop. Tasks on a node that is down or gone are ignored.
     """
-    best: Task | None = None
-    for task in slot_tasks:
-        if not may_hold_node(task) or not _is_node_up(reader, task):
-            continue
-        if best is None or task.state >= best.state:
-            best = task
-    return best.id if best is not None else ""
+    unstopped = [task for task in slot_tasks if not has_stopped(task, reader)]
+    return max(reversed(unstopped), key=lambda task: task.state).id if unstopped else ""
 
 
 def has_stopped(task: Task | None, reader: Reader) -> bool:
@@ -335,14 +329,11 @@ class Outdated:
         """Return how much the task differs from the current spec, from SAME to DIFFERENT."""
         if task.endpoint is not None and task.endpoint.spec != self._endpoint:
             return self.DIFFERENT
-        return self._difference(task.spec)
-
-    def _difference(self, spec: TaskSpec) -> int:
         for known, difference in self._known:
-            if known is spec:
+            if known is task.spec:
                 return difference
-        difference = self._compare(spec, self.service.spec.task)
-        self._known.append((spec, difference))
+        difference = self._compare(task.spec, self.service.spec.task)
+        self._known.append((task.spec, difference))
         return difference
 
     def _compare(self, old: TaskSpec, new: TaskSpec) -> int:
@@ -360,17 +351,10 @@ class Outdated:
             return (
                 self.PLACEMENT if on_neighbours(before) == on_neighbours(after) else self.DIFFERENT
             )
-        if (
-            old.container is not None
-            and new.container is not None
-            and attrs.evolve(
-                old,
-                container=attrs.evolve(old.container, registry_auth=new.container.registry_auth),
-            )
-            == new
-        ):
-            return self.CREDENTIALS
-        return self.DIFFERENT
+        if old.container is None or new.container is None:
+            return self.DIFFERENT
+        container = attrs.evolve(old.container, registry_auth=new.container.registry_auth)
+        return self.CREDENTIALS if attrs.evolve(old, container=container) == new else self.DIFFERENT
 
 
 def successor_origin(task: Task, service: Service) -> TaskOrigin:

@@ -78,7 +78,9 @@ class Updates:
 
     watches: frozenset[str] = frozenset({"service", "node", "task"})
 
-    def __init__(self, admit: AdmitRollback = admit_unchanged) -> None:
+    def __init__(self, view: Reader, now: float, admit: AdmitRollback = admit_unchanged) -> None:
+        """Create the reconciler with every service other than a job queued, so that all its tasks
+        are read."""
         self._admit = admit
         self._rollouts: dict[str, Rollout] = {}  # by service, while an update is in progress
         self._unread: dict[str, None] = {}  # services whose tasks must all be read again
@@ -87,16 +89,9 @@ class Updates:
         # By service: the slots with a candidate, and whether their incumbent must stop first.
         self._candidates: dict[str, dict[Key, bool]] = {}
         self._deadlines: Deadlines[str] = Deadlines()
-
-    @classmethod
-    def rebuild(cls, view: Reader, now: float, admit: AdmitRollback = admit_unchanged) -> Updates:
-        """Create the reconciler with every service other than a job queued, so that all its tasks
-        are read."""
-        self = cls(admit)
         for service in view.services():
             if not is_job(service):
                 self._unread[service.id] = self._due[service.id] = None
-        return self
 
     def wake_at(self) -> float | None:
         """Return the end of the next delay or final period; 0.0 while work is left from a turn."""
@@ -121,7 +116,7 @@ class Updates:
             if tx.room <= 0:
                 return
             if self._reconcile_service(tx, service_id, now, rng):
-                del self._due[service_id]
+                self._due.pop(service_id, None)
 
     # -- handling changes
 
@@ -181,14 +176,12 @@ class Updates:
         service = tx.service(service_id)
         if service is None or is_job(service):
             self._forget(service_id)
-            self._due[service_id] = None  # the caller deletes it
             return True
         touched = self._touched.pop(service_id, {})
         if service_id in self._unread:
             tasks = tx.tasks_of_service(service_id)
             if _is_up_to_date(service, tasks):
                 self._forget(service_id)
-                self._due[service_id] = None
                 return True
             touched = {slot_key(task): None for task in tasks}
         self._settle_candidates(tx, service, touched)
@@ -256,26 +249,24 @@ class Updates:
 
     def _complete_or_wait(self, tx: Transaction, rollout: Rollout, now: float) -> None:
         """Complete the update if it is over, or set the deadline for its next step."""
-        service = rollout.service
-        wake = rollout.wake_at(now)
-        if wake is not None and wake <= now and rollout.is_idle(now):
-            status = service.update_status
-            assert status is not None
-            if rollout.is_paused_for_approval:
-                _pause_for_approval(tx, rollout, status, now)
-            elif any(rollout.behind.values()):
-                self._deadlines.discard(service.id)
-                return
-            elif rollout.behind:
-                _pause_behind(tx, rollout, status)
-            else:
-                _complete(tx, service, status, now)
-            self._rollouts.pop(service.id)
-            self._deadlines.discard(service.id)
-        elif wake is not None:
+        service, wake = rollout.service, rollout.wake_at(now)
+        if wake is not None and (wake > now or not rollout.is_idle(now)):
             self._deadlines.set(service.id, wake)
+            return
+        self._deadlines.discard(service.id)
+        if wake is None:
+            return
+        status = service.update_status
+        assert status is not None
+        if rollout.is_paused_for_approval:
+            _pause_for_approval(tx, rollout, status, now)
+        elif any(rollout.behind.values()):
+            return
+        elif rollout.behind:
+            _pause_behind(tx, rollout, status)
         else:
-            self._deadlines.discard(service.id)
+            _complete(tx, service, status, now)
+        del self._rollouts[service.id]
 
 
 def _represents_slot(reader: Reader, task: Task, service: Service) -> bool:
@@ -538,8 +529,7 @@ def _count_failures(
     service = rollout.service
     status = service.update_status
     assert status is not None
-    action = rollout.settings.failure_action
-    if action is FailureAction.CONTINUE:
+    if rollout.settings.failure_action is FailureAction.CONTINUE:
         return True
     counted = dict.fromkeys(status.failed)
     slots = (tx.tasks_of_slot(service.id, *key) for key in sorted(keys))
@@ -553,7 +543,7 @@ def _count_failures(
         counted[task.id] = None
         if len(counted) / max(status.slots_total, 1) > rollout.settings.max_failure_ratio:
             status = attrs.evolve(status, failed=tuple(counted), slots_done=len(rollout.up))
-            _pause_or_roll_back(tx, service, status, task.id, action, admit)
+            _pause_or_roll_back(tx, rollout, status, task.id, admit)
             return False
     if failed:
         status = attrs.evolve(status, failed=tuple(counted), slots_done=len(rollout.up))
@@ -563,14 +553,10 @@ def _count_failures(
 
 
 def _pause_or_roll_back(
-    tx: Transaction,
-    service: Service,
-    status: UpdateStatus,
-    task_id: str,
-    action: FailureAction,
-    admit: AdmitRollback,
+    tx: Transaction, rollout: Rollout, status: UpdateStatus, task_id: str, admit: AdmitRollback
 ) -> None:
     """Pause the update or roll it back, after too many failures."""
+    service, action = rollout.service, rollout.settings.failure_action
     reason = f"due to failure or early termination of task {task_id}"
     rolls_back = is_rollback(service)
     if action is FailureAction.ROLLBACK and not rolls_back and service.previous_spec is not None:

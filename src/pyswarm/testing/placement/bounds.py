@@ -541,7 +541,7 @@ class Bounds:
         store = self.store
         descriptions = (node.description for node in store.nodes())
         reserved = sum(OVERLAY_LABEL in each.engine_labels for each in filter(None, descriptions))
-        used = Allocator.rebuild(store, store.stamp).used()
+        used = Allocator(store, store.stamp).used()
         return {
             n.id: _address_count(n) - used[n.id] - reserved
             for n in store.networks()

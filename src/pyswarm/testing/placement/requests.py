@@ -138,7 +138,7 @@ def deployment_order(
 def create_in_order(specs: Sequence[ServiceSpec], tx: Transaction, context: Context) -> None:
     """Create replicated services in one turn, with their tasks. Each service gets a distinct
     creation time before the next turn, so the scheduler places them in this order."""
-    replicated = Replicated()
+    replicated = Replicated(Store(), tx.now)  # it must leave the existing services alone
     for spec in specs:
         mark = tx.mark()
         deploy(spec, tx, context)

@@ -15,7 +15,7 @@ import pytest
 from pyswarm._base.env import Rng
 from pyswarm._core.docker_api.client import Mirror, SwarmPart, adapt_to_version, call_for
 from pyswarm._core.docker_api.convert.payloads import unsealed
-from pyswarm._core.node.whatif import Scale, what_if
+from pyswarm._core.node.whatif import Prediction, Scale
 from pyswarm.errors import FailedPrecondition, Unimplemented
 from pyswarm.model import ConfigSpec, MountType, Replicated, SecretSpec
 from pyswarm.model.requests import (
@@ -73,7 +73,10 @@ def test_a_newer_engine_is_read_whole_and_written_back_whole() -> None:
     service = mirror.store.by_name("service", "maxrep")
     types = [mount.type for mount in service.spec.task.container.mounts]
     assert types == [MountType.CLUSTER, MountType.BIND, MountType.VOLUME, MountType.TMPFS]
-    assert what_if(mirror.store, Scale("maxrep", 5), 2.0, Rng(1), is_own=False) is not None
+    assert (
+        Prediction(mirror.store, Scale("maxrep", 5), 2.0, Rng(1), is_own=False).immediate_result()
+        is not None
+    )
     spec = attrs.evolve(service.spec, mode=Replicated(9))
     call = call_for(UpdateService(service.id, service.version, spec), mirror)
     said = mirror.said("service", service.id)["Spec"]

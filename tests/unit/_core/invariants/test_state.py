@@ -290,12 +290,10 @@ def test_invalid_settled_stores_violate_the_expected_invariant(case: str) -> Non
 class Counts:
     """Decides from what the store says (or, if it cheats, from what it remembers)."""
 
-    def __init__(self, due: float | None = None) -> None:
-        self.due = due
+    due_after: float | None = None  # the deadline of a rebuilt copy
 
-    @classmethod
-    def rebuild(cls, view: Any, now: float) -> Counts:
-        return cls()
+    def __init__(self, view: Any = None, now: float = 0.0, *, due: float | None = None) -> None:
+        self.due = due if view is None or self.due_after is None else now + self.due_after
 
     def reconcile(self, tx: Any, changed: Any, now: float, rng: Rng) -> None:
         pass
@@ -305,20 +303,16 @@ class Counts:
 
 
 class Writes(Counts):
+    due_after = 0.0
+
     def reconcile(self, tx: Any, changed: Any, now: float, rng: Rng) -> None:
         one = tx.node("n")
         if one is not None and not one.message:
             tx.update(replace(one, message="seen"), Reason("seen"))
 
-    @classmethod
-    def rebuild(cls, view: Any, now: float) -> Counts:
-        return cls(due=now)
-
 
 class Wakes(Counts):
-    @classmethod
-    def rebuild(cls, view: Any, now: float) -> Counts:
-        return cls(due=now + 5.0)
+    due_after = 5.0
 
 
 def test_reconcilers_are_compared_with_rebuilt_copies() -> None:

@@ -24,6 +24,7 @@ from pyswarm.model import (
     SwarmSpec,
 )
 from pyswarm.model.objects import RootCAState
+from pyswarm.model.requests import Together
 
 WHY = Reason("test")
 
@@ -57,7 +58,11 @@ class ControlHarness:
     def ask(self, body: Any) -> Any:
         self.now += 1.0
         tx = self.store.begin(self.store.version + 1, self.now)
-        written = control.run(tx, body, self._context(tx))
+        written = None
+        if isinstance(body, Together):
+            list(control.run_batch(tx, body, self._context(tx)))
+        else:
+            written = control.run(tx, body, self._context(tx))
         self.store.install(tx)
         return written
 

@@ -130,7 +130,7 @@ class SteppedHost:
 
     @property
     def is_deciding(self) -> bool:
-        return self.machine is not None and self.leads and self.leadership.is_deciding
+        return self.machine is not None and self.leads and self.leadership._deciding is not None
 
     @property
     def has_messages_to_itself(self) -> bool:

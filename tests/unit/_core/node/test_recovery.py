@@ -267,9 +267,9 @@ def test_a_snapshot_in_progress_is_dropped_when_the_leaders_snapshot_arrives() -
     follower.snapshots.require_at(follower.replica.applied_index)
     follower.snapshots.index = 0
     follower.work(cluster.now)
-    assert follower.snapshots.is_taking
+    assert follower.snapshots.taker is not None
     # Raft replaces its log on the last chunk, one step before the manager learns of it.
     follower.replica._s.log.restore(cluster["m1"].node.manager.replica._s.snapshot)
     count = follower.snapshots.count
     follower.work(cluster.now)
-    assert not follower.snapshots.is_taking and follower.snapshots.count == count
+    assert follower.snapshots.taker is None and follower.snapshots.count == count

@@ -53,12 +53,8 @@ def with_reconciler(monkeypatch, write):
     """Add a reconciler that rewrites every bad service."""
 
     class Extra:
-        def __init__(self, due):
-            self.due = due
-
-        @classmethod
-        def rebuild(cls, view, now):
-            return cls([one.id for one in view.services()])
+        def __init__(self, view, now):
+            self.due = [one.id for one in view.services()]
 
         def wake_at(self):
             return 0.0 if self.due else None

@@ -95,7 +95,7 @@ class ReconcilerHarness:
         self._ids: dict[str, None] = {}
         self.log: list[str] = []
         self._agents: dict[str, tuple[float, TaskState, str, str]] = {}  # task -> next report
-        self._running: list[Any] = [cls.rebuild(self.store, self.now) for cls in self.classes]
+        self._running: list[Any] = [cls(self.store, self.now) for cls in self.classes]
 
         def begin(tx: Transaction) -> None:
             tx.create(
@@ -122,7 +122,7 @@ class ReconcilerHarness:
         """Run one turn, which may be empty, and return the result of ``work``."""
         version = self.store.version + 1
         if self.twins:
-            twins = [cls.rebuild(self.store, self.now) for cls in self.classes]
+            twins = [cls(self.store, self.now) for cls in self.classes]
             other = self._begin(version)
             self._decide(other, twins, work)
         tx = self._begin(version)
@@ -177,7 +177,7 @@ class ReconcilerHarness:
 
     def rebuild(self) -> None:
         """Rebuild every reconciler from the store, as a new leader does."""
-        self._running = [cls.rebuild(self.store, self.now) for cls in self.classes]
+        self._running = [cls(self.store, self.now) for cls in self.classes]
 
     # -- time and agents
 

@@ -6,10 +6,9 @@ import attrs
 import pytest
 
 from pyswarm._core.node.convergence import ConvergenceWatcher
-from pyswarm._core.orchestrator.address_usage import VXLAN_OPTION
 from pyswarm._core.orchestrator.leases import Leases
 from pyswarm.ipam import PoolExhausted, PoolOverlap, PortInUse
-from pyswarm.model.objects import Endpoint, Service
+from pyswarm.model.objects import VXLAN_OPTION, Endpoint, Service
 from pyswarm.model.session import OVERLAY_LABEL
 from pyswarm.model.specs import (
     EndpointSpec,

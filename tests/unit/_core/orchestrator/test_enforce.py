@@ -24,7 +24,7 @@ class Swarm:
     def __init__(self, *objects: Any) -> None:
         self.store = Store()
         self.version = 0
-        self.enforcer = Enforcer.rebuild(self.store, 0.0)
+        self.enforcer = Enforcer(self.store, 0.0)
         assert self.turn(*objects) == []
 
     def turn(self, *objects: Any) -> list[str]:
@@ -45,7 +45,7 @@ class Swarm:
             assert task.status_at == tx.now
         self.store.install(tx)
         fork = self.store.fork(1000.0)
-        Enforcer.rebuild(self.store, 1000.0).reconcile(fork, (), 1000.0, Rng(1))
+        Enforcer(self.store, 1000.0).reconcile(fork, (), 1000.0, Rng(1))
         assert fork.is_empty
         return rejected
 

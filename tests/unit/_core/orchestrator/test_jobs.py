@@ -223,7 +223,7 @@ def test_a_new_leader_skips_a_finished_job_until_it_loses_a_completion() -> None
     service_id = job(world, ReplicatedJob(2, 2))
     world.run(5)
     for reconciler in (Jobs, Restarts):
-        assert reconciler.rebuild(world.store, world.now).wake_at() is None
+        assert reconciler(world.store, world.now).wake_at() is None
     world.rebuild()
     lost = world.tasks(service_id)[0]
     world.turn(lambda tx: tx.delete("task", lost.id, Reason("test")))

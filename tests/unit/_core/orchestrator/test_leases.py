@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 from hypothesis import example, given, settings, strategies as st
 
-from pyswarm._core.orchestrator.address_usage import VXLAN_OPTION
 from pyswarm._core.orchestrator.leases import Leases
 from pyswarm._core.store import Store, Transaction
 from pyswarm.errors import SwarmError
 from pyswarm.ipam import PoolExhausted, PortInUse
 from pyswarm.model import Network, NetworkSpec, Service, Swarm, replace, service_spec
+from pyswarm.model.objects import VXLAN_OPTION
 from pyswarm.model.specs import EndpointSpec, IPAMConfig, IPAMOptions, PortConfig
 from pyswarm.model.states import PublishMode
 

@@ -30,7 +30,7 @@ class Swarm:
         self.store = Store()
         self.version = 0
         self.room = room
-        self.placer = Placer.rebuild(self.store, 0.0)
+        self.placer = Placer(self.store, 0.0)
 
     def turn(self, *objects: Any, delete: tuple[tuple[str, str], ...] = ()) -> int:
         """One turn that writes ``objects``; how many changes the placer made."""
@@ -56,7 +56,7 @@ class Swarm:
         """Check that a placer rebuilt from the store makes no further changes."""
         if self.placer.wake_at() is None:
             fork = self.store.fork(1000.0)
-            Placer.rebuild(self.store, 1000.0).reconcile(fork, (), 1000.0, Rng(1))
+            Placer(self.store, 1000.0).reconcile(fork, (), 1000.0, Rng(1))
             assert fork.is_empty
 
     def task(self, id: str) -> Task:
@@ -336,7 +336,7 @@ class BesideDatabase:
 
 def test_custom_filter_is_reevaluated_when_another_task_arrives() -> None:
     swarm = Swarm()
-    swarm.placer = Placer(Scheduler(filters=[BesideDatabase()]))
+    swarm.placer = Placer(swarm.store, 0.0, lambda: Scheduler(filters=[BesideDatabase()]))
     swarm.check_twin = lambda: None  # type: ignore[method-assign]
     swarm.turn(node("a"), node("b"), task("t"), task("g", 0, node_id="b"))
     assert swarm.task("t").err == "no suitable node (no database on 2 nodes)"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 import pytest
 
-from pyswarm._core.orchestrator.approval import is_paused_for_approval
+from pyswarm._core.orchestrator.conditions import is_paused_for_approval
 from pyswarm._core.orchestrator.rollout import progress
 from pyswarm.errors import OutOfSequence
 from pyswarm.model.label_settings import PAUSE_AFTER
