@@ -115,14 +115,23 @@ def field_number(cls: type, name: str) -> int:
     return {field.name: number for number, field in _counted(cls)}[name]
 
 
+def encoder_of(cls: type, apart: Names = ()) -> Function:
+    """Return the function ``encode(value) -> dict`` of a class."""
+    return _encoder_of(cls, apart)
+
+
+def differ_of(cls: type, apart: Names = ()) -> Function:
+    """Return the function ``differ(old, new) -> dict``, which encodes the fields that changed."""
+    return _differ_of(cls, apart)
+
+
 def decoder_of(cls: type, *, trusted: bool, apart: Names = ()) -> Function:
     """Return the function ``decode(dict) -> value`` of a class."""
     return _decoders.get((cls, trusted, apart)) or _make_decoder(cls, trusted, apart)
 
 
 @cached
-def encoder_of(cls: type, apart: Names = ()) -> Function:
-    """Return the function ``encode(value) -> dict`` of a class."""
+def _encoder_of(cls: type, apart: Names) -> Function:
     scope: dict[str, Any] = {}
     lines = ["out = {}"]
     for number, field, hint in _numbered(cls):
@@ -149,8 +158,7 @@ def _has_one_empty_value(hint: Any) -> bool:
 
 
 @cached
-def differ_of(cls: type, apart: Names = ()) -> Function:
-    """Return the function ``differ(old, new) -> dict``, which encodes the fields that changed."""
+def _differ_of(cls: type, apart: Names) -> Function:
     scope: dict[str, Any] = {}
     lines = ["out = {}"]
     for number, field, hint in _numbered(cls):
