@@ -167,7 +167,7 @@ def sets_the_clock_back(patch: Patch) -> None:
     """A new leader believes its own wall clock, though the last entry has a later time."""
 
     def careless(self: ClusterClock, *_: Any) -> None:
-        self._offset, self.is_set = self._wall_ahead, True
+        self._offset, self.is_set = self.wall_ahead, True
 
     patch.setattr(ClusterClock, "lead", careless)
     patch.setattr(ClusterClock, "follow", lambda *_: None)
