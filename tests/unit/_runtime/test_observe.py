@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import logging
+import runpy
 from collections.abc import Mapping
 from typing import Any
 
 import pytest
 
 from pyswarm import CallableExecutor, Cluster
+from pyswarm._io.ioutil import observe
 
 
 class Broken:
@@ -38,3 +40,12 @@ async def test_an_observer_that_raises_stops_nothing(caplog: pytest.LogCaptureFi
     assert first.node == "here"  # type: ignore[attr-defined]
     assert more
     assert {(one.levelname, one.exc_info) for one in more} == {("DEBUG", None)}
+
+
+def test_the_programs_own_level_names_do_not_change_the_level_of_an_event(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(logging._nameToLevel, "Warning", 5)
+    log_event = runpy.run_path(observe.__file__)["log_event"]  # as if it were imported only now
+    log_event("here", "loop.late", "warning", {})
+    assert [one.levelno for one in caplog.records] == [logging.WARNING]

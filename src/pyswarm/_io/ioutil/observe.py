@@ -23,7 +23,13 @@ error_listeners: list[Callable[[str, BaseException], bool]] = []
 """How a ``LocalSwarm`` learns of failed assertions, whatever the level of the logger. The latest
 listener is asked first, in any thread, and returns whether the node is its own."""
 
-_LEVELS = {name.lower(): number for name, number in logging.getLevelNamesMapping().items()}
+_LEVELS = {
+    "debug": logging.DEBUG,
+    "info": logging.INFO,
+    "warning": logging.WARNING,
+    "error": logging.ERROR,
+    "critical": logging.CRITICAL,
+}
 
 
 @exported_by("pyswarm")
