@@ -89,19 +89,25 @@ def open_listener(address: addresses.HostPort) -> socket.socket:
     return listener
 
 
-@attrs.define(eq=False, repr=False, slots=False)
 class NodeNetwork:
     """One node's part of a :class:`TlsNetwork`; a :class:`~pyswarm._runtime.network.Network`."""
 
-    _listener: socket.socket
-    listen: addresses.HostPort
-    advertised: str = attrs.field(converter=str)
-    external_ca: SigningFunction | None = None
-    credentials: Credentials | None = None
-    endpoint: TlsEndpoint | None = None
-    on_formation: OnFormation | None = None
-    secret_keys: Sequence[bytes] = ()
-    """The keys of the secrets of ``Cluster.form``, which a dropped replica must prove."""
+    def __init__(
+        self,
+        listener: socket.socket,
+        listen: addresses.HostPort,
+        advertised: addresses.HostPort,
+        external_ca: SigningFunction | None = None,
+    ) -> None:
+        self.external_ca = external_ca
+        self.listen = listen
+        self.advertised: str = str(advertised)
+        self.credentials: Credentials | None = None
+        self.endpoint: TlsEndpoint | None = None
+        self.on_formation: OnFormation | None = None
+        self.secret_keys: Sequence[bytes] = ()
+        """The keys of the secrets of ``Cluster.form``, which a dropped replica must prove."""
+        self._listener = listener
 
     def attach(
         self, addr: str | None, identity: Callable[[], Identity | None], receive: Receive
