@@ -194,32 +194,41 @@ async def listening(addresses: Sequence[ListenAddress]) -> AsyncIterator[list[so
         sockets = []
         for address in addresses:
             try:
-                sock = _open(address, stack)
+                sock = _open(address)
             except OSError as problem:
                 reason = f"cannot listen at {address}: {problem.strerror or problem}"
                 if problem.errno == errno.EADDRINUSE:
                     raise AlreadyExists(reason) from None
                 raise Unavailable(reason) from None
+            stack.callback(_close, sock, address.path)
             if address.path:
-                stack.callback(Path(address.path).unlink, missing_ok=True)
-                stack.callback(sock.close)  # before its file is removed
                 stack.enter_context(hide_from_tasks(address.path))
             sockets.append(fork.close_on_fork(sock))
         yield sockets
 
 
-def _open(address: ListenAddress, stack: AsyncExitStack) -> socket.socket:
-    """Return a listening socket, which ``stack`` closes. A unix socket is private, and replaces a
-    stale one."""
-    if address.path:
-        _remove_stale(address.path)
-        sock = stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
-        sock.bind(address.path)
-        os.chmod(address.path, SOCKET_MODE)  # nobody can connect before `listen`
-    else:
-        sock = stack.enter_context(bind_tcp(HostPort(address.host, address.port)))
-    sock.listen(BACKLOG)
+def _open(address: ListenAddress) -> socket.socket:
+    path = address.path
+    sock = _bind_unix(path) if path else bind_tcp(HostPort(address.host, address.port))
+    try:
+        sock.listen(BACKLOG)
+    except OSError:
+        sock.close()
+        raise
     sock.setblocking(False)
+    return sock
+
+
+def _bind_unix(path: str) -> socket.socket:
+    """Create a private unix socket, replacing a stale one."""
+    _remove_stale(path)
+    sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    try:
+        sock.bind(path)
+        os.chmod(path, SOCKET_MODE)  # nobody can connect before `listen`
+    except OSError:
+        sock.close()
+        raise
     return sock
 
 
@@ -240,6 +249,12 @@ def _remove_stale(path: str) -> None:
         except OSError:
             pass
     raise OSError(errno.EADDRINUSE, "another process is listening there")
+
+
+def _close(sock: socket.socket, path: str) -> None:
+    sock.close()
+    if path:
+        Path(path).unlink(missing_ok=True)
 
 
 async def accept_all(
