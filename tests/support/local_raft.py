@@ -4,14 +4,28 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from pyswarm.raft import MemberID, Replica, Role
+from pyswarm.raft import MemberID, Ready, Replica, Role
 from pyswarm.raft.message import TimeoutNow
 from pyswarm.testing.raft import cluster
 from pyswarm.testing.raft.script import ROUNDS_MAX
 
 
 class LocalRaft(cluster.LocalRaft):
-    """Members that can also run until none of them has anything to do."""
+    """Members that can also run until none of them has anything to do, and remember their reads."""
+
+    def on_ready(self, id: MemberID, ready: Ready) -> None:
+        """Get each Ready that a member has taken. A test may replace this."""
+
+    def add(self, id: MemberID) -> None:
+        super().add(id)
+        self.nodes[id].reads, self.nodes[id].aborted_reads = [], []
+
+    def process_ready(self, id: MemberID) -> Ready | None:
+        if (ready := super().process_ready(id)) is not None:
+            self.on_ready(id, ready)
+            self.nodes[id].reads += ready.reads
+            self.nodes[id].aborted_reads += ready.aborted_reads
+        return ready
 
     @property
     def leaders(self) -> list[MemberID]:

@@ -106,7 +106,7 @@ class Parser:
             self._close(f"{{{{{word.text}}}}}")
             if not self._loops:
                 raise self._error(f"{{{{{word.text}}}}} outside {{{{range}}}}", word)
-            return syntax.Jump(word.text, word.position)
+            return syntax.Jump(word.text)
         self._blocks += 1
         if self._blocks > BLOCKS_MAX:
             raise self._error(f"blocks are nested more than {BLOCKS_MAX} deep", word)
@@ -167,11 +167,8 @@ class Parser:
             if isinstance(command.args[0], (syntax.Literal, syntax.Dot)):
                 what = f"non executable command in pipeline stage {number}"
                 raise self._error(what, token)
-        if sign == ":=":
-            cells = tuple(map(self._declare, names))
-            return syntax.Pipeline(tuple(commands), start.position, cells, (), tuple(names))
-        cells = tuple(self._find(name, start) for name in names)
-        return syntax.Pipeline(tuple(commands), start.position, (), cells, tuple(names))
+        cells = [self._declare(name) if sign == ":=" else self._find(name, start) for name in names]
+        return syntax.Pipeline(tuple(commands), start.position, tuple(names), sign, tuple(cells))
 
     def _assignment(self, context: str) -> tuple[list[str], str]:
         """Parse the variables before ``:=`` or ``=``, if the pipeline starts with any."""

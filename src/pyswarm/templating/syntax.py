@@ -89,18 +89,16 @@ class Command:
 @attrs.frozen
 class Pipeline:
     """Commands, each of which gets the value of the previous command as its last argument.
-    ``declares`` and ``assigns`` are the storage cells of the variables that the pipeline declares
-    or assigns."""
+    ``cells`` are the storage cells of the ``variables`` that it declares or assigns."""
 
     commands: tuple[Command, ...]
     position: int
-    declares: tuple[int, ...] = ()
-    assigns: tuple[int, ...] = ()
-    variables: tuple[str, ...] = ()
+    variables: tuple[str, ...]
+    sign: str
+    cells: tuple[int, ...]
 
     def __str__(self) -> str:
-        sign = ":=" if self.declares else "="
-        start = f"{', '.join(self.variables)} {sign} " if self.variables else ""
+        start = f"{', '.join(self.variables)} {self.sign} " if self.variables else ""
         return start + " | ".join(map(str, self.commands))
 
 
@@ -134,7 +132,6 @@ class Jump:
     """``break`` or ``continue``."""
 
     keyword: str
-    position: int
 
 
 Node = Text | Action | Block | Jump

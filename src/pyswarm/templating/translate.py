@@ -47,9 +47,8 @@ class Translator:
             case syntax.Text(text):
                 return nodes.Output([nodes.TemplateData(text)])
             case syntax.Action(pipeline):
-                quiet = pipeline.declares or pipeline.assigns
-                shown = self._call("hide" if quiet else "show", self._pipeline(pipeline, 1))
-                return nodes.Output([shown])
+                method = "hide" if pipeline.cells else "show"
+                return nodes.Output([self._call(method, self._pipeline(pipeline, 1))])
             case syntax.Jump(keyword):
                 return nodes.Break() if keyword == "break" else nodes.Continue()
             case syntax.Block():
@@ -81,10 +80,9 @@ class Translator:
         pipeline = block.pipeline
         stored = self._new_dot()
         value = self._call("put", nodes.Const(stored), self._commands(pipeline, 1))
-        cells = pipeline.declares or pipeline.assigns
         dot = self._new_dot()
         site = self._site(pipeline.position, str(pipeline))
-        each = self._call("each", site, value, nodes.Const(dot), *map(nodes.Const, cells))
+        each = self._call("each", site, value, nodes.Const(dot), *map(nodes.Const, pipeline.cells))
         body = self._inside(dot, block.body)
         target = nodes.Name("round", "store")
         # jinja2 also runs a loop's `else` if every iteration ended in `break` or `continue`.
@@ -116,7 +114,7 @@ class Translator:
 
     def _pipeline(self, pipeline: syntax.Pipeline, depth: int) -> Any:
         value = self._commands(pipeline, depth)
-        for cell in pipeline.declares or pipeline.assigns:
+        for cell in pipeline.cells:
             value = self._call("put", nodes.Const(cell), value)
         return value
 

@@ -275,10 +275,8 @@ async def shows_lines_as_they_come(bench: Bench) -> None:
 
 async def follows_from_before_the_start(bench: Bench) -> None:
     """Check that a log can be followed before its task starts."""
-    task, unstarted = (
-        bench.task(bench.behaviours.says("a", "b")),
-        bench.task(bench.behaviours.exits(0)),
-    )
+    task = bench.task(bench.behaviours.says("a", "b"))
+    unstarted = bench.task(bench.behaviours.exits(0))
     printed: dict[str, list[bytes]] = {}
 
     async def follow(id: str) -> None:

@@ -13,6 +13,7 @@ visit the same state (operations taken, value) twice.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from math import inf
 
 import attrs
 
@@ -59,16 +60,14 @@ def next_states(
 ) -> list[tuple[int, object]]:
     """Return the states after each operation that began before any pending operation ended."""
     states: list[tuple[int, object]] = []
-    first_end: int | None = None
+    first_end = inf
     for position, operation in enumerate(operations):
-        if taken >> position & 1:
-            continue
-        if first_end is not None and operation.begin > first_end:
+        if operation.begin > first_end:
             break
-        if operation.end is not None and (first_end is None or operation.end < first_end):
-            first_end = operation.end
+        if not taken >> position & 1 and operation.end is not None:
+            first_end = min(first_end, operation.end)
     for position, operation in enumerate(operations):
-        if first_end is not None and operation.begin > first_end:
+        if operation.begin > first_end:
             break
         if taken >> position & 1:
             continue

@@ -110,10 +110,8 @@ class Balance:
         while not is_stable:
             is_stable = True
             for id, highest in highest_caps.items():
-                demand, branches = (
-                    self._demands[id],
-                    [branch.nodes for branch in self._branches[id]],
-                )
+                demand = self._demands[id]
+                branches = [branch.nodes for branch in self._branches[id]]
                 if not self._has_room(demand, branches):
                     self._branches[id], is_stable = [], False
                 if (cap := self._caps.get(id)) and not self._has_room(

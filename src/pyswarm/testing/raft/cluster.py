@@ -37,8 +37,6 @@ class LocalMember:
         self.replica: Replica | None = None
         self.pipeline: Pipeline
         self.applied: list[Entry] = []
-        self.reads: list[tuple[object, int]] = []
-        self.aborted_reads: list[object] = []
         self.lives = 0  # how often the member has been started
 
     @property
@@ -65,7 +63,6 @@ class LocalRaft:
         self.nodes: dict[MemberID, LocalMember] = {}
         self.messages: list[Message] = []
         self.cut_links: set[tuple[MemberID, MemberID]] = set()
-        self.on_ready: Callable[[MemberID, Ready], None] = lambda id, ready: None
         count = voters + learners
         members = tuple(Member(id, voter=id <= voters) for id in range(1, count + 1))
         self.founders: Configuration = Configuration(members, count + 1, EPOCH)
@@ -126,13 +123,10 @@ class LocalRaft:
         ready = self[id].ready()
         if ready is None:
             return None
-        self.on_ready(id, ready)
         self.messages += ready.messages
         if ready.restore is not None:
             node.applied.clear()
         node.applied += ready.committed
-        node.reads += ready.reads
-        node.aborted_reads += ready.aborted_reads
         node.pipeline.take(ready)
         return ready
 

@@ -26,19 +26,16 @@ from pyswarm._core.sim.world import SimulatedHost, World
 from pyswarm._core.store import Store
 from pyswarm.model import (
     ConfigReference,
-    ConfigSpec,
     FailureAction,
     Global,
     Replicated,
-    Sealed,
     SecretReference,
-    SecretSpec,
     Service,
     UpdateConfig,
     UpdateOrder,
 )
 from pyswarm.model.references import with_container
-from pyswarm.model.requests import CreateConfig, CreateSecret, RemoveConfig, RemoveSecret
+from pyswarm.model.requests import RemoveConfig, RemoveSecret
 
 PAYLOADS_MAX = 5  # the maximum number of secrets, and of configs
 BAD_SHARE = 0.3  # the share of updates that give a service a failing program
@@ -127,23 +124,14 @@ class LifecycleWorkload(Workload):
         return service_update(service, task=spec.task)
 
     def _create_payload(self, store: Store) -> Any:
-        self._name_count += 1
         kind = self._rng.choice(("secret", "config"))
-        if store.count(kind) >= PAYLOADS_MAX:
-            return None
-        sealed = Sealed(1, b"", b"payload", 7, bytes([self._name_count & 0xFF]))
-        if kind == "secret":
-            return CreateSecret(SecretSpec(f"secret-{self._name_count}"), sealed)
-        return CreateConfig(ConfigSpec(f"config-{self._name_count}"), sealed)
+        return self._payload_creation(store, kind, PAYLOADS_MAX)
 
     def _remove_payload(self, store: Store) -> Any:
         """Remove a payload, which is refused while it is in use."""
         kind = self._rng.choice(("secret", "config"))
-        objects = list(store.all(kind))
-        if not objects:
-            return None
         remove = RemoveSecret if kind == "secret" else RemoveConfig
-        return remove(self._rng.choice(objects).id)
+        return remove(self._choose(store.all(kind)).id)
 
 
 def random_update(rng: Rng) -> UpdateConfig | None:

@@ -391,8 +391,11 @@ class Workload:
 
     def _create_payload(self, store: Store) -> Any:
         kind = "secret" if self._rng.chance(0.5) else "config"
+        return self._payload_creation(store, kind, PAYLOADS_MAX)
+
+    def _payload_creation(self, store: Store, kind: str, most: int) -> Any:
         name = self._new_name(kind)
-        if store.count(kind) >= PAYLOADS_MAX:
+        if store.count(kind) >= most:
             return None
         if kind == "secret":
             return CreateSecret(SecretSpec(name), PAYLOAD)
