@@ -44,6 +44,7 @@ from pyswarm._core.sim.simulation import infrequent_gc
 from pyswarm.model import ConfigSpec, Sealed
 from pyswarm.model.replicas import ReplicaPolicy
 from pyswarm.model.requests import CreateConfig
+from support.faulty_object_store import FaultyObjectStore, StoreFaults
 
 REMOVE_AFTER_S = 2.0
 ALONE_S = SOLE_VOTER_WAIT_S + 3.0  # how long the copies are on their own
@@ -137,6 +138,8 @@ class Run:
         world.log_entries = 20 * (seed % 2)  # with and without snapshots
         self.replicas = ReplicaSet(world, Rng(seed), policy, 0.0)
         self.backup = self.replicas.backup = ReplicaBackup(world, Rng(seed)) if has_backup else None
+        if has_backup:
+            self.backup.store = FaultyObjectStore(world, StoreFaults(), Rng(seed).child("store"))
         self.acknowledged: set[str] = set()
         self.violations: list[str] = []
         self._numbers = count()

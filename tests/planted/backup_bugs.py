@@ -13,10 +13,10 @@ from planted.table import Ended, Histories, Patch, Report, planted
 from pyswarm._core.backups import founding
 from pyswarm._core.backups.requests import Create
 from pyswarm._core.backups.writer import Writer
-from pyswarm._core.sim.object_store import StoreFaults
 from pyswarm._core.sim.steps import Steps, pause
 from pyswarm._core.sim.world import SimulatedHost
 from support.backup_simulation import BackupSimulation
+from support.faulty_object_store import StoreFaults
 
 Group = list[SimulatedHost]
 

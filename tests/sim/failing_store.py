@@ -34,12 +34,12 @@ from pyswarm._core.backups.requests import Create, Delete, Get, List, retrying
 from pyswarm._core.backups.writer import Writer
 from pyswarm._core.node import NodeRecord
 from pyswarm._core.sim.network import NetworkFaults
-from pyswarm._core.sim.object_store import SimulatedObjectStore, StoreFaults
 from pyswarm._core.sim.world import World
 from pyswarm.errors import DamagedBackup, NotABackup, NotFound, SwarmError, Unavailable
 from pyswarm.model import ConfigSpec, Identity, Role, RootCAState, Sealed, Swarm, SwarmSpec
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.requests import CreateConfig
+from support.faulty_object_store import FaultyObjectStore, StoreFaults
 
 FOREIGN = ("log/.DS_Store", "log/202701050930", "log/zz", "snapshots/README", "snapshots/2027-1-1")
 FLAKY = {"error": 0.1, "lost_reply": 0.1, "late": 0.05, "slow": 0.05, "stall": 0.02}
@@ -63,7 +63,7 @@ class History:
         )
         # The reader has a store of its own with the same objects, to count requests apart.
         self.store, self.view = (
-            SimulatedObjectStore(self.world, StoreFaults(), rng.child(name)) for name in "ab"
+            FaultyObjectStore(self.world, StoreFaults(), rng.child(name)) for name in "ab"
         )
         self.view.objects = self.store.objects
         order, page = (

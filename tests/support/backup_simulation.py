@@ -29,7 +29,6 @@ from pyswarm._core.invariants.state import Violation
 from pyswarm._core.node import Published
 from pyswarm._core.node.manager import Manager
 from pyswarm._core.sim.network import NetworkFaults
-from pyswarm._core.sim.object_store import StoreFaults
 from pyswarm._core.sim.replica_backup import ReplicaBackup
 from pyswarm._core.sim.replica_set import ReplicaSet, is_ready
 from pyswarm._core.sim.steps import Steps, pause, run_steps, until
@@ -39,6 +38,7 @@ from pyswarm.errors import SwarmError
 from pyswarm.model import ConfigSpec, Sealed, Swarm
 from pyswarm.model.replicas import ReplicaPolicy
 from pyswarm.model.requests import AcquireLock, CreateConfig
+from support.faulty_object_store import FaultyObjectStore, StoreFaults
 
 TICK_S = 0.2  # longer than usual, since a history must span several periods of silence
 STEP_S = 0.25
@@ -76,7 +76,8 @@ class BackupSimulation:
         self.world: World = World(seed, network=NetworkFaults(), tick_s=TICK_S)
         rate = rng.choice((0.0, 0.02, 0.1))
         faults = StoreFaults(error=rate, lost_reply=rate, late=rate / 2, slow=rate / 2)
-        self._backup = ReplicaBackup(self.world, rng, faults)
+        self._backup = ReplicaBackup(self.world, rng)
+        self._backup.store = FaultyObjectStore(self.world, faults, rng.child("store"))
         self.store, self._codec = self._backup.store, self._backup.codec
         self.violations: list[Violation] = []
         self.counts: dict[str, int] = {}

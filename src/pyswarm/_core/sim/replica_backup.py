@@ -12,7 +12,7 @@ from pyswarm._core.backups.writer import Writer, is_sound, must_flush
 from pyswarm._core.node import Halted, NodeMachine
 from pyswarm._core.node.inputs import AdvanceTokens
 from pyswarm._core.node.manager import Manager
-from pyswarm._core.sim.object_store import SimulatedObjectStore, StoreFaults
+from pyswarm._core.sim.object_store import SimulatedObjectStore
 from pyswarm._core.sim.world import SimulatedHost, World
 from pyswarm._core.store import Store
 from pyswarm.errors import SwarmError, Unavailable
@@ -24,11 +24,9 @@ FLUSH_AGAIN_S = 1.0
 class ReplicaBackup:
     """Does what :class:`pyswarm._runtime.backup_stream.BackupStream` does, for every host."""
 
-    def __init__(self, world: World, rng: Rng, faults: StoreFaults | None = None) -> None:
+    def __init__(self, world: World, rng: Rng) -> None:
         self._world = world
-        self.store: SimulatedObjectStore = SimulatedObjectStore(
-            world, faults or StoreFaults(), rng.child("store")
-        )
+        self.store: SimulatedObjectStore = SimulatedObjectStore(world, rng.child("store"))
         self.codec: Codec = Codec([b"secret"], rng.child("entropy").bytes)
         self._writers: dict[str, tuple[Manager, object, Writer]] = {}
         """By host name, the latest writer with its manager and its leadership."""
