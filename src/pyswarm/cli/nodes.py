@@ -186,7 +186,9 @@ def update(
 @click.option("--force", is_flag=True, help="Ignore the services' budgets (--max-unavailable).")
 @WAITING
 @CONNECTING
-def drain(names: tuple[str, ...], order: str | None, waiting: Waiting, **flags: bool) -> None:
+def drain(
+    names: tuple[str, ...], order: str | None, graceful: bool, force: bool, waiting: Waiting
+) -> None:
     """Move the tasks of nodes elsewhere, and give the nodes no new ones.
 
     Waits until the nodes are empty and the replacements run, and exits 1 if they cannot. The nodes
@@ -194,8 +196,8 @@ def drain(names: tuple[str, ...], order: str | None, waiting: Waiting, **flags: 
     """
     from pyswarm.cli.progress import Deadline, MoveProgress, check_outcomes, show_progress
 
-    # A daemon of an earlier release knows neither `graceful` nor `force`.
-    pace: dict[str, Any] = {name: True for name, is_set in flags.items() if is_set}
+    # A daemon of an earlier release knows neither keyword.
+    pace: dict[str, Any] = {k: True for k, on in (("graceful", graceful), ("force", force)) if on}
     with connected(write=True) as cluster:
         nodes = [_get(cluster, name) for name in names]
         drained = [node.name for node in nodes]

@@ -45,7 +45,7 @@ class CommitFeed:
 
     async def __anext__(self) -> Commit:
         while not self._ready:
-            member = await self._current_manager()
+            member = self._current_manager()
             if member is not None:
                 self._take(member)
             if self._ready:
@@ -65,18 +65,21 @@ class CommitFeed:
 
     async def aclose(self) -> None:
         """End the watch."""
+        self._close_watch()
+
+    def _close_watch(self) -> None:
         if self._watch is not None:
             self._watch.close()
         self._watch = self._store = None
 
-    async def _current_manager(self) -> Member | None:
+    def _current_manager(self) -> Member | None:
         """Return the running node if it is a manager."""
         try:
             member = self._member()
         except HostRefusal:
             member = None
         if member is None or member.node.halted is not None:
-            await self.aclose()
+            self._close_watch()
             return None
         return member
 

@@ -17,7 +17,6 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, Protocol
 
-import attrs
 import trio
 
 from pyswarm._api import sdk
@@ -184,7 +183,12 @@ class Engine:
                 return await member.loop.evaluate(lambda: member.ignored_settings(spec))
             case operations.ChangeSwarm():
                 return await replace_settings(
-                    host.member(), **attrs.asdict(operation, recurse=False)
+                    host.member(),
+                    operation.version,
+                    operation.spec,
+                    rotate_worker_token=operation.rotate_worker_token,
+                    rotate_manager_token=operation.rotate_manager_token,
+                    rotate_unlock_key=operation.rotate_unlock_key,
                 )
             case operations.ShowUnlockKey():
                 return await unlock_key(host.member())
