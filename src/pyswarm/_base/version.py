@@ -1,8 +1,3 @@
 """The version of pyswarm. The build reads it from here (see ``pyproject.toml``)."""
 
 __version__ = "1.0.0"
-
-
-def version() -> str:
-    """Return the version of pyswarm."""
-    return __version__

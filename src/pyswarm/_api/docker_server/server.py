@@ -31,7 +31,7 @@ from pyswarm._api.sdk.pinning import seal_credentials
 from pyswarm._api.sdk.streams import Stream
 from pyswarm._api.sdk.swarm import replace_settings
 from pyswarm._base.env import Clock
-from pyswarm._base.version import version
+from pyswarm._base.version import __version__
 from pyswarm._core.agent import Executor
 from pyswarm._core.docker_api import operations
 from pyswarm._core.docker_api.errors import answer_to, failure
@@ -260,7 +260,7 @@ class Engine:
                 return host.state()
             case "facts":
                 root = host.config.state_dir
-                host_info = read_host_info(host.describe(), root, version(), self.clock)
+                host_info = read_host_info(host.describe(), root, __version__, self.clock)
                 return self._local.with_counts(host_info)
             case "init":
                 return await host.init(arguments)
@@ -320,7 +320,7 @@ def default_headers() -> Headers:
         ("Api-Version", format_version(MAX_VERSION)),
         ("Docker-Experimental", "false"),
         ("Ostype", "linux"),
-        ("Server", f"Docker/{version()} (linux)"),
+        ("Server", f"Docker/{__version__} (linux)"),
     )
 
 
