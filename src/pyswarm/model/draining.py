@@ -55,12 +55,8 @@ def with_checked_pace(spec: NodeSpec, before: NodeSpec, format: int) -> NodeSpec
     that they do not apply to the next one. Raises ``InvalidArgument`` and
     ``FailedPrecondition``."""
     if before.availability is Availability.DRAIN and spec.availability is not Availability.DRAIN:
-        return attrs.evolve(
-            spec,
-            labels={
-                k: v for k, v in spec.labels.items() if not k.startswith((DRAIN_PACE, MAINTENANCE))
-            },
-        )
+        ended = [key for key in spec.labels if key.startswith((DRAIN_PACE, MAINTENANCE))]
+        return with_labels(spec, dict.fromkeys(ended))
     pace = spec.labels.get(DRAIN_PACE)
     if pace is None:
         return spec

@@ -10,10 +10,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from math import isclose, isfinite
 
-import attrs
-
 from pyswarm.errors import InvalidArgument, shown
 from pyswarm.model.resources import UNIT, GenericResource
+from pyswarm.model.spec_paths import with_values
 from pyswarm.model.specs import ServiceSpec
 
 SHARE_PREFIX = "pyswarm.scheduling.share."
@@ -125,7 +124,5 @@ def _share(label: str, text: str) -> GenericResource:
 def _with(
     spec: ServiceSpec, generic: Iterable[GenericResource], labels: dict[str, str]
 ) -> ServiceSpec:
-    resources = spec.task.resources
-    reservations = attrs.evolve(resources.reservations, generic=tuple(generic))
-    task = attrs.evolve(spec.task, resources=attrs.evolve(resources, reservations=reservations))
-    return attrs.evolve(spec, task=task, labels=labels)
+    reserved = ("task", "resources", "reservations", "generic")
+    return with_values(spec, {reserved: tuple(generic), ("labels",): labels})

@@ -142,7 +142,7 @@ def _value_class(declared: type, *, checked: bool) -> Any:
 if TYPE_CHECKING:  # type checkers know attrs classes by the decorator's original name
     from attrs import frozen as trusted_value, frozen as value
 
-    __all__ = ["trusted_value", "value"]
+    __all__ = ["trusted_value", "value"]  # strict checkers do not export renamed imports
 else:
     value = partial(_value_class, checked=True)
     trusted_value = partial(_value_class, checked=False)

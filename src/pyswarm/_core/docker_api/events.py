@@ -90,7 +90,7 @@ def event_of(commit: Commit, change: Change) -> dict[str, Any]:
 
 def _name(obj: Any) -> str:
     if isinstance(obj, Node):
-        return obj.spec.name or (obj.description.hostname if obj.description else "")
+        return obj.spec.name or obj.hostname
     return str(obj.spec.name)
 
 

@@ -79,7 +79,7 @@ def parse(data: bytes) -> tuple[Any, int]:
     try:
         value, end = _decoder.raw_decode(text, start)
     except ValueError:
-        _Reader(text).value()
+        _Reader(text).value()  # raises the first error in the words of Go
         raise BadJson(_EOF) from None
     if "\\u" in text:
         value = _replace_surrogates(value)
@@ -158,9 +158,10 @@ class _Reader:
 
     def _accept(self, characters: str) -> bool:
         """Read the next character if it is one of these."""
-        is_accepted = self._text.startswith(tuple(characters), self._position)
-        self._position += is_accepted
-        return is_accepted
+        if not self._text.startswith(tuple(characters), self._position):
+            return False
+        self._position += 1
+        return True
 
     def _accept_after_blanks(self, characters: str) -> bool:
         self._peek()

@@ -150,7 +150,7 @@ def _attachment_of(data: Json) -> NetworkAttachment:
 def _ports_of(data: Json) -> tuple[PortConfig, ...]:
     if not data.get("Ports"):
         return ()
-    return tuple(port_of(port) for port in decode_part(shapes.ENDPOINT_SPEC, data).each("Ports"))
+    return decode_part(shapes.ENDPOINT_SPEC, data).converted("Ports", port_of)
 
 
 def _generic_of(entries: Any) -> tuple[GenericResource, ...]:
