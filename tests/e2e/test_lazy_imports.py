@@ -102,6 +102,12 @@ def test_a_client_loads_none_of_the_node(tmp_path):
     assert not working & MACHINERY
 
 
+def test_reading_nodes_tasks_and_networks_needs_no_request_classes():
+    code = "import sys; from pyswarm import Cluster, Networks, Nodes, Tasks; print(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
+    assert "pyswarm.model.requests" not in loaded
+
+
 WITHOUT_UNIX = """
 import os, select, signal, socket, sys, time
 import asyncio, cryptography.x509, ctypes, logging, psutil, subprocess, tempfile, trio, zoneinfo

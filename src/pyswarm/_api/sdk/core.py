@@ -177,7 +177,7 @@ if TYPE_CHECKING:
     from pyswarm.ca.authority import apply_rotation_request as apply_rotation_request
     from pyswarm.ca.rotation import check_desired_root as check_desired_root
     from pyswarm.ipam import IpamDriver as IpamDriver
-    from pyswarm.model import Availability as Availability, Node as Node
+    from pyswarm.model import Availability as Availability, Node as Node, requests as requests
     from pyswarm.model.formats import FORMAT as FORMAT
     from pyswarm.model.strings import trimmed as trimmed
     from pyswarm.raft import RaftConfig as RaftConfig
@@ -223,7 +223,7 @@ else:
             "pyswarm._core.invariants.state": "check_view",
             "pyswarm._io.ioutil.observe": "Observer",
             "pyswarm.ipam": "IpamDriver",
-            "pyswarm.model": "Availability Node",
+            "pyswarm.model": "Availability Node requests",
             "pyswarm.model.formats": "FORMAT",
             "pyswarm.model.strings": "trimmed",
             "pyswarm._core.network": "Asker Names NetworksView answer",

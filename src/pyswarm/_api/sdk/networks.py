@@ -24,7 +24,6 @@ from pyswarm.errors import (
     SwarmError,
 )
 from pyswarm.model import IPAMConfig, IPAMOptions, Network, NetworkSpec
-from pyswarm.model.requests import CreateNetwork, RemoveNetwork
 from pyswarm.model.strings import trimmed
 
 if TYPE_CHECKING:
@@ -59,7 +58,7 @@ class NetworkHandle(Handle[Network], target="network"):
     @writes(in_any_loop=True)
     async def remove(self) -> None:
         """Remove the network. Raises ``FailedPrecondition`` while a service or task uses it."""
-        await self._store_backend.request(RemoveNetwork(self.id))
+        await self._store_backend.request(core.requests.RemoveNetwork(self.id))
 
 
 @exported_by("pyswarm")
@@ -93,7 +92,7 @@ class Networks(Collection[NetworkHandle], target="networks"):
         ``DeadlineExceeded`` if it has not answered after 20 seconds.
         """
         spec = network_spec(spec, subnet, gateway, ip_range, fields)
-        network = await self._store_backend.request(CreateNetwork(spec))
+        network = await self._store_backend.request(core.requests.CreateNetwork(spec))
         if supports(self._backend, "own_store") and core.awaits_subnets(network):
             network = await self._backend.loop.run(self._with_subnets, network.id, spec)
         handle = self._wrap(network)
@@ -124,7 +123,7 @@ class Networks(Collection[NetworkHandle], target="networks"):
         except (FailedPrecondition, DeadlineExceeded) as error:
             try:
                 with suppress(NotFound):
-                    await self._store_backend.request(RemoveNetwork(network_id))
+                    await self._store_backend.request(core.requests.RemoveNetwork(network_id))
             except SwarmError as refusal:
                 hint = f"remove the network before you retry; it could not be removed: {refusal}"
                 raise type(error)(error.message, hint=hint) from refusal

@@ -56,7 +56,6 @@ from pyswarm.model.draining import (
 )
 from pyswarm.model.labels import with_user_labels
 from pyswarm.model.policies import TAINT_PREFIX, taint_name
-from pyswarm.model.requests import RemoveNode, UpdateNode
 
 if TYPE_CHECKING:
     from pyswarm._core.store import Reader
@@ -290,13 +289,15 @@ class NodeHandle(Handle[Node], target="node"):
 
     async def _update_spec(self, change: Callable[[NodeSpec], NodeSpec]) -> None:
         """Replace the current spec with the result of ``change``, in one write."""
-        await self._change(lambda node: UpdateNode(node.id, node.version, change(node.spec)))
+        await self._change(
+            lambda node: core.requests.UpdateNode(node.id, node.version, change(node.spec))
+        )
 
     @writes(in_any_loop=True)
     async def remove(self, *, force: bool = False) -> None:
         """Remove a worker that is down from the swarm. With ``force``, it need not be down.
         Managers refuse it from then on. Raises ``FailedPrecondition``."""
-        await self._store_backend.request(RemoveNode(self.id, force))
+        await self._store_backend.request(core.requests.RemoveNode(self.id, force))
 
     @reads(in_any_loop=True)
     async def tasks(

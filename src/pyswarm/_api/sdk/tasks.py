@@ -26,7 +26,6 @@ from pyswarm.model import (
     TaskState,
     TaskStatus,
 )
-from pyswarm.model.requests import RemoveTask
 
 if TYPE_CHECKING:
     from pyswarm._core.store import Store
@@ -112,7 +111,7 @@ class TaskHandle(Handle[Task], target="task"):
     @writes(in_any_loop=True)
     async def remove(self) -> None:
         """Remove the task at once, whatever its state."""
-        await self._store_backend.request(RemoveTask(self.id))
+        await self._store_backend.request(core.requests.RemoveTask(self.id))
 
 
 @exported_by("pyswarm")
