@@ -39,7 +39,7 @@ class RunningCallbacks:
         """Return the value of ``Lock.overdue``."""
         keys = {call.key for call in self.calls if call.is_overdue}
         partitions = {key if isinstance(key, int) else WHOLE for key in keys}
-        return tuple(sorted(partitions)[: core.FAILURES_MAX]) if partitions else ()
+        return tuple(sorted(partitions)[: core.work_records.FAILURES_MAX]) if partitions else ()
 
 
 class Callback(SupervisedCall):

@@ -123,7 +123,7 @@ class ControllerOptions(Generic[S]):
     @property
     def lock(self) -> str:
         """The name of the lock that the active instance holds."""
-        return core.controller_lock(self.objects.kind)
+        return core.objects.controller_lock(self.objects.kind)
 
     @property
     def version(self) -> int:
@@ -181,7 +181,7 @@ class _Call:
         self.callback = Callback(
             owner._running,
             lease,
-            f"the controller of {resource.spec.kind} {core.object_name(resource)}",
+            f"the controller of {resource.spec.kind} {core.objects.object_name(resource)}",
             key=_name_of(resource),
             stop=self.stop,
             on_late_error=partial(owner._note_call_failure, resource),
@@ -250,7 +250,8 @@ async def _retry_while_unavailable(
 
 async def _set_finalizer(requests: ObjectRequests, options: ControllerOptions[Any]) -> None:
     """Tell the swarm whether this controller has a finalizer."""
-    version = (options.version,) if requests._backend.peer_format >= core.RELEASES_FORMAT else ()
+    knows_versions = requests._backend.peer_format >= core.objects.RELEASES_FORMAT
+    version = (options.version,) if knows_versions else ()
     await requests._set_finalizer(options.objects.kind, options.finalize is not None, *version)
 
 
@@ -312,7 +313,7 @@ class _ActiveController(Generic[S]):
     async def _check_may_remove(self) -> None:
         """Raise ``FailedPrecondition`` if removed objects need another controller's finalizer."""
         options = self._options
-        if options.finalize is not None or self._backend.peer_format < core.RELEASES_FORMAT:
+        if options.finalize is not None or self._backend.peer_format < core.objects.RELEASES_FORMAT:
             return
         if await self._requests._finalizer_version(options.objects.kind) >= options.version:
             # The advice is in the message, because `error` and health checks omit hints.
@@ -433,7 +434,7 @@ class _ActiveController(Generic[S]):
         """Reconcile or finalize an object; return None once it is removed."""
         resource, options = call.resource, self._options
         options.objects._codec.check_version(
-            resource.spec.class_version, core.object_name(resource)
+            resource.spec.class_version, core.objects.object_name(resource)
         )
         if resource.pending_delete:
             await self._check_may_remove()
@@ -485,7 +486,7 @@ class _ActiveController(Generic[S]):
 
 
 def _name_of(resource: Resource) -> str:
-    return core.object_name(resource).lower()
+    return core.objects.object_name(resource).lower()
 
 
 @exported_by("pyswarm")
@@ -500,7 +501,7 @@ class Controller(Singleton):
         self._active: _ActiveController[Any] | None = None
         self._durations = Durations(LONG)
         self._errors = 0
-        self._rank = core.controller_rank(control.version, control.finalize is not None)
+        self._rank = core.objects.controller_rank(control.version, control.finalize is not None)
         self._has_met_finalizer = False  # only without `finalize`
 
     @property
@@ -538,13 +539,13 @@ class Controller(Singleton):
             self._log_call("controller.failed", resource, error=text, exc=error)
 
     def _log_call(self, event: str, resource: Resource, **fields: object) -> None:
-        object_fields = {"kind": resource.spec.kind, "object": core.object_name(resource)}
+        object_fields = {"kind": resource.spec.kind, "object": core.objects.object_name(resource)}
         log_event(self._backend.log_name, event, "warning", {**object_fields, **fields})
 
     async def _run_active(self, lease: Lease) -> None:
         """Run the controller until a newer one waits for the lock."""
         locks = lease._locks
-        knows_ranks = self._backend.peer_format >= core.RELEASES_FORMAT
+        knows_ranks = self._backend.peer_format >= core.objects.RELEASES_FORMAT
 
         async def yield_when_outranked() -> None:
             await _retry_while_unavailable(locks._wait_outranked, self.name, self._rank)
@@ -572,7 +573,7 @@ class Controller(Singleton):
         requests, options = ObjectRequests(self._backend), self._options
         if options.finalize is not None:
             await _set_finalizer(requests, options)
-        elif self._backend.peer_format >= core.RELEASES_FORMAT:
+        elif self._backend.peer_format >= core.objects.RELEASES_FORMAT:
             queue = await unfenced_locks(self._cluster).list(self.name)
             self._has_met_finalizer = any(lock.rank > self._rank for lock in queue)
 

@@ -91,7 +91,7 @@ def _is_gone(view: Store, task: Task) -> bool:
     """Return whether a task of a removed service need not be waited for. Docker never removes the
     ended tasks of a job."""
     is_kept = task.state > TaskState.RUNNING and task.desired_state is not TaskState.REMOVE
-    return is_kept or core.is_on_down_node(view, task)
+    return is_kept or core.task.is_on_down_node(view, task)
 
 
 class Converging(Protocol):

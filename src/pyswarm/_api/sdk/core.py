@@ -2,7 +2,8 @@
 
 The bodies of most methods run only where the store is. The SDK therefore writes
 ``core.ConvergenceWatcher`` in place of importing ``ConvergenceWatcher``, and a process that only
-connects to a node loads none of its code.
+connects to a node loads none of its code. A module that supplies many functions or constants is
+listed as a whole: ``core.rotations.first_name``.
 """
 
 from __future__ import annotations
@@ -26,14 +27,21 @@ if TYPE_CHECKING:
     )
     from pyswarm._core.network.answers import TASKS as TASKS
     from pyswarm._core.network.loopback import loopback_of as loopback_of
+    from pyswarm._core.node import (
+        convergence as convergence,
+        credentials as credentials,
+        locks as locks,
+        lookup as lookup,
+        objects as objects,
+        rebalancing as rebalancing,
+        rotations as rotations,
+        stacks as stacks,
+        work_records as work_records,
+        work_report as work_report,
+    )
     from pyswarm._core.node.access import Access as Access, find_access as find_access
     from pyswarm._core.node.admission import AdmissionFunction as AdmissionFunction
-    from pyswarm._core.node.convergence import (
-        ConvergenceWatcher as ConvergenceWatcher,
-        blocked_by_dependencies as blocked_by_dependencies,
-        monitor_time_left as monitor_time_left,
-        repeated_failure as repeated_failure,
-    )
+    from pyswarm._core.node.convergence import ConvergenceWatcher as ConvergenceWatcher
     from pyswarm._core.node.convergence_results import (
         Blocked as Blocked,
         Converged as Converged,
@@ -41,27 +49,9 @@ if TYPE_CHECKING:
         Outcome as Outcome,
         Progress as Progress,
     )
-    from pyswarm._core.node.credentials import (
-        all_credentials as all_credentials,
-        check_credential_name as check_credential_name,
-        credential_of as credential_of,
-    )
     from pyswarm._core.node.explain import (
         explain_service as explain_service,
         explain_task as explain_task,
-    )
-    from pyswarm._core.node.locks import (
-        ERROR_CHARACTERS_MAX as ERROR_CHARACTERS_MAX,
-        HOLD_FRACTION as HOLD_FRACTION,
-        RENEW_FRACTION as RENEW_FRACTION,
-        RENEWED as RENEWED,
-        check_lock as check_lock,
-        check_partitions as check_partitions,
-    )
-    from pyswarm._core.node.lookup import (
-        find as find,
-        list_objects as list_objects,
-        task_named as task_named,
     )
     from pyswarm._core.node.object_search import ObjectSearch as ObjectSearch
     from pyswarm._core.node.object_watch import (
@@ -70,58 +60,18 @@ if TYPE_CHECKING:
         ObjectMirror as ObjectMirror,
         Update as Update,
     )
-    from pyswarm._core.node.objects import (
-        RELEASES_FORMAT as RELEASES_FORMAT,
-        RESERVED_PREFIX as RESERVED_PREFIX,
-        check_kind as check_kind,
-        controller_lock as controller_lock,
-        controller_rank as controller_rank,
-        find_object as find_object,
-        hold_queue as hold_queue,
-        object_name as object_name,
-        object_problem as object_problem,
-    )
     from pyswarm._core.node.partitions import count_in_use as count_in_use
     from pyswarm._core.node.plugins import without_plugin as without_plugin
-    from pyswarm._core.node.rebalancing import (
-        plan_moves as plan_moves,
-        skipped_services as skipped_services,
-    )
-    from pyswarm._core.node.rotations import (
-        ROTATIONS_FORMAT as ROTATIONS_FORMAT,
-        first_name as first_name,
-        has_replaced as has_replaced,
-        later_versions as later_versions,
-        rotated_versions as rotated_versions,
-        similarly_named as similarly_named,
-        with_current_removals as with_current_removals,
-        with_current_versions as with_current_versions,
-    )
     from pyswarm._core.node.stack_diff import StackDiff as StackDiff, changes_of as changes_of
-    from pyswarm._core.node.stacks import (
-        DeployedStack as DeployedStack,
-        Payload as Payload,
-        next_name as next_name,
-        stack_name as stack_name,
-        with_autoscaled_replicas as with_autoscaled_replicas,
-        with_force_count as with_force_count,
-    )
+    from pyswarm._core.node.stacks import DeployedStack as DeployedStack, Payload as Payload
     from pyswarm._core.node.waiting import lasting_obstacles as lasting_obstacles
     from pyswarm._core.node.whatif import (
         Hypothesis as Hypothesis,
         Prediction as Prediction,
         WhatIf as WhatIf,
     )
-    from pyswarm._core.node.work_records import (
-        FAILURES_MAX as FAILURES_MAX,
-        RECORDED as RECORDED,
-        all_records as all_records,
-    )
-    from pyswarm._core.node.work_report import (
-        LockRow as LockRow,
-        lock_rows as lock_rows,
-        work_problems as work_problems,
-    )
+    from pyswarm._core.node.work_report import LockRow as LockRow
+    from pyswarm._core.orchestrator import task as task
     from pyswarm._core.orchestrator.address_usage import awaits_subnets as awaits_subnets
     from pyswarm._core.orchestrator.autoscale import (
         Load as Load,
@@ -141,15 +91,6 @@ if TYPE_CHECKING:
     from pyswarm._core.orchestrator.reasons import sentence as sentence
     from pyswarm._core.orchestrator.rollout import Rollout as Rollout
     from pyswarm._core.orchestrator.slot import Slot as Slot
-    from pyswarm._core.orchestrator.task import (
-        has_ended as has_ended,
-        is_on_down_node as is_on_down_node,
-        is_unplaced as is_unplaced,
-        is_wanted as is_wanted,
-        may_hold_node as may_hold_node,
-        slot_key as slot_key,
-        tasks_of_slot as tasks_of_slot,
-    )
     from pyswarm._core.orchestrator.work_queue import WorkQueue as WorkQueue
     from pyswarm._core.store import Change as Change, Watch as Watch
     from pyswarm._io.dataplane.rootless.node_networks import ROUTER_ZONE as ROUTER_ZONE
@@ -159,12 +100,9 @@ if TYPE_CHECKING:
         keep_pinned as keep_pinned,
         pin as pin,
     )
+    from pyswarm._runtime import backup_transfer as backup_transfer
     from pyswarm._runtime.backup import backup_target as backup_target, write_image as write_image
     from pyswarm._runtime.backup_info import Backup as Backup
-    from pyswarm._runtime.backup_transfer import (
-        decode_image as decode_image,
-        encode_image as encode_image,
-    )
     from pyswarm._runtime.bootstrap import StateDir as StateDir
     from pyswarm._runtime.log_broker import Lines as Lines, LogQuery as LogQuery
     from pyswarm._runtime.network import Network as Network, Transport as Transport
@@ -229,40 +167,25 @@ else:
             "pyswarm._core.network": "Asker Names NetworksView answer",
             "pyswarm._core.network.answers": "TASKS",
             "pyswarm._core.network.loopback": "loopback_of",
-            "pyswarm._core.node.admission": "AdmissionFunction",
-            "pyswarm._core.node.convergence": """
-                ConvergenceWatcher blocked_by_dependencies monitor_time_left repeated_failure
+            "pyswarm._core.node": """
+                convergence credentials locks lookup objects rebalancing rotations stacks
+                work_records work_report
             """,
+            "pyswarm._core.node.admission": "AdmissionFunction",
+            "pyswarm._core.node.convergence": "ConvergenceWatcher",
             "pyswarm._core.node.convergence_results": "Blocked Converged Failed Outcome Progress",
             "pyswarm._core.node.explain": "explain_service explain_task",
             "pyswarm._core.node.access": "Access find_access",
-            "pyswarm._core.node.credentials": "all_credentials check_credential_name credential_of",
             "pyswarm.secretstore.credential_keys": "new_credential_keys",
-            "pyswarm._core.node.work_records": "FAILURES_MAX RECORDED all_records",
-            "pyswarm._core.node.work_report": "LockRow lock_rows work_problems",
-            "pyswarm._core.node.locks": """
-                ERROR_CHARACTERS_MAX HOLD_FRACTION RENEWED RENEW_FRACTION check_lock
-                check_partitions
-            """,
-            "pyswarm._core.node.lookup": "find list_objects task_named",
+            "pyswarm._core.node.work_report": "LockRow",
             "pyswarm._core.node.object_search": "ObjectSearch",
             "pyswarm._core.node.object_watch": "Bookmark ObjectCursor ObjectMirror Update",
-            "pyswarm._core.node.objects": """
-                RELEASES_FORMAT RESERVED_PREFIX check_kind controller_lock controller_rank
-                find_object hold_queue object_name object_problem
-            """,
             "pyswarm._core.node.partitions": "count_in_use",
             "pyswarm._core.node.plugins": "without_plugin",
-            "pyswarm._core.node.rebalancing": "plan_moves skipped_services",
-            "pyswarm._core.node.rotations": """
-                ROTATIONS_FORMAT first_name has_replaced later_versions rotated_versions
-                similarly_named with_current_removals with_current_versions
-            """,
             "pyswarm._core.node.stack_diff": "StackDiff changes_of",
-            "pyswarm._core.node.stacks": """
-                DeployedStack Payload next_name stack_name with_autoscaled_replicas with_force_count
-            """,
+            "pyswarm._core.node.stacks": "DeployedStack Payload",
             "pyswarm._core.node.waiting": "lasting_obstacles",
+            "pyswarm._core.orchestrator": "task",
             "pyswarm._core.orchestrator.budget": "budget_waits",
             "pyswarm._core.node.whatif": "Hypothesis Prediction WhatIf",
             "pyswarm._core.orchestrator.address_usage": "awaits_subnets",
@@ -274,16 +197,13 @@ else:
             "pyswarm._core.orchestrator.reasons": "sentence",
             "pyswarm._core.orchestrator.rollout": "Rollout",
             "pyswarm._core.orchestrator.slot": "Slot",
-            "pyswarm._core.orchestrator.task": """
-                has_ended is_on_down_node is_unplaced is_wanted may_hold_node slot_key tasks_of_slot
-            """,
             "pyswarm._core.orchestrator.work_queue": "WorkQueue",
             "pyswarm.raft": "RaftConfig",
             "pyswarm.runner": "values",
             "pyswarm._core.backups.policy": "BackupPolicy",
+            "pyswarm._runtime": "backup_transfer",
             "pyswarm._runtime.backup": "backup_target write_image",
             "pyswarm._runtime.backup_info": "Backup",
-            "pyswarm._runtime.backup_transfer": "decode_image encode_image",
             "pyswarm._runtime.bootstrap": "StateDir",
             "pyswarm._runtime.log_broker": "Lines LogQuery",
             "pyswarm._runtime.network": "Network Transport",

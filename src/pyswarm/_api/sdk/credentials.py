@@ -48,7 +48,7 @@ class Credentials(ApiObject, target="credentials"):
         """
         require(self._backend, "credentials")
         require_current_daemon(self._backend, "credentials")
-        core.check_credential_name(name := trimmed(name))
+        core.credentials.check_credential_name(name := trimmed(name))
         check_type("grants", grants, Grants, "an instance of Grants")
         # The keys are made here, so that a call that is repeated after a failover stores the same
         # keys, and the secret never leaves this process.
@@ -67,7 +67,7 @@ class Credentials(ApiObject, target="credentials"):
         """Return the credentials in order of creation. Those of tasks are not listed."""
         require(self._backend, "credentials")
         check_not_worker(self._store_backend, "credentials")
-        resources = await self._store_backend.read(core.all_credentials, stale=stale)
+        resources = await self._store_backend.read(core.credentials.all_credentials, stale=stale)
         return [_described(resource) for resource in resources]
 
     @writes(in_any_loop=True)
@@ -76,10 +76,10 @@ class Credentials(ApiObject, target="credentials"):
         seconds, and its locks pass on when their ``ttl`` ends. Raises ``NotFound``."""
         require(self._backend, "credentials")
         check_not_worker(self._store_backend, "credentials")
-        core.check_credential_name(name := trimmed(name))
+        core.credentials.check_credential_name(name := trimmed(name))
         await self._store_backend.request(RemoveCredential(name))
 
 
 def _described(resource: Resource) -> Credential:
-    stored = core.credential_of(resource)
+    stored = core.credentials.credential_of(resource)
     return Credential(resource.id, stored.name, stored.grants, resource.created_at)

@@ -192,7 +192,8 @@ def events_of(commit: Commit, epoch: int = 0) -> list[Event]:
     changes = [
         change
         for change in commit.changes
-        if change.kind != "request" and change.because.code not in (core.RENEWED, core.RECORDED)
+        if change.kind != "request"
+        and change.because.code not in (core.locks.RENEWED, core.work_records.RECORDED)
     ]
     last = len(changes) - 1
     return [_event(commit, change, index == last, epoch) for index, change in enumerate(changes)]

@@ -82,7 +82,7 @@ class Holds:
 
     async def _acquire(self, creation: tuple[Any, ...], ttl: float, wait: bool) -> Claim:
         kind, name, *_ = creation
-        cluster, queue = self._cluster, core.hold_queue(kind, name)
+        cluster, queue = self._cluster, core.objects.hold_queue(kind, name)
         while True:
             if (session := self._sessions.get((kind, ttl))) is None or session.is_ending:
                 session = self._sessions[kind, ttl] = _Session(cluster, kind, ttl)
@@ -234,7 +234,7 @@ class _Session:
 
     def _is_abandoned(self, resource: Resource) -> bool:
         is_own = self.lease is not None and resource.owner == self.lease._id
-        return is_own and core.object_name(resource).lower() not in self._creating
+        return is_own and core.objects.object_name(resource).lower() not in self._creating
 
     async def _wait_changed(self) -> None:
         if not self._ended.is_set():

@@ -57,7 +57,7 @@ async def with_last_lines(backend: StoreBackend, explanation: core.Explanation) 
     # In a crash loop the replacement runs for a moment, and its note mentions the failure.
     max_state = TaskState.RUNNING if explanation.note else TaskState.STARTING
     if task is not None and service is not None and task.state <= max_state:
-        slot_tasks = core.tasks_of_slot(store, service, task.slot, task.node_id)
+        slot_tasks = core.task.tasks_of_slot(store, service, task.slot, task.node_id)
         ended = [task for task in slot_tasks if task.state > TaskState.RUNNING]
         task = max(ended, key=lambda task: task.created_at, default=None)
     lines = await last_lines(backend, task)

@@ -102,7 +102,7 @@ class Locks(ApiObject, target="locks"):
         """
         require(self._backend, "locks")
         check_not_worker(self._store_backend, "locks")
-        core.check_lock(name)
+        core.locks.check_lock(name)
         await self._store_backend.request(ReleaseLock(name=name))
 
     @local(in_any_loop=True)
@@ -111,18 +111,18 @@ class Locks(ApiObject, target="locks"):
         locks = await self.list(name, stale=stale)
         has_records = self._backend.peer_format >= WORK_FORMAT
         records = await self._records(name, stale) if has_records else []
-        return core.lock_rows(locks, records, self._backend.cluster_time())
+        return core.work_report.lock_rows(locks, records, self._backend.cluster_time())
 
     @reads(in_any_loop=True)
     async def _records(self, name: str | None, stale: bool) -> builtins.list[WorkRecord]:
-        records = await self._store_backend.read(core.all_records, stale=stale)
+        records = await self._store_backend.read(core.work_records.all_records, stale=stale)
         return [record for record in records if name in (None, record.name)]
 
     @reads(in_any_loop=True)
     async def _problems(self) -> builtins.list[tuple[str, str]]:
         backend = self._store_backend
         return await backend.read(
-            lambda store: core.work_problems(
+            lambda store: core.work_report.work_problems(
                 store, backend.cluster_time(), store.all("lock"), store.all("resource")
             ),
             stale=True,
@@ -149,7 +149,7 @@ class Locks(ApiObject, target="locks"):
         if rank:
             # A node that has just started may not know the format yet.
             await self._store_backend.barrier()
-            rank = rank if has_format(self._store_backend, core.RELEASES_FORMAT) else 0
+            rank = rank if has_format(self._store_backend, core.objects.RELEASES_FORMAT) else 0
         is_singleton = is_singleton and has_format(self._store_backend, WORK_FORMAT)
         node_id = self._store_backend.node_id
         body = AcquireLock(id, name, ttl, node_id, pid, wait, limit, rank, partitions, is_singleton)
@@ -341,13 +341,13 @@ class Lease(ApiObject):
     @property
     def _expires_at(self) -> float:
         """The time, by the lease's clock, at which this process considers the lease lost."""
-        return self._renewed_at + self._ttl * core.HOLD_FRACTION
+        return self._renewed_at + self._ttl * core.locks.HOLD_FRACTION
 
     @property
     def _renewal_at(self) -> float:
         """When to renew, by the lease's clock. Leases that renew in step do so at the same moments
         of the swarm's time, so that their renewals share a commit."""
-        period = self._ttl * core.RENEW_FRACTION
+        period = self._ttl * core.locks.RENEW_FRACTION
         if not self._renews_in_step:
             return self._renewed_at + period
         age = self._now() - self._renewed_at
@@ -423,7 +423,7 @@ def checked_ttl(cluster: Cluster, name: str, ttl: float | str, limit: int = 1) -
     """Check the arguments of a lock or singleton, and return ``ttl`` in seconds."""
     require(cluster._backend, "locks")
     seconds = parse_duration(ttl)
-    core.check_lock(name, seconds, limit)
+    core.locks.check_lock(name, seconds, limit)
     return seconds
 
 
@@ -528,7 +528,7 @@ async def _join_queue(lease: Lease, rank: int, partitions: int, *, wait: bool) -
         options["limit"] = lease._limit
     if _overdue_of(lease) is not None:
         options["is_singleton"] = True
-    if rank and lease._backend.peer_format >= core.RELEASES_FORMAT:
+    if rank and lease._backend.peer_format >= core.objects.RELEASES_FORMAT:
         options["rank"] = rank
     if partitions:
         options["partitions"] = partitions
@@ -645,7 +645,8 @@ async def _renew_until_lost(lease: Lease) -> None:
             return
         sent_at = lease._now()
         # A request can be lost without notice, so one attempt must not use up the lease.
-        attempt_deadline = min(lease._expires_at, sent_at + lease.ttl * core.RENEW_FRACTION * 2)
+        period = lease.ttl * core.locks.RENEW_FRACTION
+        attempt_deadline = min(lease._expires_at, sent_at + period * 2)
         try:
             with trio.CancelScope() as attempt:
                 async with run_alongside(partial(cancel_at, attempt, attempt_deadline)):

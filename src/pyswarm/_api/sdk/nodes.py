@@ -378,14 +378,16 @@ class DrainWatcher:
         node = view.node(self._id)
         is_down = node is None or node.state is NodeState.DOWN
         has_replicated, of_global = False, []
-        for task in filter(core.may_hold_node, view.tasks_of_node(self._id)):
-            if task.service_id and (core.is_wanted(task) or not is_down):
+        for task in filter(core.task.may_hold_node, view.tasks_of_node(self._id)):
+            if task.service_id and (core.task.is_wanted(task) or not is_down):
                 if task.slot:
                     has_replicated = True
                     yield task
                 else:
                     of_global.append(task)
-        yield from (task for task in of_global if not (has_replicated and core.is_wanted(task)))
+        for task in of_global:
+            if not (has_replicated and core.task.is_wanted(task)):
+                yield task
 
     def _reasons(self, view: Reader) -> tuple[dict[str, str], bool]:
         """Return why each task stays, by its name, and whether none of them can leave."""
@@ -419,11 +421,11 @@ def _may_be_stuck(view: Reader, task: Task) -> bool:
     """Return False if a replicated task is certainly not stuck. Only a replacement without a node
     can hold it for good, or a budget of 0 in the order stop-first."""
     service, node = view.service(task.service_id), view.node(task.node_id)
-    if service is None or node is None or not core.is_wanted(task):
+    if service is None or node is None or not core.task.is_wanted(task):
         return False
     if max_unavailable(service.spec, 1) == 0 and not starts_first(node, service):
         return True
-    return any(map(core.is_unplaced, view.tasks_of_service(service.id)))
+    return any(map(core.task.is_unplaced, view.tasks_of_service(service.id)))
 
 
 def _obstacles(
@@ -432,11 +434,11 @@ def _obstacles(
     """Return, by task id, why tasks cannot leave a drained node without intervention."""
     waiting: dict[str, list[Task]] = {}  # unscheduled successors, by service id
     queued: dict[str, list[str]] = {}  # tasks that get a successor only after those, by service id
-    for task in filter(core.is_wanted, tasks):
+    for task in filter(core.task.is_wanted, tasks):
         candidate = core.Slot.of(view, task).candidate if task.slot else None
         if candidate is None or candidate.id == task.id:
             queued.setdefault(task.service_id, []).append(task.id)
-        elif core.is_unplaced(candidate):
+        elif core.task.is_unplaced(candidate):
             waiting.setdefault(task.service_id, []).append(candidate)
     obstacles: dict[str, str] = {}
     for unplaced in waiting.values():
@@ -449,7 +451,7 @@ def _obstacles(
                 t.id: text for t in tasks if t.service_id == service_id and t.slot in slots
             }
             others = view.tasks_of_service(service_id)
-            if not any(core.is_wanted(t) and _is_starting(t) for t in others):
+            if not any(core.task.is_wanted(t) and _is_starting(t) for t in others):
                 obstacles.update(dict.fromkeys(queued.get(service_id, ()), text))
     return obstacles
 
@@ -457,10 +459,10 @@ def _obstacles(
 def _awaited_replacements(view: Reader, tasks: list[Task]) -> dict[str, str]:
     """Return, by task id, which replacement a task waits for. That may be the replacement in
     another slot, since only so many tasks of a service move at once."""
-    staying = [task for task in tasks if task.slot and core.is_wanted(task)]
+    staying = [task for task in tasks if task.slot and core.task.is_wanted(task)]
     awaited: dict[str, str] = {}
     for service_id in {task.service_id: None for task in staying}:
-        for new in filter(core.is_wanted, view.tasks_of_service(service_id)):
+        for new in filter(core.task.is_wanted, view.tasks_of_service(service_id)):
             if new.state < TaskState.RUNNING and (
                 new.takes_over or new.origin is TaskOrigin.UPDATED
             ):
@@ -472,7 +474,7 @@ def _awaited_replacements(view: Reader, tasks: list[Task]) -> dict[str, str]:
 
 def _failing_replacements(view: Reader, tasks: list[Task]) -> dict[str, str]:
     """Return, by task id, the latest failure of the replacements that tasks wait for."""
-    staying = [task for task in tasks if task.slot and core.is_wanted(task)]
+    staying = [task for task in tasks if task.slot and core.task.is_wanted(task)]
     attempts = (other for task in staying for other in core.Slot.of(view, task).attempts)
     failed = sorted(filter(ended_by_itself, attempts), key=lambda task: task.created_at)
     errors = {task.service_id: task.err or task.message for task in failed}

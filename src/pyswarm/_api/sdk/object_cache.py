@@ -212,7 +212,7 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
             if action == "list":
                 latest = dict.fromkeys(self._stored)
             elif action in ("put", "remove"):
-                key = core.object_name(content).lower()
+                key = core.objects.object_name(content).lower()
                 if action == "put":
                     latest[key] = content if self._where.matches(content) else None
                 # One commit may remove an object and create one of the same name, in either order.
@@ -221,7 +221,7 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
         return latest
 
     def _decoded(self, resource: Resource) -> tuple[str, S | UndecodableObject]:
-        name, stored = core.object_name(resource), resource.spec
+        name, stored = core.objects.object_name(resource), resource.spec
         try:
             return name, self._codec.decode(stored.payload, name, stored.class_version)
         except UndecodableObject as error:

@@ -86,7 +86,7 @@ def _document(place: Place) -> ObjectDocument:
 
 
 def _checked_kind(kind: Any) -> str:
-    core.check_kind(kind)
+    core.objects.check_kind(kind)
     return str(kind)
 
 

@@ -105,7 +105,7 @@ class ObjectRequests(ApiObject, target="objects"):
     async def _find(self, kind: str, name: str, stale: bool = False) -> Resource | None:
         check_not_worker(self._store_backend, "objects")
         return await self._store_backend.read(
-            lambda store: core.find_object(store, kind, name), stale=stale
+            lambda store: core.objects.find_object(store, kind, name), stale=stale
         )
 
     async def _find_to_write(self, kind: str, name: str) -> Resource | None:
@@ -158,7 +158,7 @@ class ObjectRequests(ApiObject, target="objects"):
         return [
             resource
             for resource in objects
-            if not resource.spec.kind.startswith(core.RESERVED_PREFIX)
+            if not resource.spec.kind.startswith(core.objects.RESERVED_PREFIX)
         ]
 
     @writes(in_any_loop=True)
@@ -222,7 +222,7 @@ class ObjectRequests(ApiObject, target="objects"):
 
     @writes(in_any_loop=True)
     async def _set_finalizer(self, kind: str, enabled: bool, version: int = 1) -> None:
-        version = version if has_format(self._store_backend, core.RELEASES_FORMAT) else 1
+        version = version if has_format(self._store_backend, core.objects.RELEASES_FORMAT) else 1
         await self._store_backend.request(SetFinalizer(kind, enabled, version))
 
     @reads
@@ -293,12 +293,13 @@ class ObjectRequests(ApiObject, target="objects"):
 
 def stuck_objects(resources: Iterable[Resource], now: float) -> list[str]:
     """Describe the objects that make the swarm unhealthy."""
-    return [problem for resource in resources if (problem := core.object_problem(resource, now))]
+    problems = (core.objects.object_problem(resource, now) for resource in resources)
+    return [problem for problem in problems if problem]
 
 
 async def object_problems(backend: Backend, *, stale: bool = False) -> list[str]:
     """Ask a manager for :func:`stuck_objects`."""
-    if not supports(backend, "objects") or backend.peer_format < core.RELEASES_FORMAT:
+    if not supports(backend, "objects") or backend.peer_format < core.objects.RELEASES_FORMAT:
         return []
     return await ObjectRequests(backend)._problems(stale)
 

@@ -100,7 +100,7 @@ class ObjectHandle(ApiObject, Generic[S]):
     @property
     def name(self) -> str:
         """The object's name, which is unique within its kind."""
-        return core.object_name(self._resource)
+        return core.objects.object_name(self._resource)
 
     @property
     def spec(self) -> S:
@@ -395,7 +395,7 @@ class Objects(ApiObject, Generic[S]):
         self._codec = ObjectCodec(cls)
         self._requests = ObjectRequests(member)
         self.kind: str = self._codec.kind.name if kind is None else kind
-        core.check_kind(self.kind)
+        core.objects.check_kind(self.kind)
 
     def _wrap(self, resource: Resource) -> ObjectHandle[S]:
         return ObjectHandle(self._backend, self._codec, resource)
@@ -446,9 +446,9 @@ class Objects(ApiObject, Generic[S]):
         ``AlreadyExists`` if the name belongs to an object that is not held.
         """
         timeout = optional_timeout(timeout)
-        require_current_daemon(self._backend, "hold()", core.RELEASES_FORMAT)
+        require_current_daemon(self._backend, "hold()", core.objects.RELEASES_FORMAT)
         seconds = parse_duration(ttl)
-        core.check_lock(self.kind, seconds)
+        core.locks.check_lock(self.kind, seconds)
         block = self._hold(self._creation(name, spec, labels), seconds, timeout)
         failure, error = f"{self.kind} {name} could not be held", HeldObject._lost_error
         return limited_block(self._backend, "HeldObject", block, timeout, failure, if_closed=error)
@@ -615,7 +615,7 @@ class Objects(ApiObject, Generic[S]):
         """
         if stale:
             require_current_daemon(self._backend, "a stale cache")
-        require_current_daemon(self._backend, "cache()", core.RELEASES_FORMAT)
+        require_current_daemon(self._backend, "cache()", core.objects.RELEASES_FORMAT)
         block = self._cache(ObjectFilter.of(label, prefix=prefix), timeout, stale)
         return limited_block(self._backend, "Cache", block)
 
@@ -658,14 +658,14 @@ def optional_arguments(
         return version, ttl
     if version == stored_version == 1:
         return ()
-    require_current_daemon(backend, f"version {version} of a class", core.RELEASES_FORMAT)
+    require_current_daemon(backend, f"version {version} of a class", core.objects.RELEASES_FORMAT)
     return (version,)
 
 
 def warn_about_spelling(backend: Backend, stored: Resource, name: str) -> None:
     """Log a write that found its object under another spelling of the name. Its caller may have
     meant two objects."""
-    if name != (stored_name := core.object_name(stored)):
+    if name != (stored_name := core.objects.object_name(stored)):
         fields = {"kind": stored.spec.kind, "object": stored_name, "given": name}
         log_event(backend.log_name, "object.other-spelling", "warning", fields)
 

@@ -59,7 +59,7 @@ class Partitions(Singleton):
         function: Callable[[int, Lease], object],
         ttl: float,
     ) -> None:
-        core.check_partitions(count)
+        core.locks.check_partitions(count)
         require_current_daemon(cluster._backend, "partitions")
         super().__init__(cluster, name, lambda lease: _Share(self, lease).run(), ttl)
         self._partitions = count
@@ -257,7 +257,7 @@ class _Share:
                 failures, self._unreported = tuple(sorted(self._unreported.items())), {}
                 error = failures[-1][1] if failures else ""
                 is_known = self._locks._backend.peer_format >= WORK_FORMAT
-                failures = failures[: core.FAILURES_MAX] if is_known else ()
+                failures = failures[: core.work_records.FAILURES_MAX] if is_known else ()
                 with trio.move_on_after(self._lease.ttl / 2), suppress(SwarmError):
                     await self._locks._release_partitions(lock.id, ended, declined, error, failures)
                     continue

@@ -79,7 +79,7 @@ class RebalanceWatcher:
             successor
             for old in old_tasks
             for successor in core.successors(view, old)
-            if core.is_wanted(successor)
+            if core.task.is_wanted(successor)
         ]
         if not successors or any(task.state is not TaskState.NEW for task in successors):
             return False
@@ -91,14 +91,14 @@ class RebalanceWatcher:
 
     def _is_moving(self, view: Reader, move: core.Move) -> bool:
         old = view.task(move.task_id)
-        if old is None or not core.is_wanted(old):
+        if old is None or not core.task.is_wanted(old):
             if old is not None and any(
                 successor.running_at for successor in core.successors(view, old)
             ):
                 self._made[move] = None
             return False
         successors = core.successors(view, old)
-        if any(map(core.is_wanted, successors)):
+        if any(map(core.task.is_wanted, successors)):
             return True
         if successors and not self._failure:
             reason = successors[-1].err or successors[-1].message
@@ -127,8 +127,8 @@ async def rebalance(
     now, make_scheduler = backend.cluster_time(), backend.make_scheduler
     moves, skipped = await backend.read(
         lambda store: (
-            core.plan_moves(store, names, max_moves, now, make_scheduler),
-            core.skipped_services(store, names),
+            core.rebalancing.plan_moves(store, names, max_moves, now, make_scheduler),
+            core.rebalancing.skipped_services(store, names),
         )
     )
     if dry_run or not moves:

@@ -50,7 +50,7 @@ class _BackupParts:
 
     async def open(self) -> None:
         image = await self._backend.capture(stale=self._stale)
-        self._parts.extend(core.encode_image(image, self._client_format))
+        self._parts.extend(core.backup_transfer.encode_image(image, self._client_format))
 
     async def take(self) -> list[bytes] | None:
         count = min(len(self._parts), PARTS_PER_FRAME)
@@ -75,5 +75,5 @@ async def download_backup(
     """Write a backup of the manager behind ``backend`` to ``path`` on this host."""
     target = core.backup_target(path)
     async with Rescue(backend)._backup_parts(stale) as stream:
-        image = core.decode_image([part async for part in stream])
+        image = core.backup_transfer.decode_image([part async for part in stream])
     return await trio.to_thread.run_sync(partial(core.write_image, image, target, wall_time()))

@@ -51,15 +51,15 @@ def find_versions(view: Reader, kind: core.Kind, name: str) -> tuple[list[core.P
     """Return the versions to replace (the version called ``name``, followed by any later versions)
     and the name of their successor. Raises ``NotFound``.
     """
-    rotated = core.rotated_versions(view, kind, name)
+    rotated = core.rotations.rotated_versions(view, kind, name)
     old = (
         view.by_name(kind, name)
         or next((one for one in rotated[::-1] if _is_in_use(view, kind, one)), None)
         or next(iter(rotated), None)
         or _unnamed_successor(view, kind, name)
     )
-    later = core.later_versions(view, kind, old)
-    return [old, *later[::-1]], core.next_name(view, kind, old.spec.name, ())
+    later = core.rotations.later_versions(view, kind, old)
+    return [old, *later[::-1]], core.stacks.next_name(view, kind, old.spec.name, ())
 
 
 def _is_in_use(view: Reader, kind: core.Kind, version: core.Payload) -> bool:
@@ -76,13 +76,14 @@ def _unnamed_successor(view: Reader, kind: core.Kind, name: str) -> core.Payload
     """Return the latest version of a ``name`` that no longer exists, if a stack has replaced it, or
     a rotation that left no complete record. Raises ``NotFound``."""
     name_and_base, hint = {name.lower(), core.version_of(name)[0].lower()}, ""
-    for payload in core.similarly_named(view, kind, name):
-        if payload.version_of and core.first_name(payload) == name.lower():
+    for payload in core.rotations.similarly_named(view, kind, name):
+        if payload.version_of and core.rotations.first_name(payload) == name.lower():
             return payload
         if not payload.has_recorded_origin:
-            prefix = f"{core.stack_name(payload)}_".lower()  # a stack omits it from file names
+            # A stack omits this prefix from file names.
+            prefix = f"{core.stacks.stack_name(payload)}_".lower()
             names = name_and_base | {one.removeprefix(prefix) for one in name_and_base}
-            if core.has_replaced(view, kind, payload, names):
+            if core.rotations.has_replaced(view, kind, payload, names):
                 return payload
             hint = hint or f"if {payload.spec.name} is a version of it, rotate that name instead"
     raise NotFound(f"{kind} {name} not found", hint=hint)
@@ -115,7 +116,8 @@ async def rotate(
         )
     spec = attrs.evolve(old.spec, name=next_name)
     create: Any = CreateSecret if kind == "secret" else CreateConfig
-    can_record = not supports(backend, "own_store") or has_format(backend, core.ROTATIONS_FORMAT)
+    is_own = supports(backend, "own_store")
+    can_record = not is_own or has_format(backend, core.rotations.ROTATIONS_FORMAT)
     replaces = ids if can_record else ()
     new: core.Payload = await backend.request(create(spec, sealed, replaces=replaces))
     users = await backend.read(lambda view: _services_using(view, kind, ids))
@@ -217,7 +219,7 @@ async def _remove(backend: StoreBackend, kind: core.Kind, old: core.Payload) -> 
     def is_free(view: Reader) -> bool | None:
         if view.services_using(kind, old.id):
             return False
-        wanted = filter(core.is_wanted, view.tasks())
+        wanted = filter(core.task.is_wanted, view.tasks())
         return None if any(_refers_to(task.spec, old) for task in wanted) else True
 
     if await backend.wait_until(is_free):

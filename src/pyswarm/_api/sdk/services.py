@@ -182,7 +182,7 @@ class ServiceHandle(Handle[Service], target="service"):
     async def _replace(self, spec: ServiceSpec) -> None:
         seen = (self.value.spec_version, self.value.spec_written)
         spec = await resolve_references(
-            self._store_backend, core.with_force_count(spec, self.value.spec)
+            self._store_backend, core.stacks.with_force_count(spec, self.value.spec)
         )
         spec, self.warnings = await pin_image(
             self._store_backend, spec, current=self.value.spec, inherits_platforms=True
@@ -295,7 +295,7 @@ class ServiceHandle(Handle[Service], target="service"):
                 backend,
                 lambda view: None if (outcome := watcher.check(view)) is None else (outcome,),
                 lambda outcomes: (
-                    core.monitor_time_left(outcomes[0], backend.cluster_time())
+                    core.convergence.monitor_time_left(outcomes[0], backend.cluster_time())
                     if monitored
                     else 0.0
                 ),
@@ -488,15 +488,16 @@ class Services(Collection[ServiceHandle], target="services"):
                         hint="remove it first, or choose another name",
                     )
                 service = None  # the leader is about to remove it
-            return service, core.with_current_versions(store, requested, service and service.spec)
+            stored = service and service.spec
+            return service, core.rotations.with_current_versions(store, requested, stored)
 
         current, spec = await self._store_backend.read(read)
         if current is None:
             return await self._create(spec, owner)
         if not has_count:
-            spec = core.with_autoscaled_replicas(spec, current)
+            spec = core.stacks.with_autoscaled_replicas(spec, current)
         wanted = await resolve_references(
-            self._store_backend, core.with_force_count(spec, current.spec)
+            self._store_backend, core.stacks.with_force_count(spec, current.spec)
         )
         wanted, warnings = await pin_image(self._store_backend, wanted, current=current.spec)
         if not self._store_backend.is_unchanged(wanted, current.spec):
@@ -513,7 +514,9 @@ async def _with_current_removals(
 ) -> Mapping[str, Any]:
     if changes.keys().isdisjoint(REFERENCE_REMOVALS):
         return changes
-    return await backend.read(lambda store: core.with_current_removals(store, changes, spec))
+    return await backend.read(
+        lambda store: core.rotations.with_current_removals(store, changes, spec)
+    )
 
 
 def spec_from_arguments(spec: ServiceSpec | str | None, name: str, options: Any) -> ServiceSpec:
@@ -540,10 +543,10 @@ async def resolve_references(backend: StoreBackend, spec: ServiceSpec) -> Servic
             kind, id, name, _ = reference_parts(reference)
             if id:
                 return reference
-            existing = core.find(store, kind, name)
+            existing = core.lookup.find(store, kind, name)
             return with_id_and_name(reference, existing.id, existing.spec.name)
 
-        linked = with_networks(spec, lambda name: str(core.find(store, "network", name).id))
+        linked = with_networks(spec, lambda name: str(core.lookup.find(store, "network", name).id))
         return attrs.evolve(linked, task=with_references(linked.task, with_id))
 
     return await backend.read(look_up)
@@ -558,5 +561,5 @@ async def network_ids(backend: StoreBackend, changes: Mapping[str, Any]) -> dict
     if not names:
         return {}
     return await backend.read(
-        lambda store: {name: core.find(store, "network", name).id for name in names}
+        lambda store: {name: core.lookup.find(store, "network", name).id for name in names}
     )

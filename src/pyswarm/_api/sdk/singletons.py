@@ -161,7 +161,7 @@ class Singleton(ApiObject):
         self.failures, self.last_error = self.failures + (not is_refusal), error
         text, level = exception_text(error), "warning" if is_refusal else "error"
         self._log("singleton.failed", level, **fields, error=text, exc=error)
-        lease._release_error = truncated(text, core.ERROR_CHARACTERS_MAX)
+        lease._release_error = truncated(text, core.locks.ERROR_CHARACTERS_MAX)
         return lease._release_error
 
     async def _stand_by(self, error: Exception) -> None:

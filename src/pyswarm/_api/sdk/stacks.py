@@ -264,7 +264,7 @@ class _StackWatcher:
         """Return the outcomes, once all are decided."""
         by_service = {
             name: watcher.check(view)
-            or core.repeated_failure(
+            or core.convergence.repeated_failure(
                 view, view.by_name("service", name), only_rejected=not self._monitored
             )
             for name, watcher in self._watchers.items()
@@ -286,7 +286,9 @@ class _StackWatcher:
         now = self._backend.cluster_time()
         monitored = self._monitored and len(converged) == len(outcomes)
         times_left = (
-            core.monitor_time_left(outcome, now, None if monitored else _min_uptime(outcome))
+            core.convergence.monitor_time_left(
+                outcome, now, None if monitored else _min_uptime(outcome)
+            )
             for outcome in converged
         )
         return max(times_left, default=0.0)
@@ -321,7 +323,7 @@ def _check_crash_loop(view: Store, outcome: core.Outcome | None) -> core.Outcome
     uptime = _min_uptime(outcome)
     if all(task.running_at < view.stamp - uptime for task in outcome.tasks):
         return outcome
-    return core.repeated_failure(view, outcome.service, even_running=True) or outcome
+    return core.convergence.repeated_failure(view, outcome.service, even_running=True) or outcome
 
 
 def _blocked_by_dependency(
@@ -335,7 +337,7 @@ def _blocked_by_dependency(
         for outcome in outcomes.values()
         if isinstance(outcome, core.Failed | core.Blocked)
     ]
-    return core.blocked_by_dependencies(
+    return core.convergence.blocked_by_dependencies(
         service, [service for service in stuck if service.id in dependency_ids]
     )
 

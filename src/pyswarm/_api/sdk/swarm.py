@@ -224,9 +224,11 @@ async def explain(
     make_scheduler, now = member.make_scheduler, member.cluster_time()
 
     def read_explanation(store: Store) -> core.Explanation | tuple[core.Explanation, ...]:
-        if (task := store.task(id) or core.task_named(store, id)) is not None:
+        if (task := store.task(id) or core.lookup.task_named(store, id)) is not None:
             return core.explain_task(store, task, make_scheduler, now)
-        return core.explain_service(store, core.find(store, "service", id), make_scheduler, now)
+        return core.explain_service(
+            store, core.lookup.find(store, "service", id), make_scheduler, now
+        )
 
     result = await member.read(read_explanation)
     if isinstance(result, core.Explanation):

@@ -317,7 +317,7 @@ class TransactionRequests(ApiObject, target="transactions"):
 
     async def _service_update(self, current: Service, wanted: Any) -> requests.UpdateService:
         if isinstance(wanted, ServiceSpec):
-            spec, force_resolve = core.with_force_count(wanted, current.spec), False
+            spec, force_resolve = core.stacks.with_force_count(wanted, current.spec), False
         else:
             store = await self._store_backend.barrier()
 
@@ -325,7 +325,7 @@ class TransactionRequests(ApiObject, target="transactions"):
             def network_id(name: str) -> str:
                 return str(getattr(store.by_name("network", name), "id", name))
 
-            wanted = core.with_current_removals(store, wanted, current.spec)
+            wanted = core.rotations.with_current_removals(store, wanted, current.spec)
             spec = changed(current.spec, wanted, network_id=network_id, endpoint=current.endpoint)
             force_resolve = "image" in wanted
         spec, _ = await pin_image(

@@ -115,7 +115,7 @@ class UpdateSource:
         progress = self._watcher.progress
         status = service.update_status
         seconds_left = _verify_seconds_left(service, view, now)
-        if outcome is not None and (remaining := core.monitor_time_left(outcome, now)):
+        if outcome is not None and (remaining := core.convergence.monitor_time_left(outcome, now)):
             outcome, seconds_left = None, ceil(remaining)  # new tasks that no update has monitored
         return UpdateStep(
             done=progress.done,
@@ -162,13 +162,14 @@ def _slots_in_progress(service: Service, view: Reader) -> tuple[SlotStep, ...]:
     """Return the slots whose newest task should run and does not run yet, or has failed."""
     newest: dict[tuple[int, str], Task] = {}
     for task in view.tasks_of_service(service.id):
-        key = core.slot_key(task)
+        key = core.task.slot_key(task)
         if key not in newest or newest[key].created_at <= task.created_at:
             newest[key] = task
     steps = []
     for key in sorted(newest):
         task = newest[key]
-        is_starting = core.is_wanted(task) and task.state is not TaskState.RUNNING
-        if (is_starting or core.has_ended(task)) and task.desired_state is not TaskState.REMOVE:
+        is_starting = core.task.is_wanted(task) and task.state is not TaskState.RUNNING
+        is_in_progress = is_starting or core.task.has_ended(task)
+        if is_in_progress and task.desired_state is not TaskState.REMOVE:
             steps.append(SlotStep(f"{task.service_name}.{key[0] or key[1]}", task.state, task.err))
     return tuple(steps[:SLOTS_SHOWN_MAX])

@@ -297,7 +297,7 @@ class StoreBackend(Backend, Protocol):
             reference = str(getattr(reference, "id", reference))
         name = core.trimmed(reference)
         return await self.read(
-            lambda store: core.find(store, kind, name, self_id=self.node_id), stale=stale
+            lambda store: core.lookup.find(store, kind, name, self_id=self.node_id), stale=stale
         )
 
     async def list(
@@ -309,7 +309,7 @@ class StoreBackend(Backend, Protocol):
             for key, value in filters.items()
         }
         return await self.read(
-            lambda store: core.list_objects(store, kind, normalized, self_id=self.node_id),
+            lambda store: core.lookup.list_objects(store, kind, normalized, self_id=self.node_id),
             stale=stale,
         )
 
