@@ -32,6 +32,7 @@ class ClosableExecutor(Recreatable):
         return self._closed
 
     async def aclose(self) -> None:
+        """End all tasks. An implementation sets ``_closed`` first."""
         raise NotImplementedError
 
     async def __aenter__(self) -> Self:

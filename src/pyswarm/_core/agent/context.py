@@ -2,8 +2,9 @@
 
 ``docs/reference/executors.md`` lists the variables. Those of ports hold the published ports here,
 and an executor replaces them where the task must listen elsewhere (``TaskContext.host_env``).
-A task's share of a generic resource is a fraction, such as ``0.25``, and is not set for whole
-units. ``DOCKER_RESOURCE_*`` has the units' names or their number; for a share, the unit's name.
+Lists are separated by commas, and addresses have no prefix length. A task's share of a generic
+resource is a fraction, such as ``0.25``, and is not set for whole units. ``DOCKER_RESOURCE_*`` has
+the units' names or their number; for a share, the unit's name.
 """
 
 from __future__ import annotations

@@ -25,8 +25,12 @@ def proxy_header(client: Address, server: Address, *, datagram: bool = False) ->
     if source.startswith(_MAPPED) and destination.startswith(_MAPPED):
         source, destination = source[-4:], destination[-4:]
     elif len(source) != len(destination):
-        source, destination = (_MAPPED + source)[-16:], (_MAPPED + destination)[-16:]
+        source, destination = _as_ipv6(source), _as_ipv6(destination)
     family = _INET if len(source) == 4 else _INET6
     body = source + destination + struct.pack(">HH", client[1], server[1])
     kind = family << 4 | (_DATAGRAM if datagram else _STREAM)
     return SIGNATURE + struct.pack(">BBH", _PROXY, kind, len(body)) + body
+
+
+def _as_ipv6(packed: bytes) -> bytes:
+    return _MAPPED + packed if len(packed) == 4 else packed

@@ -203,4 +203,8 @@ def _assigned_ports(task: TaskContext) -> Mapping[tuple[Protocol, int], int]:
     targets = {
         (port.protocol, task.env.get(port_name(port), "")): port.target_port for port in ports
     }
-    return {(kind, int(text)): port for (kind, text), port in targets.items() if text.isdecimal()}
+    return {
+        (protocol, int(text)): target_port
+        for (protocol, text), target_port in targets.items()
+        if text.isdecimal()
+    }
