@@ -38,7 +38,7 @@ def fields_of(state: ClusterState) -> dict[str, object]:
 def restore(state: ClusterState, fields: dict[str, Any]) -> None:
     """Fill an empty state from the result of :func:`fields_of`."""
     for id, needs in fields["networks"].items():
-        state.drivers[id] = tuple(map(_plugin_need, needs))
+        state.drivers[id] = tuple(_network_need(*item) for item in enumerate(needs))
     for text in fields["nodes"]:
         state.upsert_node(saved.from_text(Node, text))
     state.service_labels.update(fields["labels"])
@@ -52,9 +52,11 @@ def restore(state: ClusterState, fields: dict[str, Any]) -> None:
         state.upsert_task(saved.from_text(Task, text))
 
 
-def _plugin_need(fields: list[Any]) -> PluginNeed:
-    """Restore a need. ``TUNNELS`` names no plugin, and is recognized by its identity."""
-    return TUNNELS if tuple(fields) == attrs.astuple(TUNNELS) else PluginNeed(*fields)
+def _network_need(position: int, fields: list[Any]) -> PluginNeed:
+    """Restore the need for a network's driver, which comes first, or ``TUNNELS``. Earlier releases
+    saved ``TUNNELS`` like a driver named "encrypted", so only its position tells them apart."""
+    is_tunnels = position > 0 or tuple(fields) == attrs.astuple(TUNNELS)
+    return TUNNELS if is_tunnels else PluginNeed(*fields)
 
 
 def _tuples(value: Any) -> Any:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import attrs
 import pytest
 
@@ -47,6 +49,28 @@ def test_an_encrypted_network_still_needs_wireguard_after_loading():
     loaded = Scheduler.load(scheduler.dump())
     assert [one.new.node_id for one in scheduler.schedule(0)] == ["has"]
     assert [one.new.node_id for one in loaded.schedule(0)] == ["has"]
+
+
+@pytest.mark.parametrize(
+    "spec",
+    [
+        NetworkSpec("net", driver="encrypted"),
+        NetworkSpec("net", driver="encrypted", driver_options={"encrypted": ""}),
+        NetworkSpec("net", driver="", driver_options={"encrypted": ""}),
+    ],
+)
+def test_a_driver_named_encrypted_is_not_confused_with_encryption(spec):
+    scheduler = Scheduler()
+    scheduler.upsert_network(Network("net", spec))
+    assert Scheduler.load(scheduler.dump()).drivers == scheduler.drivers
+
+
+def test_an_encrypted_network_in_a_dump_of_an_earlier_release_needs_wireguard():
+    scheduler = Scheduler()
+    scheduler.upsert_network(Network("net", NetworkSpec("net", driver_options={"encrypted": ""})))
+    earlier, count = re.subn(rb'("encrypted",\s*)true', rb"\1false", scheduler.dump())
+    assert count == 1
+    assert Scheduler.load(earlier).drivers == scheduler.drivers
 
 
 def test_custom_plugins_must_be_passed_again():
