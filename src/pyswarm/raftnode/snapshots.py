@@ -24,7 +24,7 @@ ENTRY_BYTES = 128
 """The memory that an entry takes besides its command."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class MemberSnapshots:
     """Takes and restores one member's snapshots. A snapshot is due every ``every`` entries.
     ``on_compacted`` is called when the replica has compacted its log up to a new snapshot."""

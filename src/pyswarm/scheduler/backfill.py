@@ -36,7 +36,7 @@ NEVER = float("inf")
 Rank = tuple[bool, float, int]  # whether services must end, the node's shortage, and its index
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class Backfill:
     """One search for reservations for tasks of ``service_id``, which have been waiting since the
     cluster time ``since``.

@@ -305,9 +305,12 @@ class DiskThread:
         slices, done = self._background[0]
         try:
             next(slices)
-        except BaseException as end:
+        except StopIteration:
             del self._background[0]
-            self._answer([done], None if isinstance(end, StopIteration) else end)
+            self._answer([done], None)
+        except BaseException as error:
+            del self._background[0]
+            self._answer([done], error)
 
     def _answer(
         self, callbacks: list[Done], error: BaseException | None, writer: Writer | None = None

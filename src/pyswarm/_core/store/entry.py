@@ -63,7 +63,9 @@ def encode_entry(
     reasons, tasks = _Reasons(), TaskWriter(lambda id: get("service", id))
     groups = []
     for kind, overlay in overlays.items():
-        if overlay and (items := _items(overlay.values(), reasons, tasks, known or {})):
+        if not overlay:
+            continue
+        if items := _items(overlay.values(), reasons, tasks, known or {}):
             groups.append([kind, items])
     body = [stamp, reasons.listed, tasks.specs, groups]
     return (_HEADER if format == FORMAT else MAGIC + bytes([stated(format)])) + pack(body)
