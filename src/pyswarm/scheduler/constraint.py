@@ -213,14 +213,13 @@ _ADVICE_CHARS_MAX = 500
 _FORMS = "a constraint is KEY==VALUE, KEY!=VALUE, KEY in (A, B), KEY>=NUMBER or KEY exists"
 
 
+@attrs.define
 class _MalformedError(Exception):
     """A syntax error with its position. ``is_swarms`` is True if Swarm gives the same message."""
 
-    def __init__(self, message: str, at: int, is_swarms: bool = False) -> None:
-        super().__init__(message)
-        self.message = message
-        self.at = at
-        self.is_swarms = is_swarms
+    message: str
+    at: int
+    is_swarms: bool = False
 
 
 @string_cache(PARSED_MAX)

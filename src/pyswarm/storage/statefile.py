@@ -62,8 +62,6 @@ class StateFile:
         self.disk = disk
         self.notes: list[str] = []
         self._files = files or SystemFiles()
-        self._blobs: dict[str, bytes] = {}  # the latest values, written or not; used by the loop
-        self._names: list[str] = []
         self._written: dict[str, bytes] = {}  # the values on disk; used by the disk's thread
         self._live_bytes = 0
         self._generation = 0
@@ -76,7 +74,7 @@ class StateFile:
         self.is_behind: bool = False
         """Whether the file lacks a change, because the last write has failed."""
         self._read()
-        self._blobs = dict(self._written)
+        self._blobs = dict(self._written)  # the latest values, written or not; used by the loop
         self._names = sorted(self._blobs)
 
     def _read(self) -> None:

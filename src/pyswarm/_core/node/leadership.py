@@ -821,7 +821,7 @@ class Leadership:
         """Create the swarm's first objects: the swarm itself, its first node and its networks."""
         config, swarm = self._config, self._config.bootstrap
         assert swarm is not None
-        tx.found_in(swarm.format)
+        tx.format = swarm.format  # before the first write, since the store has no swarm yet
         tx.create(swarm, Reason("found"))
         member = self._replica.configuration.members[0]
         tx.create(

@@ -164,10 +164,6 @@ class Transaction(Reader):
     def as_of(self) -> tuple[float, int]:
         return self.swarm.token_time(self.now) if self.has_swarm else self.now, self.version
 
-    def found_in(self, format: int) -> None:
-        """Set the format of the transaction that creates the swarm, before its first write."""
-        self.format = format
-
     # -- writing
 
     def create(self, obj: T, because: Reason) -> T:
