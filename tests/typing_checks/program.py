@@ -21,6 +21,7 @@ from pyswarm import (
     blocking,
     service_spec,
 )
+from pyswarm.storage import FileDirectory, MemoryDirectory, StateDirectory
 from pyswarm.testing import placement
 
 
@@ -103,3 +104,7 @@ def in_blocking_code() -> None:
         web.update(imgae="v2")  # mistake
         cluster.tasks.list(services="web")  # mistake
     blocking.Cluster.open("state", unlockkey="key")  # mistake
+
+
+def state_directories() -> list[StateDirectory]:
+    return [MemoryDirectory(), FileDirectory.open("state")]

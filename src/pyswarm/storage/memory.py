@@ -8,7 +8,6 @@ it to the new node.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import ClassVar
 
 import attrs
 import trio
@@ -159,12 +158,6 @@ class MemoryDirectory:
     state: MemoryState = attrs.Factory(MemoryState)
     is_open: bool = False
     _logs: dict[Identity, MemoryStorage] = attrs.Factory(dict)
-    notes: ClassVar[tuple[str, ...]] = ()
-    """Always empty: memory needs no repairs."""
-    unlock_key: ClassVar[UnlockKey | None] = None
-    """Always None: nothing is on disk, so nothing is wrapped."""
-    unlock_key_version: ClassVar[int] = 0
-    """Always 0, since nothing is wrapped."""
 
     def open(self) -> MemoryDirectory:
         """Open the directory for a restarted node. Writes that the last run had not finished are
@@ -181,11 +174,26 @@ class MemoryDirectory:
         """Return whether a log was ever written here."""
         return bool(self._logs)
 
+    @property
+    def notes(self) -> tuple[str, ...]:
+        """Always empty: memory needs no repairs."""
+        return ()
+
     def drop_log(self, done: Done | None = None) -> None:
         """Remove the log: this node is no longer a manager."""
         self._logs.clear()
         if done is not None:
             done(None)
+
+    @property
+    def unlock_key(self) -> UnlockKey | None:
+        """Always None: nothing is on disk, so nothing is wrapped."""
+        return None
+
+    @property
+    def unlock_key_version(self) -> int:
+        """Always 0, since nothing is wrapped."""
+        return 0
 
     async def rewrap(
         self, unlock_key: UnlockKey | None, version: int, *, keys_version: int = 0
