@@ -148,7 +148,7 @@ class ServicePool(Pool):
     max_replicas: int
 
     def __attrs_post_init__(self) -> None:
-        self.dynamic = self.shape.dynamic or self.max_replicas > 0
+        self.dynamic: bool = self.shape.dynamic or self.max_replicas > 0
 
     def rank(self, info: NodeInfo) -> int:
         index = info.index
