@@ -54,8 +54,7 @@ def credential_of(resource: Resource) -> CreateCredential:
 
 @lru_cache(maxsize=256)  # the leader reads a credential for each of its requests
 def _unpacked(payload: bytes) -> CreateCredential:
-    credential: CreateCredential = unpacked(CreateCredential, payload)
-    return credential
+    return unpacked(CreateCredential, payload)
 
 
 def create_credential(tx: Transaction, request: CreateCredential, context: Context) -> Resource:

@@ -155,10 +155,11 @@ def remove_network(tx: Transaction, request: RemoveNetwork, context: Context) ->
 
 
 def _check_unused(reader: Reader, network: Network) -> None:
-    for service in reader.services_using("ingress", "") if network.spec.ingress else ():
-        raise FailedPrecondition(
-            f"ingress network cannot be removed because service {service.id} depends on it"
-        )
+    if network.spec.ingress:
+        for service in reader.services_using("ingress", ""):
+            raise FailedPrecondition(
+                f"ingress network cannot be removed because service {service.id} depends on it"
+            )
     for service in reader.services_using("network", network.id):
         raise FailedPrecondition(f"network {network.id} is in use by service {service.id}")
     for task in reader.tasks_using_network(network.id):

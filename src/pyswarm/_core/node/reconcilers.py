@@ -54,10 +54,7 @@ class Reconcilers:
     """The reconcilers in the order of a round, each with its own random number generator."""
 
     def __init__(
-        self,
-        members: Iterable[tuple[Reconciler, Rng]] = (),
-        *,
-        set_aside: Collection[str] = (),
+        self, members: Iterable[tuple[Reconciler, Rng]] = (), *, set_aside: Collection[str] = ()
     ) -> None:
         self._set_aside = set_aside
         self._members: list[_Member] = []

@@ -120,8 +120,7 @@ def _store(tx: Transaction, stored: Resource | None, record: WorkRecord) -> None
 
 
 def _record_of(resource: Resource) -> WorkRecord:
-    record: WorkRecord = unpacked(WorkRecord, resource.spec.payload)
-    return record
+    return unpacked(WorkRecord, resource.spec.payload)
 
 
 def _id_of(name: str) -> str:

@@ -28,7 +28,8 @@ class RecentHolders(Generic[V]):
         self._order: list[tuple[Age, str]] = []
 
     def set(self, holder: str, age: Age, value: V) -> None:
-        before, self._holders[holder] = self._holders.get(holder), (age, value)
+        before = self._holders.get(holder)
+        self._holders[holder] = age, value
         if before is not None and before[0] == age:
             return
         insort(self._order, (age, holder))

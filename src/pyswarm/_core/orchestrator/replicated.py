@@ -108,7 +108,8 @@ def _reconcile(tx: Transaction, service: Service, rng: Rng) -> bool:
     if (missing := replicas - len(alive)) > 0:
         allowed = max(tx.room // WRITES_PER_TASK, 1)
         free = (slot for slot in count(1) if slot not in alive)
-        done = _create(tx, service, list(islice(free, min(missing, allowed))), rng) == missing
+        to_fill = list(islice(free, min(missing, allowed)))
+        done = _create(tx, service, to_fill, rng) == missing
         # The numbers are sorted, so bisection counts the free slots below each dead slot.
         numbers = list(alive)
         free_before = {slot: slot - 1 - bisect_left(numbers, slot) for slot in dead}

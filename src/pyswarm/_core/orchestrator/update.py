@@ -43,6 +43,7 @@ from pyswarm._core.orchestrator.task import (
     is_job,
     is_running,
     is_unplaced,
+    is_updating,
     is_wanted,
     missing_file,
     new_task,
@@ -353,18 +354,12 @@ def _is_up_to_date(service: Service, tasks: list[Task]) -> bool:
     the current spec, and no slot has a candidate. For a new leader, nearly all services are in this
     state.
     """
-    status = service.update_status
-    if status is not None and status.state.is_under_way:
+    if is_updating(service):
         return False
-    wanted: dict[Key, None] = {}
-    count = 0
-    for task in tasks:
-        if not task.spec_version or task.spec_version != service.spec_version:
-            return False
-        if is_wanted(task):
-            wanted[slot_key(task)] = None
-            count += 1
-    return len(wanted) == count
+    if any(not task.spec_version or task.spec_version != service.spec_version for task in tasks):
+        return False
+    wanted = [slot_key(task) for task in tasks if is_wanted(task)]
+    return len(set(wanted)) == len(wanted)
 
 
 def _settle(tx: Transaction, service: Service, slot: Slot, outdated: Outdated) -> bool:
