@@ -9,7 +9,7 @@ rules.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import Any
 
@@ -70,6 +70,12 @@ class PlannedChanges(PolicyWorkload):
 
     def _check(self, store: Store, commit: Commit) -> Iterable[Violation]:
         return [*check_planned_work(store, commit), *self._slots.check(store, commit)]
+
+    def rewind(self, version: int, commits: Sequence[Commit]) -> None:
+        """Check the commits after ``version`` again, and skip none that is still unchecked."""
+        checked = self._seen
+        super().rewind(version, commits)
+        self._seen = min(checked, version)
 
     def mend(self, host: SimulatedHost, store: Store) -> bool:
         """End all drains, and correct or remove the services that cannot converge."""
