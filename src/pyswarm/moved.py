@@ -284,6 +284,7 @@ MODULES = {
     "sim.workloads.lives": "_core.sim.workloads.lifecycle",
     "store": "_core.store",
     "store.taskform": "_core.store.task_codec",
+    "templating.errors": "errors",
     "testing.raft_checkers": "testing.raft.checkers",
     "testing.raft_cluster": "testing.raft.cluster",
     "testing.raft_copies": "testing.raft.copies",

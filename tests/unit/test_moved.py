@@ -114,3 +114,16 @@ def test_a_class_with_a_generated_constructor_also_completes_an_old_pickle() -> 
     with mock.patch.object(Task, "__getstate__", lambda _: state):
         data = pickle.dumps(task)
     assert pickle.loads(data) == task
+
+
+def test_the_template_error_keeps_its_first_path() -> None:
+    assert import_module("pyswarm.templating.errors").TemplateError is pyswarm.errors.TemplateError
+
+
+def test_the_raft_simulator_keeps_what_its_first_release_had() -> None:
+    sim = import_module("pyswarm.testing.raft_sim")
+    simulation = sim.Simulation(1)
+    with pytest.warns(DeprecationWarning, match="faults.disk"):
+        assert simulation.disk_delay() == round(1000 * simulation.faults.disk.sync_max_s)
+    simulation.add_host(1, bootstrap=True)
+    assert simulation.hosts[1].replica.epoch == sim.EPOCH

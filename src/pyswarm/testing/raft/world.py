@@ -113,17 +113,17 @@ class RaftWorld:
 
     # -- hosts
 
-    def add_host(self, id: MemberID) -> None:
+    def add_host(self, id: MemberID, *, bootstrap: bool = False) -> None:
         """Add the host of a new member: a founder, or a joining member that knows only the
         epoch."""
         disk = LogDisk(self.faults.disk, self.root.child("disk").child(id))
-        if id not in self.founders:
+        if id not in self.founders and not bootstrap:
             disk.stored.hard_state = HardState(epoch=EPOCH)
         host = self.hosts[id] = RaftHost(id, disk)
-        self.start(host)
+        self.start(host, bootstrap=bootstrap)
 
-    def start(self, host: RaftHost) -> None:
-        """Start a host from its disk, as a founder if the disk is empty."""
+    def start(self, host: RaftHost, *, bootstrap: bool = False) -> None:
+        """Start a host from its disk, as a founder if the disk is empty or ``bootstrap`` is set."""
         self.copies.keep(host)
         host.incarnation += 1
         disk = host.disk.stored
@@ -144,7 +144,7 @@ class RaftWorld:
             hard_state=disk.hard_state,
             snapshot=disk.snapshot,
             entries=tuple(disk.entries),
-            bootstrap=None if is_founded else self.founders,
+            bootstrap=self.founders if bootstrap or not is_founded else None,
             counts_starts=True,
         )
         host.pipeline = Pipeline(host.replica)
