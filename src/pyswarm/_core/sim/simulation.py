@@ -302,11 +302,11 @@ class Simulation:
             self._violated(Violation("convergence", self._describe_unconverged()))
             return
         leader = self.world.leader()
-        assert leader is not None and leader.machine is not None
+        assert leader is not None
         self._check_rebuilt_reconcilers(leader)
         self._check_lifecycles(leader)
-        version = leader.machine.store.version
-        store = leader.machine.store
+        store = leader.store
+        version = store.version
         if not self.world.run_until(
             lambda: self._all_have_version(version, store), CATCH_UP_MAX_S * pace
         ):
@@ -318,11 +318,9 @@ class Simulation:
         recover from lost messages after their next heartbeat."""
 
         def found() -> Iterator[Violation]:
-            assert leader.machine is not None
-            store = leader.machine.store
-            yield from check_lifecycles(store, self._held_payloads())
-            yield from check_waits(store)
-            yield from self._rules.differences(store, self.world.up())
+            yield from check_lifecycles(leader.store, self._held_payloads())
+            yield from check_waits(leader.store)
+            yield from self._rules.differences(leader.store, self.world.up())
 
         latest = self.world.now + CATCH_UP_MAX_S * self.world.pace
         while self.world.now < latest and next(found(), None) is not None:
@@ -342,8 +340,7 @@ class Simulation:
         """Return whether every manager has ``version``, except for managers that were removed while
         they were isolated."""
         members = [host for host in self.world.managers() if store.node(host.node_id) is not None]
-        machines = [host.machine for host in members if host.machine is not None]
-        return all(machine.store.version >= version for machine in machines)
+        return all(host.store.version >= version for host in members)
 
     def history(self) -> History:
         """Return the result so far."""
@@ -373,20 +370,17 @@ class Simulation:
         leadership = leader.manager.leadership
         if leadership is None or leadership.dispatcher is None:
             return False
-        store = leader.manager.store
-        if self._repair_at <= self.world.now and self.workload.mend(leader, store):
+        if self._repair_at <= self.world.now and self.workload.mend(leader, leader.store):
             self._repair_at = self.world.now + REPAIR_EVERY_S * self.world.pace
             return False
         return next(self._unconverged(leader), None) is None
 
     def _unconverged(self, leader: SimulatedHost) -> Iterator[str]:
         """Describe everything that has not converged."""
-        assert leader.machine is not None
-        store = leader.machine.store
-        yield from unconverged_services(store)
+        yield from unconverged_services(leader.store)
         yield from self._unconverged_nodes(leader)
-        yield from map(str, check_settled(store))
-        yield from self.workload.unsettled(store)
+        yield from map(str, check_settled(leader.store))
+        yield from self.workload.unsettled(leader.store)
 
     def _unconverged_nodes(self, leader: SimulatedHost) -> Iterator[str]:
         """Yield the hosts that lack a session, and the nodes that lack the wanted role."""
@@ -422,12 +416,10 @@ class Simulation:
 
     def _check_members(self, leader: SimulatedHost) -> None:
         """Check that equal versions have equal digests, and that no confirmed request was lost."""
-        assert leader.machine is not None
-        store = leader.machine.store
+        store = leader.store
         expected = store.digest(), store.state_bytes
         for host in self.world.managers():
-            assert host.machine is not None
-            other = host.machine.store
+            other = host.store
             is_comparable = other is not store and other.version == store.version
             if is_comparable and (other.digest(), other.state_bytes) != expected:
                 self._violated(Violation("equal digests", f"{host.name} differs at the end"))
@@ -443,8 +435,8 @@ class Simulation:
         if leadership is None or not leadership.is_idle:
             return
         now = leadership.clock.at(self.world.local(leader))
-        store, rng = leader.manager.store, self._rng.child("twins")
-        self._report(check_rebuilt_reconcilers(store, now, leadership.reconcilers, rng))
+        rng = self._rng.child("twins")
+        self._report(check_rebuilt_reconcilers(leader.store, now, leadership.reconcilers, rng))
 
     # -- faults -----------------------------------------------------------------------------
 
@@ -563,8 +555,8 @@ class Simulation:
     def _check_store(self) -> None:
         """Check the whole of the leader's store, at intervals."""
         leader = self.world.leader()
-        if leader is not None and leader.machine is not None:
-            self._report(check_view(leader.machine.store))
+        if leader is not None:
+            self._report(check_view(leader.store))
             self._store_checks += 1
             if self._store_checks % REBUILD_CHECK_EVERY == 0:
                 self._check_rebuilt_reconcilers(leader)

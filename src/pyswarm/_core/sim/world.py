@@ -56,6 +56,7 @@ from pyswarm._core.sim.faults import Decisions
 from pyswarm._core.sim.logdisk import DiskFaults, WriteOutcome
 from pyswarm._core.sim.network import NetworkFaults, SimulatedNetwork
 from pyswarm._core.sim.recording import Recording
+from pyswarm._core.store import Store
 from pyswarm.errors import PermissionDenied, SwarmError
 from pyswarm.model import (
     Identity,
@@ -137,6 +138,12 @@ class SimulatedHost:
     def manager(self) -> Manager | None:
         """The manager role of the node here; None if no node runs, or if it is a worker."""
         return self.machine.manager if self.machine is not None else None
+
+    @property
+    def store(self) -> Store:
+        """The committed state of the node here, which must be a running manager."""
+        assert self.machine is not None
+        return self.machine.store
 
     @property
     def node_id(self) -> str:

@@ -165,8 +165,8 @@ class DisasterWorkload(ReplicaWorkload):
         world = self._world
         while any(host.node_id == node_id for host in world.hosts.values()):
             leader = world.leader()
-            if leader is not None and leader.machine is not None:
-                node = leader.machine.store.node(node_id)
+            if leader is not None:
+                node = leader.store.node(node_id)
                 if node is None or role_for(node) is role:
                     return
                 world.request(leader, node_update(node, desired_role=role), lambda *_: None)
@@ -324,9 +324,8 @@ class DisasterWorkload(ReplicaWorkload):
         again."""
         world = self._world
         host = rng.choice([host for host in self._shuffled(rng) if host is not world.leader()])
-        assert host.machine is not None
         world.noted("damaged states", host.name)
-        host.machine.store.add_restored("extension", [Extension("damage", ExtensionSpec("Damage"))])
+        host.store.add_restored("extension", [Extension("damage", ExtensionSpec("Damage"))])
         host.is_damaged, self._suspect, self._is_refused = True, host.node_id, False
         self._damaged.append(host.node_id)
         yield from pause(world, DAMAGE_FOUND_S, lambda: not host.is_damaged or _is_cured(host))

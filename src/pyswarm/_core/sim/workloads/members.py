@@ -211,15 +211,14 @@ class MemberWorkload(Workload):
             if host.identity is not None and host.identity.role is Role.MANAGER:
                 self._certified[host.node_id] = host.identity
         leader = self._world.leader()
-        if leader is None or leader.machine is None:
+        if leader is None:
             return
-        committed = leader.machine.store
         forgers = [
             identity
             for host in self._world.hosts.values()
             if (identity := self._certified.get(host.node_id, host.identity)) is not None
             and (
-                (node := committed.node(identity.node_id)) is None
+                (node := leader.store.node(identity.node_id)) is None
                 or not (node.should_be_manager or node.role is Role.MANAGER)
             )
         ]

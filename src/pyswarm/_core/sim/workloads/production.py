@@ -61,11 +61,9 @@ class ProductionWorkload(Workload):
     def _request_makers(self) -> tuple[RequestMaker, ...]:
         return (self._add_or_remove, self._force, self._availability)
 
-    def _next_request(self, host: SimulatedHost) -> Any:
-        assert host.manager is not None
-        store = host.manager.store
+    def _next_request(self, store: Store) -> Any:
         setup = self._next_setup_request(store) if store.has_swarm else None
-        return setup or super()._next_request(host)
+        return setup or super()._next_request(store)
 
     def _next_setup_request(self, store: Store) -> Any:
         """Return the next setup request, or None: first the nodes' labels are set, and then the
@@ -133,12 +131,10 @@ class ProductionWorkload(Workload):
     def wrong(self) -> list[Violation]:
         """Return the services that find no node at the end, with all nodes in use."""
         violations, leader = super().wrong(), self._world.leader()
-        if not self._is_repaired or leader is None or leader.machine is None:
+        if not self._is_repaired or leader is None:
             return violations
         waiting = {
-            task.service_name: task.err
-            for task in leader.machine.store.tasks()
-            if _is_unplaced(task)
+            task.service_name: task.err for task in leader.store.tasks() if _is_unplaced(task)
         }
         return violations + [
             Violation("placement", f"{name}: {why}") for name, why in waiting.items()

@@ -258,9 +258,8 @@ class ReplicaWorkload(Workload):
 
     # -- the clients
 
-    def _next_request(self, host: SimulatedHost) -> Any:
-        assert host.machine is not None
-        service = host.machine.store.by_name("service", "web")
+    def _next_request(self, store: Store) -> Any:
+        service = store.by_name("service", "web")
         if service is None:
             return service_creation("web", image="web", command=(), replicas=3)
         if self._rng.chance(0.15):
@@ -307,8 +306,7 @@ class ReplicaWorkload(Workload):
             super()._observe(now, host, effect)
 
     def _check_promotion(self, leader: SimulatedHost, node_id: str) -> None:
-        assert leader.machine is not None
-        node = leader.machine.store.node(node_id)
+        node = leader.store.node(node_id)
         for host in self._world.hosts.values():
             if host.node_id == node_id and node and host.disk.last_index < node.version:
                 self._violate("a voter has caught up", f"{host.name} has {host.disk.last_index}")

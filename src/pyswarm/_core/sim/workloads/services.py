@@ -241,7 +241,7 @@ class Workload:
         if rng is not None and hosts:
             self._rng = rng
             host = rng.choice(hosts)
-            body = self._next_request(host)
+            body = self._next_request(host.store)
             if body is not None:
                 self._submit(host, body)
                 if isinstance(body, UpdateService) and self._rng.chance(0.2):
@@ -275,9 +275,7 @@ class Workload:
         elif value is not None:
             self.confirmed.append((type(value).__name__.lower(), value.id, value.version))
 
-    def _next_request(self, host: SimulatedHost) -> Any:
-        assert host.manager is not None
-        store = host.manager.store
+    def _next_request(self, store: Store) -> Any:
         try:
             return self._rng.choice(self._request_makers())(store) if store.has_swarm else None
         except NothingToChoose:

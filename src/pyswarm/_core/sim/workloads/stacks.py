@@ -105,8 +105,7 @@ class StackWorkload(Workload):
         torn = [
             Violation("whole-stacks", f"{stack.name} is of deployments {', '.join(numbers)}")
             for host in self._world.managers()
-            if host.manager is not None
-            for stack in deployed_stacks(host.manager.store)
+            for stack in deployed_stacks(host.store)
             for numbers in (sorted({service.spec.labels[NUMBER] for service in stack.services}),)
             if len(numbers) > 1
         ]

@@ -40,13 +40,11 @@ class TimersWorkload(Workload):
         world.observers.append(self._observe)
 
     def _check_commit(self, host: SimulatedHost, commit: Commit) -> None:
-        assert host.machine is not None
-        store = host.machine.store
         self._new_violations += self._runs.count(commit)
         # Otherwise the host has applied several commits at once.
-        if store.version == commit.version:
-            self._new_violations += check_approvals(store, commit)
-            self._new_violations += check_overlaps(store, commit)
+        if host.store.version == commit.version:
+            self._new_violations += check_approvals(host.store, commit)
+            self._new_violations += check_overlaps(host.store, commit)
 
     def mend(self, host: SimulatedHost, store: Store) -> bool:
         """Resume paused updates, too."""
