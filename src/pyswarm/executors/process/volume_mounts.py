@@ -50,7 +50,7 @@ class SharedMount:
     """One mount, and the thread whose mount namespace holds it."""
 
     def __init__(self) -> None:
-        self.thread = DedicatedThread("pyswarm volume")
+        self.thread: DedicatedThread = DedicatedThread("pyswarm volume")
         self.users = 0
         self._is_made = False
 

@@ -67,7 +67,7 @@ class RaftWorld:
         self.now: int = 0
         self.calm = False
         self.events: list[tuple[int, int, Callable[[], None]]] = []
-        self.sequence = count()
+        self.sequence: count[int] = count()
         self.history: list[Operation] = []
         self.next_value: int = 0
         self.next_ctx: int = 0
