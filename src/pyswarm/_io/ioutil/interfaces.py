@@ -12,21 +12,18 @@ from collections.abc import Iterator
 
 import attrs
 
-_HEADER = struct.Struct("=IHHII")  # length, type, flags, sequence number, port
+from pyswarm._io.ioutil import netlink
+
 _LINK = struct.Struct("=BxHiII")  # family, type, index, flags, change
 _ADDRESS = struct.Struct("=BBBBI")  # family, prefix, flags, scope, index
 _ATTRIBUTE = struct.Struct("=HH")  # length, type
 
-_ERROR, _DONE = 2, 3
-_NEW_LINK, _GET_LINK, _NEW_ADDRESS, _GET_ADDRESS = 16, 18, 20, 22
-_DUMP = 0x301  # flags of a request for all entries
+_ROUTE = 0  # the protocol
+_GET_LINK, _GET_ADDRESS = 18, 22
 _ATTRIBUTE_MASK = 0x3FFF
 _LINK_NAME, _LINK_INFO, _LINK_INFO_KIND = 3, 18, 1
 _REMOTE_ADDRESS, _LOCAL_ADDRESS = 1, 2  # they differ on point-to-point links only
 _UP, _LOOPBACK = 1, 8
-
-_READ_BYTES = 1 << 16  # the kernel fills at most half of it at a time
-_TIMEOUT_S = 1.0  # a generous timeout: the kernel answers at once
 
 
 @attrs.frozen
@@ -57,10 +54,8 @@ def interfaces() -> tuple[Interface, ...]:
     if not hasattr(socket, "AF_NETLINK"):
         return ()
     try:
-        with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 0) as kernel:
-            kernel.settimeout(_TIMEOUT_S)
-            links = list(_dump(kernel, _GET_LINK, _NEW_LINK, _LINK))
-            addresses = list(_dump(kernel, _GET_ADDRESS, _NEW_ADDRESS, _ADDRESS))
+        links = list(_dump(_GET_LINK, _LINK))
+        addresses = list(_dump(_GET_ADDRESS, _ADDRESS))
     except OSError:
         return ()
     addresses_by_index: dict[int, list[str]] = {}
@@ -85,24 +80,11 @@ def _link_kind(link_info: bytes) -> str:
 
 
 def _dump(
-    kernel: socket.socket, request_type: int, reply_type: int, layout: struct.Struct
+    request_type: int, layout: struct.Struct
 ) -> Iterator[tuple[tuple[int, ...], dict[int, bytes]]]:
     """Yield the kernel's entries of one kind: the fields of ``layout``, and attributes by type."""
-    size = _HEADER.size + layout.size
-    kernel.send(_HEADER.pack(size, request_type, _DUMP, request_type, 0) + bytes(layout.size))
-    while True:
-        data = kernel.recv(_READ_BYTES)
-        while data:
-            length, type, _, sequence, _ = _HEADER.unpack_from(data)
-            message, data = data[:length], data[_aligned(length) :]
-            if sequence != request_type:
-                continue
-            if type == _DONE:
-                return
-            if type == _ERROR:
-                raise OSError("the kernel does not list its network interfaces")
-            if type == reply_type:
-                yield layout.unpack_from(message, _HEADER.size), _attributes(message[size:])
+    for reply in netlink.query(_ROUTE, request_type, netlink.DUMP, bytes(layout.size)):
+        yield layout.unpack_from(reply), _attributes(reply[layout.size :])
 
 
 def _attributes(data: bytes) -> dict[int, bytes]:
@@ -112,9 +94,5 @@ def _attributes(data: bytes) -> dict[int, bytes]:
         if length < _ATTRIBUTE.size:
             break
         attributes[type & _ATTRIBUTE_MASK] = data[_ATTRIBUTE.size : length]
-        data = data[_aligned(length) :]
+        data = data[netlink.aligned(length) :]
     return attributes
-
-
-def _aligned(length: int) -> int:
-    return (length + 3) & ~3

@@ -6,16 +6,14 @@ times as long, because it walks the table of all connections and formats every s
 
 from __future__ import annotations
 
-import os
 import socket
 import struct
 from collections.abc import Iterator
 
+from pyswarm._io.ioutil import netlink
+
 NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY = 4, 20
-REQUEST_DUMP = 0x301  # NLM_F_REQUEST | NLM_F_DUMP
-NLMSG_ERROR, NLMSG_DONE = 2, 3
 INET_DIAG_REQ_BYTECODE, INET_DIAG_BC_S_COND = 1, 7
-HEADER = struct.Struct("IHHII")
 LOCAL_END = struct.Struct("!B3xH2x16s")  # the family, port and address in ``struct inet_diag_msg``
 INODE = struct.Struct("68xI")  # in the same structure
 
@@ -47,25 +45,9 @@ def _request(family: int, protocol: str, port: int) -> bytes:
     return struct.pack("BBxxIH46x", family, number, 1 << state, socket.htons(port))
 
 
-def _query(body: bytes) -> list[tuple[str, int, int]]:
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_SOCK_DIAG) as kernel:
-        kernel.setblocking(True)
-        header = HEADER.pack(HEADER.size + len(body), SOCK_DIAG_BY_FAMILY, REQUEST_DUMP, 0, 0)
-        kernel.send(header + body)
-        return list(_replies(kernel))
-
-
-def _replies(kernel: socket.socket) -> Iterator[tuple[str, int, int]]:
-    while data := kernel.recv(65536):
-        offset = 0
-        while offset < len(data):
-            size, kind, *_ = HEADER.unpack_from(data, offset)
-            if kind in (NLMSG_ERROR, NLMSG_DONE):
-                if error := -struct.unpack_from("i", data, offset + HEADER.size)[0]:
-                    raise OSError(error, os.strerror(error))
-                return
-            family, port, packed = LOCAL_END.unpack_from(data, offset + HEADER.size)
-            (inode,) = INODE.unpack_from(data, offset + HEADER.size)
-            packed = packed[:4] if family == socket.AF_INET else packed
-            yield socket.inet_ntop(family, packed), port, inode
-            offset += size
+def _query(body: bytes) -> Iterator[tuple[str, int, int]]:
+    for reply in netlink.query(NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY, netlink.DUMP, body):
+        family, port, packed = LOCAL_END.unpack_from(reply)
+        (inode,) = INODE.unpack_from(reply)
+        packed = packed[:4] if family == socket.AF_INET else packed
+        yield socket.inet_ntop(family, packed), port, inode

@@ -7,15 +7,14 @@ private key never leaves the process.
 from __future__ import annotations
 
 import hmac
-import socket
 import struct
-import sys
 from base64 import b64encode
 from functools import cache
 
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from pyswarm._base.env import system_entropy
+from pyswarm._io.ioutil import netlink
 
 GENERIC, FAMILY_CONTROL, GET_FAMILY, FAMILY_NAME = 16, 0x10, 3, 2
 """Constants of Linux's ``netlink.h`` and ``genetlink.h``."""
@@ -27,15 +26,10 @@ def lacks_wireguard() -> bool:
     name = b"wireguard\0\0\0"
     attribute = struct.pack("=HH", 4 + 10, FAMILY_NAME) + name
     body = struct.pack("=BBH", GET_FAMILY, 1, 0) + attribute
-    header = struct.pack("=IHHII", 16 + len(body), FAMILY_CONTROL, 1, 1, 0)
     try:
-        with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, GENERIC) as kernel:
-            kernel.setblocking(True)  # whatever the default timeout
-            kernel.send(header + body)
-            answer = kernel.recv(4096)
+        return not list(netlink.query(GENERIC, FAMILY_CONTROL, netlink.REQUEST, body))
     except OSError:
         return True
-    return int.from_bytes(answer[4:6], sys.byteorder) != FAMILY_CONTROL
 
 
 @cache
