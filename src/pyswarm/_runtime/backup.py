@@ -25,6 +25,7 @@ import attrs
 from pyswarm._core.node import NodeRecord
 from pyswarm._core.node.record import RECORD
 from pyswarm._io.ioutil.paths import checked_path
+from pyswarm._io.ioutil.temporary import unlock_file
 from pyswarm._runtime.backup_info import Backup as Backup
 from pyswarm._runtime.tls.keyfiles import DIRECTORY as CERTIFICATES
 from pyswarm.errors import (
@@ -36,7 +37,7 @@ from pyswarm.errors import (
 from pyswarm.raft import Entry, HardState, Snapshot
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import Batch, FileDirectory, Identity, NewerFormat
-from pyswarm.storage.directory import lock_file, unlock_file
+from pyswarm.storage.directory import lock_file
 from pyswarm.storage.errors import disk_errors, read_errors
 from pyswarm.storage.files import SystemFiles, replace_file
 from pyswarm.storage.staging import new_path, staged_directory

@@ -25,9 +25,9 @@ from pathlib import Path
 from typing import Protocol
 
 from pyswarm._base.env import Entropy, system_entropy
-from pyswarm._io.ioutil import fork
 from pyswarm._io.ioutil.paths import checked_path
 from pyswarm._io.ioutil.private_paths import hide_from_tasks
+from pyswarm._io.ioutil.temporary import open_locked, unlock_file
 from pyswarm.errors import DirectoryInUse
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage.errors import disk_errors, read_errors
@@ -358,30 +358,10 @@ def lock_file(path: Path) -> int:
     Raises ``DirectoryInUse``. The lock belongs to the open file, so a second node in this process
     is refused just like a node in another process.
     """
-    import fcntl  # Unix only
-
-    fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
-        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        return open_locked(path, os.O_RDWR | os.O_CREAT)
     except BlockingIOError:
-        os.close(fd)
         raise DirectoryInUse(str(path.parent)) from None
-    except BaseException:
-        os.close(fd)
-        raise
-    with contextlib.suppress(OSError):  # some file systems have no modes
-        os.fchmod(fd, 0o600)  # whatever the umask
-    return fork.close_on_fork(fd)
-
-
-def unlock_file(lock: int) -> None:
-    """Release a lock that :func:`lock_file` returned."""
-    # Closing is not enough while a child that was forked a moment ago still has the descriptor.
-    import fcntl  # Unix only
-
-    with contextlib.suppress(OSError):
-        fcntl.flock(lock, fcntl.LOCK_UN)
-    fork.close(lock)
 
 
 def open_ring(

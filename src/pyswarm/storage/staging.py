@@ -21,6 +21,7 @@ from tempfile import mkdtemp
 
 from pyswarm._io.ioutil import fork
 from pyswarm._io.ioutil.paths import absolute_path, checked_path
+from pyswarm._io.ioutil.temporary import open_locked, unlock_file
 from pyswarm.errors import AlreadyExists
 from pyswarm.storage.errors import disk_errors
 from pyswarm.storage.files import SystemFiles
@@ -71,20 +72,17 @@ def check_free(path: Path) -> None:
 
 def remove_stale(target: Path) -> None:
     """Remove the parts of ``target`` whose processes have ended; what cannot be removed stays."""
-    import fcntl  # Unix only
-
     is_part = re.compile(re.escape(target.name) + r"\.[^./]+" + re.escape(SUFFIX)).fullmatch
     for name in filter(is_part, os.listdir(target.parent)):
         path = target.parent / name
         with contextlib.suppress(OSError):
             if not stat.S_ISDIR(path.lstat().st_mode):
                 continue
-            lock = os.open(path / MARK, os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW)
+            lock = open_locked(path / MARK, os.O_RDWR | os.O_NOFOLLOW)
             try:
-                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 shutil.rmtree(path, ignore_errors=True)
             finally:
-                os.close(lock)
+                unlock_file(lock)
 
 
 def _create_part(target: Path) -> tuple[Path, int]:

@@ -55,6 +55,7 @@ from pyswarm._io.ioutil.clock import SystemClock
 from pyswarm._io.ioutil.errorgroups import plain_errors
 from pyswarm._io.ioutil.observe import Observer, log_event
 from pyswarm._io.ioutil.paths import checked_path, make_directory
+from pyswarm._io.ioutil.temporary import unlock_file
 from pyswarm._io.registry.resolver import ImageResolver
 from pyswarm._runtime.bootstrap import NoNodeHere, default_executor, describe_node
 from pyswarm._runtime.location import check_addresses
@@ -83,7 +84,7 @@ from pyswarm.model.validate import validate_swarm_spec
 from pyswarm.raft import RaftConfig
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import DirectoryInUse, FileDirectory, WrongUnlockKey
-from pyswarm.storage.directory import lock_file, unlock_file
+from pyswarm.storage.directory import lock_file
 from pyswarm.storage.errors import disk_errors
 from pyswarm.storage.files import SystemFiles
 

@@ -34,10 +34,11 @@ from pyswarm._io.ioutil.listener import ListenAddress, accept_all, listening
 from pyswarm._io.ioutil.loops import is_unattended
 from pyswarm._io.ioutil.observe import log_event
 from pyswarm._io.ioutil.private_paths import hide_from_tasks
+from pyswarm._io.ioutil.temporary import unlock_file
 from pyswarm._runtime.bootstrap import PreparedNode
 from pyswarm._runtime.commit_hint import wait_replayed
 from pyswarm.errors import AlreadyExists, DirectoryInUse, Unavailable
-from pyswarm.storage.directory import lock_file, unlock_file
+from pyswarm.storage.directory import lock_file
 from pyswarm.storage.errors import disk_errors
 from pyswarm.storage.files import SystemFiles
 

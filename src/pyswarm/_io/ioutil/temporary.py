@@ -33,6 +33,28 @@ PREFIX = "pyswarm-tasks-"
 MEMORY_PLACE = Path("/dev/shm")
 
 
+def open_locked(path: Path, flags: int, *, is_shared: bool = False) -> int:
+    """Open ``path`` with ``flags``, and lock it until :func:`unlock_file` or the end of the
+    process. Raises ``BlockingIOError`` if it is locked already, unless both locks are shared."""
+    fd = os.open(path, flags, 0o600)
+    try:
+        fcntl.flock(fd, (fcntl.LOCK_SH if is_shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
+    except BaseException:
+        os.close(fd)
+        raise
+    if flags & os.O_CREAT:
+        with suppress(OSError):  # some file systems have no modes
+            os.fchmod(fd, 0o600)  # whatever the umask
+    return fork.close_on_fork(fd)
+
+
+def unlock_file(lock: int) -> None:
+    """Release a lock, even if a process that is being started still has its descriptor."""
+    with suppress(OSError):
+        fcntl.flock(lock, fcntl.LOCK_UN)
+    fork.close(lock)
+
+
 class FileLock:
     """A lock on a directory, or on a file that is created if ``is_file`` is set.
 
@@ -41,15 +63,7 @@ class FileLock:
 
     def __init__(self, path: Path, *, is_file: bool = False, is_shared: bool = False) -> None:
         flags = os.O_CREAT | os.O_RDONLY | os.O_NOFOLLOW if is_file else _DIRECTORY
-        self._fd = os.open(path, flags, 0o600)
-        try:
-            fcntl.flock(self._fd, (fcntl.LOCK_SH if is_shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
-            if is_file:
-                os.fchmod(self._fd, 0o600)  # whatever the umask
-        except OSError:
-            os.close(self._fd)
-            raise
-        fork.close_on_fork(self._fd)
+        self._fd = open_locked(path, flags, is_shared=is_shared)
 
     def is_at(self, path: Path) -> bool:
         """Return whether ``path`` still names what is locked."""
@@ -59,10 +73,8 @@ class FileLock:
             return False
 
     def close(self) -> None:
-        """Release the lock, even if a process that is being started still has its descriptor."""
-        with suppress(OSError):
-            fcntl.flock(self._fd, fcntl.LOCK_UN)
-        fork.close(self._fd)
+        """Release the lock."""
+        unlock_file(self._fd)
 
 
 class TemporaryDirectory:
