@@ -11,6 +11,7 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, Protocol
 
+import attrs
 import msgpack
 import trio
 
@@ -113,30 +114,39 @@ class ServingManager(Protocol):
     def manager_addresses(self) -> list[str]: ...
 
 
+class _BatchEncoder:
+    """Encodes the batches of all streams. The watchers of one change are woken in a row and get the
+    same tuple, so remembering the last one is enough to encode that change once."""
+
+    def __init__(self) -> None:
+        self._last: tuple[object, int, bytes] = (None, 0, b"")
+
+    def packed(self, wire: Wire, items: Sequence[Any]) -> bytes:
+        """Return the encoded list of the items."""
+        last_items, format, data = self._last
+        if items is not last_items or format != wire.peer_format:
+            data = wire.packed([*items])
+            if isinstance(items, tuple) and len(data) <= AHEAD_BYTES:
+                self._last = items, wire.peer_format, data
+        return data
+
+
+@attrs.define(eq=False, repr=False)
 class ControlServer:
     """Serves the connections to one node. ``host_methods`` are those of the node's owner.
 
     With ``manager``, clients are kept informed of its state, so that they can fail over.
     """
 
-    def __init__(
-        self,
-        host: NodeSource,
-        make_cluster: MakeCluster,
-        host_methods: ApiObject | None = None,
-        *,
-        manager: ServingManager | None = None,
-        is_for_application: bool = False,
-    ) -> None:
-        self._limit_factor = APPLICATION_FACTOR if is_for_application else 1
-        self._manager = manager
-        self._batches = _BatchEncoder()
-        self._sessions: dict[_ClientSession, None] = {}
-        self._host = host
-        self._host_methods = host_methods
-        self._make_cluster = make_cluster
-        self.accepts_new_clients: bool = True
-        """While this is false, only clients that had a connection before are served."""
+    _host: NodeSource
+    _make_cluster: MakeCluster
+    _host_methods: ApiObject | None = None
+    _manager: ServingManager | None = attrs.field(default=None, kw_only=True)
+    _is_for_application: bool = attrs.field(default=False, kw_only=True)
+    _batches: _BatchEncoder = attrs.Factory(_BatchEncoder)
+    _sessions: dict[_ClientSession, None] = attrs.Factory(dict)
+    accepts_new_clients: bool = True
+    """While this is false, only clients that had a connection before are served."""
 
     async def serve(self, stream: SocketStream) -> None:
         """Serve one connection of a Unix socket to its end."""
@@ -170,30 +180,13 @@ def _call_method(method: Any, args: Any, kwargs: Any) -> Any:
     return method(*args, **kwargs)
 
 
-class _BatchEncoder:
-    """Encodes the batches of all streams. The watchers of one change are woken in a row and get the
-    same tuple, so remembering the last one is enough to encode that change once."""
-
-    def __init__(self) -> None:
-        self._last: tuple[object, int, bytes] = (None, 0, b"")
-
-    def packed(self, wire: Wire, items: Sequence[Any]) -> bytes:
-        """Return the encoded list of the items."""
-        last_items, format, data = self._last
-        if items is not last_items or format != wire.peer_format:
-            data = wire.packed([*items])
-            if isinstance(items, tuple) and len(data) <= AHEAD_BYTES:
-                self._last = items, wire.peer_format, data
-        return data
-
-
 class _ClientSession:
     """One connection."""
 
     def __init__(self, server: ControlServer, frames: Frames, guard: Guard | None) -> None:
         self._server = server
         self._guard = guard
-        factor = server._limit_factor
+        factor = APPLICATION_FACTOR if server._is_for_application else 1
         self._limits = CallLimits(CALLS_MAX * factor, REQUESTS_BYTES_MAX * factor)
         self._manager = server._manager
         self._host = server._host

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+import attrs
 import trio
 
 from pyswarm._api.sdk.backends.local.member import Member
@@ -24,29 +25,22 @@ FAILED, LEFT, STOPPED = "failed", "left", "stopped"
 RETRY_S = 1.0  # the pause between two tries to join while no manager answers
 
 
+@attrs.define(eq=False, repr=False)
 class NodeRunner:
     """One node of this host."""
 
-    def __init__(
-        self,
-        settings: Settings,
-        prepare: Prepare,
-        *,
-        on_start: Callable[[Member], None],
-        on_end: Callable[[NodeRunner, Member | None], None],
-    ) -> None:
-        self._settings = settings
-        self._prepare = prepare
-        self._on_start = on_start
-        self._on_end = on_end
-        self._started = trio.Event()
-        self._stop = trio.Event()
-        self._ended = trio.Event()
-        self._scope = trio.CancelScope()
-        self.has_started: bool = False  # whether the node ever ran
-        self.member: Member | None = None  # the node, once it runs and until it has stopped
-        self.reason: str = ""  # why it ended: `left`, `removed`, `stopped`, `failed`, `crashed`
-        self.error: SwarmError | None = None
+    _settings: Settings
+    _prepare: Prepare
+    _on_start: Callable[[Member], None] = attrs.field(kw_only=True)
+    _on_end: Callable[[NodeRunner, Member | None], None] = attrs.field(kw_only=True)
+    _started: trio.Event = attrs.Factory(trio.Event)
+    _stop: trio.Event = attrs.Factory(trio.Event)
+    _ended: trio.Event = attrs.Factory(trio.Event)
+    _scope: trio.CancelScope = attrs.Factory(trio.CancelScope)
+    has_started: bool = False  # whether the node ever ran
+    member: Member | None = None  # the node, once it runs and until it has stopped
+    reason: str = ""  # why it ended: `left`, `removed`, `stopped`, `failed`, `crashed`
+    error: SwarmError | None = None
 
     async def run(self) -> None:
         """Prepare and run the node until its end. Errors go to ``error``; only bugs raise."""

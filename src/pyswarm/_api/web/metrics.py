@@ -43,20 +43,15 @@ if TYPE_CHECKING:
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 
 
+@attrs.define(eq=False, repr=False)
 class StatusCollector(Collector):
     """Collects the metrics of one node at each scrape. ``get_status`` returns the node's status,
     and ``read`` returns the swarm's objects, or None on a worker. ``controllers`` are the
     controllers of this process."""
 
-    def __init__(
-        self,
-        get_status: Callable[[], Status],
-        read: Callable[[], Contents | None] = lambda: None,
-        controllers: Sequence[Controller] = (),
-    ) -> None:
-        self._get_status = get_status
-        self._read = read
-        self._controllers = controllers
+    _get_status: Callable[[], Status]
+    _read: Callable[[], Contents | None] = lambda: None
+    _controllers: Sequence[Controller] = ()
 
     def describe(self) -> Iterable[Metric]:
         """Return every metric that a node may have, without samples. A registry needs them to

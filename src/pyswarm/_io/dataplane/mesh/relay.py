@@ -18,6 +18,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from os import read, write
 
+import attrs
+
 from pyswarm._io.dataplane.mesh.loop import CONGESTED_READ_BYTES, IN, OUT, READ_BYTES, PollLoop
 from pyswarm._io.dataplane.mesh.sockets import reset_on_close
 
@@ -34,42 +36,24 @@ the shared buffer."""
 Bytes = bytes | memoryview
 
 
+@attrs.define(eq=False, repr=False, weakref_slot=False)
 class RelayEnd:
     """One side of a relay: the socket of a client or of a task."""
 
-    __slots__ = (
-        "events",
-        "fd",
-        "has_ended",
-        "is_bulk",
-        "is_finished",
-        "loop",
-        "other",
-        "relay",
-        "room",
-        "send",
-        "since",
-        "sock",
-        "unsent",
-    )
-    relay: Relay
-    other: RelayEnd
-
-    def __init__(
-        self, loop: PollLoop, sock: socket.socket, send: Callable[[Bytes], int] | None = None
-    ) -> None:
-        self.loop: PollLoop = loop
-        self.sock: socket.socket = sock
-        self.send: Callable[[Bytes], int] = send or sock.send
-        """Sends as many bytes as there is room for, and returns their number."""
-        self.fd: int = sock.fileno()
-        self.events: int = 0
-        self.has_ended: bool = False  # the peer sends nothing more
-        self.is_finished: bool = False  # the sending direction has been shut down
-        self.is_bulk: bool = False  # the last read brought more than a small message
-        self.unsent: bytes = b""  # data that the socket has not accepted yet
-        self.room: int = READ_BYTES  # how much may be sent at once
-        self.since: float = 0.0  # when the socket last accepted some of ``unsent``
+    loop: PollLoop
+    sock: socket.socket
+    send: Callable[[Bytes], int] = attrs.Factory(lambda self: self.sock.send, takes_self=True)
+    """Sends as many bytes as there is room for, and returns their number."""
+    fd: int = attrs.Factory(lambda self: self.sock.fileno(), takes_self=True)
+    relay: Relay = attrs.field(init=False)
+    other: RelayEnd = attrs.field(init=False)
+    events: int = 0
+    has_ended: bool = False  # the peer sends nothing more
+    is_finished: bool = False  # the sending direction has been shut down
+    is_bulk: bool = False  # the last read brought more than a small message
+    unsent: bytes = b""  # data that the socket has not accepted yet
+    room: int = READ_BYTES  # how much may be sent at once
+    since: float = 0.0  # when the socket last accepted some of ``unsent``
 
     def ready(self, event: int) -> None:
         """Handle an event of the loop. Most events are a small message that the other side accepts
