@@ -1,7 +1,5 @@
 """``python -m pyswarm …`` is equivalent to the ``pyswarm`` command."""
 
-from __future__ import annotations
-
 from pyswarm.cli import main
 
 if __name__ == "__main__":

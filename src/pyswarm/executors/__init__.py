@@ -6,8 +6,6 @@ of Docker or Podman, and :class:`CallableExecutor` runs Python functions. They i
 is the conformance test.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from pyswarm._base.exports import on_first_use

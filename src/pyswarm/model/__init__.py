@@ -21,8 +21,6 @@ The main modules, by subject:
 
 # ruff: noqa: I001 (one name per line would take three hundred lines)
 # fmt: off
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from pyswarm._base.exports import export_classes, on_first_use

@@ -6,8 +6,6 @@ other members), with ``transport`` below them; and finally ``forwarder``, ``snap
 ``clock``.
 """
 
-from __future__ import annotations
-
 from pyswarm._base.exports import export_classes
 from pyswarm.raft import DiskLost
 from pyswarm.raft.pipeline import RETRY_SECONDS as DISK_RETRY_SECONDS

@@ -12,8 +12,6 @@ whose tasks are placed all together or not at all. A *preassigned* task was crea
 node, as in a global service. A *turn* is a position in the scheduler's queue.
 """
 
-from __future__ import annotations
-
 from pyswarm._base.exports import export_classes
 from pyswarm.model.policies import Policy
 from pyswarm.scheduler.builders import NodeKeys, pending_task, ready_node

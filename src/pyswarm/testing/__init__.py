@@ -6,8 +6,6 @@ conformance suite for custom executors. pytest loads the fixtures in ``plugin`` 
 ``linearizable`` and ``raft`` are for testing Raft.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from pyswarm._base.exports import on_first_use

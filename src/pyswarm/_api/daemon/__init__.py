@@ -5,8 +5,6 @@ from its preparation to its end), ``host`` (init, join, leave, unlock), ``rpc_me
 ``control`` (its control socket), and ``process`` (options, listeners and signals).
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from pyswarm._base.exports import on_first_use

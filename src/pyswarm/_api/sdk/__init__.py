@@ -20,8 +20,6 @@ The main modules, by subject:
 - Observation: ``status``, ``health``, ``health_checks``, ``events``, ``dashboard``.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from pyswarm._base.exports import on_first_use

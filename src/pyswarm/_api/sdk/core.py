@@ -6,8 +6,6 @@ connects to a node loads none of its code. A module that supplies many functions
 listed as a whole: ``core.rotations.first_name``.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from pyswarm._base.exports import on_first_use

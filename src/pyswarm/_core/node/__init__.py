@@ -23,8 +23,6 @@ The main modules, by subject:
 - Time: ``clock``, ``timekeeping``, ``checks``.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from pyswarm._base.exports import on_first_use

@@ -15,6 +15,4 @@ replaces another), then ``replicated``, ``restart``, ``update`` (rolling updates
 (addresses and ports) and ``reaper``. ``reasons`` lists the reasons for every write.
 """
 
-from __future__ import annotations
-
 from .reasons import CODES as CODES, sentence as sentence

@@ -7,8 +7,6 @@ expiry and renewal of the certificates by which hosts trust each other. The inva
 :mod:`pyswarm._core.invariants`. The same seed gives the same history, event for event.
 """
 
-from __future__ import annotations
-
 from pyswarm._core.invariants import (
     Checker as Checker,
     Violation as Violation,

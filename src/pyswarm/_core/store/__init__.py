@@ -1,8 +1,6 @@
 """Internal: the store of versioned objects, with indexes, transactions, watches, forks and
 snapshots."""
 
-from __future__ import annotations
-
 from pyswarm._core.store.change import Change as Change, Changes as Changes, Commit as Commit
 from pyswarm._core.store.reader import Reader as Reader
 from pyswarm._core.store.records import (

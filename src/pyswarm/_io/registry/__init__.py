@@ -3,8 +3,6 @@
 registry.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from pyswarm._base.exports import on_first_use

@@ -7,8 +7,6 @@ certificates), ``registrar`` (which answers those requests), and ``external`` (c
 outside of the swarm).
 """
 
-from __future__ import annotations
-
 from pyswarm.errors import ExternalCAFailed as ExternalCAFailed
 
 from .credentials import Credentials as Credentials
