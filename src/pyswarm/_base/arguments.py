@@ -1,6 +1,7 @@
 """Checks the types of arguments that would otherwise fail deep inside a call.
 
-The errors name the value's class and never the value, which may be a secret in the wrong position.
+The errors name the value's class and not the value, which may be a secret in the wrong position.
+Only :func:`check_count` shows the value.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from collections.abc import Iterable
 from types import UnionType
 from typing import Any
 
-from pyswarm.errors import InvalidArgument
+from pyswarm.errors import InvalidArgument, shown
 
 
 def check_type(name: str, value: object, accepted: type | UnionType, expected: str) -> None:
@@ -18,6 +19,13 @@ def check_type(name: str, value: object, accepted: type | UnionType, expected: s
     the message describes as ``expected``."""
     if not isinstance(value, accepted):
         raise InvalidArgument(f"{name} must be {expected}, not {type(value).__name__}")
+
+
+def check_count(name: str, value: object, *, may_be_zero: bool = False, hint: str = "") -> None:
+    """Raise ``InvalidArgument`` unless ``value`` is a positive integer, or 0 where allowed."""
+    if type(value) is not int or value < (0 if may_be_zero else 1):
+        expected = "a positive integer or 0" if may_be_zero else "a positive integer"
+        raise InvalidArgument(f"{name} must be {expected}, not {shown(value)}", hint=hint)
 
 
 def check_function(name: str, function: object, *parameters: str, may_yield: bool = False) -> None:

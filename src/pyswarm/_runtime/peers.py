@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 import attrs
 import trio
 
+from pyswarm._base.arguments import check_count
 from pyswarm._core.node.formation import NoAnswer, PeerState, states_of
 from pyswarm._io.ioutil.addresses import (
     HostPort,
@@ -63,8 +64,7 @@ class PeerList:
                 f"the number of replicas behind the DNS name {entries[0].host} is unknown",
                 hint="pass the number of managers, such as managers=3",
             )
-        if type(count) is not int or count < 1:
-            raise InvalidArgument(f"managers must be a positive integer, not {shown(count)}")
+        check_count("managers", count)
         if count > len(entries) and not parsed.is_single_dns_name:
             raise InvalidArgument(f"managers is {count}, but there are only {len(entries)} peers")
         return parsed

@@ -9,8 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-import msgpack
-
 from pyswarm._core.dispatch.dispatcher import trust_of
 from pyswarm._core.node.rights import Rights
 from pyswarm._core.store import Store
@@ -18,7 +16,7 @@ from pyswarm._runtime.node_disk import Disk
 from pyswarm.model import Swarm, replace
 from pyswarm.model.session import Trust
 from pyswarm.model.trust import DEMOTIONS_FORMAT
-from pyswarm.model.wire import decode_trusted, encode
+from pyswarm.model.wire import packed, unpacked
 
 BLOB = "revocations"  # the name of the record in the node's state
 
@@ -32,7 +30,7 @@ class Revocations:
         self._swarm: Swarm | None = None
         self._known = Trust()
         if (blob := disk.directory.state.load(BLOB)) is not None:
-            self._known = decode_trusted(Trust, msgpack.unpackb(blob, strict_map_key=False))
+            self._known = unpacked(Trust, blob)
         apply(Rights(self._known))
 
     def follow(self, store: Store) -> None:
@@ -50,5 +48,5 @@ class Revocations:
         if replace(self._known, as_of=known.as_of) == known:
             return
         if trust.format >= DEMOTIONS_FORMAT:
-            self._disk.save(BLOB, msgpack.packb(encode(self._known)))
+            self._disk.save(BLOB, packed(self._known))
         self._apply(Rights(trust))

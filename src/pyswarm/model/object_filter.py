@@ -12,7 +12,7 @@ from typing import Any
 
 import attrs
 
-from pyswarm._base.arguments import as_tuple
+from pyswarm._base.arguments import as_tuple, check_count
 from pyswarm.errors import InvalidArgument, shown
 from pyswarm.model.labels import FrozenDict, LabelFilter, Labels, label_matcher, no_labels
 from pyswarm.model.objects import Resource
@@ -26,11 +26,8 @@ def _check_string(_: object, field: attrs.Attribute[Any], value: object) -> None
 
 
 def _check_limit(_: object, field: attrs.Attribute[Any], value: object) -> None:
-    if value is not None and (type(value) is not int or value < 1):
-        raise InvalidArgument(
-            f"limit must be a positive integer, not {shown(value)}",
-            hint="leave it out to get all objects",
-        )
+    if value is not None:
+        check_count("limit", value, hint="leave it out to get all objects")
 
 
 def _check_labels(_: object, field: attrs.Attribute[Any], value: LabelFilter) -> None:

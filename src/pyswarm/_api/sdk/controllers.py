@@ -33,7 +33,7 @@ from pyswarm._api.sdk.locks import Lease, unfenced_locks
 from pyswarm._api.sdk.object_requests import ObjectRequests, ObjectUpdates
 from pyswarm._api.sdk.objects import ObjectHandle, Objects, S
 from pyswarm._api.sdk.singletons import Singleton
-from pyswarm._base.arguments import check_function
+from pyswarm._base.arguments import check_count, check_function
 from pyswarm._base.durations import LONG, Durations, Histogram
 from pyswarm._base.exports import exported_by
 from pyswarm._io.ioutil.errorgroups import leaves, plain_errors, run_alongside
@@ -134,8 +134,7 @@ class ControllerOptions(Generic[S]):
         check_function("reconcile", self.reconcile, "obj", "cluster")
         if self.finalize is not None:
             check_function("finalize", self.finalize, "obj", "cluster")
-        if type(self.concurrency) is not int or self.concurrency < 1:
-            raise InvalidArgument(f"concurrency must be 1 or more, not {self.concurrency!r}")
+        check_count("concurrency", self.concurrency)
 
 
 @attrs.frozen

@@ -31,6 +31,7 @@ from pyswarm._api.sdk.operations import ApiObject, local, writes
 from pyswarm._api.sdk.pinning import pin_image
 from pyswarm._api.sdk.services import resolve_references, spec_from_arguments
 from pyswarm._api.sdk.tasks import TaskHandle
+from pyswarm._base.arguments import check_count
 from pyswarm._base.exports import exported_by
 from pyswarm._base.keywords import checks_keywords
 from pyswarm._io.ioutil.outcomes import with_unknown_outcome
@@ -128,8 +129,7 @@ class Job:
     """Secrets that exist only for this job, by their file names."""
 
     def __attrs_post_init__(self) -> None:
-        if type(self.retries) is not int or self.retries < 0:
-            raise InvalidArgument(f"retries must be 0 or more, not {shown(self.retries)}")
+        check_count("retries", self.retries, may_be_zero=True)
         for keyword in self.options:
             if keyword.startswith(_RESERVED_KEYWORDS):
                 raise InvalidArgument(

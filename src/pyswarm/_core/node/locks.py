@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from pyswarm._base.arguments import check_count
 from pyswarm._base.machine import Reason
 from pyswarm._core.node import work_records
 from pyswarm._core.node.partitions import share_out
@@ -73,17 +74,13 @@ def check_lock(name: object, ttl: float = TTL_MIN_S, limit: int = 1) -> None:
     if not ttl >= TTL_MIN_S:
         raise InvalidArgument(f"a lock's ttl must be at least {TTL_MIN_S:g} s, not {ttl:g}")
     LOCK_SECONDS.check(ttl)
-    if type(limit) is not int or limit < 1:
-        raise InvalidArgument(f"a lock's limit must be an integer, 1 or more, not {shown(limit)}")
+    check_count("a lock's limit", limit)
     LOCK_QUEUE.check(limit)
 
 
-def check_partitions(count: object) -> None:
+def check_partitions(count: int) -> None:
     """Raise ``InvalidArgument`` for an invalid number of partitions."""
-    if type(count) is not int or count < 1:
-        raise InvalidArgument(
-            f"the number of partitions must be an integer, 1 or more, not {shown(count)}"
-        )
+    check_count("the number of partitions", count)
     PARTITIONS.check(count)
 
 

@@ -27,7 +27,7 @@ from pyswarm._api.sdk.backends.local.readiness import wait_ready
 from pyswarm._api.sdk.backends.local.rescue import Rescuer
 from pyswarm._api.sdk.backends.local.startup import run_prepared
 from pyswarm._api.sdk.object_requests import has_own_copy
-from pyswarm._base.arguments import check_type
+from pyswarm._base.arguments import check_count, check_type
 from pyswarm._base.env import system_entropy
 from pyswarm._core.agent import DescriptionChanged
 from pyswarm._core.backups.founding import Founder, Restored
@@ -563,10 +563,7 @@ def _checked_policy(
     if not isinstance(elastic, bool | None):
         raise InvalidArgument(f"elastic must be True, False or None, not {shown(elastic)}")
     expect = peers.managers if expect is None else expect
-    if type(expect) is not int or expect < 0:
-        raise InvalidArgument(
-            f"bootstrap_expect must be a positive integer or 0, not {shown(expect)}"
-        )
+    check_count("bootstrap_expect", expect, may_be_zero=True)
     if expect > len(peers.entries) and not peers.is_single_dns_name:
         raise InvalidArgument(
             f"bootstrap_expect is {expect}, but there are only {len(peers.entries)} peers"
