@@ -106,8 +106,7 @@ class FileDirectory:
         self._lock = lock
         self._files = files
         self._log: FileStorage | None = None
-        self.state: StateFile = StateFile(path / "state", ring, self.disk, files=files)
-        """The node's small state."""
+        self._state = StateFile(path / "state", ring, self.disk, files=files)
         self._hidden = ExitStack()
         self._hidden.enter_context(hide_from_tasks(path))
 
@@ -194,6 +193,11 @@ class FileDirectory:
         finally:
             unlock_file(lock)
 
+    @property
+    def state(self) -> StateFile:
+        """The node's small state."""
+        return self._state
+
     def log(self, identity: Identity, *, segment_bytes: int = SEGMENT_BYTES) -> FileStorage:
         """Return the log of ``identity``; only one may be open at a time."""
         self._log = FileStorage(
@@ -210,7 +214,7 @@ class FileDirectory:
     @property
     def notes(self) -> tuple[str, ...]:
         """See :class:`StateDirectory`."""
-        return tuple(self.state.notes)
+        return tuple(self._state.notes)
 
     def has_log(self) -> bool:
         """Return whether a log was ever written here."""
@@ -250,7 +254,7 @@ class FileDirectory:
                     self._files.rename(raft / MANIFEST, raft / DROPPED)
                     self._files.sync_directory(raft)
                 self._remove_log_files()
-                if not self.state.is_behind:
+                if not self._state.is_behind:
                     remove_file(self._files, raft / DROPPED)
 
         self.disk.run(remove, done)
@@ -292,12 +296,12 @@ class FileDirectory:
         return len(self.ring.ids) > 1 and self._log is not None
 
     def _rewrite_state_with_current_key(self) -> None:
-        if self.state.key_id != self.ring.current_id:
-            self.state.rewrite()
+        if self._state.key_id != self.ring.current_id:
+            self._state.rewrite()
 
     def _forget_keys(self) -> None:
         """Drop the data keys that no file needs. Runs on the disk's thread."""
-        needed = {self.state.key_id}
+        needed = {self._state.key_id}
         if self._log is not None:
             needed |= self._log.data_keys_in_use()
         elif self.has_log():
@@ -322,7 +326,7 @@ class FileDirectory:
         if self._lock >= 0:
             if self._log is not None:
                 self._log.close_blocking()
-            self.state.close_blocking()
+            self._state.close_blocking()
             self._hidden.close()
             lock, self._lock = self._lock, -1
             unlock_file(lock)

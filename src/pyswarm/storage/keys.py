@@ -74,12 +74,11 @@ class KeyRing:
         self._files = files
         self._entropy = entropy
         self._keys: dict[int, bytes] = {}
-        self.kek: UnlockKey | None = None
-        """The key that wraps the ring; None while it is in clear."""
+        self._kek: UnlockKey | None = None
         self.kek_version: int = 0
 
     def __repr__(self) -> str:
-        return f"<KeyRing {list(self._keys)} {'locked' if self.kek else 'open'}>"
+        return f"<KeyRing {list(self._keys)} {'locked' if self._kek else 'open'}>"
 
     @classmethod
     def create(
@@ -119,7 +118,7 @@ class KeyRing:
                 blob = AESGCM(kek.key).decrypt(nonce, blob, wrap_context(version))
             except InvalidTag:
                 raise WrongUnlockKey from None
-            ring.kek = kek
+            ring._kek = kek
         ring.kek_version = version
         ring._keys = dict(sorted(msgpack.unpackb(blob, use_list=False)))
         return ring
@@ -132,7 +131,12 @@ class KeyRing:
     @property
     def locked(self) -> bool:
         """Whether the ring on disk is wrapped."""
-        return self.kek is not None
+        return self._kek is not None
+
+    @property
+    def kek(self) -> UnlockKey | None:
+        """The key that wraps the ring; None while it is in clear."""
+        return self._kek
 
     @property
     def current_id(self) -> int:
@@ -155,21 +159,21 @@ class KeyRing:
         ``FailedPrecondition`` for two keys of one version, ``DiskFull`` and ``WriteFailed``.
         """
         if version == 0 and kek is None:
-            if self.kek is not None or self.kek_version:
+            if self._kek is not None or self.kek_version:
                 self._write(self._keys, None, 0)
             return False
-        if version == self.kek_version and kek != self.kek and version > 0:
+        if version == self.kek_version and kek != self._kek and version > 0:
             raise FailedPrecondition(
                 "candidate KEK has the same version as the current KEK, but a different KEK value"
             )
-        if version <= self.kek_version or (kek == self.kek and keys_version <= self.kek_version):
+        if version <= self.kek_version or (kek == self._kek and keys_version <= self.kek_version):
             return False
         self._rotate(kek, version)
         return True
 
     def add_key(self) -> None:
         """Add a new data key, and keep the wrapping. Raises ``DiskFull`` and ``WriteFailed``."""
-        self._rotate(self.kek, self.kek_version)
+        self._rotate(self._kek, self.kek_version)
 
     def _rotate(self, kek: UnlockKey | None, version: int) -> None:
         """Add a new key, which encrypts new data from now on, and wrap the ring with ``kek``."""
@@ -179,7 +183,7 @@ class KeyRing:
         """Drop all keys except the ``needed`` ones and the current one."""
         keep = {id: key for id, key in self._keys.items() if id in needed or id == self.current_id}
         if len(keep) < len(self._keys):
-            self._write(keep, self.kek, self.kek_version)
+            self._write(keep, self._kek, self.kek_version)
 
     def codec_for_new_file(self, header: FileHeader) -> RecordCodec:
         """Return the codec of a new file: its header is ``header`` with the current key's id, a new
@@ -207,7 +211,7 @@ class KeyRing:
         data = encode_small_file(MAGIC, FORMAT, (kek is not None, version, nonce, blob))
         with disk_errors("the key ring"):
             replace_file(self._files, self._path, data)
-        self._keys, self.kek, self.kek_version = keys, kek, version
+        self._keys, self._kek, self.kek_version = keys, kek, version
 
 
 def new_codec(ring: KeyRing | None, header: FileHeader) -> RecordCodec:

@@ -69,10 +69,8 @@ class StateFile:
         self._fd = -1
         self._offset = 0
         self._group = 0
-        self.key_id: int = 0
-        """The id of the data key that the file needs."""
-        self.is_behind: bool = False
-        """Whether the file lacks a change, because the last write has failed."""
+        self._key_id = 0
+        self._is_behind = False
         self._read()
         self._blobs = dict(self._written)  # the latest values, written or not; used by the loop
         self._names = sorted(self._blobs)
@@ -97,7 +95,7 @@ class StateFile:
             for key, blob in msgpack.unpackb(record.body, use_list=False):
                 self._account(key, blob)
         self._generation = header.sequence
-        self.key_id = header.key_id
+        self._key_id = header.key_id
         sync_file(self._files, self.path)
 
     # -- on the loop
@@ -165,6 +163,16 @@ class StateFile:
 
     # -- on the disk's thread
 
+    @property
+    def key_id(self) -> int:
+        """The id of the data key that the file needs."""
+        return self._key_id
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether the file lacks a change, because the last write has failed."""
+        return self._is_behind
+
     def write(self, items: list[dict[str, Any]]) -> BaseException | None:
         """Write one group, with the last value of each name. After an error the next change
         rewrites the file, including what failed."""
@@ -180,19 +188,19 @@ class StateFile:
                 self._write(changes)
         except Exception as error:
             self._release()
-            self.is_behind = True
+            self._is_behind = True
             if isinstance(error, SwarmError):
                 return error
             failure = WriteFailed(f"cannot write the node's state: {error}", outcome="unknown")
             failure.__cause__ = error
             return failure
-        self.is_behind = False
+        self._is_behind = False
         return None
 
     def _write(self, changes: dict[str, bytes | None]) -> None:
         limit = COMPACT_FACTOR * self._live_bytes + COMPACT_SLACK_BYTES
         if self._codec is None:
-            if changes or self.is_behind:
+            if changes or self._is_behind:
                 self._rewrite()
         elif changes and (self._offset > limit or FORMAT_RECORD in changes):
             self._rewrite()
@@ -242,7 +250,7 @@ class StateFile:
         self._fd, self._codec = fd, codec
         self._offset, self._group = HEADER_BYTES + len(data), 1
         self._generation += 1
-        self.key_id = codec.header.key_id
+        self._key_id = codec.header.key_id
 
     def _bodies(self) -> list[tuple[int, bytes]]:
         """Return all blobs as records; at least one, since a group is never empty."""
