@@ -35,7 +35,7 @@ from pyswarm._core.orchestrator.event_messages import (
     describe_task,
     short_task_name,
 )
-from pyswarm._core.orchestrator.task import is_job, is_unplaced
+from pyswarm._core.orchestrator.task import has_ended, is_job, is_live, is_unplaced
 from pyswarm.cli.output import print_line, print_warning, wants_json
 from pyswarm.cli.screen import bar
 from pyswarm.cli.waiting import waiting_for
@@ -176,11 +176,7 @@ class MoveProgress(ServiceProgress):
     """Counts how many of the given tasks have been replaced, as in a drain or a rebalance."""
 
     def __init__(self, cluster: Cluster, tasks: Iterable[Task]) -> None:
-        self._moving = [
-            task
-            for task in tasks
-            if task.desired_state <= TaskState.COMPLETE and task.state <= TaskState.RUNNING
-        ]
+        self._moving = [task for task in tasks if is_live(task) and not has_ended(task)]
         ids = [*{task.service_id for task in self._moving}]
         super().__init__(cluster, cluster.services.list(id=ids) if ids else [])
 
@@ -190,7 +186,7 @@ class MoveProgress(ServiceProgress):
 
     def _count(self, service: ServiceHandle, tasks: Sequence[Task]) -> tuple[int, int]:
         moving = {task.id: task.slot for task in self._moving if task.service_id == service.id}
-        live = [task for task in tasks if task.desired_state <= TaskState.COMPLETE]
+        live = [task for task in tasks if is_live(task)]
         if not isinstance(service.spec.mode, Replicated):
             return len(moving.keys() - {task.id for task in live}), len(moving)
         replaced = {

@@ -451,7 +451,7 @@ def _obstacles(
                 t.id: text for t in tasks if t.service_id == service_id and t.slot in slots
             }
             others = view.tasks_of_service(service_id)
-            if not any(core.task.is_wanted(t) and _is_starting(t) for t in others):
+            if not any(map(core.task.is_starting, others)):
                 obstacles.update(dict.fromkeys(queued.get(service_id, ()), text))
     return obstacles
 
@@ -483,7 +483,3 @@ def _failing_replacements(view: Reader, tasks: list[Task]) -> dict[str, str]:
         for task in staying
         if task.service_id in errors
     }
-
-
-def _is_starting(task: Task) -> bool:
-    return TaskState.ASSIGNED <= task.state < TaskState.RUNNING

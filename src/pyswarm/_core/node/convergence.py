@@ -25,6 +25,8 @@ from pyswarm._core.orchestrator.task import (
     has_stopped,
     is_global,
     is_job,
+    is_live,
+    is_starting,
     is_wanted,
     should_restart,
     slot_key,
@@ -253,7 +255,7 @@ class _StuckSlots:
     def add(self, tasks: list[Task]) -> bool:
         """Record what a slot waits for; return False if it is making progress."""
         view, service = self._view, self._service
-        live = [task for task in tasks if _is_live(task)]
+        live = [task for task in tasks if is_live(task)]
         starting = [task for task in live if not _is_seen_running(view, task)]
         if starting:
             self.unplaced += starting
@@ -356,15 +358,8 @@ def _is_starting_a_task(view: Reader, service: Service) -> bool:
     examining every slot, which a wait would otherwise do after each commit."""
     if service.after or not isinstance(service.spec.mode, Replicated):
         return False
-    return any(
-        TaskState.ASSIGNED <= task.state < TaskState.RUNNING and is_wanted(task) and not task.err
-        for task in reversed(view.tasks_of_service(service.id))
-    )
-
-
-def _is_live(task: Task) -> bool:
-    """Return whether the task should run (in a job, run to completion)."""
-    return task.desired_state <= TaskState.COMPLETE
+    newest_first = reversed(view.tasks_of_service(service.id))
+    return any(is_starting(task) and not task.err for task in newest_first)
 
 
 def _failures(view: Reader, service: Service, spec_version: int) -> tuple[Task, ...]:
@@ -387,7 +382,7 @@ def _node_slots(view: Reader, service: Service) -> list[Key]:
     keys = []
     for node in view.nodes():
         tasks = view.tasks_of_slot(service.id, 0, node.id)
-        has_slot = node.spec.availability is not Availability.PAUSE or any(map(_is_live, tasks))
+        has_slot = node.spec.availability is not Availability.PAUSE or any(map(is_live, tasks))
         if has_slot and wants_task_on(view, service, node, tasks):
             keys.append((0, node.id))
     return keys
@@ -436,7 +431,7 @@ def _waiting_reasons(slots: Iterable[list[Task]]) -> tuple[str, ...]:
     for tasks in filter(None, slots):
         # A new task has no error yet, but its predecessor may have one.
         failed = [task for task in tasks if task.err]
-        last = max(failed or tasks, key=lambda task: (_is_live(task), task.status_at))
+        last = max(failed or tasks, key=lambda task: (is_live(task), task.status_at))
         note = split_note(last.message)[1] if last.state is TaskState.STARTING else ""
         progress = f"{last.name} is {last.state}{f': {note}' if note else ''}"
         reasons[_error_message(last) or progress] = None

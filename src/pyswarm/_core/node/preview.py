@@ -29,7 +29,7 @@ from pyswarm._core.orchestrator.place import Placer
 from pyswarm._core.orchestrator.restart import Restarts
 from pyswarm._core.orchestrator.rollout import progress
 from pyswarm._core.orchestrator.runs import SlotState, slot_state
-from pyswarm._core.orchestrator.task import by_slot_number, is_unplaced, may_hold_node
+from pyswarm._core.orchestrator.task import by_slot_number, is_node_up, is_unplaced, may_hold_node
 from pyswarm._core.orchestrator.update import Updates
 from pyswarm._core.store import Change, Commit, Reader, Store, Transaction
 from pyswarm.errors import Internal
@@ -170,7 +170,7 @@ class Preview:
     def unreported(self) -> list[Task]:
         """Return the tasks that are about to start or stop."""
         tasks = filter(None, map(self.store.task, self._unreported))
-        return [task for task in tasks if _will_report(self.store, task)]
+        return [task for task in tasks if _next_state(task) and is_node_up(self.store, task)]
 
     def wait_until(self, time: float) -> None:
         """Let time pass without running a turn."""
@@ -204,7 +204,7 @@ class Preview:
     def _report(self, tx: Transaction) -> None:
         unreported, self._unreported = self._unreported, {}
         for task in filter(None, map(tx.task, unreported)):
-            if (state := _next_state(task)) and _will_report(tx, task):
+            if (state := _next_state(task)) and is_node_up(tx, task):
                 record_status(tx, task, TaskStatus(state), "")
 
     def _record(self, tx: Transaction, change: Change) -> None:
@@ -257,11 +257,6 @@ def _next_state(task: Task) -> TaskState | None:
     if task.desired_state > TaskState.COMPLETE:
         return TaskState.SHUTDOWN
     return TaskState.RUNNING if task.state < TaskState.RUNNING else None
-
-
-def _will_report(view: Reader, task: Task) -> bool:
-    node = view.node(task.node_id) if _next_state(task) else None
-    return node is not None and node.state is not NodeState.DOWN
 
 
 def is_placed(task: Task) -> bool:

@@ -17,7 +17,7 @@ from pyswarm._core.orchestrator.address_usage import awaits_subnets
 from pyswarm._core.orchestrator.allocate import Allocator
 from pyswarm._core.orchestrator.budget import budget_waits, may_free_budget
 from pyswarm._core.orchestrator.moves import is_updating
-from pyswarm._core.orchestrator.task import Outdated, has_stopped, is_unplaced, is_wanted
+from pyswarm._core.orchestrator.task import Outdated, has_stopped, is_starting, is_unplaced
 from pyswarm._core.store import Reader
 from pyswarm.model import NodeState, Service, Task, TaskOrigin, TaskState
 from pyswarm.model.policies import policy_of
@@ -77,10 +77,6 @@ def _has_stopping_task(view: Reader, service_id: str) -> bool:
     )
 
 
-def _is_starting(task: Task) -> bool:
-    return is_wanted(task) and TaskState.ASSIGNED <= task.state < TaskState.RUNNING
-
-
 class _LeavingTasks:
     """Determines which tasks will release their node and addresses without intervention."""
 
@@ -128,7 +124,7 @@ class _LeavingTasks:
         tasks = self._view.tasks_of_service(service.id)
         is_gang = policy_of(service.spec).is_gang  # its waiting tasks hold up each other
         waits = any(is_unplaced(t) and (is_gang or t.origin is TaskOrigin.UPDATED) for t in tasks)
-        if not any(_is_starting(task) or may_free_budget(task) for task in tasks):
+        if not any(is_starting(task) or may_free_budget(task) for task in tasks):
             waits = waits or bool(budget_waits(service, tasks, self._view.node))
         return not waits or _has_stopping_task(self._view, service.id)
 

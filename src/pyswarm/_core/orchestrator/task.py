@@ -74,6 +74,16 @@ def is_wanted(task: Task) -> bool:
     return task.desired_state <= TaskState.RUNNING
 
 
+def is_live(task: Task) -> bool:
+    """Return whether the task is wanted, or belongs to a job and should run to completion."""
+    return task.desired_state <= TaskState.COMPLETE
+
+
+def is_starting(task: Task) -> bool:
+    """Return whether the task is wanted and has a node, but does not run yet."""
+    return TaskState.ASSIGNED <= task.state < TaskState.RUNNING and is_wanted(task)
+
+
 def may_hold_node(task: Task) -> bool:
     """Return whether some part of the task may still be on its node."""
     return bool(task.node_id) and TaskState.ASSIGNED <= task.state <= TaskState.RUNNING
@@ -167,8 +177,7 @@ def resources_to_keep(view: Reader, tasks: Iterable[Task]) -> KeptRoom | None:
     about to be shut down. A node that is down or drained keeps no reservation."""
     for task in sorted(tasks, key=is_unplaced):
         room = task.kept_room if is_unplaced(task) else room_of(task)
-        is_held = task.desired_state <= TaskState.COMPLETE
-        if room is not None and is_held and not is_invalid_node(view.node(room.node_id)):
+        if room is not None and is_live(task) and not is_invalid_node(view.node(room.node_id)):
             return room
     return None
 
@@ -271,21 +280,22 @@ def predecessor(slot_tasks: Iterable[Task], reader: Reader) -> str:
 
 def has_stopped(task: Task | None, reader: Reader) -> bool:
     """Return whether a successor need not wait for this task any more."""
-    return task is None or not may_hold_node(task) or not _is_node_up(reader, task)
+    return task is None or not may_hold_node(task) or not is_node_up(reader, task)
 
 
 def is_on_down_node(reader: Reader, task: Task) -> bool:
     """Return whether the task's node is down or gone, so that nobody reports the task's end."""
-    return bool(task.node_id) and not _is_node_up(reader, task)
+    return bool(task.node_id) and not is_node_up(reader, task)
 
 
 def is_running(task: Task, reader: Reader) -> bool:
     """Return whether a task runs on a node that is up. A node can be lost in the turn in which its
     task starts, and the task is shut down only later in that turn."""
-    return task.state is TaskState.RUNNING and _is_node_up(reader, task)
+    return task.state is TaskState.RUNNING and is_node_up(reader, task)
 
 
-def _is_node_up(reader: Reader, task: Task) -> bool:
+def is_node_up(reader: Reader, task: Task) -> bool:
+    """Return whether the task has a node that is not down."""
     node = reader.node(task.node_id)
     return node is not None and node.state is not NodeState.DOWN
 

@@ -33,7 +33,7 @@ from pyswarm._core.node.nodes import record_status
 from pyswarm._core.node.preview import Action, Preview, copy_of
 from pyswarm._core.orchestrator.moves import is_updating
 from pyswarm._core.orchestrator.rollout import settings
-from pyswarm._core.orchestrator.task import is_invalid_node, is_unplaced
+from pyswarm._core.orchestrator.task import is_invalid_node, is_live, is_node_up, is_unplaced
 from pyswarm._core.store import Commit, Store, Transaction
 from pyswarm.model import Node, NodeState, Service, Task, TaskOrigin, TaskState, TaskStatus
 from pyswarm.model.draining import is_draining, paces
@@ -354,8 +354,8 @@ class OrderSearch:
         The room that such a task frees is of no use, and its stop only starts the replacement."""
         store, nodes = preview.store, self._leaving_nodes(position)
         leaving = [task for node in nodes for task in store.tasks_of_node(node.id)]
-        awaited = {task.replaces for task in chain(filter(_is_wanted, leaving), preview.unplaced())}
-        stopping = (task for task in leaving if not _is_wanted(task) and task.id not in awaited)
+        awaited = {task.replaces for task in chain(filter(is_live, leaving), preview.unplaced())}
+        stopping = (task for task in leaving if not is_live(task) and task.id not in awaited)
         return frozenset(task.id for task in stopping if is_invalid_node(store.node(task.node_id)))
 
     def _next_delayed_on_lost_node(self, preview: Preview, position: _Position) -> Task | None:
@@ -381,7 +381,7 @@ def _paced_services(preview: Preview, position: _Position) -> Collection[str]:
     may_preempt = has_priorities and (position.nodes or preview.unplaced())
     paced = {id for id, policy in policies.items() if policy.budget and may_preempt}
     for node in filter(is_draining, (*store.nodes(), *position.nodes)):
-        for task in filter(_is_wanted, store.tasks_of_node(node.id)):
+        for task in filter(is_live, store.tasks_of_node(node.id)):
             if (service := store.service(task.service_id)) is not None and paces(node, service):
                 paced.add(service.id)
     return paced
@@ -390,7 +390,7 @@ def _paced_services(preview: Preview, position: _Position) -> Collection[str]:
 def _report_with(tasks: Sequence[Task], action: Action, tx: Transaction, context: Context) -> None:
     """Start or stop tasks in the same turn as a request."""
     for task in tasks:
-        state = TaskState.RUNNING if _is_wanted(task) else TaskState.SHUTDOWN
+        state = TaskState.RUNNING if is_live(task) else TaskState.SHUTDOWN
         record_status(tx, task, TaskStatus(state), "")
     action(tx, context)
 
@@ -413,7 +413,7 @@ def _can_affect_placement(task: Task, has_rules: bool, harmless: Collection[str]
 def _largest_displaced(store: Store, event: _Event) -> tuple[Size, int]:
     """Return the size of the largest tasks on an event's nodes, and how many there are."""
     tasks = (task for node in event.nodes for task in store.tasks_of_node(node.id))
-    sizes = Counter(size_of([task]) for task in tasks if _is_wanted(task))
+    sizes = Counter(size_of([task]) for task in tasks if is_live(task))
     return max(sizes.items(), default=(size_of([]), 0))
 
 
@@ -461,12 +461,12 @@ def state_of(store: Store) -> Hashable:
             tuple(grant.names or grant.numbered for grant in task.assigned_generic),
         )
         for task in store.tasks()
-        if _is_wanted(task) or _is_stopping(store, task)
+        if is_live(task) or _is_stopping(store, task)
     )
     # Timestamps differ between orders of events, so the state has only relative positions: the
     # order of the queue and, for each waiting task, the number of wanted tasks queued by its
     # creation.
-    times = sorted(queued_at(task) for task in store.tasks() if _is_wanted(task))
+    times = sorted(queued_at(task) for task in store.tasks() if is_live(task))
     queue = sorted(
         (queue_time(t), t.service_name, t.slot, t.node_id, bisect_right(times, t.created_at))
         for t in filter(is_unplaced, store.tasks())
@@ -477,10 +477,5 @@ def state_of(store: Store) -> Hashable:
     return frozenset(tasks.items()), tuple(entry[1:] for entry in queue), slot_nodes
 
 
-def _is_wanted(task: Task) -> bool:
-    return task.desired_state <= TaskState.COMPLETE
-
-
 def _is_stopping(store: Store, task: Task) -> bool:
-    node = store.node(task.node_id) if task.state <= TaskState.RUNNING else None
-    return node is not None and node.state is not NodeState.DOWN
+    return task.state <= TaskState.RUNNING and is_node_up(store, task)
