@@ -13,11 +13,11 @@ whatever its exit code, so it is FAILED with "node restarted" too.
 
 from __future__ import annotations
 
-import heapq
 from collections.abc import Iterator, Mapping
 
 import attrs
 
+from pyswarm._base.deadlines import Deadlines
 from pyswarm._base.machine import Effect
 from pyswarm._core.agent.events import (
     FileSource,
@@ -65,8 +65,7 @@ STOP_OPERATIONS = (Operation.SHUTDOWN, Operation.TERMINATE)
 
 @attrs.define(eq=False)
 class LocalTask:
-    """The local state of one task. ``operation`` is the operation in flight, and ``retry_at`` is
-    the time at which the next one is due.
+    """The local state of one task. ``operation`` is the operation in flight.
 
     - ``prepared``: the executor has prepared the task since the node started.
     - ``stop_failed``: a request to stop has failed, so the task is ended by force.
@@ -81,7 +80,6 @@ class LocalTask:
     resumed: bool = False
     prepared: bool = False
     operation: Operation | None = None
-    retry_at: float | None = None
     stop_failed: bool = False
     removing: bool = False
     unprepared: bool = False
@@ -100,11 +98,11 @@ class Worker:
         self._tasks = {
             id: LocalTask(kept.task, kept.status, resumed=True) for id, kept in saved.items()
         }
-        self._retries: list[tuple[float, str]] = [(0.0, id) for id in self._tasks]
+        self._retries: Deadlines[str] = Deadlines()  # when a task's next operation is due
         self._by_service: dict[str, dict[str, LocalTask]] = {}
         for id, local in self._tasks.items():
             self._by_service.setdefault(local.task.service_id, {})[id] = local
-            local.retry_at = 0.0
+            self._retries.set(id, 0.0)
             reporter.add(id, local.status)
         self._stopping = False
         self._unfinished = 0  # the operations that must end before a stop is complete
@@ -139,13 +137,7 @@ class Worker:
         return tuple([id for id, local in self._tasks.items() if local.operation is not None])
 
     def wake_at(self) -> float | None:
-        while self._retries:
-            due, id = self._retries[0]
-            local = self._tasks.get(id)
-            if local is not None and local.retry_at == due:
-                return due
-            heapq.heappop(self._retries)
-        return None
+        return self._retries.next()
 
     # -- events
 
@@ -169,9 +161,8 @@ class Worker:
     def on_tick(self, now: float) -> list[Effect]:
         """Continue the tasks whose delay has passed."""
         out: list[Effect] = []
-        while (at := self.wake_at()) is not None and at <= now:
-            local = self._tasks[heapq.heappop(self._retries)[1]]
-            local.retry_at = None
+        for id in self._retries.pop_due(now):
+            local = self._tasks[id]
             if local.removing:
                 self._perform(local, Operation.REMOVE, out)
             else:
@@ -236,7 +227,7 @@ class Worker:
             return out
         self._stopping = True
         for local in self._tasks.values():
-            local.retry_at = None
+            self._retries.discard(local.task.id)
             is_live = local.status.state in (TaskState.STARTING, TaskState.RUNNING)
             is_stopping = local.operation in (*STOP_OPERATIONS, Operation.REMOVE)
             if not is_stopping and keep_tasks:
@@ -313,16 +304,16 @@ class Worker:
                 operation = Operation.TERMINATE
         elif local.operation is not None:
             return
-        if local.retry_at is not None and operation is not Operation.SHUTDOWN:
+        if local.task.id in self._retries and operation is not Operation.SHUTDOWN:
             return
-        local.retry_at = None
+        self._retries.discard(local.task.id)
         files: tuple[FileSource, ...] = ()
         if operation is Operation.PREPARE:
             try:
                 files = self.dependencies.files_of(local.task)
             except TaskRejected as error:
                 if local.resumed and not self._sessions:
-                    self._retry_after(now, local, FILES_TIMEOUT_SECONDS)
+                    self._retries.set(local.task.id, now + FILES_TIMEOUT_SECONDS)
                 else:
                     self._set_failed(local, error)
                 return
@@ -372,10 +363,10 @@ class Worker:
                 # The task may still run, so it must not be reported as stopped: end it by force,
                 # and repeat that until it works.
                 local.stop_failed = True
-                self._retry_after(now, local, RETRY_SECONDS)
+                self._retries.set(local.task.id, now + RETRY_SECONDS)
             return
         if isinstance(error, TemporaryFailure):
-            self._retry_after(now, local, RETRY_SECONDS)
+            self._retries.set(local.task.id, now + RETRY_SECONDS)
             if operation is not Operation.WAIT:  # a task that runs has no error
                 local.status = attrs.evolve(before, err=format_error(error))  # until the next step
                 self._reporter.add(local.task.id, local.status)
@@ -404,17 +395,13 @@ class Worker:
             local.status, NODE_RESTARTED if gone else format_error(error), code, note
         )
 
-    def _retry_after(self, now: float, local: LocalTask, seconds: float) -> None:
-        local.retry_at = now + seconds
-        heapq.heappush(self._retries, (local.retry_at, local.task.id))
-
     def _resume_with_files(self, now: float, out: list[Effect]) -> None:
         """Continue resumed tasks whose secrets a session has sent again."""
         for local in self._tasks.values():
-            waits = local.retry_at is not None and local.operation is None and local.resumed
+            waits = local.task.id in self._retries and local.operation is None and local.resumed
             is_early = local.status.state in (TaskState.PREPARING, TaskState.READY)
             if waits and (is_early or local.unprepared):
-                local.retry_at = None
+                self._retries.discard(local.task.id)
                 self._proceed(now, local, out)
 
     def _save_and_report(self, local: LocalTask, before: TaskStatus, out: list[Effect]) -> None:
@@ -434,7 +421,7 @@ class Worker:
                 local.successor = None
             return
         local.removing = True
-        local.retry_at = None
+        self._retries.discard(local.task.id)
         self._reporter.add(task_id, None)
         # The task stays saved until its removal is done: a node that stops meanwhile removes it
         # after its restart.
@@ -446,7 +433,7 @@ class Worker:
         self, now: float, local: LocalTask, answer: OperationDone, out: list[Effect]
     ) -> None:
         if isinstance(answer.error, TemporaryFailure):
-            self._retry_after(now, local, RETRY_SECONDS)
+            self._retries.set(local.task.id, now + RETRY_SECONDS)
             return
         service_id = local.task.service_id
         del self._tasks[local.task.id], self._by_service[service_id][local.task.id]

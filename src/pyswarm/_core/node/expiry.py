@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
+from pyswarm._base.deadlines import Deadlines
 from pyswarm._core.node.locks import expire_lock
 from pyswarm._core.node.objects import expire_object
-from pyswarm._core.orchestrator.deadlines import Deadlines
 from pyswarm._core.store import Change, Reader, Transaction
 from pyswarm.model import Lock, Resource
 

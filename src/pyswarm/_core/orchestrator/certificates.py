@@ -12,9 +12,9 @@ without a certificate.
 
 from __future__ import annotations
 
+from pyswarm._base.deadlines import Deadlines
 from pyswarm._base.env import Rng
 from pyswarm._core.orchestrator.backlog import Backlog
-from pyswarm._core.orchestrator.deadlines import Deadlines
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.store import Changes, Reader, Transaction
 from pyswarm.model.objects import Certificate, Node, RootCAState, RootRotation

@@ -10,10 +10,10 @@ executor: it marks that node as down when its grace period ends at ``down_at``.
 
 from __future__ import annotations
 
+from pyswarm._base.deadlines import Deadlines
 from pyswarm._base.env import Rng
 from pyswarm._base.machine import Reason
 from pyswarm._core.orchestrator.backlog import Backlog
-from pyswarm._core.orchestrator.deadlines import Deadlines
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.task import may_hold_node
 from pyswarm._core.store import Changes, Reader, Transaction

@@ -30,11 +30,11 @@ the node accepts no tasks or no longer fits.
 
 from __future__ import annotations
 
+from pyswarm._base.deadlines import Deadlines
 from pyswarm._base.env import Rng
 from pyswarm._base.machine import Reason
 from pyswarm._core.orchestrator.approval import service_for_successor
 from pyswarm._core.orchestrator.backlog import Backlog
-from pyswarm._core.orchestrator.deadlines import Deadlines
 from pyswarm._core.orchestrator.depends_on import awaited_services
 from pyswarm._core.orchestrator.fit import meets_constraints, neighbours_fit
 from pyswarm._core.orchestrator.gangs import prepare_successor, stop_rest_of_gang

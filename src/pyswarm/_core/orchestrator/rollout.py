@@ -37,10 +37,10 @@ from __future__ import annotations
 
 from enum import Enum
 
+from pyswarm._base.deadlines import Deadlines
 from pyswarm._core.orchestrator.backlog import Backlog
 from pyswarm._core.orchestrator.budget import BudgetTracker, after_claims
 from pyswarm._core.orchestrator.conditions import awaits_approval
-from pyswarm._core.orchestrator.deadlines import Deadlines
 from pyswarm._core.orchestrator.global_ import occupants, wants_task_on
 from pyswarm._core.orchestrator.slot import Slot
 from pyswarm._core.orchestrator.task import (

@@ -13,8 +13,8 @@ from math import inf
 
 import attrs
 
+from pyswarm._base.deadlines import Deadlines
 from pyswarm._core.orchestrator.conditions import handled_until, has_ended, next_run
-from pyswarm._core.orchestrator.deadlines import Deadlines
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.store import Reader, Transaction
 from pyswarm.model.label_settings import SCHEDULE, overlap_of, schedule_of

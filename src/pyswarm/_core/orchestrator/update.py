@@ -27,10 +27,10 @@ from collections.abc import Callable
 
 import attrs
 
+from pyswarm._base.deadlines import Deadlines
 from pyswarm._base.env import Rng
 from pyswarm._core.orchestrator.backlog import service_order
 from pyswarm._core.orchestrator.budget import service_budget
-from pyswarm._core.orchestrator.deadlines import Deadlines
 from pyswarm._core.orchestrator.fit import may_change_fit
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.rollbacks import rollback_record

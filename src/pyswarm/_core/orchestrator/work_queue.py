@@ -18,7 +18,7 @@ from collections import OrderedDict
 import attrs
 
 from pyswarm._base.backoff import backoff
-from pyswarm._core.orchestrator.deadlines import Deadlines
+from pyswarm._base.deadlines import Deadlines
 
 RETRY_FIRST_S, RETRY_MAX_S = 0.1, 300.0
 """The delay after an object's first failure, and the limit up to which it doubles with each further

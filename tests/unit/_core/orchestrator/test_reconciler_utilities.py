@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 import pyswarm._core.orchestrator
+from pyswarm._base.deadlines import Deadlines
 from pyswarm._base.machine import Reason
-from pyswarm._core.orchestrator.deadlines import Deadlines
 from pyswarm._core.orchestrator.reasons import CODES, because, sentence
 from pyswarm._core.orchestrator.recent import Age, RecentHolders
 from pyswarm._core.orchestrator.replicated import victim_slots
