@@ -100,7 +100,7 @@ class NodeProcess:
         self._role: tuple[object, ...] = ()
         self._role_number = 0
         self._unlock_key: str | None = None
-        self._changed = trio.Event()
+        self._changed = trio.lowlevel.ParkingLot()
 
     def terminate(self, *_: object) -> None:
         """Handle a signal that asks the process to end."""
@@ -129,7 +129,7 @@ class NodeProcess:
                 if self._has_launcher_connected:
                     await self._run_node(path)
                 self._is_stopping = self._has_stopped = True
-                self._notify()
+                self._changed.unpark_all()
                 with trio.move_on_after(FINAL_REPORTS_S):
                     while self._connections:
                         await self._wait_changed()
@@ -208,7 +208,7 @@ class NodeProcess:
                     break
             await self._wait_changed(POLL_S)
         self._is_stopping = True
-        self._notify()
+        self._changed.unpark_all()
         if self.launch.is_temporary and self._is_abandoned and not self._clients:
             timer = threading.Timer(ABANDONED_S, self.exit)
             timer.daemon = True
@@ -222,14 +222,14 @@ class NodeProcess:
             await control.serve(stream)
         finally:
             self._connections -= 1
-            self._notify()
+            self._changed.unpark_all()
 
     async def attach(self, client: str, server_pid: int) -> dict[str, Any] | None:
         if not self._is_stopping:
             self._clients[client], self._is_abandoned = server_pid, False
             self._known_workers = _workers_of(server_pid)
         self._has_launcher_connected |= client == self.launch.client
-        self._notify()
+        self._changed.unpark_all()
         try:
             while not self._has_stopped:
                 await self._wait_changed()
@@ -255,7 +255,7 @@ class NodeProcess:
     def _remove(self, client: str, wait_s: float) -> None:
         self._server_pid = self._clients.pop(client)
         self._unused_until = trio.current_time() + wait_s
-        self._notify()
+        self._changed.unpark_all()
 
     async def updates(self, known: int, level: int) -> Updates | None:
         self._reports.show(level)
@@ -274,7 +274,7 @@ class NodeProcess:
             await trio.sleep(POLL_S)
             self._note_role()
             if not self._reports.is_empty:
-                self._notify()
+                self._changed.unpark_all()
 
     def _note_role(self) -> None:
         if (member := self._member) is None or self._is_stopping:
@@ -284,15 +284,11 @@ class NodeProcess:
         role = member.is_manager, member.is_leader, member.own_node, self._unlock_key
         if role != self._role:
             self._role, self._role_number = role, self._role_number + 1
-            self._notify()
-
-    def _notify(self) -> None:
-        changed, self._changed = self._changed, trio.Event()
-        changed.set()
+            self._changed.unpark_all()
 
     async def _wait_changed(self, timeout: float = math.inf) -> None:
         with trio.move_on_after(timeout):
-            await self._changed.wait()
+            await self._changed.park()
 
 
 def _has_input_ended() -> bool:

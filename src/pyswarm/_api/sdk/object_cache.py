@@ -77,7 +77,7 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
         self._stored: dict[str, Resource] = {}  # the selected objects, by name in lower case
         self._position: core.Bookmark = ("", 0)
         self._last_commit_at = 0.0  # the swarm's time at that position, as far as it is known
-        self._advanced = trio.Event()
+        self._advanced = trio.lowlevel.ParkingLot()
         self._failure: SwarmError | None = None  # why the watch is not running
         self._elapsed, self._clock = lease_clock(), SystemClock()
         # When the contents were last known to be current, by each of the two clocks.
@@ -138,7 +138,7 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
                 self._failure = FailedPrecondition(
                     f"this cache of {self._kind} is closed", hint="use it within its block"
                 )
-                self._advanced.set()
+                self._advanced.unpark_all()
 
     async def _within(
         self, timeout: float | str | None, wait: Callable[[], Awaitable[None]]
@@ -166,7 +166,7 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
                 await self._receive(updates)
             except SwarmError as error:  # the node has stopped, or is a worker for now
                 self._failure = error
-                self._notify()
+                self._advanced.unpark_all()
                 updates.close()
                 if self._backend.has_stopped:
                     return
@@ -203,7 +203,7 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
         log, stamp, *_ = f"{origin}@".split("@")
         self._position = log, version
         self._last_commit_at = float(stamp or self._last_commit_at)
-        self._notify()
+        self._advanced.unpark_all()
 
     def _net_changes(self, batch: list[core.Update]) -> dict[str, Resource | None]:
         """Return the last state of each object in a batch; None if it is gone or not selected."""
@@ -226,10 +226,6 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
             return name, self._codec.decode(stored.payload, name, stored.class_version)
         except UndecodableObject as error:
             return name, error
-
-    def _notify(self) -> None:
-        self._advanced.set()
-        self._advanced = trio.Event()
 
     # -- confirming that the contents are current
 
@@ -254,7 +250,7 @@ class ObjectCache(CachedSpecs[S], ApiObject, Closeable, Generic[S]):
             with trio.move_on_after(CONFIRM_EVERY_S):
                 while self._position[0] != log or self._position[1] < version:
                     self._check_following()
-                    await self._advanced.wait()
+                    await self._advanced.park()
                 self._confirmed = max(self._confirmed, began)
                 return
 

@@ -47,7 +47,7 @@ class NetworkAttachments:
         self._tasks: dict[str, dict[str, Task]] = {}
         self._resolvers: dict[str, _Resolver] = {}
         self._lock = trio.Lock()
-        self._changed = trio.Event()
+        self._changed = trio.lowlevel.ParkingLot()
 
     def containers(self) -> Sequence[str]:
         """Return the ids of the containers that have attachments."""
@@ -59,11 +59,7 @@ class NetworkAttachments:
 
     async def wait_changed(self) -> None:
         """Wait until an attachment is added or removed."""
-        await self._changed.wait()
-
-    def _notify(self) -> None:
-        self._changed.set()
-        self._changed = trio.Event()
+        await self._changed.park()
 
     async def perform(self, effect: Perform) -> Started | None:
         """Carry out an operation of the agent on an attachment."""
@@ -75,7 +71,7 @@ class NetworkAttachments:
                 return Started(container_id)
             case Operation.WAIT:
                 self._tasks.setdefault(container_id, {})[task.id] = task
-                self._notify()
+                self._changed.unpark_all()
                 await trio.sleep_forever()
             case Operation.SHUTDOWN | Operation.TERMINATE | Operation.REMOVE:
                 async with self._lock:
@@ -85,7 +81,7 @@ class NetworkAttachments:
                         await self._stop_resolver(container_id)
                         self._tasks.pop(container_id, None)
                     tasks.pop(task.id, None)
-                    self._notify()
+                    self._changed.unpark_all()
         return None
 
     async def connect(

@@ -64,7 +64,7 @@ class VirtualWorld:
         self._names: dict[str, str] = {}  # by node id
         self._held_locks: dict[str, Lock] = {}
         self._is_updating: dict[str, bool] = {}  # by service id
-        self._next_write: trio.Event | None = None
+        self._next_write = trio.lowlevel.ParkingLot()
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
@@ -135,9 +135,7 @@ class VirtualWorld:
 
     async def wait_for_write(self) -> None:
         """Wait until the leader has proposed an entry, whose outcome no node knows yet."""
-        if self._next_write is None:
-            self._next_write = trio.Event()
-        await self._next_write.wait()
+        await self._next_write.park()
 
     def leases_of(self, name: str) -> list[float]:
         """Return the TTLs of the locks that are held through a node."""
@@ -195,9 +193,8 @@ class VirtualWorld:
         elif type(effect) is Published and effect.commit is not None:
             self._note_commit(host, effect.commit)
         elif type(effect) is PersistLog:
-            if self._next_write is not None and effect.ready.entries and machine.is_leader:
-                self._next_write.set()
-                self._next_write = None
+            if self._next_write and effect.ready.entries and machine.is_leader:
+                self._next_write.unpark_all()
         elif type(effect) is Perform and (failure := self._task_failure(host, effect)):
             return failure
         for checker in self._checkers.get(kind, ()):
