@@ -256,11 +256,6 @@ def print_rows(
         table(heads, [[cell(row, column) for column in columns] for row in rows])
 
 
-def format_names(names: Sequence[str], most: int = 5) -> str:
-    """Return a list of names that fits into one line."""
-    return ", ".join(names[:most]) + (" and others" if len(names) > most else "")
-
-
 def format_time(seconds: float) -> str:
     """Format seconds since the epoch as local time."""
     return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(seconds))

@@ -26,6 +26,7 @@ from pyswarm.cli.output import (
 )
 from pyswarm.cli.status import service_or_task
 from pyswarm.model import Service, Task
+from pyswarm.model.strings import abridged, quantity
 
 if TYPE_CHECKING:
     from pyswarm._core.node.whatif import WhatIf
@@ -33,7 +34,6 @@ if TYPE_CHECKING:
     from pyswarm.scheduler import Explanation
 
 EXIT_FAILED = 1  # the exit code of `check` and `rebalance`, if something is wrong
-NAMES_SHOWN = 5  # the most tasks that are named for one shared explanation
 
 
 @click.command()
@@ -72,8 +72,7 @@ def explain(reference: str, rank: bool) -> None:
         )
         groups.setdefault(tuple(_placement_lines(explanation, rank)), []).append(name)
     for (head, *details), group in groups.items():
-        more = f" and {len(group) - NAMES_SHOWN} more" if len(group) > NAMES_SHOWN else ""
-        print_line(f"{', '.join(group[:NAMES_SHOWN])}{more}: {head}")
+        print_line(f"{abridged(group)}: {head}")
         for line in details:
             print_line(f"  {line}")
 
@@ -229,7 +228,7 @@ def check() -> None:
     with connected() as cluster:
         violations = cluster.check()
     rows = [{"invariant": one.invariant, "message": one.message} for one in violations]
-    summary = f"{len(violations) or 'no'} violation{'' if len(violations) == 1 else 's'}"
+    summary = quantity(len(violations), "violation") if violations else "no violations"
     print_result(rows, *map(str, violations), summary)
     if violations:
         raise click.exceptions.Exit(EXIT_FAILED)

@@ -22,7 +22,6 @@ from pyswarm.cli.options import (
     with_options,
 )
 from pyswarm.cli.output import (
-    format_names,
     format_time,
     json_option,
     print_json,
@@ -36,6 +35,7 @@ from pyswarm.cli.waiting import waiting_for
 from pyswarm.errors import NotFound, SwarmError, Unavailable
 from pyswarm.model import Node, Service, Task
 from pyswarm.model.specs import MODE_WORDS
+from pyswarm.model.strings import abridged, quantity
 
 if TYPE_CHECKING:
     from pyswarm import Health, Status
@@ -174,7 +174,7 @@ def _swarm_status(cluster: Cluster, node_status: Status) -> tuple[dict[str, Any]
     stale = " (last known)" if is_stale else ""
     voters = sum(manager.is_voter for manager in node_status.managers)
     spares = len(node_status.managers) - voters
-    members = f"{voters} and {spares} spare{'s' if spares > 1 else ''}" if spares else voters
+    members = f"{voters} and {quantity(spares, 'spare')}" if spares else voters
     since = node_status.stale_since
     no_leader = f"no leader; the state shown is from {format_time(since)}" if since else "no leader"
     awaited = [] if is_stale else _awaited_by_rotation(cluster, nodes)
@@ -209,7 +209,7 @@ def _swarm_status(cluster: Cluster, node_status: Status) -> tuple[dict[str, Any]
         f"services  {len(services)}, {len(behind) or 'none'} behind{stale}",
         f"tasks     {_format_counts(node_status.tasks)}{stale}",
         *([f"format    {storage}"] if format or delay else []),
-        *([f"rotation  waiting for {format_names(awaited)}"] if awaited else []),
+        *([f"rotation  waiting for {abridged(awaited)}"] if awaited else []),
     ]
 
 

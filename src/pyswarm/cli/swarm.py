@@ -15,9 +15,10 @@ import click
 
 from pyswarm.cli.address import ON, connected, connected_daemon
 from pyswarm.cli.options import CONNECTING, WAITING, Waiting, with_options
-from pyswarm.cli.output import format_names, print_line, print_result, print_warning, wants_json
+from pyswarm.cli.output import print_line, print_result, print_warning, wants_json
 from pyswarm.cli.waiting import waiting_for
 from pyswarm.errors import AlreadyExists, DeadlineExceeded, FailedPrecondition, InvalidArgument
+from pyswarm.model.strings import abridged
 
 if TYPE_CHECKING:
     from pyswarm.blocking import Cluster, Rotation
@@ -414,7 +415,7 @@ def _follow_rotation(cluster: Cluster, rotation: Rotation, waiting: Waiting) -> 
         awaited = [names.get(id) or id for id in progress.waiting]
         line = (
             f"{progress.renewed} of {progress.total} nodes have new certificates; waiting for "
-            f"{format_names(awaited) or 'the leader'}"
+            f"{abridged(awaited) or 'the leader'}"
         )
         if time.monotonic() >= deadline:
             raise DeadlineExceeded(

@@ -1,4 +1,4 @@
-"""Trims strings from users, and escapes strings that are shown to them.
+"""Trims strings from users, and formats and escapes strings that are shown to them.
 
 A token, key, address or name from a file or from command output often ends with a newline. So
 :func:`trimmed` is applied wherever user input is taken as one of these. Payloads, arguments,
@@ -11,7 +11,7 @@ become a line for a terminal or a log file. Docker's messages and templates show
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -21,6 +21,8 @@ CONTROL_CHARACTERS = re.compile(
 )
 """Characters that control a terminal, begin a new line, reorder a line, or cannot be encoded. The
 tab is not among them."""
+
+NAMES_SHOWN = 5  # a list of this many names fits into one line
 
 
 def trimmed(given: T) -> T:
@@ -49,6 +51,17 @@ def printable_document(text: str) -> str:
     return CONTROL_CHARACTERS.sub(
         lambda match: match[0] if match[0] == "\n" else f"\\u{ord(match[0]):04x}", text
     )
+
+
+def quantity(number: int, noun: str) -> str:
+    """Return a number with a regular noun, such as "1 task" or "2 more nodes"."""
+    return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
+
+
+def abridged(items: Sequence[str], most: int = NAMES_SHOWN) -> str:
+    """Join the first ``most`` items, and count the others: ``a, b and 3 more``."""
+    more = f" and {len(items) - most} more" if len(items) > most else ""
+    return ", ".join(items[:most]) + more
 
 
 # -- values as Go formats them

@@ -20,10 +20,10 @@ from pyswarm._base.notebook import table
 from pyswarm.model.objects import Task
 from pyswarm.model.serializable import Serializable
 from pyswarm.model.states import TaskState
-from pyswarm.model.strings import printable_lines
+from pyswarm.model.strings import abridged, printable_lines, quantity
 from pyswarm.model.value import since
 from pyswarm.scheduler.backfill import Backfill
-from pyswarm.scheduler.filters import FILTERS, Filter, quantity
+from pyswarm.scheduler.filters import FILTERS, Filter
 from pyswarm.scheduler.group import GroupKey, TaskGroup
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.placement import affinity
@@ -140,12 +140,7 @@ class Explanations(tuple[Explanation, ...]):
 
 def show_behind(services: Sequence[str]) -> str:
     """Return a line that names the services behind which a task waits; "" if there are none."""
-    return f"it waits behind {_listed(services)}" if services else ""
-
-
-def _listed(names: Sequence[str]) -> str:
-    more = f" and {len(names) - SHOWN_MAX} more" if len(names) > SHOWN_MAX else ""
-    return ", ".join(names[:SHOWN_MAX]) + more
+    return f"it waits behind {abridged(services)}" if services else ""
 
 
 def show_rejections(rejections: Mapping[str, tuple[Rejected, ...]]) -> list[str]:
@@ -170,8 +165,7 @@ def together(rejected: Iterable[Rejected]) -> list[str]:
         subject, names = nodes[0], ""
         if len(nodes) > 1:
             subject = f"each of {len(nodes)} nodes"
-            more = ", …" if len(nodes) > SHOWN_MAX else ""
-            names = f" ({', '.join(nodes[:SHOWN_MAX])}{more})"
+            names = f" ({abridged(nodes, SHOWN_MAX)})"
         lines.append(text.replace("\0 has ''", "\0 has none").replace("\0", subject) + names)
     return lines
 
@@ -187,7 +181,7 @@ def rejection_of(
     also = tuple(rejecter.name for rejecter in failed[1:])
     placeholders = [task for task in info.tasks.values() if is_placeholder(task)]
     if placeholders and failed[0].check(actual := without(info, is_placeholder), group):
-        missing = f"the room on {info.name} is reserved for {_listed(_services(placeholders))}"
+        missing = f"the room on {info.name} is reserved for {abridged(_services(placeholders))}"
     else:
         missing = failed[0].missing(actual if placeholders else info, group)
     return failed[0].name, Rejected(info.name, missing, also)
@@ -224,7 +218,7 @@ def describe_reservation(scheduler: Scheduler, task: Task) -> str:
     backfill = Backfill(scheduler, priority, task.created_at, task.service_id)
     stopping = list(filter(scheduler.reservations.is_leaving, info.tasks.values()))
     awaited = _services(stopping or filter(backfill.is_expected_to_end, info.tasks.values()))
-    ending = f", where it waits for tasks of {_listed(awaited)} to end" if awaited else ""
+    ending = f", where it waits for tasks of {abridged(awaited)} to end" if awaited else ""
     return f"room is reserved for it on {info.name}{ending}"
 
 

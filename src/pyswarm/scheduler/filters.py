@@ -21,6 +21,7 @@ from pyswarm.model.policies import untolerated
 from pyswarm.model.resources import NANO, GenericResource
 from pyswarm.model.shares import show_amount
 from pyswarm.model.states import Availability
+from pyswarm.model.strings import quantity
 from pyswarm.scheduler.group import TaskGroup
 from pyswarm.scheduler.node import NodeInfo, is_up
 from pyswarm.scheduler.shape import NodeTest, Shape, has_plugin
@@ -55,11 +56,6 @@ class Filter(Protocol):
 
 FilterFunction = Callable[[NodeInfo, TaskGroup], bool]
 """A filter as a function that returns whether the node can take one more task of the group."""
-
-
-def quantity(number: int, noun: str) -> str:
-    """Return a number with a regular noun, such as "1 task" or "2 more nodes"."""
-    return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
 
 
 class ShapeFilter(ABC):

@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Iterable
 from pyswarm._base.spelling import closest_match
 from pyswarm.errors import NotFound
 from pyswarm.model.objects import Node
+from pyswarm.model.strings import abridged
 
 NAMES_SHOWN_MAX = 20
 
@@ -33,8 +34,7 @@ def not_found(problem: str, name: str, known: Iterable[str]) -> NotFound:
     nearest += [other for other in names if other.endswith((f"_{name}", f".{name}"))]
     if nearest:
         problem += f". Did you mean {nearest[0]!r}?"
-    listed = ", ".join(names[:NAMES_SHOWN_MAX]) + (", …" if len(names) > NAMES_SHOWN_MAX else "")
-    return NotFound(problem, hint=f"it has: {listed or 'none'}")
+    return NotFound(problem, hint=f"it has: {abridged(names, NAMES_SHOWN_MAX) or 'none'}")
 
 
 def label_values(nodes: Collection[Node], label: str) -> dict[str, str]:

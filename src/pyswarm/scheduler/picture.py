@@ -13,7 +13,7 @@ import attrs
 
 from pyswarm.model.resources import NANO
 from pyswarm.model.states import Availability, NodeState, TaskState
-from pyswarm.scheduler.filters import quantity
+from pyswarm.model.strings import quantity
 from pyswarm.scheduler.lookup import label_values
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.shape import level_of

@@ -21,7 +21,8 @@ from operator import attrgetter
 from typing import Any, cast
 
 from pyswarm.errors import exception_text
-from pyswarm.scheduler.filters import Filter, quantity
+from pyswarm.model.strings import quantity
+from pyswarm.scheduler.filters import Filter
 from pyswarm.scheduler.group import TaskGroup
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.strategy import Score, Strategy, as_score

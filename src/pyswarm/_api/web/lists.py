@@ -18,6 +18,7 @@ from pyswarm._core.node.work_report import LockRow
 from pyswarm.errors import NotFound, PermissionDenied
 from pyswarm.model import Resource, TaskSpec
 from pyswarm.model.references import reference_parts, references
+from pyswarm.model.strings import abridged
 
 if TYPE_CHECKING:
     from pyswarm import Cluster
@@ -82,11 +83,7 @@ async def _users(cluster: Cluster, uses: Callable[[TaskSpec], Iterable[str]]) ->
     for service in await _list(cluster, cluster.services):
         for id in dict.fromkeys(uses(service.spec.task)):
             users.setdefault(id, []).append(service.name)
-    return {
-        id: ", ".join(sorted(names)[:USERS_MAX])
-        + (f" and {len(names) - USERS_MAX} more" if len(names) > USERS_MAX else "")
-        for id, names in users.items()
-    }
+    return {id: abridged(sorted(names), USERS_MAX) for id, names in users.items()}
 
 
 async def _objects(cluster: Cluster, stale: bool) -> list[Row]:

@@ -15,7 +15,7 @@ from pyswarm._core.orchestrator.budget import budget_waits, service_budget
 from pyswarm._core.orchestrator.diagnosis import ServiceSummary, service_state, summarize
 from pyswarm._core.orchestrator.event_messages import describe_error, describe_problem
 from pyswarm._core.orchestrator.task import is_job, may_hold_node
-from pyswarm.model import Node, NodeState, Resources, Service, Task, TaskState, UpdateState
+from pyswarm.model import Node, NodeState, Resources, Service, Task, TaskState
 from pyswarm.model.budgets import MAX_UNAVAILABLE
 from pyswarm.model.draining import is_draining
 from pyswarm.model.labels import NAMESPACE
@@ -25,7 +25,6 @@ from pyswarm.model.specs import MODE_WORDS
 Row = dict[str, Any]
 
 KINDS: Final = ("node", "service", "task")
-UPDATING: Final = (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
 
 
 class Overview:
@@ -199,7 +198,7 @@ def service_row(
     spec, update = service.spec, service.update_status
     container = spec.task.container
     updated = None
-    if update is not None and update.state in UPDATING:
+    if update is not None and update.state.is_under_way:
         current = (task for task in tasks if task.spec_version == service.spec_version)
         updated = sum(task.takes_traffic for task in current)
     return {
@@ -233,7 +232,7 @@ def _state(service: Service, summary: ServiceSummary) -> str:
         return "starting"
     if update is not None and update.state.is_paused:
         return "paused"
-    if update is not None and update.state in UPDATING:
+    if update is not None and update.state.is_under_way:
         return "updating"
     if summary.running > summary.wanted:
         return "stopping"

@@ -15,6 +15,7 @@ from pyswarm.errors import InvalidArgument
 from pyswarm.model import ContainerSpec, Mount, MountType, NetworkAttachment, PortConfig, TaskState
 from pyswarm.model.host_ports import published_on_host
 from pyswarm.model.images import ImageReference
+from pyswarm.model.strings import quantity
 from pyswarm.model.validate import is_ip_address
 
 Names: TypeAlias = Mapping[str, str]  # the names of networks, by id
@@ -137,16 +138,12 @@ def format_duration(seconds: float) -> str:
         return "About an hour"
     for below, size, unit in _UNITS:
         if whole_seconds < below:
-            return _pluralize(whole_seconds // size, unit)
+            return quantity(whole_seconds // size, unit)
     days = whole_seconds // _DAY_S
     for below, size, unit in _LONG_UNITS:
         if days < below:
-            return _pluralize(days // size, unit)
-    return _pluralize(days // 365, "year")
-
-
-def _pluralize(count: int, unit: str) -> str:
-    return f"{count} {unit}" + ("s" if count != 1 else "")
+            return quantity(days // size, unit)
+    return quantity(days // 365, "year")
 
 
 # -- inspection

@@ -48,6 +48,7 @@ from pyswarm.model.policies import policy_of, untolerated
 from pyswarm.model.replicas import has_stopped, replica_policy
 from pyswarm.model.specs import total_completions
 from pyswarm.model.states import TaskOrigin
+from pyswarm.model.strings import abridged
 
 if TYPE_CHECKING:
     from pyswarm.scheduler.explain import Explanation, Rejected
@@ -337,8 +338,7 @@ def _no_node_reason(service: Service, nodes: Mapping[str, Node]) -> str:
         return (
             f"no node meets its constraints: {listed}" if listed else "it has no task on any node"
         )
-    suffix = ", …" if len(refusals) > NODES_NAMED_MAX else ""
-    return f"no node takes its tasks: {', '.join(refusals[:NODES_NAMED_MAX])}{suffix}"
+    return f"no node takes its tasks: {abridged(refusals, NODES_NAMED_MAX)}"
 
 
 def _rejection_reason(node: Node, tolerations: tuple[str, ...]) -> str:

@@ -12,9 +12,9 @@ from typing import NoReturn, Protocol
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Task, replace
+from pyswarm.model.strings import quantity
 from pyswarm.scheduler import NodeInfo, Plan, TaskGroup
 from pyswarm.scheduler.explain import SHOWN_MAX, rejections_of
-from pyswarm.scheduler.filters import quantity
 from pyswarm.scheduler.lookup import label_values
 from pyswarm.testing.placement.balance import are_complete, balance_of
 from pyswarm.testing.placement.bounds import Bounds

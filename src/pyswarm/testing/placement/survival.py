@@ -25,8 +25,8 @@ from pyswarm._core.node.preview import is_placed, missing_tasks, quorum_warning
 from pyswarm._core.store import Store
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import NodeState, Role, Task, replace
+from pyswarm.model.strings import quantity
 from pyswarm.scheduler import STRATEGIES
-from pyswarm.scheduler.filters import quantity
 from pyswarm.scheduler.group import queued_at
 from pyswarm.scheduler.lookup import label_values
 from pyswarm.scheduler.plan import node_names
