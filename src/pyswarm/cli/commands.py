@@ -248,11 +248,11 @@ def plan(file: str) -> None:
     FILE is JSON or YAML with the lists `nodes`, `services` and, optionally, `existing`; `-` reads
     standard input. For a compose file, use `pyswarm stack diff`.
     """
-    from pyswarm._base.document import read_document
+    from pyswarm._base.document.reader import SIZE_MAX, read_document
     from pyswarm.scheduler.planfile import parse_plan, plan_to_dict
 
     with click.open_file(file, "rb") as stream:
-        text = stream.read()
+        text = stream.read(SIZE_MAX + 1)
     name = "<stdin>" if file == "-" else file
     data = read_document(text, name)
     if data is None:

@@ -136,11 +136,12 @@ def apply(files: tuple[BinaryIO, ...]) -> None:
     """
     from pyswarm._api.sdk.object_files import apply_objects, parse_objects
     from pyswarm._api.sdk.sync import to_async
+    from pyswarm._base.document.reader import SIZE_MAX
 
     documents = [
         document
         for file in files
-        for document in parse_objects(file.read(), getattr(file, "name", "<stdin>"))
+        for document in parse_objects(file.read(SIZE_MAX + 1), getattr(file, "name", "<stdin>"))
     ]
     with connected(write=True) as cluster:
         cluster.objects(_AnySpec, kind=documents[0].kind)  # this refuses a Docker swarm

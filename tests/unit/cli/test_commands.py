@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import json
 import subprocess
 import sys
@@ -12,6 +13,7 @@ import click
 import pytest
 from click.testing import CliRunner
 
+from pyswarm._base.document.reader import SIZE_MAX
 from pyswarm.cli import commands
 from pyswarm.errors import NotFound
 
@@ -78,6 +80,18 @@ def test_error_is_printed_as_a_message_and_a_hint() -> None:
 )
 def test_wrong_usage_exits_2(arguments: tuple[str, ...]) -> None:
     assert run(*arguments)[0] == 2
+
+
+@pytest.mark.parametrize("arguments", [("plan", "-"), ("object", "apply", "-f", "-")])
+def test_oversized_input_is_read_only_up_to_the_limit(arguments: tuple[str, ...]) -> None:
+    class Input(io.BytesIO):
+        def close(self) -> None:
+            """Stay open, so that the test can ask for the position."""
+
+    stream = Input(bytes(SIZE_MAX + 100))
+    result = CliRunner().invoke(commands.pyswarm, arguments, input=stream)
+    assert "larger than 32 MiB" in result.stderr
+    assert stream.tell() == SIZE_MAX + 1
 
 
 def test_plan_answers_in_json() -> None:
