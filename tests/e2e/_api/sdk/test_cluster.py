@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 import trio
+import trio.testing
 
 from pyswarm import Cluster, MemoryNetwork, ProcessExecutor
 from pyswarm._api.sdk import Blocked, Converged, Failed
@@ -494,6 +495,7 @@ async def test_blocked_event_loop_logs_a_warning(caplog: pytest.LogCaptureFixtur
     import time
 
     async with one_node() as cluster:
+        await trio.testing.wait_all_tasks_blocked()  # the node measures delays while it sleeps
         # An idle node may sleep for a second, and notices only the delay beyond that.
         time.sleep(2.0)  # noqa: ASYNC251 (this is what nobody should do)
         await until(lambda: any("loop.late" in str(record.__dict__) for record in caplog.records))
