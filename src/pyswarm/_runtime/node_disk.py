@@ -24,7 +24,7 @@ from pyswarm._core.node import NodeRecord, RecoveredLog
 from pyswarm._core.node.record import RECORD, is_init_unfinished
 from pyswarm._core.store.entry import stated_format
 from pyswarm._runtime.tls.keyfiles import CertificateFiles, CertificateRecord
-from pyswarm.errors import InvalidArgument, NewerFormat
+from pyswarm.errors import Cancelled, InvalidArgument, NewerFormat
 from pyswarm.model import Identity, Task, TaskStatus
 from pyswarm.model.formats import FORMAT, STATED_FORMAT, fits
 from pyswarm.model.wire import decode_trusted, encode
@@ -98,6 +98,7 @@ class Disk:
         self._state_write_failed = False
         self._held_readies = 0
         self._failed_ready: tuple[int, BaseException] | None = None
+        self._is_closed = False
 
     @property
     def is_persistent(self) -> bool:
@@ -231,7 +232,7 @@ class Disk:
         log.submit(batch, on_written, prompt=True)
 
     def _on_first_log_write(self, log: LogStorage, done: Done, error: BaseException | None) -> None:
-        if error is None and self._log is log and not self._has_log_marker:
+        if error is None and self._log is log and not (self._has_log_marker or self._is_closed):
             self._has_log_marker = True
             self.save(LOG, b"")
         done(error)
@@ -253,6 +254,8 @@ class Disk:
         def on_saved(error: BaseException | None) -> None:
             self._held_readies -= 1
             self._on_state_written(error)
+            if error is None and self._is_closed:
+                error = Cancelled("the storage was closed")
             if error is None and self._failed_ready is None:
                 self._submit(ready, done)
                 return
@@ -338,9 +341,9 @@ class Disk:
 
     async def aclose(self) -> None:
         """Finish queued writes and release the directory."""
-        # Do not write the log marker any more. If the first write to the log completes after this
-        # point, it is treated as if a crash had interrupted it.
-        self._has_log_marker = True
+        # A write that would follow a queued one, such as the log marker or a held Ready, is left
+        # out, as if a crash had come between the two.
+        self._is_closed = True
         with trio.CancelScope(shield=True):
             await self.directory.aclose()
 

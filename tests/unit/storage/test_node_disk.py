@@ -16,7 +16,7 @@ from pyswarm._core.agent import SavedTask
 from pyswarm._core.node import NodeRecord, RecoveredLog
 from pyswarm._core.node.record import RECORD
 from pyswarm._runtime.node_disk import Disk, open_disk
-from pyswarm.errors import NewerFormat
+from pyswarm.errors import Cancelled, NewerFormat
 from pyswarm.model import (
     ContainerSpec,
     Identity,
@@ -127,6 +127,19 @@ async def test_a_move_that_is_not_committed_leaves_no_mark(tmp_path, restarts, r
     await persisted(disk, ready(2, entry(replaced, 2, b""), term=2))
     await disk.aclose()
     assert (tmp_path / "state").read_bytes()[8] == format  # which 0.5.0 compares with 1
+
+
+@pytest.mark.parametrize("is_custom", [False, True])
+async def test_closing_cancels_the_writes_that_wait_for_the_mark(tmp_path, is_custom) -> None:
+    state = Values() if is_custom else tmp_path
+    disk, answers = new_disk(state), []
+    disk.persist(ready(1, stating(1, 6), term=1), answers.append)
+    disk.persist(ready(2, stating(2, 6)), answers.append)
+    await disk.aclose()
+    assert [type(error) for error in answers] == [Cancelled, Cancelled]
+    disk, found = open_disk(state)
+    await disk.aclose()
+    assert (found.record, found.log.entries) == (ME, ())
 
 
 def stating(index: int, format: int, term: int = 1):
