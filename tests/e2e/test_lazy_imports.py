@@ -102,10 +102,12 @@ def test_a_client_loads_none_of_the_node(tmp_path):
     assert not working & MACHINERY
 
 
-def test_reading_nodes_tasks_and_networks_needs_no_request_classes():
-    code = "import sys; from pyswarm import Cluster, Networks, Nodes, Tasks; print(*sys.modules)"
+def test_reading_the_main_collections_needs_no_requests_locks_or_objects():
+    names = "Cluster, Networks, Nodes, Services, Tasks"
+    code = f"import sys; from pyswarm import {names}; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
-    assert "pyswarm.model.requests" not in loaded
+    unneeded = {"pyswarm.model.requests", "pyswarm._api.sdk.locks", "pyswarm._api.sdk.objects"}
+    assert not unneeded.intersection(loaded)
 
 
 WITHOUT_UNIX = """

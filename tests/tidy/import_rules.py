@@ -152,6 +152,7 @@ STDLIB_EXCEPTIONS = {
     ("blocking", "pyswarm"): "the public classes, of which it makes blocking versions",
     ("cluster", "pyswarm"): "the public classes, each of which is imported on first use",
     ("node", "pyswarm"): "for an annotation that must not load the scheduler in a client",
+    ("sdk", "pyswarm"): "the owners of services, whose classes are imported on first use",
     ("sdk", "pyswarm.Cluster"): "for annotations only: a lease gives access to a cluster",
     ("web", "pyswarm.Cluster"): "for annotations only: the dashboard shows a cluster",
     ("_base", "importlib.import_module"): "names that are imported when first used",

@@ -15,10 +15,9 @@ from weakref import WeakValueDictionary
 
 import trio
 
+from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import Backend, require
-from pyswarm._api.sdk.object_requests import require_current_daemon
 from pyswarm._api.sdk.operations import ApiObject, writes
-from pyswarm._api.sdk.payloads import ConfigHandle, Configs
 from pyswarm._io.ioutil.user_calls import call_user
 from pyswarm.errors import (
     AlreadyExists,
@@ -29,7 +28,6 @@ from pyswarm.errors import (
     shown,
 )
 from pyswarm.model.code import CODE_FORMAT, KEEP_S, is_part_name
-from pyswarm.model.requests import UpdateConfig_
 
 RENEWED = "pyswarm.renewed"
 """A label whose change renews a part. Its length is fixed, so a full state quota allows that."""
@@ -47,6 +45,8 @@ async def with_uploaded_code(backend: Backend, options: Mapping[str, Any]) -> An
         raise InvalidArgument(f"code must be a list of modules and paths, not {shown(code)}")
     if all(map(is_part_name, code)):  # there is none, or a client has already uploaded it
         return options
+    from pyswarm._api.sdk.object_requests import require_current_daemon  # slow to import
+
     require(backend, "code")
     require_current_daemon(backend, "code=", CODE_FORMAT)
 
@@ -73,6 +73,8 @@ class CodeParts(ApiObject, target="code"):
         return [name for name, _ in parts]
 
     async def _upload(self, parts: Mapping[str, bytes]) -> None:
+        from pyswarm._api.sdk.payloads import ConfigHandle, Configs  # slow to import
+
         configs, compress = Configs(self._backend), partial(gzip.compress, compresslevel=6, mtime=0)
         created: list[ConfigHandle] = []
         try:
@@ -98,7 +100,8 @@ class CodeParts(ApiObject, target="code"):
                 labels[RENEWED] = "1" if labels.get(RENEWED) == "0" else "0"
                 try:
                     with suppress(OutOfSequence):  # another client has just renewed it
-                        await backend.request(UpdateConfig_(part.id, part.version, labels))
+                        renewal = core.requests.UpdateConfig_(part.id, part.version, labels)
+                        await backend.request(renewal)
                 except NotFound:
                     missing.append(part.spec.name)
         return missing

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, Unpack
 
 import attrs
 
+import pyswarm
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import StoreBackend, require, require_node
 from pyswarm._api.sdk.code import with_uploaded_code
@@ -18,9 +19,7 @@ from pyswarm._api.sdk.last_lines import (
     outcomes_with_last_lines,
     timeout_with_last_lines,
 )
-from pyswarm._api.sdk.locks import Lease
 from pyswarm._api.sdk.logs import LogOptions, TaskLine, read_logs
-from pyswarm._api.sdk.objects import ObjectHandle
 from pyswarm._api.sdk.operations import reads, streams, writes
 from pyswarm._api.sdk.options import ServiceFilters, TaskFilters
 from pyswarm._api.sdk.pinning import pin_image
@@ -61,7 +60,6 @@ from pyswarm.model.references import (
     with_networks,
     with_references,
 )
-from pyswarm.model.requests import CreateService, RemoveService, RequestScope, UpdateService
 from pyswarm.model.strings import trimmed
 
 if TYPE_CHECKING:
@@ -129,7 +127,7 @@ class ServiceHandle(Handle[Service], target="service"):
         Replicated(replicas)  # the constructor validates the count before anything is sent
         named = named_tasks(remove)
 
-        def change(current: Service) -> UpdateService:
+        def change(current: Service) -> core.requests.UpdateService:
             mode = current.spec.mode
             if not isinstance(mode, (Replicated, ReplicatedJob)):
                 raise InvalidArgument(f"scale can only be used with replicated mode ({self.name})")
@@ -159,7 +157,7 @@ class ServiceHandle(Handle[Service], target="service"):
             return
         changes = await with_uploaded_code(self._backend, with_host_paths(changes))
 
-        async def change(current: Service) -> UpdateService:
+        async def change(current: Service) -> core.requests.UpdateService:
             ids = await network_ids(self._store_backend, changes)
             wanted = changed(
                 current.spec,
@@ -205,7 +203,7 @@ class ServiceHandle(Handle[Service], target="service"):
     async def rollback(self) -> None:
         """Return to the previous spec. Raises ``FailedPrecondition`` if there is none."""
         await self._change(
-            lambda current: UpdateService(current.id, current.version, rollback=True)
+            lambda current: core.requests.UpdateService(current.id, current.version, rollback=True)
         )
 
     @chained
@@ -214,14 +212,16 @@ class ServiceHandle(Handle[Service], target="service"):
         """Let a paused update or rollback continue, whether it paused by its settings
         (``pause_after``) or because of failures. Raises ``FailedPrecondition`` if none is paused.
         """
-        await self._change(lambda current: UpdateService(current.id, current.version, resume=True))
+        await self._change(
+            lambda current: core.requests.UpdateService(current.id, current.version, resume=True)
+        )
 
     @chained
     @writes(in_any_loop=True)
     async def force_update(self) -> None:
         """Start a rolling update that replaces every task, although the spec is the same."""
 
-        def change(current: Service) -> UpdateService:
+        def change(current: Service) -> core.requests.UpdateService:
             number = current.spec.task.force_update + 1
             return _update(current, changed(current.spec, {"force_update": number}))
 
@@ -239,7 +239,7 @@ class ServiceHandle(Handle[Service], target="service"):
         if timeout is not None and not wait:
             raise InvalidArgument("remove: timeout requires wait=True")
         try:
-            await backend.request(RemoveService(self.id))
+            await backend.request(core.requests.RemoveService(self.id))
         except NotFound:
             if not wait:
                 raise
@@ -365,7 +365,7 @@ async def _prepare_create(services: object, arguments: dict[str, Any]) -> None:
 async def _prepare_apply(services: object, arguments: dict[str, Any]) -> None:
     """Replace the owner, which lives in the client's process, by a scope with its id."""
     if arguments.get("owner") is not None:
-        arguments["owner"] = RequestScope(owner=_owner_id(arguments["owner"]))
+        arguments["owner"] = core.requests.RequestScope(owner=_owner_id(arguments["owner"]))
     await _prepare_keywords(services, arguments)
 
 
@@ -373,12 +373,12 @@ def _owner_id(owner: object) -> str:
     """Return the id of the lock or object that stands for ``owner``, or "" for None."""
     if owner is None:
         return ""
-    if isinstance(owner, RequestScope):
+    if isinstance(owner, core.requests.RequestScope):
         return owner.owner
-    if isinstance(owner, ObjectHandle):
+    if isinstance(owner, pyswarm.ObjectHandle):
         return owner.id
-    check_type("owner", owner, Lease, "a lease or the handle of an object")
-    assert isinstance(owner, Lease)
+    check_type("owner", owner, pyswarm.Lease, "a lease or the handle of an object")
+    assert isinstance(owner, pyswarm.Lease)
     if owner._fence.partition is not None:
         raise InvalidArgument(
             "the lease of a partition cannot own a service",
@@ -406,7 +406,7 @@ class Services(Collection[ServiceHandle], target="services"):
         spec: ServiceSpec | str | None = None,
         *,
         name: str = "",
-        owner: Lease | ObjectHandle[S] | None = None,
+        owner: pyswarm.Lease | pyswarm.ObjectHandle[S] | None = None,
         **options: Unpack[ServiceOptions],
     ) -> ServiceHandle:
         """Create a service from a spec, or from a name and keywords (see
@@ -428,8 +428,10 @@ class Services(Collection[ServiceHandle], target="services"):
         backend = self._store_backend
         wanted, warnings = await pin_image(backend, await resolve_references(backend, spec))
         if owner:
-            backend = backend.scoped(attrs.evolve(backend.scope or RequestScope(), owner=owner))
-        return self._wrap_with_warnings(await backend.request(CreateService(wanted)), warnings)
+            scope = backend.scope or core.requests.RequestScope()
+            backend = backend.scoped(attrs.evolve(scope, owner=owner))
+        created = await backend.request(core.requests.CreateService(wanted))
+        return self._wrap_with_warnings(created, warnings)
 
     def _wrap_with_warnings(self, value: Service, warnings: tuple[str, ...]) -> ServiceHandle:
         handle = self._wrap(value)
@@ -457,7 +459,7 @@ class Services(Collection[ServiceHandle], target="services"):
         spec: ServiceSpec | str | None = None,
         *,
         name: str = "",
-        owner: Lease | ObjectHandle[S] | None = None,
+        owner: pyswarm.Lease | pyswarm.ObjectHandle[S] | None = None,
         **options: Unpack[ServiceOptions],
     ) -> ServiceHandle:
         """Create the service, or update the one of that name to exactly this spec.
@@ -505,8 +507,8 @@ class Services(Collection[ServiceHandle], target="services"):
         return self._wrap_with_warnings(current, warnings)
 
 
-def _update(current: Service, spec: ServiceSpec) -> UpdateService:
-    return UpdateService(current.id, current.version, spec)
+def _update(current: Service, spec: ServiceSpec) -> core.requests.UpdateService:
+    return core.requests.UpdateService(current.id, current.version, spec)
 
 
 async def _with_current_removals(
