@@ -63,6 +63,7 @@ def name(request):
 def start(address, name, default_sigint):
     """Return a function that starts a script under ``lock run``, with pipes for its streams."""
     holders = []
+    on_hangup = signal.signal(signal.SIGHUP, signal.SIG_DFL)  # the tests may run under nohup
 
     def start(script, ttl="60s", before=(), **options):
         command = [*before, *lock_run(address, "--ttl", ttl, name, "--", "sh", "-c", script)]
@@ -72,6 +73,7 @@ def start(address, name, default_sigint):
         return holders[-1]
 
     yield start
+    signal.signal(signal.SIGHUP, on_hangup)
     for holder in holders:
         with holder:
             holder.kill()
