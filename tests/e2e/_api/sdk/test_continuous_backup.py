@@ -534,6 +534,7 @@ async def test_a_node_whose_disk_is_refused_never_writes_the_backup(tmp_path, re
         running = cluster._backend.node
         manager = running.machine.manager
         assert writer.must_flush(manager, has_led=True)
+        await until(lambda: not any((tmp_path / "backup").glob("*/tmp-*")))  # an earlier upload
         stored = set((tmp_path / "backup").glob("*/*"))
         running.driver.post(RefuseDisk(reason))
         await until(lambda: manager.replica.disk_refusal == reason)
