@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 import pyswarm
-from pyswarm._io.dataplane.rootless.userns import PROGRAMS, STACKS, TUN, missing
+from pyswarm._io.dataplane.rootless.userns import PROGRAMS, STACKS, TUN
 from pyswarm._io.ioutil.capabilities import can_make_namespaces
 from pyswarm.executors.process import sandbox
 from support.swarms import WAIT_S
@@ -173,13 +173,15 @@ def tun() -> Iterator[Path]:
         subprocess.run(["umount", "--lazy", device.parent], check=True)
 
 
+ASK = "from pyswarm._io.dataplane.rootless.userns import missing; print(missing())"
+
+
 def test_node_reports_an_inaccessible_tun_device(tun: Path) -> None:
     """Otherwise the node would advertise networking, and none of its tasks would start."""
-    ask = "from pyswarm._io.dataplane.rootless.userns import missing; print(missing())"
     interpreter = python()
-    assert as_nobody(interpreter, "-c", ask).stdout == "\n"
+    assert as_nobody(interpreter, "-c", ASK).stdout == "\n"
     tun.chmod(0o600)
-    assert TUN in as_nobody(interpreter, "-c", ask).stdout
+    assert TUN in as_nobody(interpreter, "-c", ASK).stdout
 
 
 def test_three_tasks_of_an_ordinary_user_listen_at_port_80_of_one_host() -> None:
@@ -229,17 +231,7 @@ def is_live(pid: str) -> bool:
 
 def test_node_reports_the_kernel_setting_that_prevents_networks() -> None:
     """The setting is changed in a user namespace, whose limits are its own."""
-    told, tell = os.pipe()
-    child = os.fork()
-    if child == 0:
-        try:
-            sandbox.check_call("unshare", sandbox.libc.unshare(sandbox.CLONE_NEWUSER))
-            Path("/proc/self/uid_map").write_text("0 0 1")
-            Path("/proc/sys/user/max_user_namespaces").write_text("0")
-            os.write(tell, missing.__wrapped__().encode())
-        finally:
-            os._exit(0)
-    os.close(tell)
-    os.waitpid(child, 0)
-    with open(told) as answer:
-        assert answer.read().endswith("the kernel's setting user.max_user_namespaces is 0")
+    script = 'echo 0 > /proc/sys/user/max_user_namespaces && exec "$@"'
+    confined = ["unshare", "--user", "--map-root-user", "sh", "-c", script, "sh"]
+    answer = subprocess.check_output([*confined, sys.executable, "-c", ASK], timeout=WAIT_S)
+    assert answer.endswith(b"the kernel's setting user.max_user_namespaces is 0\n")
