@@ -6,6 +6,7 @@ every task. So passing one executor to a second node fails at once.
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Self
@@ -31,9 +32,9 @@ class ClosableExecutor(Recreatable):
         """Whether the executor was closed, with its node."""
         return self._closed
 
+    @abstractmethod
     async def aclose(self) -> None:
         """End all tasks. An implementation sets ``_closed`` first."""
-        raise NotImplementedError
 
     async def __aenter__(self) -> Self:
         return self
