@@ -22,6 +22,7 @@ from pyswarm.raft.follower import follow_commit
 from pyswarm.raft.message import AppendEntries, AppendReply, LeaderSynced, VoteRequest
 from pyswarm.raft.state import State
 from pyswarm.testing.raft.host import RaftHost
+from support.read_workload import ReadWorkload
 
 ONCE = -1  # a client that makes no further operation
 
@@ -244,6 +245,7 @@ def a_swarm_reads_past_an_early_commit(patch: Patch) -> None:
 
 
 def one_or_two_voters(seed: int, patch: Patch, report: Report) -> None:
+    patch.setitem(simulation.WORKLOADS, "reads", ReadWorkload)
     history = Simulation(seed, managers=2, workers=0, workload="reads", faults=Faults.none())
     patch.setattr(history, "_violated", report)
     history.run(60)

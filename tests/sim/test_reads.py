@@ -5,12 +5,15 @@ from __future__ import annotations
 import pytest
 
 from pyswarm._core.sim import Faults, Simulation
+from pyswarm._core.sim.simulation import WORKLOADS
 from pyswarm._core.sim.workloads.services import node_update
 from pyswarm.model import Role
+from support.read_workload import ReadWorkload
 
 
 @pytest.mark.seeds("seed", range(2))
-def test_no_read_misses_an_acknowledged_write(seed: int) -> None:
+def test_no_read_misses_an_acknowledged_write(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(WORKLOADS, "reads", ReadWorkload)
     history = Simulation(seed, managers=2, workers=0, workload="reads").run(30.0)
     assert not history.violations
 

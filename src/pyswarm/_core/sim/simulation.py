@@ -48,7 +48,6 @@ from pyswarm._core.sim.workloads.placement import PlacementWorkload
 from pyswarm._core.sim.workloads.planned import PlannedWorkload
 from pyswarm._core.sim.workloads.policies import PolicyWorkload
 from pyswarm._core.sim.workloads.production import Production, ProductionWorkload
-from pyswarm._core.sim.workloads.reads import ReadWorkload
 from pyswarm._core.sim.workloads.replicas import ReplicaWorkload
 from pyswarm._core.sim.workloads.services import Setting, Workload
 from pyswarm._core.sim.workloads.stacks import StackWorkload
@@ -108,7 +107,6 @@ WORKLOADS: dict[str, type[Workload]] = {
     "locks": LocksWorkload,
     "expiry": ExpiryWorkload,
     "objects": ObjectWorkload,
-    "reads": ReadWorkload,
     "replicas": ReplicaWorkload,
 }
 """The workloads by name. Each workload simulates one kind of use, and is described in its

@@ -1,8 +1,8 @@
-"""Linearizable reads while the swarm goes between one and two voters, and rarely more.
+"""A workload of linearizable reads while the swarm goes between one and two voters, rarely more.
 
-This is the workload ``reads``. A leader is often cut off just after it has sent a change of the
-membership, so that two members disagree about the voters. Each new leader gets a write at once, and
-each acknowledged write is followed by a read on every manager.
+A leader is often cut off just after it has sent a change of the membership, so that two members
+disagree about the voters. Each new leader gets a write at once, and each acknowledged write is
+followed by a read on every manager.
 """
 
 from __future__ import annotations
