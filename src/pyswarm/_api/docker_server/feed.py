@@ -7,93 +7,62 @@ commits.
 from __future__ import annotations
 
 import math
-from collections import deque
-from collections.abc import Callable
-from typing import Self
+from collections.abc import AsyncGenerator, Callable
+from contextlib import closing
 
 import trio
 
 from pyswarm._api.sdk import Member
 from pyswarm._base.env import Clock
 from pyswarm._core.docker_api.operations import FollowCommits
-from pyswarm._core.store import Commit, Store, Watch
+from pyswarm._core.store import Commit
 from pyswarm.errors import Compacted, HostRefusal
 
 NO_SWARM_PAUSE_S = 1.0
 """How soon a stream that was opened outside a swarm notices that the node is now in a swarm."""
 
 
-class CommitFeed:
-    """An asynchronous iterator over commits. Raises ``Compacted`` for a reader that is too slow,
-    and after a snapshot replaced the store."""
-
-    def __init__(
-        self, member: Callable[[], Member], operation: FollowCommits, clock: Clock
-    ) -> None:
-        self._member = member
-        self._operation = operation
-        self._clock = clock
-        self._since = operation.since
-        self._opened_at = clock.realtime()
-        self._until = math.inf if operation.until is None else operation.until
-        self._store: Store | None = None
-        self._watch: Watch | None = None
-        self._ready: deque[Commit] = deque()
-
-    def __aiter__(self) -> Self:
-        return self
-
-    async def __anext__(self) -> Commit:
-        while not self._ready:
-            member = self._current_manager()
-            if member is not None:
-                self._take(member)
-            if self._ready:
-                break
-            left = self._until - self._clock.realtime()
-            if left <= 0:
-                raise StopAsyncIteration
-            with trio.move_on_after(left):
-                if member is None:
-                    await trio.sleep(NO_SWARM_PAUSE_S)
+async def follow_commits(
+    member: Callable[[], Member], clock: Clock, operation: FollowCommits
+) -> AsyncGenerator[Commit, None]:
+    """Yield the commits. Raises ``Compacted`` for a reader that is too slow, and after a snapshot
+    replaced the store."""
+    since, opened_at = operation.since, clock.realtime()
+    until = math.inf if operation.until is None else operation.until
+    while True:
+        while (manager := _running_manager(member)) is None:
+            if (left := until - clock.realtime()) <= 0:
+                return
+            await trio.sleep(min(left, NO_SWARM_PAUSE_S))
+        if since is None and manager.is_catching_up:
+            # The node is about to replay old commits, which must not appear as new events.
+            since = opened_at
+        store = manager.node.store
+        after = store.version if since is None else store.compacted
+        with closing(store.watch(after, operation.kinds)) as watch:
+            while (manager := _running_manager(member)) is not None:
+                if manager.node.store is not store:
+                    hint = "list the objects and start a new watch"
+                    raise Compacted("a snapshot replaced the store", hint=hint)
+                commits = watch.take()
+                for commit in commits:
+                    if commit.stamp > until:
+                        return
+                    if since is None or commit.stamp >= since:
+                        yield commit
+                if commits:
+                    await trio.lowlevel.checkpoint()  # skipping a long history must not block
+                elif (left := until - clock.realtime()) > 0:
+                    with trio.move_on_after(left):
+                        await manager.node.wait_changed()
                 else:
-                    await member.node.wait_changed()
-        commit = self._ready.popleft()
-        if commit.stamp > self._until:
-            raise StopAsyncIteration
-        return commit
+                    return
 
-    async def aclose(self) -> None:
-        """End the watch."""
-        self._close_watch()
 
-    def _close_watch(self) -> None:
-        if self._watch is not None:
-            self._watch.close()
-        self._watch = self._store = None
-
-    def _current_manager(self) -> Member | None:
-        """Return the running node if it is a manager."""
-        try:
-            member = self._member()
-        except HostRefusal:
-            member = None
-        if member is None or member.node.halted is not None:
-            self._close_watch()
-            return None
-        return member
-
-    def _take(self, member: Member) -> None:
-        store = member.node.store
-        if self._watch is None:
-            if self._since is None and member.is_catching_up:
-                # The node is about to replay old commits, which must not appear as new events.
-                self._since = self._opened_at
-            after = store.version if self._since is None else store.compacted
-            self._store, self._watch = store, store.watch(after, self._operation.kinds)
-        elif store is not self._store:
-            raise Compacted(
-                "a snapshot replaced the store", hint="list the objects and start a new watch"
-            )
-        earliest = self._since or 0.0
-        self._ready.extend(commit for commit in self._watch.take() if commit.stamp >= earliest)
+def _running_manager(member: Callable[[], Member]) -> Member | None:
+    """Return the running node if it is a manager."""
+    try:
+        manager = member()
+    except HostRefusal:
+        return None
+    return manager if manager.node.halted is None else None

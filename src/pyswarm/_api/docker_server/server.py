@@ -20,7 +20,7 @@ from typing import Any, Protocol
 import trio
 
 from pyswarm._api import sdk
-from pyswarm._api.docker_server.feed import CommitFeed
+from pyswarm._api.docker_server.feed import follow_commits
 from pyswarm._api.docker_server.hostinfo import read_host_info
 from pyswarm._api.docker_server.local import LocalNode
 from pyswarm._api.docker_server.read_only import read_only
@@ -112,7 +112,7 @@ class Engine:
         self._rendered = RenderCache()
         self._local = LocalNode(host.node, host.executor, self.clock)
         self._sources: dict[type, Callable[[Any], AsyncIterator[Any]]] = {
-            operations.FollowCommits: partial(CommitFeed, host.member, clock=self.clock),
+            operations.FollowCommits: partial(follow_commits, host.member, self.clock),
             operations.ReadLogs: self._read_logs,
             operations.ReadLocalLogs: self._local.lines,
             operations.WatchUsage: self._local.usage,
