@@ -198,8 +198,20 @@ class Engine:
                 if not isinstance(self.images, LoginResolver):
                     raise Unavailable("this node has no image resolver")
                 return await self.images.login(operation.server, operation.auth)
-            case operations.HostOperation():
-                return await self._call_host(operation)
+            case operations.HostOperation("status"):
+                return host.state()
+            case operations.HostOperation("facts"):
+                root = host.config.state_dir
+                host_info = read_host_info(host.describe(), root, __version__, self.clock)
+                return self._local.with_counts(host_info)
+            case operations.HostOperation("init", arguments):
+                return await host.init(arguments)
+            case operations.HostOperation("join", arguments):
+                return await host.join(arguments)
+            case operations.HostOperation("leave", arguments):
+                return await host.leave(force=arguments.force)
+            case operations.HostOperation("unlock", arguments):
+                return await host.unlock(arguments.key)
             case operations.LocalOperation():
                 return await self._local.answer(operation)
         raise AssertionError(f"unknown operation {type(operation).__name__}")
@@ -252,24 +264,6 @@ class Engine:
         if self.images is None:
             raise Unavailable("this node has no image resolver")
         return await self.images.resolve(image, operation.auth)
-
-    async def _call_host(self, operation: operations.HostOperation) -> Any:
-        host, arguments = self.host, operation.arguments
-        match operation.verb:
-            case "status":
-                return host.state()
-            case "facts":
-                root = host.config.state_dir
-                host_info = read_host_info(host.describe(), root, __version__, self.clock)
-                return self._local.with_counts(host_info)
-            case "init":
-                return await host.init(arguments)
-            case "join":
-                return await host.join(arguments)
-            case "leave":
-                return await host.leave(force=arguments.force)
-            case "unlock":
-                return await host.unlock(arguments.key)
 
 
 async def _lines_with_missing_marker(lines: Stream[TaskLine]) -> AsyncGenerator[Any, None]:
