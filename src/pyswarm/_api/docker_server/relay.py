@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, aclosing
 from typing import Any
 from urllib.parse import parse_qs, unquote, urlsplit
@@ -43,6 +43,7 @@ MERGED_RESOURCES = ("_ping", "version", "info", "events")
 
 HOP_BY_HOP = (b"connection", b"keep-alive")
 QUEUED_EVENTS_MAX = 1000  # events that wait for a slow client
+_Put = Callable[[bytes], Awaitable[None]]
 
 
 def subject(target: str) -> list[str]:
@@ -199,13 +200,13 @@ class EngineRelay:
     def _events(self, swarm_answer: Streaming, target: str) -> Streaming:
         """Merge the events of the swarm and of the engine, each as soon as it is known."""
 
-        async def swarm() -> None:
+        async def swarm(put: _Put) -> None:
             async with aclosing(swarm_answer.items) as commits:  # type: ignore[type-var]
                 async for commit in commits:
                     if data := swarm_answer.head.encode(commit):
-                        await merged.put(data)
+                        await put(data)
 
-        async def engine() -> None:
+        async def engine(put: _Put) -> None:
             # The swarm's handler has validated the first value of each parameter, so use that.
             query = parse_qs(urlsplit(target).query, keep_blank_values=True)
             first_values = {name: values[0] for name, values in query.items() if values[0]}
@@ -213,48 +214,34 @@ class EngineRelay:
             async with aclosing(events):
                 async for event in events:
                     if (rewritten := await self._combined.views.event(event)) is not None:
-                        await merged.put(json.dumps(rewritten).encode() + b"\n")
+                        await put(json.dumps(rewritten).encode() + b"\n")
 
-        merged = _MergedStream(swarm, engine)
-        return Streaming(attrs.evolve(swarm_answer.head, encode=bytes), merged)
+        return Streaming(attrs.evolve(swarm_answer.head, encode=bytes), _merged(swarm, engine))
 
 
-class _MergedStream:
-    """An asynchronous iterator over what several tasks put into it, until all have ended."""
+async def _merged(*sources: Callable[[_Put], Awaitable[None]]) -> AsyncGenerator[bytes, None]:
+    """Yield what the sources put out, until all of them have ended."""
 
-    def __init__(self, *sources: Callable[[], Awaitable[None]]) -> None:
-        self._sources = sources
-        self._send, self._receive = trio.open_memory_channel[bytes](QUEUED_EVENTS_MAX)
-        self._scopes: list[trio.CancelScope] = []
-        self._running_count = len(sources)
+    async def run(source: Callable[[_Put], Awaitable[None]]) -> None:
+        try:
+            await source(sending.send)
+        except Exception as error:
+            logger.warning("events: %s", error)
 
-    async def put(self, data: bytes) -> None:
-        await self._send.send(data)
+    async def run_all() -> None:
+        with scope, sending:
+            async with trio.open_nursery() as nursery:
+                for source in sources:
+                    nursery.start_soon(run, source)
 
-    def __aiter__(self) -> _MergedStream:
-        return self
-
-    async def __anext__(self) -> bytes:
-        if not self._scopes:
-            for source in self._sources:
-                self._scopes.append(trio.CancelScope())
-                trio.lowlevel.spawn_system_task(self._run, source, self._scopes[-1])
-        return await anext(self._receive)
-
-    async def _run(self, source: Callable[[], Awaitable[None]], scope: trio.CancelScope) -> None:
-        with scope:
-            try:
-                await source()
-            except Exception as error:
-                logger.warning("events: %s", error)
-        self._running_count -= 1
-        if not self._running_count:
-            self._send.close()
-
-    async def aclose(self) -> None:
-        for scope in self._scopes:
-            scope.cancel()
-        await trio.lowlevel.checkpoint()
+    sending, receiving = trio.open_memory_channel[bytes](QUEUED_EVENTS_MAX)
+    scope = trio.CancelScope()
+    trio.lowlevel.spawn_system_task(run_all)  # a generator must not yield inside a nursery
+    try:
+        async for data in receiving:
+            yield data
+    finally:
+        scope.cancel()
 
 
 async def _send_response(stream: Stream, answer: Response) -> None:
