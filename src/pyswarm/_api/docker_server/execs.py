@@ -7,7 +7,7 @@ ends, or after its creation if it never starts. Records are deleted sooner if th
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Self
+from typing import Any, Self
 
 import attrs
 import trio
@@ -32,22 +32,15 @@ RETENTION_S = 600.0
 
 @attrs.define(eq=False)
 class _ExecRecord:
-    id: str
-    task_id: str
-    container_id: str
-    command: Command
+    stored: Exec  # its exit code is only that of a command that could not start
     idle_since: float  # when it was created, or was seen to be over
-    has_started: bool = False
-    start_error_code: int | None = None  # the exit code of a command that could not start
     execution: Execution | None = None
 
     @property
-    def exit_code(self) -> int | None:
-        return self.execution.exit_code if self.execution is not None else self.start_error_code
-
-    @property
-    def is_running(self) -> bool:
-        return self.has_started and self.exit_code is None
+    def state(self) -> Exec:
+        if self.execution is None:
+            return self.stored
+        return attrs.evolve(self.stored, exit_code=self.execution.exit_code, pid=self.execution.pid)
 
 
 class Execs:
@@ -66,32 +59,20 @@ class Execs:
         if len(self._records) >= EXECS_MAX:
             self._make_room()
         id = self._entropy(ID_BYTES).hex()
-        self._records[id] = _ExecRecord(id, task_id, container_id, command, self._clock.monotonic())
+        created = Exec(id=id, task_id=task_id, container_id=container_id, command=command)
+        self._records[id] = _ExecRecord(created, self._clock.monotonic())
         return id
 
     def show(self, id: str) -> Exec | None:
         """Return a command's state; None if it is unknown or forgotten."""
         self._expire_records()
-        record = self._records.get(id)
-        if record is None:
-            return None
-        return Exec(
-            id=id,
-            task_id=record.task_id,
-            container_id=record.container_id,
-            command=record.command,
-            has_started=record.has_started,
-            exit_code=record.exit_code,
-            pid=record.execution.pid if record.execution is not None else 0,
-        )
+        return self._records[id].state if id in self._records else None
 
     async def start(self, id: str) -> None:
         """Start a command without attached streams. Raises ``Refused``."""
-        record = self._records[id]
-        record.has_started = True
-        detached = attrs.evolve(record.command, tty=False, stdin=False, stdout=False, stderr=False)
+        record = self._mark_started(id)
         try:
-            await self._launch(record, detached)
+            await self._launch(record, tty=False, stdin=False, stdout=False, stderr=False)
         except TaskFailed as problem:
             if not problem.exit_code:
                 raise
@@ -99,12 +80,9 @@ class Execs:
 
     def run(self, operation: RunExec) -> ExecStreams:
         """Start a command with attached streams, and return them."""
-        record = self._records[operation.exec_id]
-        record.has_started = True
-        size = operation.size if all(operation.size) else record.command.size
-        return ExecStreams(
-            record, lambda: self._launch(record, attrs.evolve(record.command, size=size))
-        )
+        record = self._mark_started(operation.exec_id)
+        size = operation.size if all(operation.size) else record.stored.command.size
+        return ExecStreams(record, lambda: self._launch(record, size=size))
 
     def resize(self, id: str, rows: int, columns: int) -> None:
         """Resize the terminal."""
@@ -120,27 +98,33 @@ class Execs:
             raise Unimplemented("exec: tasks of this node are not processes")
         return executor
 
-    async def _launch(self, record: _ExecRecord, command: Command) -> None:
+    def _mark_started(self, id: str) -> _ExecRecord:
+        record = self._records[id]
+        record.stored = attrs.evolve(record.stored, has_started=True)
+        return record
+
+    async def _launch(self, record: _ExecRecord, **changes: Any) -> None:
+        task_id, command = record.stored.task_id, attrs.evolve(record.stored.command, **changes)
         try:
-            record.execution = await self._command_executor().execute(record.task_id, command)
+            record.execution = await self._command_executor().execute(task_id, command)
         except BaseException as problem:
             code = problem.exit_code if isinstance(problem, TaskFailed) else 0
-            record.start_error_code = code or CANNOT_RUN
+            record.stored = attrs.evolve(record.stored, exit_code=code or CANNOT_RUN)
             raise
 
     def _expire_records(self) -> None:
         now = self._clock.monotonic()
-        for record in list(self._records.values()):
-            if record.is_running:
+        for id, record in list(self._records.items()):
+            if record.state.is_running:
                 record.idle_since = now
             elif record.idle_since + RETENTION_S <= now:
-                del self._records[record.id]
+                del self._records[id]
 
     def _make_room(self) -> None:
-        oldest = next((record for record in self._records.values() if not record.is_running), None)
-        if oldest is None:
+        idle = [id for id, record in self._records.items() if not record.state.is_running]
+        if not idle:
             raise ResourceExhausted(f"exec: {EXECS_MAX} commands are running on this node")
-        del self._records[oldest.id]
+        del self._records[idle[0]]
 
 
 class ExecStreams:
@@ -177,5 +161,5 @@ class ExecStreams:
         """Close the streams. The command may continue, unless it never started."""
         if self._record.execution is not None:
             self._record.execution.close()
-        elif self._record.start_error_code is None:
-            self._record.start_error_code = CANNOT_RUN
+        elif self._record.stored.exit_code is None:
+            self._record.stored = attrs.evolve(self._record.stored, exit_code=CANNOT_RUN)
