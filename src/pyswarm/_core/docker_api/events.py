@@ -9,9 +9,9 @@ them.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 from pyswarm._core.docker_api.errors import Refused
 from pyswarm._core.docker_api.filters import Filters, filters_of, has_labels
@@ -20,12 +20,9 @@ from pyswarm._core.docker_api.operations import FollowCommits
 from pyswarm._core.docker_api.rendering import document, nanoseconds
 from pyswarm._core.docker_api.versions import is_legacy_version
 from pyswarm._core.store import Change, Commit
-from pyswarm.model import Node, Service
+from pyswarm.model import Node, Replicated, Service
 
 KINDS = ("node", "service", "network", "secret", "config")
-AttributeChange: TypeAlias = Iterator[tuple[str, str, str]]
-"""Attribute, old value and new value ("" for none)."""
-
 FIELD_FILTERS = {"type": "Type", "event": "Action", "scope": "scope"}
 NAME_FILTERS = (*KINDS, "container", "image", "plugin", "volume", "daemon")
 """Filters by the name or id of the object that an event is about."""
@@ -72,11 +69,13 @@ def event_of(commit: Commit, change: Change) -> dict[str, Any]:
     action = "create" if change.old is None else "remove" if change.new is None else "update"
     obj = change.old if change.new is None else change.new
     attributes = {"name": _name(obj)}
-    if action == "update" and (differ := _DIFF_FUNCTIONS.get(change.kind)) is not None:
-        for name, old, new in differ(change.old, change.new):
-            if old:
-                attributes[f"{name}.old"] = old
-            attributes[f"{name}.new"] = new
+    if action == "update":
+        before = _watched_attributes(change.old)
+        for name, value in _watched_attributes(change.new).items():
+            if value and value != before[name]:
+                attributes[f"{name}.new"] = value
+                if before[name]:
+                    attributes[f"{name}.old"] = before[name]
     nanos = nanoseconds(commit.stamp)
     return {
         "Type": change.kind,
@@ -94,41 +93,22 @@ def _name(obj: Any) -> str:
     return str(obj.spec.name)
 
 
-def _service_changes(old: Service, new: Service) -> AttributeChange:
-    if (before := _image(old)) != (after := _image(new)):
-        yield "image", before, after
-    if (old_count := _replicas(old)) != (new_count := _replicas(new)) and old_count and new_count:
-        yield "replicas", old_count, new_count
-    old_state, new_state = _update_state(old), _update_state(new)
-    if old_state != new_state and new_state:
-        yield "updatestate", old_state, new_state
-
-
-def _image(service: Service) -> str:
-    container = service.spec.task.container
-    return container.image if container is not None else ""
-
-
-def _replicas(service: Service) -> str:
-    replicas = getattr(service.spec.mode, "replicas", None)
-    return "" if replicas is None else str(replicas)
-
-
-def _update_state(service: Service) -> str:
-    status = service.update_status
-    return "" if status is None else str(status.state)
-
-
-def _node_changes(old: Node, new: Node) -> AttributeChange:
-    if old.spec.availability is not new.spec.availability:
-        yield "availability", str(old.spec.availability), str(new.spec.availability)
-    if old.role is not new.role:
-        yield "role", str(old.role), str(new.role)
-    if old.state is not new.state:
-        yield "state", str(old.state), str(new.state)
-
-
-_DIFF_FUNCTIONS: Mapping[str, Any] = {"service": _service_changes, "node": _node_changes}
+def _watched_attributes(obj: object) -> dict[str, str]:
+    """Return the attributes whose changes an update reports; "" stands for no value."""
+    if isinstance(obj, Node):
+        return {
+            "availability": str(obj.spec.availability),
+            "role": str(obj.role),
+            "state": str(obj.state),
+        }
+    if isinstance(obj, Service):
+        container, mode, update = obj.spec.task.container, obj.spec.mode, obj.update_status
+        return {
+            "image": "" if container is None else container.image,
+            "replicas": str(mode.replicas) if isinstance(mode, Replicated) else "",
+            "updatestate": "" if update is None else str(update.state),
+        }
+    return {}
 
 
 def matches(event: Mapping[str, Any], wanted: Filters) -> bool:
