@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from pyswarm._core.docker_api.convert.tasks import show_generic
 from pyswarm._core.docker_api.errors import status_and_text
 from pyswarm._core.docker_api.events import events
 from pyswarm._core.docker_api.host_info import HostInfo
@@ -22,7 +23,6 @@ from pyswarm._core.docker_api.versions import (
 from pyswarm._core.store import Reader
 from pyswarm.errors import SwarmError
 from pyswarm.model.platforms import parse_architecture
-from pyswarm.model.resources import GenericResource
 
 NOT_CACHED: tuple[tuple[str, str], ...] = (
     ("Cache-Control", "no-cache, no-store, must-revalidate"),
@@ -170,7 +170,7 @@ def _fields_before_swarm(host_info: HostInfo) -> dict[str, Any]:
         "RegistryConfig": _REGISTRIES,
         "NCPU": host_info.cpus,
         "MemTotal": host_info.memory,
-        "GenericResources": generic_resources(host_info.generic_resources),
+        "GenericResources": show_generic(host_info.generic_resources) or None,
         "DockerRootDir": host_info.root_dir,
         "HttpProxy": "",
         "HttpsProxy": "",
@@ -216,19 +216,6 @@ _FIELDS_AFTER_SWARM: dict[str, object] = {
     "SecurityOptions": [],
     "Warnings": None,
 }
-
-
-def generic_resources(resources: tuple[GenericResource, ...]) -> list[dict[str, Any]] | None:
-    """Convert generic resources to Docker's two forms: one entry for each name, or a count."""
-    entries: list[dict[str, Any]] = []
-    for resource in resources:
-        for name in resource.names:
-            entries.append({"NamedResourceSpec": {"Kind": resource.kind, "Value": name}})
-        if not resource.names:
-            entries.append(
-                {"DiscreteResourceSpec": {"Kind": resource.kind, "Value": resource.count}}
-            )
-    return entries or None
 
 
 ROUTES: tuple[Route, ...] = (
