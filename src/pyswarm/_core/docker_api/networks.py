@@ -158,7 +158,9 @@ def _all_networks(
                 ListedNetwork(network.id, network.spec, SCOPE, is_used=True, json=row)
             )
     status: HostStatus = yield HostOperation("status")
-    return [*swarm_networks, *_local_networks(status, version)]
+    is_node = status.state is HostState.ACTIVE
+    local = [spec for spec in LOCAL if is_node or spec.name != "docker_gwbridge"]
+    return swarm_networks + [_listed_local_network(spec, status.node_id, version) for spec in local]
 
 
 def _swarm_networks(version: ApiVersion, predefined: bool, *, only_attached: bool = False) -> Query:
@@ -181,15 +183,6 @@ def _swarm_networks(version: ApiVersion, predefined: bool, *, only_attached: boo
         ]
 
     return query
-
-
-def _local_networks(status: HostStatus, version: ApiVersion) -> list[ListedNetwork]:
-    is_node = status.state is HostState.ACTIVE
-    return [
-        _listed_local_network(spec, status.node_id, version)
-        for spec in LOCAL
-        if is_node or spec.name != "docker_gwbridge"
-    ]
 
 
 def _listed_local_network(spec: NetworkSpec, node_id: str, version: ApiVersion) -> ListedNetwork:
