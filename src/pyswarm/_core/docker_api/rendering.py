@@ -56,10 +56,7 @@ def format_time(seconds: float) -> str:
     """Format cluster time like Go (RFC 3339, UTC, no trailing zeros); 0 is Go's zero time."""
     if not seconds:
         return ZERO_TIME
-    at = _EPOCH + timedelta(microseconds=round(seconds * 1e6))
-    text = at.strftime("%Y-%m-%dT%H:%M:%S")
-    fraction = f"{at.microsecond:06}".rstrip("0")
-    return f"{text}.{fraction}Z" if fraction else f"{text}Z"
+    return format_log_time(seconds).removesuffix("Z").rstrip("0").removesuffix(".") + "Z"
 
 
 def format_log_time(seconds: float) -> str:
