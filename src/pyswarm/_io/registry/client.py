@@ -167,7 +167,7 @@ class RegistryClient:
         if reported.startswith("sha256:") and reported != digest:
             return Unavailable(f"the manifest does not match its digest {reported}")
         media_type = answer.headers.get("content-type", "").partition(";")[0].strip()
-        platforms = _platforms(answer)
+        platforms = _platforms(answer) if media_type in MANIFEST_LIST_TYPES else ()
         if media_type not in MANIFEST_LIST_TYPES:
             with trio.move_on_after(self._timeout_s * PLATFORM_SHARE):
                 platforms = await _platform_in_config(request, url, headers, answer)
@@ -388,8 +388,6 @@ async def _platform_in_config(
 
 def _platforms(answer: RegistryResponse) -> tuple[Platform, ...]:
     """Return the platforms in a list of manifests."""
-    if answer.headers.get("content-type", "").partition(";")[0] not in MANIFEST_LIST_TYPES:
-        return ()
     try:
         entries = [entry.get("platform") or {} for entry in json.loads(answer.body)["manifests"]]
         platforms = [
