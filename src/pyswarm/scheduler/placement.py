@@ -36,7 +36,7 @@ from pyswarm.scheduler.strategy import (
     ScoredPool,
     Spread,
     Strategy,
-    place_by_score,
+    best_nodes,
     strategy_of,
 )
 from pyswarm.scheduler.tree import Tree
@@ -337,16 +337,15 @@ class GroupPlacement(Rankings):
         def accepts(info: NodeInfo) -> bool:
             return self.rejected_by(info, group) is None
 
-        def assign(task: Task, info: NodeInfo) -> bool:
-            if self._has_read_more() or demand != self._demand():
-                return False
-            self._assign(task, info, group.shape, MESSAGE_ASSIGNED, decisions)
-            return True
-
         placed = 0
         while True:  # all nodes are scored again when the demand has changed
             demand = self._demand()
-            placed += place_by_score(self.score, group, tasks[placed:], self.nodes, accepts, assign)
+            ranked = best_nodes(self.score, group, self.nodes, accepts)
+            for task, info in zip(tasks[placed:], ranked, strict=False):
+                if self._has_read_more() or demand != self._demand():
+                    break
+                self._assign(task, info, group.shape, MESSAGE_ASSIGNED, decisions)
+                placed += 1
             if placed == len(tasks) or demand == self._demand():
                 return placed
 

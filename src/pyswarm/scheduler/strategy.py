@@ -23,7 +23,7 @@ nodes within a branch.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from heapq import heapify, heappop, heappush, heapreplace
 from math import isfinite
 from typing import TYPE_CHECKING, Protocol
@@ -31,7 +31,6 @@ from typing import TYPE_CHECKING, Protocol
 import attrs
 
 from pyswarm.errors import InvalidArgument
-from pyswarm.model.objects import Task
 from pyswarm.model.resources import UNIT
 from pyswarm.scheduler.changelog import ChangeLog
 from pyswarm.scheduler.equivalence import EquivalentNodes
@@ -320,15 +319,14 @@ def count_branches(
     return totals
 
 
-def place_by_score(
+def best_nodes(
     score: Callable[[NodeInfo, TaskGroup], Score],
     group: TaskGroup,
-    tasks: Sequence[Task],
     nodes: Sequence[NodeInfo | None],
     accepts: Callable[[NodeInfo], bool],
-    assign: Callable[[Task, NodeInfo], bool],
-) -> int:
-    """Place ``tasks`` one by one by their scores, until ``assign`` refuses; return how many."""
+) -> Iterator[NodeInfo]:
+    """Yield the best node for each next task. The caller must place a task on that node before it
+    asks for another."""
     levels = count_branches(group, nodes, group.counts, group.replaced)
     leaves: dict[tuple[Path, ...], list[tuple[Score, int]]] = {}  # a heap for each innermost branch
     for info in nodes:
@@ -341,21 +339,16 @@ def place_by_score(
         paths, heap = leaf
         return [levels.get(path, 0) for path in paths], heap[0]
 
-    for number, task in enumerate(tasks):
-        while leaves:
-            paths, heap = min(leaves.items(), key=rank)
-            info = nodes[heap[0][1]]
-            assert info is not None
-            if accepts(info):
-                break
+    while leaves:
+        paths, heap = min(leaves.items(), key=rank)
+        info = nodes[heap[0][1]]
+        assert info is not None
+        if accepts(info):
+            yield info
+            heapreplace(heap, (score(info, group), info.index))
+            for path in paths:
+                levels[path] = levels.get(path, 0) + 1
+        else:
             heappop(heap)
             if not heap:
                 del leaves[paths]
-        else:
-            return number
-        if not assign(task, info):
-            return number
-        heapreplace(heap, (score(info, group), info.index))
-        for path in paths:
-            levels[path] = levels.get(path, 0) + 1
-    return len(tasks)

@@ -9,6 +9,7 @@ from hypothesis import given, strategies as st
 from pyswarm import Blocked, CallableExecutor, Cluster, Converged, InvalidArgument, plan
 from pyswarm.scheduler import Weighted, explain
 from pyswarm.testing.placement import node, nodes, service
+from pyswarm.testing.placement.plugin_errors import raise_plugin_errors
 
 
 def priced(*prices):
@@ -32,6 +33,18 @@ def test_a_filter_on_labels_is_asked_once_for_each_node():
     made = plan(priced("1", "2", "1"), [service(f"s{i}") for i in range(10)], filters=[cheap])
     assert {one.node for one in made.assignments} == {"n0", "n2"}
     assert asked == ["n0", "n1", "n2"]
+
+
+def test_a_strategy_is_not_asked_once_its_group_has_no_task_left():
+    class BySlot:
+        name = "by slot"
+
+        def score(self, node, group):
+            return abs(node.index + 1 - group.slot)
+
+    made = plan(nodes(3), [service("web", replicas=3)], strategy=BySlot())
+    assert [one.node for one in made.assignments] == list(made.nodes)
+    raise_plugin_errors(made.scheduler)
 
 
 FILTERS = [
