@@ -187,7 +187,7 @@ def test_pools_try_every_block(pools: list[str], size: int, data: st.DataObject)
     for subnet in model.leased:
         pool.release(str(subnet))
     assert (len(pool), pool.free_count()) == (0, fresh)
-    assert not pool._spaces[32]._partial
+    assert not pool._spaces[32].leases
 
 
 @given(

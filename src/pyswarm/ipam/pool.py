@@ -9,14 +9,13 @@ beginning of the first.
 Implementation: the whole address space is divided into numbered blocks, block = address >> (bits -
 size). The free blocks are :class:`Ranges` of these numbers, for all pools of an address family
 together, so even overlapping pools never lease a block twice. A lease of at least one block removes
-a range; a smaller lease removes its block for as long as any part of that block is leased
-(``_partial`` counts these leases). Since leases are disjoint, a new lease only needs to be compared
-with its neighbours.
+a range; a smaller lease removes its block for as long as any part of that block is leased. Since
+leases are disjoint, a new lease only needs to be compared with its neighbours.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator
 
 from pyswarm._base.arguments import as_tuple, check_type
@@ -86,16 +85,14 @@ def _parse_pool(text: str, subnet_size: int) -> tuple[int, int, int]:
 class AddressSpace:
     """The leases in one address family, and the free blocks of its pools."""
 
-    __slots__ = ("_leases", "_partial", "_pools", "_starts", "bits", "free", "size")
+    __slots__ = ("_pools", "bits", "free", "leases", "size")
 
     def __init__(self, bits: int, size: int) -> None:
         self.bits: int = bits
         self.size: int = min(size, bits)
         self._pools = Ranges()  # the blocks of all pools
         self.free: Ranges = Ranges()  # the blocks without any lease
-        self._partial: dict[int, int] = {}  # block -> number of smaller leases in it
-        self._leases: dict[int, int] = {}  # first address -> prefix length
-        self._starts: list[int] = []  # the first addresses, sorted
+        self.leases: list[tuple[int, int]] = []  # first addresses and prefix lengths, sorted
 
     def blocks(self, first: int, prefix: int) -> tuple[int, int]:
         """Return the range of blocks that a subnet touches."""
@@ -113,46 +110,28 @@ class AddressSpace:
 
     def overlapping(self, first: int, prefix: int) -> tuple[int, int] | None:
         """Return a lease (first address, prefix) that overlaps this subnet, or None."""
-        end = first + (1 << (self.bits - prefix))
-        position = bisect_left(self._starts, first)
-        if position < len(self._starts) and self._starts[position] < end:
-            return self._starts[position], self._leases[self._starts[position]]
-        if position and self._end(self._starts[position - 1]) > first:
-            return self._starts[position - 1], self._leases[self._starts[position - 1]]
+        position = bisect_left(self.leases, (first, prefix))
+        for other_first, other_prefix in self.leases[max(position - 1, 0) : position + 1]:
+            host_bits = self.bits - min(prefix, other_prefix)  # those of the larger subnet
+            if first >> host_bits == other_first >> host_bits:
+                return other_first, other_prefix
         return None
-
-    def _end(self, first: int) -> int:
-        return first + (1 << (self.bits - self._leases[first]))
 
     def take(self, first: int, prefix: int) -> None:
         """Lease this subnet, which must not overlap a lease."""
-        self._starts.insert(bisect_left(self._starts, first), first)
-        self._leases[first] = prefix
-        low, high = self.blocks(first, prefix)
-        if prefix > self.size:
-            self._partial[low] = self._partial.get(low, 0) + 1
-        self.free.remove(low, high)
+        insort(self.leases, (first, prefix))
+        self.free.remove(*self.blocks(first, prefix))
 
     def release(self, first: int, prefix: int) -> None:
-        del self._starts[bisect_left(self._starts, first)]
-        del self._leases[first]
+        del self.leases[bisect_left(self.leases, (first, prefix))]
         low, high = self.blocks(first, prefix)
-        if prefix > self.size:
-            self._partial[low] -= 1
-            if self._partial[low]:
-                return
-            del self._partial[low]
+        if prefix > self.size and self.overlapping(self.first_address(low), self.size):
+            return  # another part of the block is still leased
         for pool_low, pool_high in self._pools:
             self.free.add(max(low, pool_low), min(high, pool_high))
 
     def holds(self, first: int, prefix: int) -> bool:
-        return self._leases.get(first) == prefix
-
-    def leases(self) -> Iterator[tuple[int, int]]:
-        return ((first, self._leases[first]) for first in self._starts)
-
-    def __len__(self) -> int:
-        return len(self._starts)
+        return self.overlapping(first, prefix) == (first, prefix)
 
 
 class AddressPool:
@@ -270,12 +249,12 @@ class AddressPool:
     def __iter__(self) -> Iterator[str]:
         """Yield the leased subnets in order of address, IPv4 first."""
         for space in self._spaces.values():
-            for first, prefix in space.leases():
+            for first, prefix in space.leases:
                 yield format_cidr(space.bits, first, prefix)
 
     def __len__(self) -> int:
         """Return the number of leased subnets."""
-        return sum(len(space) for space in self._spaces.values())
+        return sum(len(space.leases) for space in self._spaces.values())
 
     def __repr__(self) -> str:
         return f"<AddressPool {' '.join(self.pools)} /{self.subnet_size}: {len(self)} leased>"
