@@ -32,12 +32,11 @@ from pyswarm.scheduler.values import (
     ExistsTest,
     InNetworks,
     IPAddress as IPAddress,
-    IPNetwork as IPNetwork,
     OneOf,
     OrderTest,
     ValueTest,
+    covers,
     fold as fold,
-    parse_cidr as parse_cidr,
     parse_ip as parse_ip,
     parse_version,
 )
@@ -156,14 +155,8 @@ class Constraint:
 
     def matches_address(self, address: IPAddress | None) -> bool:
         """Return whether a node with this address satisfies this constraint on ``node.ip``."""
-        wanted = parse_ip(self.value)
-        if wanted is not None:
-            return (wanted == address) == self.equal
-        network = parse_cidr(self.value)
-        if network is None:
-            return False  # the value is invalid: no node matches, with either operator
-        inside = address is not None and address.version == network.version and address in network
-        return inside == self.equal
+        # An invalid value gives None, so no node matches it, with either operator.
+        return covers(self.value, address) == self.equal
 
     def actual(self, node: Node) -> str | None:
         """Return the value of ``node`` that the constraint compares; None if the key is unknown."""

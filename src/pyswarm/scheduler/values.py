@@ -15,7 +15,6 @@ from pyswarm.model.caching import string_cache
 PARSED_MAX = 4096  # cached constraints and addresses: more than most swarms have
 
 IPAddress = ipaddress.IPv4Address | ipaddress.IPv6Address
-IPNetwork = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 Version = tuple[tuple[int, ...], bool]
 """The numbers of a version without trailing zeros, and whether it is a final release."""
@@ -47,14 +46,18 @@ def parse_ip(text: str) -> IPAddress | None:
     return mapped or address
 
 
-def parse_cidr(text: str) -> IPNetwork | None:
-    """Parse ADDRESS/PREFIX; None if invalid. Host bits may be set."""
+def covers(text: str, address: IPAddress | None) -> bool | None:
+    """Return whether ``text`` is this address, or an ADDRESS/PREFIX that contains it; None if it
+    has neither form. Host bits may be set."""
+    if (wanted := parse_ip(text)) is not None:
+        return wanted == address
     if not text.rpartition("/")[2].isdecimal():
         return None
     try:
-        return ipaddress.ip_network(text, strict=False)
+        network = ipaddress.ip_network(text, strict=False)
     except ValueError:
         return None
+    return address is not None and address.version == network.version and address in network
 
 
 @string_cache(PARSED_MAX)
@@ -120,16 +123,10 @@ class InNetworks:
 
     def holds(self, actual: str) -> bool:
         address = parse_ip(actual)
-        return any(self._is_met(value, address, actual) for value in self.values)
-
-    @staticmethod
-    def _is_met(value: str, address: IPAddress | None, actual: str) -> bool:
-        if "*" in value:
-            return OneOf((value,)).holds(actual)
-        if address is None or (wanted := parse_ip(value)) is not None:
-            return address is not None and address == wanted
-        network = parse_cidr(value)
-        return network is not None and address.version == network.version and address in network
+        return any(
+            OneOf((value,)).holds(actual) if "*" in value else covers(value, address)
+            for value in self.values
+        )
 
 
 @attrs.frozen
