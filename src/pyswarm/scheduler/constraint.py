@@ -19,7 +19,7 @@ gives the nearest valid form.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 import attrs
 
@@ -53,6 +53,16 @@ NODE_KEYS = ("node.id", "node.hostname", "node.ip")
 CLASS_KEYS = ("node.role", "node.platform.os", "node.platform.arch")
 NEIGHBOURS = "services"  # the key that stands for the other services with tasks on the node
 EXISTS = ExistsTest()
+
+PROPERTIES: dict[str, Callable[[Node], str]] = {
+    "node.id": lambda node: node.id,
+    "node.hostname": lambda node: node.hostname,
+    "node.role": lambda node: str(node.role),
+    "node.platform.os": lambda node: node.description.platform.os if node.description else "",
+    "node.platform.arch": lambda node: (
+        node.description.platform.architecture if node.description else ""
+    ),
+}
 
 
 @attrs.frozen
@@ -165,19 +175,11 @@ class Constraint:
             return node.spec.labels.get(self.label, "")
         if key == ENGINE_LABELS:
             return description.engine_labels.get(self.label, "") if description else ""
-        if key == "node.id":
-            return node.id
         if key == "node.role":
-            return node.role.name
+            return node.role.name  # in upper case, as Swarm compares it
         if key == "node.ip":
             return node.addr
-        if key == "node.hostname":
-            return node.hostname
-        if key == "node.platform.os":
-            return description.platform.os if description else ""
-        if key == "node.platform.arch":
-            return description.platform.architecture if description else ""
-        return None
+        return PROPERTIES[key](node) if key in PROPERTIES else None
 
     def __str__(self) -> str:
         return self.text or f"{self.key}{'==' if self.equal else '!='}{self.value}"

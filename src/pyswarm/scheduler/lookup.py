@@ -5,24 +5,15 @@ A name that matches nothing is an error, because a mistyped name would let an as
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Collection, Iterable
 
 from pyswarm._base.spelling import closest_match
 from pyswarm.errors import NotFound
 from pyswarm.model.objects import Node
 from pyswarm.model.strings import abridged
+from pyswarm.scheduler.constraint import PROPERTIES
 
 NAMES_SHOWN_MAX = 20
-
-PROPERTIES: dict[str, Callable[[Node], str]] = {
-    "node.id": lambda node: node.id,
-    "node.hostname": lambda node: node.hostname,
-    "node.role": lambda node: str(node.role),
-    "node.platform.os": lambda node: node.description.platform.os if node.description else "",
-    "node.platform.arch": lambda node: (
-        node.description.platform.architecture if node.description else ""
-    ),
-}
 
 
 def not_found(problem: str, name: str, known: Iterable[str]) -> NotFound:
