@@ -14,7 +14,6 @@ node, as in a global service. A *turn* is a position in the scheduler's queue.
 
 from pyswarm._base.exports import export_classes
 from pyswarm.model.policies import Policy
-from pyswarm.scheduler.builders import NodeKeys, pending_task, ready_node
 from pyswarm.scheduler.constraint import Constraint
 from pyswarm.scheduler.demand import Demand
 from pyswarm.scheduler.explain import Candidate, Explainer, Explanation, Rejected, explain
@@ -23,8 +22,8 @@ from pyswarm.scheduler.group import TaskGroup
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.picture import Picture
 from pyswarm.scheduler.placement import Decision
-from pyswarm.scheduler.plan import Assignment, PendingTask, Plan, plan
-from pyswarm.scheduler.planfile import PlanInput, parse_plan, plan_to_dict
+from pyswarm.scheduler.plan import Assignment, PendingTask, Plan, pending_task, plan
+from pyswarm.scheduler.planfile import NodeKeys, PlanInput, parse_plan, plan_to_dict, ready_node
 from pyswarm.scheduler.rebalance import Move
 from pyswarm.scheduler.scheduler import Scheduler
 from pyswarm.scheduler.strategy import (

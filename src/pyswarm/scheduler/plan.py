@@ -489,3 +489,11 @@ def planned_task(service: Service, slot: int, node_id: str, created_at: float) -
         networks=tuple(NetworkAttachment(network.target) for network in spec.task.networks),
         endpoint=Endpoint(endpoint, endpoint.ports) if endpoint and endpoint.ports else None,
     )
+
+
+def pending_task(service: ServiceSpec, slot: int = 1, *, id: str | None = None) -> Task:
+    """Return a task of ``service`` that waits for a node. Its default ID is ``NAME.SLOT``."""
+    check_type("service", service, ServiceSpec, "a ServiceSpec, as service_spec() returns it")
+    check_type("slot", slot, int, "an integer")
+    task = planned_task(Service(service.name, service), slot, "", 0.0)
+    return attrs.evolve(task, id=f"{service.name}.{slot}" if id is None else id)

@@ -27,10 +27,10 @@ ports of its service, unless its entry overrides them.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from enum import Enum
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, TypedDict, TypeVar, Unpack
 
 import attrs
 
@@ -241,6 +241,29 @@ TOP_KEYS: dict[str, Callable[[Place], Any]] = {
 }
 
 
+LabelValue = str | int | bool
+
+
+class NodeKeys(TypedDict, total=False):
+    """The keywords that describe a node: the keys of a node in a plan file."""
+
+    id: str
+    labels: Mapping[str, LabelValue]
+    engine_labels: Mapping[str, LabelValue]
+    cpus: float | str
+    memory: int | str
+    availability: str
+    graceful: bool
+    state: str
+    role: str
+    os: str
+    arch: str
+    addr: str
+    plugins: Sequence[str]
+    generic: Mapping[str, int | Sequence[str]]
+    taints: Sequence[str]
+
+
 # -- the file
 
 
@@ -329,6 +352,12 @@ def parse_plan(data: object, where: str = "plan") -> PlanInput:
     return PlanInput(
         tuple(nodes.values()), tuple(services.values()), tuple(existing), networks, strategy
     )
+
+
+def ready_node(name: str, **keys: Unpack[NodeKeys]) -> Node:
+    """Return a node that accepts tasks, as in ``ready_node("a", cpus=4, memory="8g")``."""
+    (node,) = parse_plan({"nodes": [{"name": name, **keys}]}, f"node {name!r}").nodes
+    return node
 
 
 def _fields(

@@ -9,8 +9,8 @@ from pyswarm._base.arguments import as_tuple
 from pyswarm.errors import InvalidArgument, NotFound
 from pyswarm.model import Node, ServiceSpec
 from pyswarm.scheduler import NodeKeys as NodeKeys, parse_plan, ready_node
-from pyswarm.scheduler.builders import LabelValue as LabelValue
 from pyswarm.scheduler.lookup import label_values, not_found
+from pyswarm.scheduler.planfile import LabelValue as LabelValue
 
 LabelValues = LabelValue | Iterable[LabelValue]
 Where = str | Iterable[str] | Mapping[str, LabelValues]
