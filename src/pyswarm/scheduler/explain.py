@@ -226,11 +226,14 @@ def _services(tasks: Iterable[Task]) -> tuple[str, ...]:
     return tuple(sorted({task.service_name or task.service_id: None for task in tasks}))
 
 
-def rejections_of(scheduler: Scheduler, group: TaskGroup) -> dict[str, tuple[Rejected, ...]]:
-    """Return the nodes that cannot take a task of ``group``, by the first rejecting filter."""
+def rejections_of(
+    scheduler: Scheduler, group: TaskGroup, node_id: str = ""
+) -> dict[str, tuple[Rejected, ...]]:
+    """Return the nodes that cannot take a task of ``group``, by the first rejecting filter. For a
+    task that was created for the node ``node_id``, other nodes do not matter."""
     by_filter: dict[str, list[Rejected]] = {}
     without_own_room = scheduler.without_own_room(group)
-    for info in scheduler.by_id.values():
+    for info in filter(None, map(scheduler.by_id.get, [node_id] if node_id else scheduler.by_id)):
         rejected = rejection_of(scheduler, group, without_own_room.get(info.index, info))
         if rejected is not None:
             by_filter.setdefault(rejected[0], []).append(rejected[1])
@@ -370,10 +373,7 @@ class Explainer:
                     errors=view.errors,
                     behind=view.behind,
                 )
-            # The task was created for this node, so other nodes do not matter.
-            info = info and scheduler.without_own_room(group).get(info.index, info)
-            rejected = rejection_of(scheduler, group, info) if info is not None else None
-            rejections = {rejected[0]: (rejected[1],)} if rejected is not None else {}
+            rejections = rejections_of(scheduler, group, task.node_id)
             behind = waits_behind(scheduler, group, task.node_id)
             return attrs.evolve(explanation, rejections=rejections, behind=behind)
         own = info if task.id in scheduler.tasks else None

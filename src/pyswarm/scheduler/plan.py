@@ -77,14 +77,14 @@ class GroupRejections:
     """The rejections for one group of tasks, computed on first use."""
 
     def __init__(self, plan: Plan, task: Task) -> None:
-        self.plan: Plan = plan
+        self._plan = plan
         self._task = task
 
     @cached_property
     def by_filter(self) -> dict[str, tuple[Rejected, ...]]:
         """The nodes that cannot take such a task."""
-        scheduler = self.plan._current_scheduler()
-        return rejections_of(scheduler, scheduler.group_of(self._task))
+        scheduler = self._plan._current_scheduler()
+        return rejections_of(scheduler, scheduler.group_of(self._task), self._task.node_id)
 
 
 class PendingTask:
@@ -102,14 +102,7 @@ class PendingTask:
     @property
     def rejections(self) -> dict[str, tuple[Rejected, ...]]:
         """The rejected nodes by filter, each with what it lacks."""
-        by_filter = self._group_rejections.by_filter
-        if not self.task.node_id:
-            return by_filter
-        name = self._group_rejections.plan._current_scheduler().by_id[self.task.node_id].name
-        own_node = {
-            key: tuple(n for n in nodes if n.node == name) for key, nodes in by_filter.items()
-        }
-        return {key: nodes for key, nodes in own_node.items() if nodes}
+        return self._group_rejections.by_filter
 
     def __repr__(self) -> str:
         return f"<PendingTask {self.service}.{self.slot or self.task.node_id}: {self.reason}>"
@@ -151,7 +144,8 @@ class Plan:
         scheduler, pending = self._current_scheduler(), []
         by_group: dict[object, GroupRejections] = {}
         for task in tasks:
-            rejections = by_group.setdefault(scheduler.key_of(task), GroupRejections(self, task))
+            key = scheduler.key_of(task), task.node_id
+            rejections = by_group.setdefault(key, GroupRejections(self, task))
             pending.append(PendingTask(self._service_of(task), task, rejections))
         return tuple(pending)
 
