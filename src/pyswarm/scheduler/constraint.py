@@ -227,10 +227,8 @@ def _parse(text: str) -> Constraint:
         is_long = len(text) > _ADVICE_CHARS_MAX
         conjuncts = [] if is_long else [part.strip() for part in _AND.split(text)]
         if len(conjuncts) > 1 and all(map(_is_valid_constraint, conjuncts)):
-            advice, is_swarms = (
-                f"pass each constraint separately: {', '.join(map(repr, conjuncts))}",
-                False,
-            )
+            advice = f"pass each constraint separately: {', '.join(map(repr, conjuncts))}"
+            is_swarms = False
         elif not is_long and (form := nearest(text, _is_valid_constraint)):
             advice = f"did you mean {form}"
             is_swarms = is_swarms and (
@@ -257,10 +255,8 @@ def _read(text: str) -> Constraint:
     separators = [match.span() for match in _OR.finditer(text) if match[1]]
     if not separators:
         return _read_one(text, 0)
-    starts, ends = (
-        [0, *(end for _, end in separators)],
-        [*(start for start, _ in separators), len(text)],
-    )
+    starts = [0, *(end for _, end in separators)]
+    ends = [*(start for start, _ in separators), len(text)]
     parts = [text[start:end] for start, end in zip(starts, ends, strict=True)]
     if not all(_COMPARISON.fullmatch(part) for part in parts) and _is_swarm_syntax(text):
         return _read_one(text, 0)  # "or" is a word of the value

@@ -182,10 +182,8 @@ class GroupPlacement(Rankings):
     def _drop_outdated_answers(self) -> None:
         """Forget the answers about changed nodes. They would be computed again anyway, and until
         then their copies of the nodes would keep removed tasks in memory."""
-        positions, self._answers_positions = (
-            self._answers_positions,
-            (self.freed.end, self.altered.end),
-        )
+        positions = self._answers_positions
+        self._answers_positions = (self.freed.end, self.altered.end)
         if not self._answers:
             return
         freed, altered = self.freed.since(positions[0]), self.altered.since(positions[1])

@@ -218,10 +218,8 @@ class Plan:
         original = self._current_scheduler()
         scheduler = Scheduler(strategy=original.strategy, filters=original.filters)
         scheduler.drivers = dict(original.drivers)
-        scheduler.policies, scheduler.slot_nodes = (
-            dict(original.policies),
-            dict(original.slot_nodes),
-        )
+        scheduler.policies = dict(original.policies)
+        scheduler.slot_nodes = dict(original.slot_nodes)
         scheduler.service_labels.update(original.service_labels)
         for info in original.by_id.values():
             scheduler.upsert_node(info.node)
@@ -247,17 +245,12 @@ class Plan:
         rows = [("SERVICE", "NODE", "TASKS")]
         for service in self._services.values():
             rows += [(service, n, str(c)) for n, c in self.counts(service).items() if c]
-        rows += [
-            (service, "(pending)", f"{count}  {reason}")
-            for service, count, reason in self.pending_counts()
-        ]
-        rows += [
-            (service, "(lost)", f"{count}  {reason}")
-            for service, _, count, reason in self.lost_counts()
-        ]
-        rows += [
-            (evicted.service, "(evicted)", f"1  {evicted.task.err}") for evicted in self.evicted
-        ]
+        for service, count, reason in self.pending_counts():
+            rows.append((service, "(pending)", f"{count}  {reason}"))
+        for service, _, count, reason in self.lost_counts():
+            rows.append((service, "(lost)", f"{count}  {reason}"))
+        for evicted in self.evicted:
+            rows.append((evicted.service, "(evicted)", f"1  {evicted.task.err}"))
         more = len(rows) - 1 - ROWS_MAX
         widths = [max(len(row[column]) for row in rows) for column in (0, 1)]
         lines = [
