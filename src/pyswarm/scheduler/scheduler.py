@@ -552,13 +552,9 @@ def _insert(queue: list[Turn], turn: Turn) -> None:
 
 def _merged(decisions: list[Decision]) -> list[Decision]:
     """Combine the decisions about each waiting task into one."""
-    merged: list[Decision | None] = []
-    waiting: dict[str, int] = {}  # positions in `merged`
-    for old, new in decisions:
-        if (position := waiting.pop(new.id, None)) is not None:
-            earlier, merged[position] = merged[position], None
-            old = old if earlier is None else earlier.old
-        if new.state <= TaskState.PENDING:
-            waiting[new.id] = len(merged)
-        merged.append(Decision(old, new) if old != new else None)
-    return [decision for decision in merged if decision is not None]
+    merged: dict[str | int, Decision] = {}  # by id while the task waits, and else by position
+    for position, (old, new) in enumerate(decisions):
+        if new.id in merged:
+            old = merged.pop(new.id).old
+        merged[new.id if new.state <= TaskState.PENDING else position] = Decision(old, new)
+    return [decision for decision in merged.values() if decision.old != decision.new]
