@@ -49,7 +49,7 @@ class Pool:
     shape: Shape
     heap: list[int] = attrs.field(init=False, factory=list)
     dead: dict[int, None] = attrs.field(init=False, factory=dict)  # nodes with invalid heap entries
-    position: int = attrs.field(init=False, default=0)  # in the change log
+    position: int = attrs.field(init=False, default=-1)  # in the change log; -1 until it is filled
     members: int = attrs.field(init=False, default=0)  # the number of nodes at the last rebuild
     dynamic: bool = attrs.field(init=False)  # whether placing a task on a node can make it unfit
 

@@ -135,10 +135,8 @@ class Rankings(ClusterState):
         if pool is not None and pool is self.last_pool and pool.position == self.freed.end:
             return pool
         self.pools.pop(shape, None)  # move it to the end: the dict is in order of use
-        if pool is None:
-            pool = Pool(self.nodes, shape)
-            pool.fill(self._candidates(shape), self.freed.end)
-        elif not pool.catch_up(self.freed):
+        pool = pool or Pool(self.nodes, shape)
+        if not pool.catch_up(self.freed):
             pool.fill(self._candidates(shape), self.freed.end)
         self.pools[shape] = self.last_pool = pool
         return pool
