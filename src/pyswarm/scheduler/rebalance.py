@@ -78,10 +78,9 @@ def rebalance(
     by_service: dict[str, list[Move]] = {}
     for _ in range(ROUNDS_MAX):
         before = len(staying)
-        for criterion in range(depth + 2):
-            for task in _candidates(scheduler, list(staying.values()), criterion, depth):
-                last = criterion if criterion < depth else BY_SERVICE + criterion - depth
-                if (move := _find_move(scheduler, task, now, last)) is not None:
+        for criterion in (*range(depth), BY_SERVICE, BY_LOAD):
+            for task in _candidates(scheduler, list(staying.values()), criterion):
+                if (move := _find_move(scheduler, task, now, criterion)) is not None:
                     by_service.setdefault(task.service_id, []).append(move)
                     del staying[task.id]
         if len(staying) == before:
@@ -102,13 +101,11 @@ def has_local_data(task: Task) -> bool:
     return False
 
 
-def _candidates(
-    scheduler: Scheduler, tasks: list[Task], criterion: int, depth: int
-) -> Iterator[Task]:
-    """Yield the tasks in the order in which they may move for a criterion: one of ``depth`` levels
-    of placement preferences, then the tasks of the service on a node, then the node's load."""
+def _candidates(scheduler: Scheduler, tasks: list[Task], criterion: int) -> Iterator[Task]:
+    """Yield the tasks in the order in which they may move for a criterion: a level of placement
+    preferences, the tasks of the service on a node, or the node's load."""
     tasks.sort(key=lambda task: (task.service_name, -task.slot, task.id))
-    if criterion > depth:
+    if criterion == BY_LOAD:
         yield from _by_load(scheduler, tasks)
         return
     for _, of_service in groupby(tasks, lambda task: task.service_name):
