@@ -201,15 +201,10 @@ class PrefixIndex:
     def find(self, prefix: str, rows: Mapping[str, Any]) -> list[str]:
         """Return the ids of ``rows`` that start with ``prefix``, sorted."""
         self._merge_fresh(rows)
-        ids = self._ids
-        matches: list[str] = []
-        for position in range(bisect_left(ids, prefix), len(ids)):
-            id = ids[position]
-            if not id.startswith(prefix):
-                break
-            if id in rows and (not matches or matches[-1] != id):
-                matches.append(id)
-        return matches
+        start = bisect_left(self._ids, prefix)
+        end = bisect_left(self._ids, True, start, key=lambda id: not id.startswith(prefix))
+        # An id that was deleted and created again is listed twice.
+        return [id for id in dict.fromkeys(self._ids[start:end]) if id in rows]
 
     def _merge_fresh(self, rows: Mapping[str, Any]) -> None:
         if len(self._ids) + len(self._fresh) > 2 * len(rows) + FRESH_INSERTS_MAX:
