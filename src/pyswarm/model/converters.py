@@ -483,23 +483,16 @@ class _Record:
             fields.append(_Field(name, keyword, converter, is_required))
         return fields
 
-    def _declared(self) -> list[tuple[str, str, Any, bool]]:
-        if attrs.has(self._cls):
-            return [
-                (field.name, field.alias, field.type or Any, field.default is attrs.NOTHING)
-                for field in attrs.fields(self._cls)
-                if field.init
-            ]
-        return [
-            (
-                field.name,
-                field.name,
-                Any,
-                field.default is field.default_factory is dataclasses.MISSING,
-            )
-            for field in dataclasses.fields(self._cls)
-            if field.init
-        ]
+    def _declared(self) -> Iterable[tuple[str, str, Any, bool]]:
+        """Yield each field's name, keyword and fallback hint, and whether it is required."""
+        is_attrs = attrs.has(self._cls)
+        field: Any
+        for field in attrs.fields(self._cls) if is_attrs else dataclasses.fields(self._cls):
+            if field.init and is_attrs:
+                yield field.name, field.alias, field.type or Any, field.default is attrs.NOTHING
+            elif field.init:
+                is_required = field.default is field.default_factory is dataclasses.MISSING
+                yield field.name, field.name, Any, is_required
 
     def write(self, value: Any) -> Any:
         _expect(value, self._cls, self._cls.__name__)
@@ -525,7 +518,7 @@ class _Record:
 
 
 class _TypedDict(_Record):
-    def _declared(self) -> list[tuple[str, str, Any, bool]]:
+    def _declared(self) -> Iterable[tuple[str, str, Any, bool]]:
         # __required_keys__ misses a NotRequired in a string annotation.
         annotations = self._cls.__annotations__
         required = {
