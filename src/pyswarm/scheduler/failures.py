@@ -75,11 +75,12 @@ def _recorded_by(task: Task) -> tuple[Failure, ...]:
 class Failures:
     """Recent failures by service version and node."""
 
-    __slots__ = ("by_task", "by_version", "deadlines", "penalties")
+    __slots__ = ("by_task", "counts", "deadlines", "penalties", "recorders")
 
     def __init__(self) -> None:
-        self.by_version: dict[Version, dict[str, dict[Event, int]]] = {}
+        self.recorders: dict[Event, int] = {}
         """For each failure, the number of tasks that record it."""
+        self.counts: dict[tuple[Version, str], int] = {}  # failures by service version and node
         self.by_task: dict[str, tuple[Event, ...]] = {}
         self.deadlines: list[tuple[float, Event]] = []
         self.penalties: dict[Version, dict[str, int]] = {}
@@ -97,44 +98,38 @@ class Failures:
         for event in events:
             if event in known:
                 continue
-            version = event[0]
-            by_node = self.by_version.setdefault(version, {}).setdefault(event[1], {})
-            if event not in by_node:
+            if event not in self.recorders:
                 heappush(self.deadlines, (event[3] + FAILURE_SECONDS, event))
-            by_node[event] = by_node.get(event, 0) + 1
-            self._update_penalty(version, event[1])
+                self._update_penalty(event[0], event[1], 1)
+            self.recorders[event] = self.recorders.get(event, 0) + 1
 
     def forget(self, task_id: str) -> Iterator[str]:
         """Drop the failures that a task records; yields the nodes that rank better without them."""
         for event in self.by_task.pop(task_id, ()):
-            by_node = self.by_version.get(event[0], {}).get(event[1], {})
-            if event in by_node:
-                by_node[event] -= 1
-                if not by_node[event]:
+            if event in self.recorders:
+                self.recorders[event] -= 1
+                if not self.recorders[event]:
                     yield from self._drop(event)
 
     def expire(self, now: float) -> Iterator[str]:
         """Drop failures older than five minutes; yields the nodes that rank better without them."""
         while self.deadlines and self.deadlines[0][0] <= now:
             event = heappop(self.deadlines)[1]
-            if event in self.by_version.get(event[0], {}).get(event[1], {}):
+            if event in self.recorders:
                 yield from self._drop(event)
 
     def _drop(self, event: Event) -> Iterator[str]:
         version, node_id, *_ = event
-        nodes = self.by_version[version]
         is_penalised = node_id in self.penalties.get(version, {})
-        del nodes[node_id][event]
-        self._update_penalty(version, node_id)
-        if not nodes[node_id]:
-            del nodes[node_id]
-        if not nodes:
-            del self.by_version[version]
+        del self.recorders[event]
+        self._update_penalty(version, node_id, -1)
         if is_penalised:
             yield node_id
 
-    def _update_penalty(self, version: Version, node_id: str) -> None:
-        number = len(self.by_version[version][node_id])
+    def _update_penalty(self, version: Version, node_id: str, change: int) -> None:
+        number = self.counts.pop((version, node_id), 0) + change
+        if number:
+            self.counts[version, node_id] = number
         penalised = self.penalties.get(version)
         if number >= FAILURES_PENALISED:
             self.penalties.setdefault(version, {})[node_id] = number
