@@ -226,16 +226,11 @@ def _nested_fields(cls: type, format: int) -> tuple[str, ...]:
 
 
 def _has_newer_fields(hint: Any, format: int) -> bool:
-    return any(_newer_fields(cls, format) or _nested_fields(cls, format) for cls in _classes(hint))
+    """Return whether any class in an annotation has newer fields, at any depth."""
+    if isinstance(hint, type) and attrs.has(hint):
+        return bool(_newer_fields(hint, format) or _nested_fields(hint, format))
+    return any(_has_newer_fields(argument, format) for argument in typing.get_args(hint))
 
 
 def _since(field: Any) -> int:
     return int(field.metadata.get("since", 1))
-
-
-def _classes(hint: Any) -> Iterator[type]:
-    """Yield the classes in an annotation."""
-    if isinstance(hint, type) and attrs.has(hint):
-        yield hint
-    for argument in typing.get_args(hint):
-        yield from _classes(argument)
