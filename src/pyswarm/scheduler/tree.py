@@ -121,23 +121,21 @@ class Tree:
             branches, branch = [], self.root
             for depth, level in enumerate(self.levels, 1):
                 value = level.value(info.node)
-                child = branch.children.get(value)
-                if child is None:
-                    child = self._grow(branch, value, depth == len(self.levels))
-                branches.append(child)
-                branch = child
+                if value not in branch.children:
+                    self._grow(branch, value, depth == len(self.levels))
+                branch = branch.children[value]
+                branches.append(branch)
             self.paths[info.index] = branches
         return branches
 
-    def _grow(self, branch: Branch, value: str, leaf: bool) -> Branch:
+    def _grow(self, branch: Branch, value: str, leaf: bool) -> None:
         pool = None
         if leaf:
             pool = ServicePool(
                 self.nodes, self.shape, self.counts, self.penalties, self.max_replicas
             )
         order = (branch.order << 20) + len(branch.children) + 1
-        child = branch.children[value] = Branch(order, pool)
-        return child
+        branch.children[value] = Branch(order, pool)
 
     def count(self, index: int, delta: int) -> None:
         """Add ``delta`` to the service's tasks on a node."""
