@@ -30,7 +30,7 @@ from pyswarm._core.agent.health import (
     healthcheck_of,
     probe_failure,
 )
-from pyswarm._io.ioutil.errorgroups import plain_errors
+from pyswarm._io.ioutil.errorgroups import run_alongside
 from pyswarm.errors import SwarmError, TaskGone
 from pyswarm.executors.function import CallableExecutor
 from pyswarm.executors.probes import Address, NetworkProbes, OpenSocket
@@ -109,11 +109,8 @@ class HealthWatch:
         health = self._health.get(task.id) or self._track(task, healthy=True)
         if health is None:
             return await self._executor.wait(task.id)
-        with plain_errors():
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._watch, task.id, health, is_stopping, report)
-                exited = await self._executor.wait(task.id)
-                nursery.cancel_scope.cancel()
+        async with run_alongside(partial(self._watch, task.id, health, is_stopping, report)):
+            exited = await self._executor.wait(task.id)
         self.forget(task.id)
         if health.state is HealthState.UNHEALTHY and not is_stopping():
             return unhealthy_exit(health)
@@ -147,11 +144,10 @@ class HealthWatch:
         async def wait() -> None:
             nonlocal exited
             exited = await self._executor.wait(task_id)
-            nursery.cancel_scope.cancel()
+            scope.cancel()
 
-        with plain_errors():
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(wait)
+        with trio.CancelScope() as scope:
+            async with run_alongside(wait):
                 while health.state is HealthState.STARTING:
                     await self._probe(task_id, health)
                     now = trio.current_time()
@@ -161,7 +157,6 @@ class HealthWatch:
                     if has_changed and now - reported_at >= NOTE_INTERVAL_S:
                         reported, reported_at = progress, now
                         report(health.note)
-                nursery.cancel_scope.cancel()
         return exited
 
     async def _watch(
