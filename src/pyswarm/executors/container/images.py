@@ -15,13 +15,13 @@ import attrs
 
 from pyswarm._core.agent import TaskRejected
 from pyswarm._core.agent.executor import drop_line
+from pyswarm._core.docker_api.convert import GoStruct
+from pyswarm._core.docker_api.convert.containers import HEALTH
 from pyswarm._io.docker_client.engine import EngineClient, NoSuchObject, fields, items
 from pyswarm.errors import InvalidArgument
 from pyswarm.executors.container.pulls import Pulls
 from pyswarm.model.engine import Image
 from pyswarm.model.images import ImageReference
-from pyswarm.model.resources import NANO
-from pyswarm.model.specs import Healthcheck
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
@@ -88,6 +88,7 @@ def api_name(reference: ImageReference) -> str:
 def image_of(name: str, config: Mapping[str, Any]) -> Image:
     """Return an image from the engine's answer."""
     pairs = [str(variable).partition("=") for variable in items(config.get("Env"))]
+    check = fields(config, "Healthcheck")
     return Image(
         entrypoint=tuple(items(config.get("Entrypoint"))),
         command=tuple(items(config.get("Cmd"))),
@@ -95,19 +96,6 @@ def image_of(name: str, config: Mapping[str, Any]) -> Image:
         dir=str(config.get("WorkingDir") or ""),
         user=str(config.get("User") or ""),
         stop_signal=str(config.get("StopSignal") or ""),
-        healthcheck=_healthcheck_of(fields(config, "Healthcheck")),
+        healthcheck=HEALTH.from_struct(GoStruct(check)) if items(check.get("Test")) else None,
         name=name,
-    )
-
-
-def _healthcheck_of(response: Mapping[str, Any]) -> Healthcheck | None:
-    if not items(response.get("Test")):
-        return None
-    return Healthcheck(
-        test=tuple(response["Test"]),
-        interval=response.get("Interval", 0) / NANO,
-        timeout=response.get("Timeout", 0) / NANO,
-        retries=response.get("Retries", 0),
-        start_period=response.get("StartPeriod", 0) / NANO,
-        start_interval=response.get("StartInterval", 0) / NANO,
     )
