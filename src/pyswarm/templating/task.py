@@ -13,7 +13,6 @@ task (without expanding it), and ``env "NAME"`` returns an environment variable.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
 
 import attrs
 
@@ -102,22 +101,12 @@ def expand_container(container: ContainerSpec, values: Struct) -> ContainerSpec:
         TemplateError: the message is Swarm's: ``expanding env failed: …``, ``expanding mounts
             failed: …`` or ``expanding hostname failed: …``.
     """
-    changes: dict[str, Any] = {}
-    if container.env and _has_placeholders(container.env):
-        changes["env"] = tuple(_env(entry, values) for entry in container.env)
-    if container.mounts and any(
-        _has_placeholders(_template_strings(mount)) for mount in container.mounts
-    ):
-        changes["mounts"] = tuple(_mount(mount, values) for mount in container.mounts)
-    if "{{" in container.hostname:
-        changes["hostname"] = _expand_string(
-            container.hostname, values, "expanding hostname failed"
-        )
-    return attrs.evolve(container, **changes) if changes else container
-
-
-def _has_placeholders(texts: tuple[str, ...]) -> bool:
-    return any("{{" in text for text in texts)
+    env = tuple(_env(entry, values) for entry in container.env)
+    mounts = tuple(_mount(mount, values) for mount in container.mounts)
+    hostname = _expand_string(container.hostname, values, "expanding hostname failed")
+    if (env, mounts, hostname) == (container.env, container.mounts, container.hostname):
+        return container
+    return attrs.evolve(container, env=env, mounts=mounts, hostname=hostname)
 
 
 def _expand_string(text: str, values: Struct, *problem: str) -> str:
@@ -133,12 +122,6 @@ def _env(entry: str, values: Struct) -> str:
         return entry
     what = f"expanding env {go_quote(entry)}"
     return f"{name}{sign}{_expand_string(value, values, 'expanding env failed', what)}"
-
-
-def _template_strings(mount: Mount) -> tuple[str, ...]:
-    volume = mount.volume
-    options = (*volume.labels.values(), *volume.driver_options.values()) if volume else ()
-    return (mount.source, mount.target, *options)
 
 
 def _mount(mount: Mount, values: Struct) -> Mount:
