@@ -26,9 +26,12 @@ CONSTANTS = {"nil": "nil", "true": "bool", "false": "bool"}
 _CLOSE = re.compile(r"\}\}|[ \t\r\n]-\}\}[ \t\r\n]*")
 _NUMBER = re.compile(r"[+-]?\.?\d(?:[eEpP][+-]|[\w.])*", re.ASCII)
 _WORD = re.compile(r"\w+")
-_STRING = re.compile(r'"(?:[^"\\\n]|\\.)*"')
-_RAW = re.compile(r"`[^`]*`")
-_CHARACTER = re.compile(r"'(?:[^'\\\n]|\\.)*'")
+_QUOTED = {
+    '"': ("string", re.compile(r'"(?:[^"\\\n]|\\.)*"'), "quoted string"),
+    "'": ("character", re.compile(r"'(?:[^'\\\n]|\\.)*'"), "character constant"),
+    "`": ("raw", re.compile(r"`[^`]*`"), "raw quoted string"),
+}
+"""For each opening quote: the kind of token, its pattern, and its name in Go's errors."""
 _PUNCTUATION = "()|=,"
 _AFTER_WORD = SPACES + ".,|:)("
 
@@ -126,14 +129,8 @@ class Lexer:
             return self._number(position)
         if character == "_" or character.isalpha():
             return self._word("identifier", position, position)
-        if character == '"':
-            return self._matched("string", _STRING, position, "unterminated quoted string")
-        if character == "'":
-            return self._matched(
-                "character", _CHARACTER, position, "unterminated character constant"
-            )
-        if character == "`":
-            return self._matched("raw", _RAW, position, "unterminated raw quoted string")
+        if character in _QUOTED:
+            return self._quoted(position)
         if character == ":":
             if following != "=":
                 raise self.error("expected :=", position)
@@ -175,10 +172,11 @@ class Lexer:
             raise self.error(f"bad number syntax: {shown}", position)
         return Token("number", match.group(), position)
 
-    def _matched(self, kind: str, pattern: re.Pattern[str], position: int, problem: str) -> Token:
+    def _quoted(self, position: int) -> Token:
+        kind, pattern, name = _QUOTED[self.text[position]]
         match = pattern.match(self.text, position)
         if match is None:
-            raise self.error(problem, position)
+            raise self.error(f"unterminated {name}", position)
         return Token(kind, match.group(), position)
 
 

@@ -84,7 +84,7 @@ class Parser:
                 raise self._error(f"more than {ACTIONS_MAX} actions", token)
             word = self._peek_word()
             if word.kind != "keyword":
-                nodes.append(syntax.Action(self._pipeline("command", "close")))
+                nodes.append(self._pipeline("command", "close"))
                 continue
             self._next_word()
             if word.text in _ENDS:

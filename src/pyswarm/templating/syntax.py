@@ -111,13 +111,6 @@ class Text:
 
 
 @attrs.frozen
-class Action:
-    """``{{ pipeline }}``."""
-
-    pipeline: Pipeline
-
-
-@attrs.frozen
 class Block:
     """``if``, ``with`` or ``range``, up to its ``end``."""
 
@@ -134,4 +127,4 @@ class Jump:
     keyword: str
 
 
-Node = Text | Action | Block | Jump
+Node = Text | Pipeline | Block | Jump  # a pipeline stands for the action `{{ pipeline }}`

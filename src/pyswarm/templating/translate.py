@@ -46,9 +46,9 @@ class Translator:
         match node:
             case syntax.Text(text):
                 return nodes.Output([nodes.TemplateData(text)])
-            case syntax.Action(pipeline):
-                method = "hide" if pipeline.cells else "show"
-                return nodes.Output([self._call(method, self._pipeline(pipeline, 1))])
+            case syntax.Pipeline():
+                method = "hide" if node.cells else "show"
+                return nodes.Output([self._call(method, self._pipeline(node, 1))])
             case syntax.Jump(keyword):
                 return nodes.Break() if keyword == "break" else nodes.Continue()
             case syntax.Block():
