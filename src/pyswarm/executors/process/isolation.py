@@ -55,7 +55,6 @@ def find_method(python: Interpreter, uid: int, is_privileged: bool) -> Method:
     method = Method.MOUNTS if is_privileged else Method.USER_NAMESPACE
     # In a user namespace, tasks would lose the node's capabilities and could not change users.
     allows_namespaces = is_privileged or (uid != 0 and not effective_capabilities())
-    version = 0
     if sys.platform == "linux":
         from pyswarm.executors.process import landlock
 

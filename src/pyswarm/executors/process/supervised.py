@@ -13,6 +13,7 @@ import socket
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
+from itertools import count
 
 import attrs
 import trio
@@ -180,10 +181,9 @@ class SupervisedTask:
         self.exited: Exited | None = None
         self._error: TaskFailed | None = None
         self._probes: dict[int, _Probe] = {}
-        self._probe_count = 0
         self.probe_output: str = ""  # the end of what the last health check printed
         self._executions: dict[int, Execution] = {}
-        self._execution_count = 0
+        self._numbers = count(1)  # of probes and executions
         trio.lowlevel.spawn_system_task(self._read)
 
     @classmethod
@@ -225,8 +225,7 @@ class SupervisedTask:
 
     async def probe(self) -> int:
         """Run the health check; return its exit code. Cancellation ends it."""
-        self._probe_count += 1
-        number = self._probe_count
+        number = next(self._numbers)
         probe = self._probes[number] = _Probe()
         if self.is_live:
             self._send_command(f"probe {number}\n")
@@ -246,8 +245,7 @@ class SupervisedTask:
         """Run a command beside the task; return once it has started. Raises ``CommandFailed``."""
         frame = start.frame()
         execution = Execution(command)
-        self._execution_count += 1
-        number = self._execution_count
+        number = next(self._numbers)
         try:
             if not self.is_live:
                 raise TaskFailed("the task has ended")
@@ -426,23 +424,18 @@ def _command_error(report: str, start: CommandSpec) -> CommandFailed:
 
 def describe_step_error(step: str, number: int, program: str, directory: str, detail: str) -> str:
     """Describe the error of a step in the supervisor's child."""
+    error_text = os.strerror(number).lower()
     match step, number:
         case "exec", errno.ENOENT if "/" in program:
-            reason = f'exec: "{program}": stat {program}: no such file or directory'
+            return f'exec: "{program}": stat {program}: no such file or directory'
         case "exec", errno.ENOENT:
-            reason = f'exec: "{program}": executable file not found in $PATH'
-        case "exec", errno.EACCES:
-            reason = f'exec: "{program}": permission denied'
-        case "exec", errno.ENOEXEC:
-            reason = f'exec: "{program}": exec format error'
+            return f'exec: "{program}": executable file not found in $PATH'
         case "exec", _:
-            reason = f'exec: "{program}": {os.strerror(number).lower()}'
+            return f'exec: "{program}": {error_text}'
         case "chdir", _:
-            reason = f'chdir to "{directory}": {os.strerror(number).lower()}'
+            return f'chdir to "{directory}": {error_text}'
         case "sandbox", _ if detail:
-            reason = detail
+            return detail
         case "limits", 0:
-            reason = f"limits: {detail}"
-        case _:
-            reason = f"{step}: {os.strerror(number).lower() if number else 'invalid value'}"
-    return reason
+            return f"limits: {detail}"
+    return f"{step}: {error_text if number else 'invalid value'}"
