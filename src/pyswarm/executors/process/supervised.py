@@ -18,7 +18,7 @@ from itertools import count
 import attrs
 import trio
 
-from pyswarm._core.agent.executor import Exited
+from pyswarm._core.agent.executor import Exited, TaskContext
 from pyswarm._io.ioutil import fork
 from pyswarm._io.ioutil.process_table import kill_rest
 from pyswarm.errors import TaskFailed, TaskGone, TemporaryFailure
@@ -33,7 +33,9 @@ from pyswarm.executors.process.execution import (
     encode_frame,
 )
 from pyswarm.executors.process.launcher import Launcher, ZygoteClient
+from pyswarm.executors.process.volume_mounts import VolumeMount
 from pyswarm.model.engine import Command
+from pyswarm.model.specs import PortConfig
 
 KILLED = Exited(KILLED_CODE)
 DID_NOT_START = 128  # Docker's code when a step before the program's start failed
@@ -389,6 +391,25 @@ class SupervisedTask:
             probe.answered.set()
         while self._executions:
             self._executions.popitem()[1].ended(KILLED_CODE)
+
+
+@attrs.define(eq=False)
+class ProcessTask:
+    """One task: its preparation and, once started, its process.
+
+    ``begun`` is set once the task has started, or once it is certain that it never will.
+    """
+
+    context: TaskContext
+    launch: Launch
+    stop_signal: int
+    volumes: tuple[str, ...] = ()
+    uses: tuple[VolumeMount, ...] = ()
+    paths: tuple[str, ...] = ()  # host paths that the task must see
+    ports: tuple[PortConfig, ...] = ()  # the host ports that were chosen for it
+    process: SupervisedTask | None = None
+    address: str = ""  # where the host reaches a task with a network namespace of its own
+    begun: trio.Event = attrs.field(factory=trio.Event)
 
 
 def start_error(launch: Launch, step: str, number: int, detail: str) -> TaskFailed:

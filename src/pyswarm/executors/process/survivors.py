@@ -33,8 +33,7 @@ from pyswarm._io.ioutil.paths import make_directory
 from pyswarm._io.ioutil.process_table import kill_rest
 from pyswarm._io.ioutil.temporary import remove_tree
 from pyswarm.executors.process.handover import OUTCOME, SOCKET
-from pyswarm.executors.process.supervised import TASK_TOKEN_VARIABLE, Launch
-from pyswarm.executors.process.task import ProcessTask
+from pyswarm.executors.process.supervised import TASK_TOKEN_VARIABLE, Launch, ProcessTask
 from pyswarm.model.objects import Task
 from pyswarm.model.specs import ContainerSpec, PortConfig, TaskSpec
 from pyswarm.model.wire import decode_trusted, encode
