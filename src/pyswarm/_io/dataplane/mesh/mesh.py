@@ -30,10 +30,8 @@ from pyswarm._core.network import Forward, Port, Target, TrafficView, data_plane
 from pyswarm._core.network.loopback_rules import LoopbackListener, LoopbackRules
 from pyswarm._core.network.topology import Subject
 from pyswarm._io.dataplane.host_ports import HAS_LOOPBACK_NETWORK, connect_address, free_port
-from pyswarm._io.dataplane.mesh.drain import drain
 from pyswarm._io.dataplane.mesh.loop import PollLoop
 from pyswarm._io.dataplane.mesh.proxy import PORT_TAKEN_HINT, REBIND_S, Found, Proxy, occupies
-from pyswarm._io.dataplane.mesh.relay import Relay
 from pyswarm._io.dataplane.mesh.sockets import SocketAddress
 from pyswarm._io.dataplane.mesh.tcp_proxy import TcpProxy
 from pyswarm._io.dataplane.mesh.tunnel import Answered, StreamRequest
@@ -57,6 +55,9 @@ LOOPBACK = "127.0.0.1"
 START_RETRY_S = 1.0  # the interval between attempts to start the loop without free file descriptors
 DIALS_MAX = 8  # tunnels that a node opens at once
 REPORT_INTERVAL_S = 300.0  # the pause before the same port is reported again
+DRAIN_NOTICE_S = 0.3  # how long other nodes may take to learn that a task stops
+DRAIN_QUIET_S = 0.5  # a connection without a byte for this long counts as idle
+DRAIN_POLL_S = 0.05  # the interval between two checks of a task's connections
 
 
 @runtime_checkable
@@ -337,6 +338,9 @@ class Mesh:
     async def drain(self, task_id: str, limit: float) -> None:
         """Wait until the task's connections are idle, for at most ``limit`` seconds, before it is
         stopped.
+
+        By then the leader has told every node to send new clients elsewhere. A short delay covers
+        nodes that learn this late. After it, only connections on which data flows delay the stop.
         """
         task = self._agent.task(task_id)
         if self._loop is None or self._token is None or task is None or task.endpoint is None:
@@ -460,16 +464,23 @@ class Mesh:
         self._tunnels.serve(channel, peer, is_valid)
 
     def _drain(self, task_id: str, limit: float, done: Callable[[], None]) -> None:
-        assert self._loop is not None
+        loop = self._loop
+        assert loop is not None
         assert self._tunnels is not None
         published = (proxy for proxy in self._proxies.values() if proxy.is_published)
         all_relays = [proxy.relays for proxy in published if isinstance(proxy, TcpProxy)]
         all_relays.append(self._tunnels.relays)
+        noticed_at, deadline = loop.now + DRAIN_NOTICE_S, loop.now + limit
 
-        def relays() -> list[Relay]:
-            return [relay for group in all_relays for relay, id in group.items() if id == task_id]
+        def poll() -> None:
+            relays = (relay for group in all_relays for relay, id in group.items() if id == task_id)
+            is_busy = any(loop.now - relay.last_active_at < DRAIN_QUIET_S for relay in relays)
+            if loop.now >= deadline or (loop.now >= noticed_at and not is_busy):
+                done()
+            else:
+                loop.call_later(DRAIN_POLL_S, poll)
 
-        drain(self._loop, relays, limit, done)
+        poll()
 
     def _finish_lookup(self, key: tuple[str, StreamRequest], address: SocketAddress | None) -> None:
         for callback in self._pending_lookups.pop(key):
