@@ -294,10 +294,13 @@ def _compose_key(read: Callable[[Entry], Any], description: str, merge: Merge = 
     return Key(read, description, merge, in_docker=False)
 
 
-def _unsupported_limits(*keys: str) -> Keys:
-    return dict.fromkeys(keys, Ignored("use 'cpus' or 'deploy.resources'"))
+def _files_key(kind: str) -> Key:
+    """Return the key for a service's secrets or configs."""
+    description = f"{kind} to mount: names, or the long form"
+    return Key(_file_uses, description, _merge_file_uses, FILE_USE, limit=FILES)
 
 
+UNSUPPORTED_LIMIT = Ignored("use 'cpus' or 'deploy.resources'")
 SERIOUS, HARMLESS = Severity.SERIOUS, Severity.HARMLESS
 
 SERVICE: Keys = {
@@ -340,20 +343,8 @@ SERVICE: Keys = {
         LONG_VOLUME,
         limit=MOUNTS,
     ),
-    "secrets": Key(
-        _file_uses,
-        "secrets to mount: names, or the long form",
-        _merge_file_uses,
-        FILE_USE,
-        limit=FILES,
-    ),
-    "configs": Key(
-        _file_uses,
-        "configs to mount: names, or the long form",
-        _merge_file_uses,
-        FILE_USE,
-        limit=FILES,
-    ),
+    "secrets": _files_key("secrets"),
+    "configs": _files_key("configs"),
     "deploy": section("replication, placement and update settings", deploy.DEPLOY),
     "depends_on": Key(depends_on, "services to wait for at the first start", merge_by_name),
     "logging": Key(lambda entry: entry.fields(LOGGING), "log settings", _merge_logging, LOGGING),
@@ -423,8 +414,8 @@ SERVICE: Keys = {
     "runtime": Ignored(CONFIGURE_NODES_HINT, SERIOUS),
     "storage_opt": Ignored(CONFIGURE_NODES_HINT),
     "oom_kill_disable": Ignored("see oom_score_adj"),
-    **_unsupported_limits("cpuset", "cpu_shares", "cpu_count", "cpu_percent"),
-    **_unsupported_limits("cpu_rt_runtime", "cpu_rt_period"),
+    **dict.fromkeys(("cpuset", "cpu_shares", "cpu_count", "cpu_percent"), UNSUPPORTED_LIMIT),
+    **dict.fromkeys(("cpu_rt_runtime", "cpu_rt_period"), UNSUPPORTED_LIMIT),
     "use_api_socket": RejectedKey("mount /var/run/docker.sock under volumes"),
     "pre_start": RejectedKey("run it from the image's entrypoint"),
     "provider": RejectedKey("run the service from an image"),

@@ -57,11 +57,10 @@ def _value(key: Key, value: Any, base: BaseDirectories) -> Any:
     write = WRITERS_BY_READER.get(key.read)
     if write is not None:
         return write(value)
-    if not isinstance(value, Mapping):
-        return _plain(value, base)
-    if key.keys and not any(isinstance(item, ObjectUse) for item in value.values()):
+    is_section = bool(key.keys) and isinstance(value, Mapping)
+    if is_section and not any(isinstance(item, ObjectUse) for item in value.values()):
         return _section(key.keys, value, base)
-    return {name: _plain(item, base) for name, item in value.items()}
+    return _plain(value, base)
 
 
 def _plain(value: Any, base: BaseDirectories) -> Any:
@@ -80,7 +79,7 @@ def _plain(value: Any, base: BaseDirectories) -> Any:
         path = base.path(value.value)
         return _text(f"seccomp={path}" if value.is_file else str(value))
     if isinstance(value, ObjectUse):
-        return {key: _plain(item, base) for key, item in value.raw.items()} or None
+        return _plain(value.raw, base) or None
     write = WRITERS_BY_TYPE.get(value.__class__)
     return value if write is None else write(value)
 
