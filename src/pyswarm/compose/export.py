@@ -34,6 +34,7 @@ from pyswarm.model.references import comparable, reference_parts, with_networks
 from pyswarm.model.resources import NANO
 from pyswarm.model.specs import (
     MODE_WORDS,
+    ConfigSpec,
     ContainerSpec,
     CredentialSpec,
     EndpointSpec,
@@ -69,25 +70,21 @@ def export_stack(
     only, since their contents cannot be read. ``contents`` maps the names of configs to their
     payloads. The labels of ``nodes`` are listed under ``x-nodes``, which a deployment ignores.
     """
-    return _Export(name, networks, configs, contents).of(tuple(services), tuple(nodes))
+    network_specs = {network.id: network.spec for network in networks}
+    config_specs = {config.spec.name: config.spec for config in configs}
+    return _Export(name, network_specs, config_specs, contents).of(tuple(services), tuple(nodes))
 
 
+@attrs.define(eq=False, repr=False)
 class _Export:
-    def __init__(
-        self,
-        stack: str,
-        networks: Iterable[Network],
-        configs: Iterable[Config],
-        contents: Mapping[str, bytes],
-    ) -> None:
-        self._stack = stack
-        self._networks = {network.id: network.spec for network in networks}
-        self._configs = {config.spec.name: config.spec for config in configs}
-        self._contents = contents
-        self._raw: dict[str, dict[str, Any]] = {kind: {} for kind in SECTIONS}
-        self._owners: set[str] = set()  # the services' stacks, whose objects the file defines
-        self._files: dict[str, bytes] = {}
-        self._notes: dict[str, None] = {}
+    _stack: str
+    _networks: Mapping[str, NetworkSpec]  # by id
+    _configs: Mapping[str, ConfigSpec]  # by name
+    _contents: Mapping[str, bytes]
+    _raw: dict[str, dict[str, Any]] = attrs.Factory(lambda: {kind: {} for kind in SECTIONS})
+    _owners: set[str] = attrs.Factory(set)  # the services' stacks, whose objects the file defines
+    _files: dict[str, bytes] = attrs.Factory(dict)
+    _notes: dict[str, None] = attrs.Factory(dict)
 
     def of(self, services: tuple[Service, ...], nodes: tuple[Node, ...]) -> ExportedStack:
         specs = {}
@@ -192,20 +189,17 @@ class _Export:
         target = attachment.target
         name = self._key(target)
         if name not in self._raw["networks"]:
-            spec = next(
-                (network for network in self._networks.values() if network.name == target),
-                None,
-            )
-            self._raw["networks"][name] = self._network_keys(name, target, spec)
+            self._raw["networks"][name] = self._network_keys(name, target)
         aliases = list(attachment.aliases)
         if target not in PREDEFINED_NETWORKS and aliases[-1:] == [key]:
             aliases.pop()
         raw = _without_empty({"aliases": tuple(aliases), "driver_opts": attachment.driver_options})
         return name, ObjectUse(name, raw, None)  # type: ignore[arg-type]
 
-    def _network_keys(self, key: str, name: str, spec: NetworkSpec | None) -> dict[str, Any]:
+    def _network_keys(self, key: str, name: str) -> dict[str, Any]:
         if name in PREDEFINED_NETWORKS:
             return {"name": name, "external": True}
+        spec = next((network for network in self._networks.values() if network.name == name), None)
         if spec is None or spec.labels.get(NAMESPACE, self._stack) not in self._owners:
             self._note(f"network {name} must already exist: it belongs to another stack")
             return {"name": name, "external": True}

@@ -118,20 +118,17 @@ def clear_replaced(raw: dict[str, Any], node: MappingNode) -> None:
             clear_replaced(raw[key], value)
 
 
+@attrs.define(eq=False, repr=False)
 class ProjectFiles:
     """The merged values of one project's files, and, in ``origins``, the entries in which each
     service is defined."""
 
-    def __init__(
-        self, base: BaseDirectories, notes: Diagnostics, read: Read, within: tuple[str, ...] = ()
-    ) -> None:
-        """``within`` lists the files and services through which this project was reached."""
-        self.base = base
-        self.notes = notes
-        self.raw: dict[str, Any] = {}
-        self.origins: dict[str, tuple[Entry, ...]] = {}
-        self._read = read
-        self._within = within
+    base: BaseDirectories
+    notes: Diagnostics
+    _read: Read
+    _within: tuple[str, ...] = ()  # the files and services through which this project was reached
+    raw: dict[str, Any] = attrs.Factory(dict)
+    origins: dict[str, tuple[Entry, ...]] = attrs.Factory(dict)
 
     @classmethod
     def of_project(

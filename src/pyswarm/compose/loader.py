@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 import posixpath
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, get_args
@@ -84,9 +83,7 @@ def _as_docker_reads(project: ProjectFiles) -> ProjectFiles | None:
     raw = without_dropped_keys(project.raw)
     if project.notes.dialect == "compose" or raw["services"] == project.raw.get("services", {}):
         return None
-    other = copy.copy(project)
-    other.raw = raw
-    return other
+    return attrs.evolve(project, raw=raw)
 
 
 def _active_profiles(profiles: Sequence[str] | None, project: ProjectFiles) -> Sequence[str]:
