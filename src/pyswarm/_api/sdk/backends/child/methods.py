@@ -7,9 +7,8 @@ and clients of the node's main socket, such as the CLI, do not keep the process 
 
 from __future__ import annotations
 
-from typing import Any, Protocol
+from typing import Any
 
-from pyswarm._api.sdk.backends.protocols import Backend
 from pyswarm._api.sdk.operations import ApiObject, reads, writes
 
 SOCKET = "process.sock"
@@ -23,27 +22,9 @@ Updates = tuple[int, str | None, list[Report]]
 """A number that grows when the node's role changes, its unlock key, and the new reports."""
 
 
-class SupervisedProcess(Protocol):
-    """The process's side of :class:`ProcessMethods`."""
-
-    async def attach(self, client: str, server_pid: int) -> dict[str, Any] | None: ...
-
-    async def release(self, client: str, wait_s: float | None) -> bool: ...
-
-    async def updates(self, known: int, level: int) -> Updates | None: ...
-
-
 class ProcessMethods(ApiObject, target="process"):
-    """The methods of a node's process. ``process`` is given only in that process."""
-
-    def __init__(self, backend: Backend, process: SupervisedProcess | None = None) -> None:
-        self._backend = backend
-        self._supervised = process
-
-    @property
-    def _process(self) -> SupervisedProcess:
-        assert self._supervised is not None, "the bodies of the methods run in the node's process"
-        return self._supervised
+    """Declares the methods of a node's process, for its clients. The subclass
+    :class:`pyswarm._api.daemon.child.NodeProcess` implements them."""
 
     @reads
     async def _attach(self, client: str, server_pid: int) -> dict[str, Any] | None:
@@ -51,7 +32,7 @@ class ProcessMethods(ApiObject, target="process"):
 
         ``server_pid`` is the process that would replace this client by another worker, or 0.
         """
-        return await self._process.attach(client, server_pid)
+        raise NotImplementedError
 
     @writes
     async def _release(self, client: str, wait_s: float | None) -> bool:
@@ -60,7 +41,7 @@ class ProcessMethods(ApiObject, target="process"):
         The last client waits ``wait_s`` seconds for a new client. With None it returns at once, and
         the process waits by itself.
         """
-        return await self._process.release(client, wait_s)
+        raise NotImplementedError
 
     @reads
     async def _updates(self, known: int, level: int) -> Updates | None:
@@ -68,4 +49,4 @@ class ProcessMethods(ApiObject, target="process"):
 
         Each report goes to one client. ``level`` is the lowest log level that this client shows.
         """
-        return await self._process.updates(known, level)
+        raise NotImplementedError
