@@ -34,9 +34,9 @@ class NodeRunner:
     _on_start: Callable[[Member], None] = attrs.field(kw_only=True)
     _on_end: Callable[[NodeRunner, Member | None], None] = attrs.field(kw_only=True)
     _started: trio.Event = attrs.Factory(trio.Event)
-    _stop: trio.Event = attrs.Factory(trio.Event)
     _ended: trio.Event = attrs.Factory(trio.Event)
     _scope: trio.CancelScope = attrs.Factory(trio.CancelScope)
+    _running: trio.CancelScope = attrs.Factory(trio.CancelScope)  # ends the node's block normally
     has_started: bool = False  # whether the node ever ran
     member: Member | None = None  # the node, once it runs and until it has stopped
     reason: str = ""  # why it ended: `left`, `removed`, `stopped`, `failed`, `crashed`
@@ -61,19 +61,12 @@ class NodeRunner:
             self.member, self.has_started = member, True
             self._on_start(member)
             self._started.set()
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._cancel_on_halt, member, nursery.cancel_scope)
-                await self._stop.wait()
-                nursery.cancel_scope.cancel()
+            with self._running:
+                if (await member.node.wait_halted()).reason == LEFT:
+                    await trio.sleep_forever()  # `Host.leave` cleans up, and then ends the runner
             halted = member.node.halted
             if halted is not None:
                 self.reason, self.error = halted.reason, halted.error
-
-    async def _cancel_on_halt(self, member: Member, scope: trio.CancelScope) -> None:
-        """Cancel ``scope`` when the node halts, unless the node has left its swarm. In that case
-        ``Host.leave`` is still cleaning up, and ends the runner itself."""
-        if (await member.node.wait_halted()).reason != LEFT:
-            scope.cancel()
 
     async def wait_started(self) -> Member:
         """Wait until the node runs. Raises the error of its preparation."""
@@ -84,7 +77,7 @@ class NodeRunner:
 
     async def end(self) -> None:
         """Stop the node cleanly, or its preparation at once. Returns when it has ended."""
-        self._stop.set()
+        self._running.cancel()
         if not self._started.is_set():
             self._scope.cancel()
         await self._ended.wait()
