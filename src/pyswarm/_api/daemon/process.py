@@ -10,9 +10,9 @@ from __future__ import annotations
 import os
 import signal
 import socket
-import ssl
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 
 import attrs
@@ -98,7 +98,16 @@ async def run_daemon(config: DaemonConfig, make_cluster: MakeCluster) -> None:
             serving(host, control, make_cluster),
             trio.open_nursery() as nursery,
         ):
-            await nursery.start(_serve_engine, host, config, registries, tls)
+            from pyswarm._api.docker_server.server import serve
+
+            serve_engine = partial(
+                serve,
+                images=registries,
+                beside=config.beside,
+                read_only_addresses=config.read_only_addresses,
+                tls=tls,
+            )
+            await nursery.start(serve_engine, host, config.addresses)
             startup.close()
             _record_control_socket(control, config.host.state_dir)
             dashboard_address = await nursery.start(_serve_dashboard, host, config, make_cluster)
@@ -140,27 +149,6 @@ def _checked_addresses(config: DaemonConfig, control: Path) -> Sequence[str]:
             hint="add an address such as tcp://0.0.0.0:2376, or remove the TLS options",
         )
     return list(dict.fromkeys([*config.addresses, f"unix://{api_socket(control.absolute())}"]))
-
-
-async def _serve_engine(
-    host: Host,
-    config: DaemonConfig,
-    registries: RegistryClient,
-    tls: ssl.SSLContext | None,
-    *,
-    task_status: trio.TaskStatus[None],
-) -> None:
-    from pyswarm._api.docker_server.server import serve
-
-    await serve(
-        host,
-        config.addresses,
-        images=registries,
-        beside=config.beside,
-        read_only_addresses=config.read_only_addresses,
-        tls=tls,
-        task_status=task_status,
-    )
 
 
 async def _serve_dashboard(
