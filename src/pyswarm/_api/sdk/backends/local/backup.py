@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import os
 from contextlib import aclosing
-from functools import partial
 from pathlib import Path
 
 import attrs
@@ -15,17 +13,8 @@ from pyswarm._core.node.record import RECORD
 from pyswarm._core.node.snapshots import SnapshotTaker
 from pyswarm._core.store import Store
 from pyswarm._io.ioutil.addresses import DEFAULT_LISTEN, advertise_address, is_ip, split
-from pyswarm._io.ioutil.clock import SystemClock
 from pyswarm._io.ioutil.paths import checked_path
-from pyswarm._runtime.backup import (
-    MANIFEST_FILE,
-    Backup as Backup,
-    Image,
-    backup_target,
-    copy_files,
-    verify,
-    write_image,
-)
+from pyswarm._runtime.backup import MANIFEST_FILE, Backup as Backup, Image, copy_files, verify
 from pyswarm._runtime.node import RunningNode
 from pyswarm._runtime.node_disk import open_disk
 from pyswarm._runtime.recovery import make_new_cluster
@@ -40,26 +29,9 @@ from pyswarm.storage.errors import disk_errors, read_errors
 from pyswarm.storage.staging import new_path, staged_directory
 
 
-async def write_backup(
-    node: RunningNode, directory: StateDirectory, path: str | os.PathLike[str], *, stale: bool
-) -> Backup:
-    """Write a backup to ``path`` with everything committed before this call.
-
-    The store's tables are captured at once and encoded in slices between the node's turns; a thread
-    writes the files.
-    """
-    target = backup_target(path)
-    if node.machine.manager is None:
-        raise FailedPrecondition(NOT_A_MANAGER)
-    if not stale:
-        await node.barrier()
-    image = await capture_state(node, directory)
-    now = SystemClock().realtime()
-    return await trio.to_thread.run_sync(partial(write_image, image, target, now))
-
-
 async def capture_state(node: RunningNode, directory: StateDirectory) -> Image:
-    """Return a manager's state at this moment, without later commits."""
+    """Return a manager's state at this moment, without later commits. The store's tables are
+    captured at once, and encoded in slices between the node's turns."""
     machine = node.machine
     manager = machine.manager
     if manager is None:

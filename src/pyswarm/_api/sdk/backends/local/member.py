@@ -29,9 +29,10 @@ from pyswarm._core.node.suspects import Suspects
 from pyswarm._core.node.unmet_limits import unmet_limits
 from pyswarm._core.store import Store
 from pyswarm._io.dataplane.mesh import Mesh
+from pyswarm._io.ioutil.clock import SystemClock
 from pyswarm._io.ioutil.fork import check_not_forked
 from pyswarm._io.ioutil.loops import TrioLoop
-from pyswarm._runtime.backup import Backup, Image
+from pyswarm._runtime.backup import Backup, Image, backup_target, write_image
 from pyswarm._runtime.callers import client_format, current_caller
 from pyswarm._runtime.commit_hint import save_commit_hint
 from pyswarm._runtime.log_broker import LogBroker
@@ -238,7 +239,9 @@ class Member(NodeBackend):
         return halted.reason
 
     async def backup(self, path: str | os.PathLike[str], *, stale: bool) -> Backup:
-        return await backup.write_backup(self.node, self.directory, path, stale=stale)
+        target = backup_target(path)
+        image = await self.capture(stale=stale)
+        return await trio.to_thread.run_sync(write_image, image, target, SystemClock().realtime())
 
     async def capture(self, *, stale: bool) -> Image:
         if not stale:
