@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Awaitable, Callable
-from contextlib import aclosing
+from contextlib import aclosing, suppress
+from functools import partial
 from typing import Any
 
 import trio
 
-from pyswarm._core.store import Commit
 from pyswarm._io.ioutil.calls import nothing
 from pyswarm._io.ioutil.clock import wall_time
 from pyswarm._io.ioutil.loops import Loop
@@ -48,9 +48,8 @@ async def request(
             turn.set_attribute("swarm.version", value.version)
             turn.end()
         if isinstance(value, Service):
-            parent = trace.set_span_in_context(span)
-            task_spans = _TaskSpans(tracer, parent, value)
-            loop.spawn(task_spans.follow, node, on_done=nothing)
+            start_span = partial(tracer.start_span, context=trace.set_span_in_context(span))
+            loop.spawn(_follow_tasks, node, value, start_span, on_done=nothing)
     return value
 
 
@@ -58,53 +57,37 @@ def _nanoseconds(seconds: float) -> int:
     return min(int(seconds * 1e9), int(wall_time() * 1e9))
 
 
-class _TaskSpans:
-    """The spans of the tasks that a request created."""
+async def _follow_tasks(
+    node: RunningNode, service: Service, start_span: Callable[..., Any]
+) -> None:
+    """Keep a span for each task that a request created, until all run or have ended."""
+    from opentelemetry.trace import StatusCode
 
-    def __init__(self, tracer: Any, parent: Any, service: Service) -> None:
-        self._tracer = tracer
-        self._parent = parent
-        self._service = service
-        self._spans: dict[str, Any] = {}
+    spans: dict[str, Any] = {}
 
-    async def follow(self, node: RunningNode) -> None:
-        """Follow the tasks until all run or have ended."""
-        with trio.move_on_after(FOLLOW_TIMEOUT_S):
-            try:
-                version = self._service.version
-                watch: Any = node.watch(version - 1, ("task",))
-                async with aclosing(watch) as commits:
-                    async for commit in commits:
-                        self._apply_commit(commit)
-                        if commit.version >= version and not self._spans:
-                            break
-            except SwarmError:
-                pass  # the node stops, or the history is gone
-        for span in self._spans.values():
-            span.end()
-
-    def _apply_commit(self, commit: Commit) -> None:
-        for change in commit.changes:
-            if change.new is not None:
-                self._update_span(change.new, is_new=change.old is None, at=commit.stamp)
-
-    def _update_span(self, task: Task, *, is_new: bool, at: float) -> None:
-        if task.service_id != self._service.id:
-            return
-        if is_new and len(self._spans) < TASKS_MAX:
-            name = f"task {self._service.spec.name}.{task.slot or task.node_id}"
-            span = self._tracer.start_span(
-                name, self._parent, start_time=_nanoseconds(task.created_at)
-            )
-            self._spans[task.id] = span
-        span = self._spans.get(task.id)
+    def update_span(task: Task, *, is_new: bool, at: float) -> None:
+        if is_new and len(spans) < TASKS_MAX:
+            name = f"task {service.spec.name}.{task.slot or task.node_id}"
+            spans[task.id] = start_span(name, start_time=_nanoseconds(task.created_at))
+        span = spans.get(task.id)
         if span is None:
             return
         span.set_attribute("swarm.node", task.node_id)
         span.add_event(str(task.state), timestamp=_nanoseconds(at))
         if task.state >= TaskState.RUNNING:
             if task.err:
-                from opentelemetry.trace import StatusCode
-
                 span.set_status(StatusCode.ERROR, task.err)
-            self._spans.pop(task.id).end(_nanoseconds(at))
+            spans.pop(task.id).end(_nanoseconds(at))
+
+    # An error means that the node stops, or that the history is gone.
+    with trio.move_on_after(FOLLOW_TIMEOUT_S), suppress(SwarmError):
+        watch: Any = node.watch(service.version - 1, ("task",))
+        async with aclosing(watch) as commits:
+            async for commit in commits:
+                for change in commit.changes:
+                    if change.new is not None and change.new.service_id == service.id:
+                        update_span(change.new, is_new=change.old is None, at=commit.stamp)
+                if commit.version >= service.version and not spans:
+                    break
+    for span in spans.values():
+        span.end()
