@@ -7,6 +7,7 @@ from contextlib import suppress
 import trio
 
 from pyswarm._core.node.calls import Leave
+from pyswarm._core.node.manager import Manager
 from pyswarm._runtime.node import RunningNode
 from pyswarm.errors import FailedPrecondition, SwarmError
 from pyswarm.model import NodeState
@@ -52,47 +53,34 @@ async def leave(node: RunningNode, *, force: bool) -> None:
     """
     if (manager := node.machine.manager) is not None:
         if not force:
-            raise ManagerLeaves(_leave_warning(node))
+            raise ManagerLeaves(_leave_warning(manager, is_leader=node.machine.is_leader))
         if any(id != manager.replica.id for id in manager.replica.configuration.voters):
             await _demote_self(node)
     await node.call(Leave())
     await node.wait_halted()
 
 
-def _leave_warning(node: RunningNode) -> str:
-    """Return Docker's warning, with the counts of managers where they are relevant."""
-    counts = _count_managers(node)
-    if counts is None:
-        return LEAVING_MANAGER + LOST_CONSENSUS
-    reachable, unreachable = counts
-    if reachable - 2 > unreachable:
-        return LEAVING_MANAGER + LOST_CONSENSUS
-    if unreachable == 0 and reachable == 1:
-        return LEAVING_MANAGER + LAST_MANAGER
-    numbers = NO_QUORUM_LEFT.format(left=reachable - 1, all=reachable + unreachable)
-    return LEAVING_MANAGER + numbers + LOST_CONSENSUS
-
-
-def _count_managers(node: RunningNode) -> tuple[int, int] | None:
-    """Count the reachable and the unreachable managers; None while there is no leader.
+def _leave_warning(manager: Manager, *, is_leader: bool) -> str:
+    """Return Docker's warning, with the counts of managers where they are relevant.
 
     The leader uses Raft's reachability; a follower reads the node states that the leader wrote.
     """
-    manager = node.machine.manager
-    if manager is None or manager.leader is None:
-        return None
-    reachability = {
-        follower.id: follower.reachability for follower in manager.replica.status().followers
+    answers = {
+        follower.id: follower.reachability is not Reachability.UNREACHABLE
+        for follower in (manager.replica.status().followers if is_leader else ())
     }
-    reachable = unreachable = 0
-    for other in manager.store.nodes():
-        if other.manager is None or not other.manager.is_voter:
-            continue
-        is_unreachable = other.state is NodeState.DOWN
-        if other.manager.member_id in reachability and node.machine.is_leader:
-            is_unreachable = reachability[other.manager.member_id] is Reachability.UNREACHABLE
-        reachable, unreachable = reachable + (not is_unreachable), unreachable + is_unreachable
-    return reachable, unreachable
+    voters = [
+        answers.get(node.manager.member_id, node.state is not NodeState.DOWN)
+        for node in manager.store.nodes()
+        if node.manager is not None and node.manager.is_voter
+    ]
+    reachable, unreachable = voters.count(True), voters.count(False)
+    if manager.leader is None or reachable - 2 > unreachable:
+        return LEAVING_MANAGER + LOST_CONSENSUS
+    if unreachable == 0 and reachable == 1:
+        return LEAVING_MANAGER + LAST_MANAGER
+    numbers = NO_QUORUM_LEFT.format(left=reachable - 1, all=len(voters))
+    return LEAVING_MANAGER + numbers + LOST_CONSENSUS
 
 
 async def _demote_self(node: RunningNode) -> None:
