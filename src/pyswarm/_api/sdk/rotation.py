@@ -127,14 +127,17 @@ async def rotate(
         for version in versions
         if version is old or any(_refers_to(user.spec.task, version) for user in users)
     ]
-    failures: dict[str, str] = {}
-    refusals: dict[str, SwarmError] = {}
+    failures: dict[str, SwarmError | str] = {}
+
+    async def migrate(service_id: str) -> None:
+        if failure := await _migrate_service(backend, service_id, ids, new):
+            failures[service_id] = failure
+
     with first_error():
         async with trio.open_nursery() as nursery:
             for service in users:
-                nursery.start_soon(
-                    _migrate_service, backend, service.id, ids, new, failures, refusals
-                )
+                nursery.start_soon(migrate, service.id)
+    refusals = {id: error for id, error in failures.items() if isinstance(error, SwarmError)}
     if users and len(refusals) == len(users):
         with suppress(SwarmError):  # no service uses it, so the rotation leaves nothing behind
             await backend.request((RemoveSecret if kind == "secret" else RemoveConfig)(new.id))
@@ -143,7 +146,7 @@ async def rotate(
         if not isinstance(refusal, FailedPrecondition | InvalidArgument):
             refusal.add_note(f"other services were moved to {kind} {next_name}")
             raise refusal
-    failed = [failures[service.id] for service in users if failures.get(service.id)]
+    failed = [str(failures[service.id]) for service in users if service.id in failures]
     if failed:
         raise FailedPrecondition(
             f"{kind} {next_name} was not rolled out to every service: {'; '.join(failed)}",
@@ -163,24 +166,28 @@ def _services_using(view: Reader, kind: core.Kind, ids: Iterable[str]) -> list[S
 
 
 async def _migrate_service(
-    backend: StoreBackend,
-    service_id: str,
-    old: Collection[str],
-    new: core.Payload,
-    failures: dict[str, str],
-    refusals: dict[str, SwarmError],
-) -> None:
-    """Update one service and wait for the outcome. A failure is added to ``failures``, and to
-    ``refusals`` too if the update was refused."""
+    backend: StoreBackend, service_id: str, old: Collection[str], new: core.Payload
+) -> SwarmError | str | None:
+    """Update one service and wait for the outcome. Return the error if the update was refused, the
+    reason if it has failed, and otherwise None."""
+
+    async def attempt() -> Service | None:
+        current = await backend.read(lambda view: view.service(service_id))
+        if current is None or (spec := with_new_version(current.spec, old, new)) == current.spec:
+            return None
+        written: Service = await backend.request(UpdateService(current.id, current.version, spec))
+        return written
+
     try:
-        service = await _update(backend, service_id, old, new)
+        service = await retry_on_conflict(attempt)
+    except NotFound:
+        return None
     except SwarmError as error:
         if error.details.get("outcome") == "unknown":
             raise
-        failures[service_id], refusals[service_id] = str(error), error
-        return
+        return error
     if service is None:
-        return
+        return None
     update = service.spec.update
     # The default monitor period is long, so a rotation waits for it only if a rollback may follow.
     is_monitored = update is not None and (
@@ -193,24 +200,8 @@ async def _migrate_service(
         await backend.read(lambda view: None)
         outcome: Any = await backend.wait_until(watcher.check)
     except NotFound:
-        return  # the service was removed meanwhile, so it no longer uses the old version
-    if not isinstance(outcome, core.Converged):
-        failures[service_id] = f"{service.spec.name}: {outcome.reason}"
-
-
-async def _update(
-    backend: StoreBackend, service_id: str, old: Collection[str], new: core.Payload
-) -> Service | None:
-    async def attempt() -> Service | None:
-        current = await backend.read(lambda view: view.service(service_id))
-        if current is None or (spec := with_new_version(current.spec, old, new)) == current.spec:
-            return None
-        written: Service = await backend.request(UpdateService(current.id, current.version, spec))
-        return written
-
-    with suppress(NotFound):
-        return await retry_on_conflict(attempt)
-    return None
+        return None  # the service was removed meanwhile, so it no longer uses the old version
+    return None if isinstance(outcome, core.Converged) else f"{service.spec.name}: {outcome.reason}"
 
 
 async def _remove(backend: StoreBackend, kind: core.Kind, old: core.Payload) -> None:
