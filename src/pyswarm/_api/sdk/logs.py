@@ -181,7 +181,6 @@ class _LogStreamSource:
         self._display = display
         self._scope = trio.CancelScope()
         self._send, self._receive = trio.open_memory_channel[list[TaskLine]](BATCHES_AHEAD)
-        self._is_open = False
         self._seen: dict[str, None] = {}
         self._error: SwarmError | None = None
         self._missing: dict[str, None] = {}  # the reasons for missing lines, each once
@@ -189,7 +188,6 @@ class _LogStreamSource:
     async def open(self) -> None:
         """Start the sources. Raises ``FailedPrecondition`` on a worker."""
         await self._backend.barrier()
-        self._is_open = True
         self._backend.nursery.start_soon(self._run)
 
     async def _run(self) -> None:
@@ -280,8 +278,6 @@ class _LogStreamSource:
         """Stop the sources."""
         self._scope.cancel()
         self._receive.close()
-        if not self._is_open:
-            self._send.close()
 
 
 @exported_by("pyswarm")
