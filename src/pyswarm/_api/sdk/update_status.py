@@ -17,7 +17,7 @@ import trio
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import StoreBackend
 from pyswarm._base.exports import exported_by
-from pyswarm.model import Service, Task, TaskState, UpdateState
+from pyswarm.model import Service, TaskState, UpdateState
 from pyswarm.model.serializable import Serializable
 
 if TYPE_CHECKING:
@@ -160,14 +160,10 @@ def _message(
 
 def _slots_in_progress(service: Service, view: Reader) -> tuple[SlotStep, ...]:
     """Return the slots whose newest task should run and does not run yet, or has failed."""
-    newest: dict[tuple[int, str], Task] = {}
-    for task in view.tasks_of_service(service.id):
-        key = core.task.slot_key(task)
-        if key not in newest or newest[key].created_at <= task.created_at:
-            newest[key] = task
+    tasks = sorted(view.tasks_of_service(service.id), key=lambda task: task.created_at)
+    newest = {core.task.slot_key(task): task for task in tasks}
     steps = []
-    for key in sorted(newest):
-        task = newest[key]
+    for key, task in sorted(newest.items()):
         is_starting = core.task.is_wanted(task) and task.state is not TaskState.RUNNING
         is_in_progress = is_starting or core.task.has_ended(task)
         if is_in_progress and task.desired_state is not TaskState.REMOVE:
