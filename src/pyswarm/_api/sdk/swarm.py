@@ -22,7 +22,7 @@ from pyswarm._api.sdk.backends.protocols import (
     supports,
 )
 from pyswarm._api.sdk.events import without_secrets
-from pyswarm._api.sdk.handles import Handle, retry_on_conflict
+from pyswarm._api.sdk.handles import Handle
 from pyswarm._api.sdk.last_lines import all_with_last_lines, with_last_lines
 from pyswarm._api.sdk.nodes import NodeHandle
 from pyswarm._api.sdk.status import Status
@@ -174,17 +174,11 @@ def _with_settings(spec: SwarmSpec, settings: Mapping[str, Any]) -> SwarmSpec:
 async def remove_plugin(backend: StoreBackend, name: str) -> None:
     """Remove a plug-in's name from the swarm."""
     require(backend, "plugins")
-
-    def read_swarm(store: Store) -> Swarm:
-        # Validate the name here, because the request would treat an empty name as "remove nothing".
-        core.without_plugin(store, name)
-        return store.swarm
-
-    async def attempt() -> None:
-        swarm = await backend.read(read_swarm)
-        await backend.request(UpdateSwarm(swarm.version, swarm.spec, remove_plugin=name))
-
-    await retry_on_conflict(attempt)
+    # Validate the name here, because the request would treat an empty name as "remove nothing".
+    await backend.read(lambda store: core.without_plugin(store, name))
+    await change_swarm(
+        backend, lambda swarm: UpdateSwarm(swarm.version, swarm.spec, remove_plugin=name)
+    )
 
 
 # -- queries
