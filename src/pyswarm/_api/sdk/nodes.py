@@ -400,8 +400,7 @@ class DrainWatcher:
             # Any other budget may become free, as when another node's maintenance ends.
             if max_unavailable(service.spec, 1) == 0:
                 stuck |= {t.id: waits[t.id] for t in tasks if t.id in of_service}
-        reasons = _awaited_replacements(view, tasks) | _failing_replacements(view, tasks)
-        reasons |= waits | stuck
+        reasons = _awaited_replacements(view, tasks) | waits | stuck
         for task in tasks:  # only Docker's managers leave a job's task on a drained node
             if task.desired_state is TaskState.COMPLETE:
                 reasons.setdefault(task.id, "stays until it has completed its part of a job")
@@ -458,7 +457,8 @@ def _obstacles(
 
 def _awaited_replacements(view: Reader, tasks: list[Task]) -> dict[str, str]:
     """Return, by task id, which replacement a task waits for. That may be the replacement in
-    another slot, since only so many tasks of a service move at once."""
+    another slot, since only so many tasks of a service move at once. If replacements have failed,
+    the latest failure is reported instead."""
     staying = [task for task in tasks if task.slot and core.task.is_wanted(task)]
     awaited: dict[str, str] = {}
     for service_id in {task.service_id: None for task in staying}:
@@ -469,17 +469,8 @@ def _awaited_replacements(view: Reader, tasks: list[Task]) -> dict[str, str]:
                 text = f"stays until the replacement of {core.short_task_name(new, {})} runs"
                 if new.err or service_id not in awaited:
                     awaited[service_id] = f"{text}: {new.err or f'it is {new.state}'}"
-    return {task.id: awaited[task.service_id] for task in staying if task.service_id in awaited}
-
-
-def _failing_replacements(view: Reader, tasks: list[Task]) -> dict[str, str]:
-    """Return, by task id, the latest failure of the replacements that tasks wait for."""
-    staying = [task for task in tasks if task.slot and core.task.is_wanted(task)]
     attempts = (other for task in staying for other in core.Slot.of(view, task).attempts)
-    failed = sorted(filter(ended_by_itself, attempts), key=lambda task: task.created_at)
-    errors = {task.service_id: task.err or task.message for task in failed}
-    return {
-        task.id: f"stays until its replacement runs, and one has failed: {errors[task.service_id]}"
-        for task in staying
-        if task.service_id in errors
-    }
+    for failed in sorted(filter(ended_by_itself, attempts), key=lambda task: task.created_at):
+        text = "stays until its replacement runs, and one has failed"
+        awaited[failed.service_id] = f"{text}: {failed.err or failed.message}"
+    return {task.id: awaited[task.service_id] for task in staying if task.service_id in awaited}
