@@ -23,7 +23,7 @@ import trio
 from pyswarm._api.sdk.backends.local.admission import admit, remove_earlier_identities
 from pyswarm._api.sdk.backends.local.clients import ClientServer
 from pyswarm._api.sdk.backends.local.member import Member
-from pyswarm._api.sdk.backends.local.readiness import wait_ready
+from pyswarm._api.sdk.backends.local.readiness import can_reach_leader, wait_ready
 from pyswarm._api.sdk.backends.local.rescue import Rescuer
 from pyswarm._api.sdk.backends.local.startup import run_prepared
 from pyswarm._api.sdk.object_requests import has_own_copy
@@ -67,7 +67,6 @@ from pyswarm._runtime.tls.forming import PromotionRequest, Responder, ask_peer
 from pyswarm._runtime.tls.network import open_listener
 from pyswarm.ca import FingerprintMismatch, RootCA
 from pyswarm.errors import (
-    DeadlineExceeded,
     FailedPrecondition,
     InvalidArgument,
     PeerUnreachable,
@@ -426,10 +425,7 @@ class ReplicaStartup:
                 return await ask_peer(addr, keys, recover_epoch=epoch)
             case requests.ConfirmLeader(timeout_s):
                 assert self._member is not None
-                with suppress(Unavailable, DeadlineExceeded):
-                    await self._member.node.barrier(timeout_s=timeout_s)
-                    return True
-                return False
+                return await can_reach_leader(self._member.node, timeout_s)
         assert opened is not None
         return await self._perform_on_disk(request, opened)
 

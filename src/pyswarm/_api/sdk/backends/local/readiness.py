@@ -5,7 +5,7 @@ from __future__ import annotations
 import trio
 
 from pyswarm._api.sdk.backends.protocols import with_timeout
-from pyswarm._runtime.node import RunningNode
+from pyswarm._runtime.node import REQUEST_TIMEOUT_S, RunningNode
 from pyswarm._runtime.self_check import own_problem
 from pyswarm.errors import DeadlineExceeded, SwarmError, Unavailable
 from pyswarm.model import NodeState, Role
@@ -35,7 +35,7 @@ async def wait_ready(node: RunningNode, timeout: float | None) -> None:
         while not _is_ready(node):
             check_alive(node)
             await trio.sleep(POLL_S)
-        while node.machine.manager is not None and not await _can_reach_leader(node):
+        while node.machine.manager is not None and not await can_reach_leader(node):
             check_alive(node)
             await trio.sleep(POLL_S)
         await wait_upgraded(node)
@@ -79,9 +79,10 @@ async def wait_joined(node: RunningNode, role: Role, timeout: float) -> None:
     await with_timeout(wait, timeout, timeout_error)
 
 
-async def _can_reach_leader(node: RunningNode) -> bool:
+async def can_reach_leader(node: RunningNode, timeout_s: float = REQUEST_TIMEOUT_S) -> bool:
+    """Return whether a leader confirms a read in time."""
     try:
-        await node.barrier()
+        await node.barrier(timeout_s=timeout_s)
     except (Unavailable, DeadlineExceeded):
         return False
     return True
