@@ -7,6 +7,7 @@ then relays the connection to that manager. Without an id, the node answers with
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import ClassVar
 
@@ -81,13 +82,10 @@ class TaskFailover(Failover):
         stream: ByteStream = await self._link.open(str(address))
         frames = Frames(stream, bytes_max=DESCRIPTION_BYTES_MAX)
         try:
-            try:
-                fields = await frames.read()
-            except (BadFrame, trio.BrokenResourceError):
-                fields = None
-            if fields is None:
-                raise Unavailable("it cannot serve this task now")
-            return Replica(address, Description.from_fields(fields), frames)
+            with suppress(BadFrame, trio.BrokenResourceError):
+                if (fields := await frames.read()) is not None:
+                    return Replica(address, Description.from_fields(fields), frames)
+            raise Unavailable("it cannot serve this task now")
         except BaseException:
             await frames.aclose()
             raise
