@@ -28,23 +28,20 @@ class SimulatedDisk(LogDisk):
         """The node's certificate, if the history simulates certificates."""
         self.commit_hint: tuple[int, int, int] | None = None
         """How much of the log a replica knew to be committed a moment ago."""
-        self._unsaved: dict[str, bytes | None] = {}
-        self._unsaved_tasks: dict[str, SavedTask | None] = {}
-        self._blobs: dict[str, bytes] = {}
-        self._tasks: dict[str, SavedTask] = {}
+        self._records: dict[str, bytes | SavedTask] = {}  # by name
+        self._unsaved: dict[str, bytes | SavedTask | None] = {}
 
     def crash(self) -> None:
         """Simulate a power loss, which also loses the records that did not fit on the disk."""
         super().crash()
         self._unsaved.clear()
-        self._unsaved_tasks.clear()
 
     def _store(self, ready: Ready, entries_max: int | None = None) -> None:
-        if self._unsaved or self._unsaved_tasks:
+        if self._unsaved:
             self._write_unsaved()
         super()._store(ready, entries_max)
 
-    def save(self, name: str, data: bytes | None) -> None:
+    def save(self, name: str, data: bytes | SavedTask | None) -> None:
         """Write or delete a small record."""
         self._unsaved[name] = data
         self._write_unsaved()
@@ -52,8 +49,7 @@ class SimulatedDisk(LogDisk):
     def save_task(self, task_id: str, task: Task | None, status: TaskStatus | None) -> None:
         """Write or delete the agent's record of a task."""
         saved = None if task is None or status is None else SavedTask(task, status)
-        self._unsaved_tasks[task_id] = saved
-        self._write_unsaved()
+        self.save(f"tasks/{task_id}", saved)
 
     def _write_unsaved(self) -> None:
         """Write the records that wait for room."""
@@ -61,16 +57,10 @@ class SimulatedDisk(LogDisk):
             return
         for name, data in self._unsaved.items():
             if data is None:
-                self._blobs.pop(name, None)
+                self._records.pop(name, None)
             else:
-                self._blobs[name] = data
-        for task_id, saved in self._unsaved_tasks.items():
-            if saved is None:
-                self._tasks.pop(task_id, None)
-            else:
-                self._tasks[task_id] = saved
+                self._records[name] = data
         self._unsaved.clear()
-        self._unsaved_tasks.clear()
 
     def copy(self) -> SimulatedDisk:
         """Return a copy of the durable contents, like a snapshot of a volume."""
@@ -82,14 +72,13 @@ class SimulatedDisk(LogDisk):
         """Replace the contents with those of a copy. No node may be running on this disk."""
         self.stored: StoredLog = copy.stored.copy()
         self.commit_hint = copy.commit_hint
-        self._blobs, self._tasks = dict(copy._blobs), dict(copy._tasks)
+        self._records = dict(copy._records)
         self.credentials = copy.credentials and attrs.evolve(copy.credentials, is_copy=True)
 
     def wipe(self) -> None:
         """Delete everything that the node has stored."""
         self.drop_log()
-        self._blobs.clear()
-        self._tasks.clear()
+        self._records.clear()
         self.credentials = self.commit_hint = None
 
     @property
@@ -100,13 +89,14 @@ class SimulatedDisk(LogDisk):
     @property
     def record(self) -> NodeRecord | None:
         """The node's record of itself; None if there is none."""
-        blob = self._blobs.get(RECORD)
-        return None if blob is None else NodeRecord.from_bytes(blob)
+        blob = self._records.get(RECORD)
+        return NodeRecord.from_bytes(blob) if isinstance(blob, bytes) else None
 
     @property
     def tasks(self) -> dict[str, SavedTask]:
         """The tasks that the agent has saved, by id."""
-        return dict(self._tasks)
+        records = self._records.values()
+        return {saved.task.id: saved for saved in records if isinstance(saved, SavedTask)}
 
     def log(self, member_id: int) -> RecoveredLog:
         """Return the log as a restarted member reads it. As on a real disk, a member that has
