@@ -26,7 +26,7 @@ from pyswarm._core.node.certificate_policy import (
 )
 from pyswarm._core.node.rights import Rights, earliest_start
 from pyswarm._core.node.snapshots import replay_log
-from pyswarm._core.sim.credentials import HostCredentials, SimulatedCertificate
+from pyswarm._core.sim.disk import HostCredentials, SimulatedCertificate
 from pyswarm._core.sim.world import EPOCH_S, SimulatedHost, World
 from pyswarm._core.store import Store
 from pyswarm.ca.renewal import BACKDATE_S, FORCED_RENEWAL_DELAY_S, NODE_EXPIRY_S, Renewal

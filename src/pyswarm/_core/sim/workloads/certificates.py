@@ -29,7 +29,7 @@ from pyswarm._core.invariants.state import Violation
 from pyswarm._core.node.certificate_policy import role_for
 from pyswarm._core.node.membership import LEFT_OUT_MESSAGE
 from pyswarm._core.sim.certificates import Certificates, first_root, newest_store, next_root
-from pyswarm._core.sim.credentials import HostCredentials
+from pyswarm._core.sim.disk import HostCredentials
 from pyswarm._core.sim.faults import Faults
 from pyswarm._core.sim.network import NetworkFaults
 from pyswarm._core.sim.workloads.members import MEMBERS_MIN, MemberWorkload
