@@ -44,14 +44,6 @@ class ExecutorFaults:
     """Tasks crash by themselves after a time between 0 and twice this value. 0 means never."""
 
 
-@attrs.frozen
-class DelayedAnswer:
-    """An answer for the agent, due after ``delay`` seconds."""
-
-    delay: float
-    event: OperationDone
-
-
 class SimulatedExecutor:
     """A node's executor, for one run of the node. Its answers arrive through the simulation's
     queue."""
@@ -60,30 +52,27 @@ class SimulatedExecutor:
         self.faults = faults
         self._rng = rng
         self._running: dict[str, float | None] = {}  # when each task crashes, if it does
-        self._latest: dict[str, int] = {}
-        self._count = 0
+        self._latest: dict[str, OperationDone] = {}  # the answer to each task's last operation
 
     @property
     def running(self) -> tuple[str, ...]:
         """The ids of the tasks that run now, in order of their start."""
         return tuple(self._running)
 
-    def perform(self, now: float, effect: Perform) -> tuple[int, DelayedAnswer]:
-        """Begin an operation; return its number, and its answer with the delay until then.
+    def perform(self, now: float, effect: Perform) -> tuple[float, OperationDone]:
+        """Begin an operation; return its duration and its answer.
 
         A later operation on the same task replaces an earlier operation: check :meth:`is_current`
         before you deliver the answer.
         """
-        self._count += 1
-        task_id = effect.task.id
-        self._latest[task_id] = self._count
         delay, result, error = self._outcome(now, effect)
-        done = OperationDone(task_id, effect.operation, result, error)
-        return self._count, DelayedAnswer(delay, done)
+        task_id = effect.task.id
+        done = self._latest[task_id] = OperationDone(task_id, effect.operation, result, error)
+        return delay, done
 
-    def is_current(self, task_id: str, number: int) -> bool:
-        """Return False for an operation that a later operation has replaced."""
-        return self._latest.get(task_id) == number
+    def is_current(self, answer: OperationDone) -> bool:
+        """Return False for the answer to an operation that a later operation has replaced."""
+        return self._latest.get(answer.task_id) is answer
 
     def deliver(self, now: float, event: OperationDone) -> None:
         """Apply the result of an operation that has ended."""
@@ -95,11 +84,11 @@ class SimulatedExecutor:
             case Operation.WAIT | Operation.SHUTDOWN | Operation.TERMINATE | Operation.REMOVE:
                 self._running.pop(task_id, None)
 
-    def kill(self, task_id: str) -> DelayedAnswer | None:
+    def kill(self, task_id: str) -> OperationDone | None:
         """End a running task from outside; return the answer, or None if it does not run."""
         if task_id not in self._running:
             return None
-        return DelayedAnswer(0.001, OperationDone(task_id, Operation.WAIT, Exited(137)))
+        return OperationDone(task_id, Operation.WAIT, Exited(137))
 
     def _outcome(self, now: float, effect: Perform) -> _Outcome:
         faults, rng, task_id = self.faults, self._rng, effect.task.id

@@ -20,7 +20,14 @@ import attrs
 from pyswarm._base.env import Rng
 from pyswarm._base.ids import new_id
 from pyswarm._base.machine import Effect
-from pyswarm._core.agent import AgentStopped, NetworksChanged, Perform, SaveTask, TrafficChanged
+from pyswarm._core.agent import (
+    AgentStopped,
+    NetworksChanged,
+    OperationDone,
+    Perform,
+    SaveTask,
+    TrafficChanged,
+)
 from pyswarm._core.node import (
     Barrier,
     Call,
@@ -76,6 +83,7 @@ from pyswarm.model.session import OVERLAY_LABEL, ManagerAddress
 from pyswarm.raft import force_new_cluster, new_epoch
 
 SNAPSHOT_SAVE_S = 0.02  # how long a disk takes to write a snapshot in advance, beside the log
+KILL_S = 0.001  # how long an executor takes to notice that a task was killed from outside
 EPOCH_S = 1_700_000_000.0  # the wall clock at virtual time 0
 
 LOCAL_OFFSET_S = 1024.0
@@ -501,11 +509,10 @@ class World:
 
     def kill_task(self, host: SimulatedHost, task_id: str) -> bool:
         """End a running task from outside; return whether the task was running."""
-        delayed = host.executor.kill(task_id) if host.executor is not None else None
-        if delayed is None:
-            return False
-        self._executor_answers(host, None, delayed)
-        return True
+        answer = host.executor.kill(task_id) if host.executor is not None else None
+        if answer is not None:
+            self.later(host, KILL_S, partial(self._executor_answers, host, answer, is_kill=True))
+        return answer is not None
 
     # -- callers ----------------------------------------------------------------------------
 
@@ -639,7 +646,8 @@ class World:
                     done(value, error)
             case Perform():
                 assert host.executor is not None
-                self._executor_answers(host, *host.executor.perform(self.now, effect))
+                delay, answer = host.executor.perform(self.now, effect)
+                self.later(host, delay, partial(self._executor_answers, host, answer))
             case SaveTask(task_id, task, status):
                 host.disk.save_task(task_id, task, status)
             case SaveBlob(name, data):
@@ -710,16 +718,13 @@ class World:
 
         self.later(host, SNAPSHOT_SAVE_S, saved)
 
-    def _executor_answers(self, host: SimulatedHost, number: int | None, delayed: Any) -> None:
-        executor, event = host.executor, delayed.event
-        assert executor is not None
-
-        def answer() -> None:
-            if number is None or executor.is_current(event.task_id, number):
-                executor.deliver(self.now, event)
-                self.send_input(host, FromExecutor(event))
-
-        self.later(host, delayed.delay, answer)
+    def _executor_answers(
+        self, host: SimulatedHost, answer: OperationDone, *, is_kill: bool = False
+    ) -> None:
+        assert host.executor is not None
+        if is_kill or host.executor.is_current(answer):
+            host.executor.deliver(self.now, answer)
+            self.send_input(host, FromExecutor(answer))
 
 
 def _always(host: SimulatedHost, sender: SimulatedHost) -> bool:

@@ -126,12 +126,13 @@ def task(*command: str) -> Task:
 def perform(
     executor: SimulatedExecutor, operation: Operation, one: Task, now: float = 0.0
 ) -> OperationDone:
-    number, later = executor.perform(now, Perform(one, operation, NODE))
-    assert later.delay >= 0
-    assert executor.is_current("t", number)
-    if later.delay != float("inf"):
-        executor.deliver(now + later.delay, later.event)
-    return later.event
+    delay, answer = executor.perform(now, Perform(one, operation, NODE))
+    assert delay >= 0
+    assert answer.task_id == "t"
+    assert executor.is_current(answer)
+    if delay != float("inf"):
+        executor.deliver(now + delay, answer)
+    return answer
 
 
 def test_a_task_runs_until_it_is_told_to_end() -> None:
@@ -140,10 +141,10 @@ def test_a_task_runs_until_it_is_told_to_end() -> None:
     started = perform(executor, Operation.START, one)
     assert isinstance(started.result, Started)
     assert executor.running == ("t",)
-    number, later = executor.perform(0.0, Perform(one, Operation.WAIT, NODE))
-    assert later.delay == float("inf")
+    delay, answer = executor.perform(0.0, Perform(one, Operation.WAIT, NODE))
+    assert delay == float("inf")
     assert perform(executor, Operation.SHUTDOWN, one).result == Exited(137)
-    assert not executor.is_current("t", number), "the shutdown took the place of the waiting"
+    assert not executor.is_current(answer), "the shutdown took the place of the waiting"
     assert executor.running == ()
     assert executor.kill("t") is None
 
@@ -154,8 +155,8 @@ def test_a_task_runs_until_it_is_told_to_end() -> None:
 def test_a_task_may_end_by_itself(command: tuple[str, ...], code: int, delay: float) -> None:
     executor, one = SimulatedExecutor(ExecutorFaults(), Rng(1)), task(*command)
     perform(executor, Operation.START, one)
-    _, later = executor.perform(0.0, Perform(one, Operation.WAIT, NODE))
-    assert (later.event.result, later.delay) == (Exited(code), delay)
+    seconds, answer = executor.perform(0.0, Perform(one, Operation.WAIT, NODE))
+    assert (answer.result, seconds) == (Exited(code), delay)
 
 
 def test_tasks_fail_as_often_as_asked() -> None:
@@ -169,11 +170,11 @@ def test_tasks_fail_as_often_as_asked() -> None:
     assert 30 < failed < 70
     while perform(executor, Operation.START, one).error is not None:
         pass
-    _, later = executor.perform(0.0, Perform(one, Operation.WAIT, NODE))
-    assert later.delay <= 20.0
+    seconds, _ = executor.perform(0.0, Perform(one, Operation.WAIT, NODE))
+    assert seconds <= 20.0
     killed = executor.kill("t")
     assert killed is not None
-    assert killed.event.result == Exited(137)
+    assert killed.result == Exited(137)
 
 
 def test_waiting_for_a_task_that_never_ran_is_an_error() -> None:
