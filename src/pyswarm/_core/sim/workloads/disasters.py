@@ -150,12 +150,9 @@ class DisasterWorkload(ReplicaWorkload):
         if rng.chance(0.7):
             victim = rng.choice(voters)
             world.crash(victim)
-
-            def restart() -> None:
-                if victim.can_start:
-                    self.restart(victim)
-
-            world.later(victim, rng.uniform(0.0, DOWN_MAX_S), restart)
+            world.later(
+                victim, rng.uniform(0.0, DOWN_MAX_S), partial(self._restart_if_down, victim)
+            )
         yield from self._request_role(node_id, Role.MANAGER)
         world.noted("role changes", node_id)
 

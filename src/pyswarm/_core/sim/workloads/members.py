@@ -181,12 +181,8 @@ class MemberWorkload(Workload):
         if len(hosts) > MEMBERS_MIN:
             host = self._rng.choice(hosts)
             self._world.crash(host)
-
-            def start() -> None:
-                if host.can_start:
-                    self._world.start(host)
-
-            self._world.at(self._rng.choice(FLAPS_S) * self._rng.random(), start)
+            downtime = self._rng.choice(FLAPS_S) * self._rng.random()
+            self._world.at(downtime, partial(self._restart_if_down, host))
 
     def _remove_lost(self, store: Store) -> Any:
         """Remove a node without force, unless it still asks to join."""

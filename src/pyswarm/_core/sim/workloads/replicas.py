@@ -24,7 +24,6 @@ from pyswarm._base.machine import Effect
 from pyswarm._core.backups.founding import Restored
 from pyswarm._core.node import Halted, NodeMachine, Observed, Published
 from pyswarm._core.node.manager import REMOVED
-from pyswarm._core.node.membership import node_of_member
 from pyswarm._core.sim.faults import Faults
 from pyswarm._core.sim.replica_set import ReplicaSet, is_ready
 from pyswarm._core.sim.steps import Steps, pause, run_steps, until
@@ -35,6 +34,7 @@ from pyswarm._core.sim.workloads.services import (
     forced_update,
     node_update,
     service_creation,
+    voter_ids,
 )
 from pyswarm._core.sim.world import SimulatedHost, World
 from pyswarm._core.store import Commit, Store
@@ -42,7 +42,6 @@ from pyswarm.errors import SwarmError
 from pyswarm.model import ConfigSpec, Role, Swarm, TaskState
 from pyswarm.model.replicas import ReplicaPolicy
 from pyswarm.model.requests import CreateConfig, RemoveNode
-from pyswarm.raft import Configuration
 
 REPLICAS_MAX = 7
 POLL_S = 0.1  # the interval at which the platform polls its replicas
@@ -325,7 +324,7 @@ class ReplicaWorkload(Workload):
             return True
         replica = leader.replica
         configurations = replica.configuration, replica.committed_configuration
-        return any(host.node_id in _voter_ids(configuration) for configuration in configurations)
+        return any(host.node_id in voter_ids(configuration) for configuration in configurations)
 
     def _voters(self) -> list[SimulatedHost]:
         """Return the hosts that vote, according to the leader. The list is empty if there is no
@@ -334,7 +333,7 @@ class ReplicaWorkload(Workload):
             return []
         replica = leader.replica
         is_stable = replica.configuration is replica.committed_configuration
-        voters = _voter_ids(replica.configuration) if is_stable else []
+        voters = voter_ids(replica.configuration) if is_stable else []
         return [host for host in self._world.hosts.values() if host.node_id in voters]
 
     def _is_healthy(self) -> bool:
@@ -373,7 +372,3 @@ class ReplicaWorkload(Workload):
             body = demotion if node.should_be_manager else RemoveNode(node.id, True)
             self._world.request(host, body, super()._on_answer)
         return bool(dead)
-
-
-def _voter_ids(configuration: Configuration) -> list[str]:
-    return [node_of_member(member).node_id for member in configuration.members if member.voter]

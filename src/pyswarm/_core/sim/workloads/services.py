@@ -56,6 +56,7 @@ from pyswarm.model.requests import (
     UpdateNode,
     UpdateService,
 )
+from pyswarm.raft import Configuration
 
 SERVICES_MAX = 6
 REPLICAS_MAX = 8
@@ -130,6 +131,11 @@ def count_managers(store: Store) -> int:
     return sum(node.should_be_manager for node in store.nodes())
 
 
+def voter_ids(configuration: Configuration) -> list[str]:
+    """Return the ids of the nodes that vote in ``configuration``."""
+    return [node_of_member(member).node_id for member in configuration.members if member.voter]
+
+
 def activations(nodes: Iterable[Node]) -> Iterator[UpdateNode]:
     """Yield the requests that let all ``nodes`` take tasks."""
     for node in nodes:
@@ -182,6 +188,10 @@ class Workload:
     def restart(self, host: SimulatedHost) -> None:
         """Start the node on a host again after a crash."""
         self._world.start(host)
+
+    def _restart_if_down(self, host: SimulatedHost) -> None:
+        if host.can_start:
+            self.restart(host)
 
     def rewind(self, version: int, commits: Sequence[Commit]) -> None:
         """Forget what happened after ``version``, which a forced recovery may have lost.
@@ -423,11 +433,8 @@ class Workload:
         """Return the ids of the voters that will stay; an empty set if there is no leader."""
         if (leader := self._world.leading_manager()) is None:
             return frozenset()
-        members = leader.replica.configuration.members
-        voting = [store.node(node_of_member(member).node_id) for member in members if member.voter]
-        return frozenset(
-            [node.id for node in voting if node is not None and node.should_be_manager]
-        )
+        voting = map(store.node, voter_ids(leader.replica.configuration))
+        return frozenset(node.id for node in voting if node is not None and node.should_be_manager)
 
     def _remove_node(self, store: Store) -> Any:
         nodes = [node for node in store.nodes() if not node.should_be_manager]
