@@ -3,6 +3,7 @@ networks."""
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
@@ -23,7 +24,6 @@ class _NodeView:
     """A node's view of ports and networks since its last start, and the rules that it has
     applied."""
 
-    life: int  # identifies the node's current run, and changes when it restarts
     traffic: TrafficView = attrs.field(factory=TrafficView)
     networks: NetworksView = attrs.field(factory=NetworksView)
     rules: dict[Subject, tuple[Rule, ...]] = attrs.field(factory=dict)
@@ -33,22 +33,16 @@ class ForwardingRuleChecker:
     """Follows every node, and compares its rules with the store once everything has converged."""
 
     def __init__(self) -> None:
-        self._views: dict[str, _NodeView] = {}
+        self._views: dict[tuple[str, int], _NodeView] = defaultdict(_NodeView)  # by host and run
 
     def learn(self, host: Any, effect: TrafficChanged | NetworksChanged) -> None:
         """Apply a change that a node received."""
-        received = self._view_of(host)
+        received = self._views[host.name, host.life]
         if isinstance(effect, TrafficChanged):
             received.traffic.learn(effect.news)
         else:
             touched = received.networks.learn(effect.news, full=effect.full)
             received.rules.update(overlay_rules(received.networks, host.node_id, touched))
-
-    def _view_of(self, host: Any) -> _NodeView:
-        received = self._views.get(host.name)
-        if received is None or received.life != host.life:
-            received = self._views[host.name] = _NodeView(host.life)
-        return received
 
     def differences(self, store: Store, hosts: Iterable[Any]) -> Iterator[Violation]:
         """Yield each difference between a node's rules and the rules that follow from the store."""
@@ -57,7 +51,7 @@ class ForwardingRuleChecker:
             node = store.node(host.node_id)
             if node is None:
                 continue
-            received = self._view_of(host)
+            received = self._views[host.name, host.life]
             forwards = {
                 (str(port.protocol), port.number): sorted(
                     [target.task_id for target in forward.targets]
