@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Iterator
 
+from pyswarm._core.invariants.policies import is_active, takes_tasks
 from pyswarm._core.invariants.state import Violation
 from pyswarm._core.store import Commit, Reader
 from pyswarm.model import Availability, MountType, NodeState, Task, TaskOrigin, TaskState
@@ -32,12 +33,8 @@ def _cpus(tasks: Iterable[Task]) -> int:
     return sum(task.spec.resources.reservations.nano_cpus for task in tasks)
 
 
-def _is_active(task: Task) -> bool:
-    return task.desired_state <= TaskState.COMPLETE
-
-
 def _is_waiting(task: Task) -> bool:
-    return task.state is TaskState.PENDING and _is_active(task)
+    return task.state is TaskState.PENDING and is_active(task)
 
 
 def _occupies_node(task: Task) -> bool:
@@ -62,7 +59,7 @@ class _Decisions:
                 continue
             if _occupies_node(new) and (old is None or old.state < TaskState.ASSIGNED):
                 yield from self._check_placement(new, old)
-            elif old is not None and _is_active(old) and not _is_active(new) and old.node_id:
+            elif old is not None and is_active(old) and not is_active(new) and old.node_id:
                 yield from self._check_stop(new, because.code)
             elif _is_waiting(new) and _cpus([new]) > self._capacity(new.reserved_on, _cpus([new])):
                 yield Violation("reservations", f"{new.name} reserves a node that is too small")
@@ -161,15 +158,12 @@ class _Decisions:
             return
         suspects = {failure.node_id for failure in recorded} | {other.node_id for other in siblings}
         for node in self._view.nodes():
-            is_ready = (
-                node.state is NodeState.READY and node.spec.availability is Availability.ACTIVE
-            )
             is_touched = any(t.id in self._before for t in self._view.tasks_of_node(node.id))
             is_set_aside = any(
                 node.id in (task.reserved_on, task.kept_room and task.kept_room.node_id)
                 for task in self._waiting
             )
-            if is_ready and not (node.id in suspects or is_touched or is_set_aside):
+            if takes_tasks(node) and not (node.id in suspects or is_touched or is_set_aside):
                 has_room = _cpus([*self._tasks_on(node.id), task]) <= self._capacity(node.id)
                 if has_room and node.id not in self._changed:
                     yield Violation("failing nodes", f"{task.name} returned to where it fails")
@@ -203,7 +197,7 @@ class _Decisions:
         )
         written = [other for other in self._tasks_on(task.node_id) if other.id in self._before]
         is_shared = any(
-            other.service_id == task.service_id and _is_active(other) for other in written
+            other.service_id == task.service_id and is_active(other) for other in written
         )
         is_drained = node.spec.availability is Availability.DRAIN
         if successor.kept_room is None and not (is_outranked or is_drained or is_shared):
@@ -218,7 +212,7 @@ class _Decisions:
             return
         kept = {task.kept_room.task_id for task in self._waiting if task.kept_room is not None}
         staying = [
-            other for other in self._tasks_on(task.node_id) if _is_active(other) or other.id in kept
+            other for other in self._tasks_on(task.node_id) if is_active(other) or other.id in kept
         ]
         higher = (
             other

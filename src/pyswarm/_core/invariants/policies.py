@@ -32,13 +32,14 @@ def check_policies(view: Reader, commit: Commit) -> Iterator[Violation]:
 
 
 def _is_placement(change: Change) -> bool:
-    if change.kind != "task" or change.new is None or not _is_active(change.new):
+    if change.kind != "task" or change.new is None or not is_active(change.new):
         return False
     was_waiting = change.old is None or change.old.state < TaskState.ASSIGNED
     return was_waiting and change.new.state is TaskState.ASSIGNED
 
 
-def _is_active(task: Task) -> bool:
+def is_active(task: Task) -> bool:
+    """Return whether a task has not been told to stop."""
     return task.desired_state <= TaskState.COMPLETE
 
 
@@ -49,7 +50,7 @@ def _check_placement(view: Reader, service: Service, task: Task) -> Iterator[Vio
     if taints := untolerated(node.spec.labels, policy.tolerations):
         yield Violation("taints", f"{task.name} was placed on a node tainted {taints[0]}")
     siblings = [
-        other for other in view.tasks_of_service(service.id) if _is_active(other) and other.node_id
+        other for other in view.tasks_of_service(service.id) if is_active(other) and other.node_id
     ]
     if len(siblings) < policy.gang_size:
         yield Violation(
@@ -93,7 +94,8 @@ def check_affinities(view: Reader, commit: Commit) -> Iterator[Violation]:
         weights = {
             node.id: sum(w for text, w in policy.affinities if Constraint.parse(text).matches(node))
             for node in view.nodes()
-            if node.id == task.node_id or _takes_tasks(node, policy.tolerations)
+            if node.id == task.node_id
+            or (takes_tasks(node) and not untolerated(node.spec.labels, policy.tolerations))
         }
         if weights.get(task.node_id, 0) < max(weights.values(), default=0):
             yield Violation("affinities", f"{task.name} passed over a node that it prefers")
@@ -105,6 +107,6 @@ def _may_change_affinities(change: Change) -> bool:
     return bool(change.old.spec.labels != change.new.spec.labels)
 
 
-def _takes_tasks(node: Node, tolerations: tuple[str, ...]) -> bool:
-    is_active = node.state is NodeState.READY and node.spec.availability is Availability.ACTIVE
-    return is_active and not untolerated(node.spec.labels, tolerations)
+def takes_tasks(node: Node) -> bool:
+    """Return whether a node is ready, and neither paused nor drained."""
+    return node.state is NodeState.READY and node.spec.availability is Availability.ACTIVE
