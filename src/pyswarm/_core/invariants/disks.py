@@ -27,14 +27,12 @@ class AcknowledgedStateIsDurable:
         if not isinstance(effect, SendTo) or not isinstance(effect.message, RaftPacket):
             return
         message, disk = effect.message.message, host.disk
-        if isinstance(message, AppendReply):
-            if not message.rejected and message.index > disk.last_index:
-                what = f"entries up to {message.index}, has {disk.last_index}"
-                yield Violation(NAME, f"{host.name} acknowledges {what}")
-        elif isinstance(message, LeaderSynced):
-            if message.index > disk.last_index:
-                what = f"entries up to {message.index}, has {disk.last_index}"
+        if isinstance(message, AppendReply | LeaderSynced) and message.index > disk.last_index:
+            what = f"entries up to {message.index}, has {disk.last_index}"
+            if isinstance(message, LeaderSynced):
                 yield Violation(NAME, f"{host.name} announces {what}")
+            elif not message.rejected:
+                yield Violation(NAME, f"{host.name} acknowledges {what}")
         elif isinstance(message, VoteReply) and message.granted and not message.pre:
             state = disk.hard_state
             if state.term < message.term or (state.term, state.vote) == (message.term, None):
