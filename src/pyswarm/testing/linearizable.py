@@ -64,13 +64,10 @@ def next_states(
     for position, operation in enumerate(operations):
         if operation.begin > first_end:
             break
-        if not taken >> position & 1 and operation.end is not None:
-            first_end = min(first_end, operation.end)
-    for position, operation in enumerate(operations):
-        if operation.begin > first_end:
-            break
         if taken >> position & 1:
             continue
+        if operation.end is not None:
+            first_end = min(first_end, operation.end)
         if operation.kind == "write":
             states.append((taken | 1 << position, operation.value))
         elif operation.value == value:
