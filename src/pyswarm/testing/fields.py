@@ -155,19 +155,14 @@ def _combined_arguments(names: Iterable[str]) -> dict[str, object]:
     for name in names:
         for key, value in SAMPLES[name].items():
             if isinstance(value, Privileges):
-                values = attrs.asdict(value, recurse=False)
-                privileges |= {
-                    field: values[field] for field in values if values[field] != _DEFAULTS[field]
-                }
+                field = name.removeprefix("privileges.")
+                privileges[field] = getattr(value, field)
             elif key == "mounts":
                 [mount] = cast("tuple[Mount]", value)
                 mounts.append(attrs.evolve(mount, target=f"{mount.target}{len(mounts)}"))
             else:
                 fields[key] = value
     return fields | {"mounts": tuple(mounts), **_privileges(**privileges)}
-
-
-_DEFAULTS = attrs.asdict(Privileges(), recurse=False)
 
 
 def _task(bench: Bench, fields: Mapping[str, object]) -> TaskContext:
