@@ -193,7 +193,7 @@ class LocalSwarm(ApiObject, Closeable):
         if virtual_time:
             if seed is None:
                 seed = 0 if self._seeded is None else self._seeded.seed
-            network = VirtualNetwork(self._name, self._note)
+            network = VirtualNetwork(self.name_of, self._note)
             self._world = _virtual_world(seed, network, executor, state_dir, options)
         elif seed is not None:
             raise InvalidArgument("a seed has no effect in real time", hint="add virtual_time=True")
@@ -203,7 +203,7 @@ class LocalSwarm(ApiObject, Closeable):
         self._failure: Exception | None = None  # the first error of an application
         self._assertion: BaseException | None = None  # the first that has failed in a callback
         self.network: MemoryNetwork = (
-            self._world.network if self._world else SwarmNetwork(self._name, self._note)
+            self._world.network if self._world else SwarmNetwork(self.name_of, self._note)
         )
         self.names: tuple[str, ...] = tuple(
             f"node-{number}" for number in range(1, managers + workers + 1)
@@ -281,7 +281,7 @@ class LocalSwarm(ApiObject, Closeable):
 
     def __getitem__(self, name: NodeLike) -> Cluster:
         """Return the running node of this name. Raises ``KeyError`` while it is down."""
-        return self._running[self._name(name)].cluster
+        return self._running[self.name_of(name)].cluster
 
     @property
     def nodes(self) -> tuple[Cluster, ...]:
@@ -305,9 +305,6 @@ class LocalSwarm(ApiObject, Closeable):
         ``Cluster``, or its handle or value from ``cluster.nodes``. It raises ``UnknownNode``
         for a node that is not part of this swarm.
         """
-        return self._name(node)
-
-    def _name(self, node: object) -> str:
         node = to_async(node)
         if isinstance(node, str) and (node in self.names or node in self._running):
             return node
@@ -325,7 +322,7 @@ class LocalSwarm(ApiObject, Closeable):
 
     def _running_name(self, node: NodeLike, action: str) -> str:
         """Return the name of a running node, and note the test's ``action`` on it."""
-        name = self._name(node)
+        name = self.name_of(node)
         if name not in self._running:
             raise UnknownNode(f"{name} is not running", hint="restart it first")
         self._note(action.format(name))
@@ -396,7 +393,7 @@ class LocalSwarm(ApiObject, Closeable):
         """Start a stopped node from its disk. With ``wait``, return only once it is ready. Options
         (``unlock_key``, ``force_new_cluster``) go to ``Cluster.open``."""
         check_keywords(self.restart, options)
-        name = self._name(name)
+        name = self.name_of(name)
         if name not in self._stopping:
             raise InvalidArgument(f"{name} is not a stopped node of this swarm")
         if self._world is not None:

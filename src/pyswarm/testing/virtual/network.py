@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from pyswarm._runtime.network import MemoryEndpoint, MemoryNetwork
 from pyswarm.errors import InvalidArgument
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 class SwarmNetwork(MemoryNetwork):
     """A memory network that knows the nodes of its swarm, and reports the test's calls to it."""
 
-    def __init__(self, name_of: Callable[[object], str], note: Callable[[str], None]) -> None:
+    def __init__(self, name_of: Callable[[Any], str], note: Callable[[str], None]) -> None:
         super().__init__()
         self._name_of = name_of
         self._note = note
@@ -59,7 +59,7 @@ class VirtualNetwork(SwarmNetwork):
     simulated: SimulatedNetwork
     on_lost: Callable[[str], None]
 
-    def __init__(self, name_of: Callable[[object], str], note: Callable[[str], None]) -> None:
+    def __init__(self, name_of: Callable[[Any], str], note: Callable[[str], None]) -> None:
         super().__init__(name_of, note)
         self.processes: dict[str, VirtualProcess] = {}
         """The latest process at each address. Messages wait while it is paused."""
