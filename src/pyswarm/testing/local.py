@@ -28,6 +28,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeAlias, Unpack
 import attrs
 import trio
 
+from pyswarm import executors
 from pyswarm._api import sdk
 from pyswarm._api.sdk.backends.local.member import Member
 from pyswarm._api.sdk.backends.local.readiness import POLL_S
@@ -67,7 +68,6 @@ from pyswarm.errors import (
     exception_text,
     shown,
 )
-from pyswarm.executors import CallableExecutor
 from pyswarm.model import Node
 from pyswarm.model.parse import parse_duration
 from pyswarm.storage import MemoryDirectory
@@ -694,7 +694,7 @@ class LocalSwarm(ApiObject, Closeable):
         """Return the options of one node."""
         executor = self._make_executor(name)
         for check, function in self._checks.items():
-            if not isinstance(executor, CallableExecutor):
+            if not isinstance(executor, executors.CallableExecutor):
                 raise InvalidArgument(
                     f"checks are for tasks that are functions, not for a {type(executor).__name__}"
                 )
@@ -806,14 +806,8 @@ def _executor_factory(executor: Any, images: Mapping[str, Callable[..., Any]]) -
     if executor == "callable":
         return lambda name: LocalExecutor(dict(images))
     if executor == "process":
-        return _process_executor
+        return lambda name: executors.ProcessExecutor(hostname=name)
     if callable(executor):
         make: MakeExecutor = executor
         return make
     raise InvalidArgument("executor must be 'callable', 'process' or a function of a node's name")
-
-
-def _process_executor(name: str) -> Executor:
-    from pyswarm.executors import ProcessExecutor
-
-    return ProcessExecutor(hostname=name)
