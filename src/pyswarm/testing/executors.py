@@ -162,6 +162,13 @@ class Bench:
         with expecting(TaskGone, f"task {id} should be unknown: expected TaskGone"):
             await self.executor.wait(id)
 
+    async def _refusal(self, container: ContainerSpec) -> str:
+        try:
+            await self.executor.prepare(self.task(container))
+        except TaskRejected as error:
+            return str(error)
+        raise AssertionError(f"expected TaskRejected for {container}")
+
 
 Check = Callable[[Bench], Awaitable[None]]
 """A conformance check, which raises ``AssertionError`` if the executor fails it."""
@@ -195,12 +202,7 @@ async def tells_exit_codes(bench: Bench) -> None:
 async def refuses_unknown_images(bench: Bench) -> None:
     """Check that an unknown image raises ``TaskRejected``."""
     container = attrs.evolve(bench.behaviours.exits(0), image="no/such-image:1")
-    try:
-        await bench.executor.prepare(bench.task(container))
-    except TaskRejected as error:
-        assert str(error).startswith("No such image: no/such-image:1")
-    else:
-        raise AssertionError("expected TaskRejected")
+    assert (await bench._refusal(container)).startswith("No such image: no/such-image:1")
 
 
 async def refuses_what_it_cannot_give(bench: Bench) -> None:

@@ -61,18 +61,10 @@ def _shell(bench: Bench, script: str, **fields: object) -> ContainerSpec:
     return attrs.evolve(bench.behaviours.shell(script), **fields)  # type: ignore[arg-type]
 
 
-async def _refusal(bench: Bench, container: ContainerSpec) -> str:
-    try:
-        await bench.executor.prepare(bench.task(container))
-    except TaskRejected as error:
-        return str(error)
-    raise AssertionError(f"expected TaskRejected for {container}")
-
-
 async def wants_a_command(bench: Bench) -> None:
     """Check that a task without a command is rejected."""
     container = attrs.evolve(_shell(bench, ""), command=())
-    assert await _refusal(bench, container) == "No command specified"
+    assert await bench._refusal(container) == "No command specified"
 
 
 async def works_where_it_is_told(bench: Bench) -> None:
@@ -97,7 +89,7 @@ async def mounts_what_volumes_ask_for(bench: Bench) -> None:
     mounts = (Mount("/data", "kit-mounted", volume=VolumeOptions(driver_options=options)),)
     declared = bench.executor.honours if isinstance(bench.executor, DeclaresFields) else {}
     if str(declared.get("mounts.volume.driver_options")) == "refused":
-        refusal = await _refusal(bench, _shell(bench, "true", mounts=mounts))
+        refusal = await bench._refusal(_shell(bench, "true", mounts=mounts))
         assert refusal.startswith("mounts.volume.driver_options is asked for"), refusal
         return
     first = "cd ${PYSWARM_MOUNT_1:?} && touch f && stat -c %a . && sleep 1000"
@@ -130,7 +122,7 @@ async def binds_what_is_there(bench: Bench) -> None:
     bind_mounts = (Mount("/mnt", "/", type=MountType.BIND),)
     assert "etc" in await bench.run(_shell(bench, "ls ${PYSWARM_MOUNT_1:?}", mounts=bind_mounts))
     missing = (Mount("/mnt", "/proc/nonexistent", type=MountType.BIND),)
-    assert await _refusal(bench, _shell(bench, "true", mounts=missing)) == (
+    assert await bench._refusal(_shell(bench, "true", mounts=missing)) == (
         'invalid mount config for type "bind": bind source path does not exist: /proc/nonexistent'
     )
 
