@@ -20,7 +20,7 @@ from pyswarm._core.backups.requests import (
     StoreRequest,
     TimeLimits,
 )
-from pyswarm._core.sim.object_store import SimulatedObjectStore
+from pyswarm._core.sim.replica_backup import SimulatedObjectStore
 from pyswarm._core.sim.world import Done, SimulatedHost, World
 from pyswarm.errors import SwarmError
 
