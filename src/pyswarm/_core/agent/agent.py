@@ -16,7 +16,6 @@ from pyswarm._base.env import Rng
 from pyswarm._base.machine import Effect
 from pyswarm._core.agent.events import (
     AgentInput,
-    AgentStopped,
     DescriptionChanged,
     FromManager,
     ManagersKnown,
@@ -63,8 +62,6 @@ class Agent:
         self._reporter = Reporter()
         self._session = AgentSession(description, rng.child("session"))
         self._worker = Worker(description, saved or {}, self._reporter)
-        self._stopping = False
-        self._stopped = False
 
     # -- state for others to read
 
@@ -129,16 +126,18 @@ class Agent:
         return self._worker.dependencies.keys()
 
     def task(self, task_id: str) -> Task | None:
-        return self._worker.task(task_id)
+        local = self._worker.assigned(task_id)
+        return None if local is None else local.task
 
     def status(self, task_id: str) -> TaskStatus | None:
-        return self._worker.status(task_id)
+        local = self._worker.assigned(task_id)
+        return None if local is None else local.status
 
     # -- the machine
 
     def wake_at(self) -> float | None:
         """Return when the next :class:`Tick` is due (monotonic seconds), None without one."""
-        if self._stopping:
+        if self._worker.is_stopping:
             return None
         earliest, report_at = self._session.wake_at(), self._reporter.due_at
         if (at := self._worker.wake_at()) is not None and (earliest is None or at < earliest):
@@ -150,19 +149,21 @@ class Agent:
 
     def step(self, now: float, input: AgentInput) -> list[Effect]:
         """Process one input; return what to send, run and save."""
-        if self._stopping:
-            return self._step_stopping(now, input)
+        if self._worker.is_stopping:
+            if isinstance(input, OperationDone):
+                self._worker.on_operation_done(now, input)
+            return self._worker.take()
         out: list[Effect] = []
         match input:
             case FromManager():
                 if self._session.is_with(input.manager):
                     out += self._on_message(now, input.message, input.manager)
             case OperationDone():
-                out += self._worker.on_operation_done(now, input)
+                self._worker.on_operation_done(now, input)
             case TaskUnhealthy(task_id):
-                out += self._worker.on_unhealthy(task_id)
+                self._worker.on_unhealthy(task_id)
             case TaskListens(task_id, ports):
-                out += self._worker.on_listening(task_id, ports)
+                self._worker.on_listening(task_id, ports)
             case TaskProgress(task_id, message):
                 self._worker.progress(task_id, message)
             case ManagersKnown():
@@ -170,12 +171,14 @@ class Agent:
             case SessionLost():
                 out += self._session.on_connection_lost(now, input)
             case DescriptionChanged(description):
-                out += self._describe(now, description)
+                self._worker.description = description
+                out += self._session.describe(now, description)
             case Stop(keep_tasks):
-                return self._stop(now, keep_tasks)
-            case _:
-                pass
-        out += self._worker.on_tick(now)
+                self._session.close()
+                self._worker.stop(now, keep_tasks=keep_tasks)
+                return self._worker.take()
+        self._worker.on_tick(now)
+        out += self._worker.take()
         out += self._session.on_tick(now)
         if (missing := self._session.outage.warning_due(now)) is not None:
             out.append(missing)
@@ -216,13 +219,8 @@ class Agent:
         if message.networks or message.full:
             leader_sends_networks = message.traffic is not None
             effects.append(NetworksChanged(message.networks, message.full, leader_sends_networks))
-        return effects + self._worker.assign(now, message)
-
-    def _describe(self, now: float, description: NodeDescription) -> list[Effect]:
-        if description == self._session.description:
-            return []
-        self._worker.description = description
-        return self._session.describe(now, description)
+        self._worker.assign(now, message)
+        return effects
 
     def _report(self, now: float) -> list[Effect]:
         session = self._session
@@ -230,20 +228,3 @@ class Agent:
             return []
         report = self._reporter.next_report(now, session.id)
         return [] if report is None else [ToManager(session.manager, report)]
-
-    def _stop(self, now: float, keep_tasks: bool) -> list[Effect]:
-        self._stopping = True
-        self._session.close()
-        return self._worker.stop(now, keep_tasks=keep_tasks) + self._finish()
-
-    def _step_stopping(self, now: float, input: AgentInput) -> list[Effect]:
-        out: list[Effect] = []
-        if isinstance(input, OperationDone):
-            out += self._worker.on_operation_done(now, input)
-        return out + self._finish()
-
-    def _finish(self) -> list[Effect]:
-        if self._stopped or not self._worker.is_stopped:
-            return []
-        self._stopped = True
-        return [AgentStopped()]

@@ -139,6 +139,8 @@ class AgentSession:
     def describe(self, now: float, description: NodeDescription) -> list[Effect]:
         """Change the node's description, which a leader learns through a new session. It is
         requested at once during a session, otherwise after the requests in progress."""
+        if description == self.description:
+            return []
         self.description = description
         return self.reopen(now, "the node's description changed")
 

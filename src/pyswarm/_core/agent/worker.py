@@ -20,6 +20,7 @@ import attrs
 from pyswarm._base.deadlines import Deadlines
 from pyswarm._base.machine import Effect
 from pyswarm._core.agent.events import (
+    AgentStopped,
     FileSource,
     Operation,
     OperationDone,
@@ -87,7 +88,8 @@ class LocalTask:
 
 
 class Worker:
-    """All tasks of this node. ``reporter`` gets each status that the leader should get."""
+    """All tasks of this node. ``reporter`` gets each status that the leader should get, and
+    :meth:`take` returns the operations and writes that the events have caused."""
 
     def __init__(
         self, description: NodeDescription, saved: Mapping[str, SavedTask], reporter: Reporter
@@ -95,6 +97,7 @@ class Worker:
         self.description = description
         self.dependencies: Dependencies = Dependencies()
         self._reporter = reporter
+        self._effects: list[Effect] = []
         self._tasks = {
             id: LocalTask(kept.task, kept.status, resumed=True) for id, kept in saved.items()
         }
@@ -104,7 +107,7 @@ class Worker:
             self._by_service.setdefault(local.task.service_id, {})[id] = local
             self._retries.set(id, 0.0)
             reporter.add(id, local.status)
-        self._stopping = False
+        self.is_stopping: bool = False
         self._unfinished = 0  # the operations that must end before a stop is complete
         self._sessions = 0  # the number of full assignments received; each session sends one
 
@@ -119,18 +122,10 @@ class Worker:
         tasks = self._by_service.get(service_id, {})
         return (local.status.state for local in reversed(tasks.values()) if not local.removing)
 
-    def task(self, task_id: str) -> Task | None:
+    def assigned(self, task_id: str) -> LocalTask | None:
+        """Return the state of a task; None if it is unknown or is being removed."""
         local = self._tasks.get(task_id)
-        return None if local is None or local.removing else local.task
-
-    def status(self, task_id: str) -> TaskStatus | None:
-        local = self._tasks.get(task_id)
-        return None if local is None or local.removing else local.status
-
-    @property
-    def is_stopped(self) -> bool:
-        """Whether everything has ended after :meth:`stop`."""
-        return self._stopping and not self._unfinished
+        return None if local is None or local.removing else local
 
     def unfinished_tasks(self) -> tuple[str, ...]:
         """Return the ids of the tasks that have yet to end after :meth:`stop`."""
@@ -139,11 +134,15 @@ class Worker:
     def wake_at(self) -> float | None:
         return self._retries.next()
 
+    def take(self) -> list[Effect]:
+        """Return the effects since the last call."""
+        effects, self._effects = self._effects, []
+        return effects
+
     # -- events
 
-    def assign(self, now: float, message: Assignments) -> list[Effect]:
+    def assign(self, now: float, message: Assignments) -> None:
         """Apply a full set of assignments, or a difference: dependencies first, then tasks."""
-        out: list[Effect] = []
         self._sessions += message.full
         self.dependencies.update(message)
         gone = list(message.removed_tasks)
@@ -151,98 +150,91 @@ class Worker:
             assigned = {task.id: task for task in message.tasks}
             gone = [id for id in self._tasks if id not in assigned]
         for id in gone:
-            self._remove(id, out)
+            self._remove(id)
         for task in message.tasks:
-            self._assign_task(now, task, out)
+            self._assign_task(now, task)
         if message.full:
-            self._resume_with_files(now, out)
-        return out
+            self._resume_with_files(now)
 
-    def on_tick(self, now: float) -> list[Effect]:
+    def on_tick(self, now: float) -> None:
         """Continue the tasks whose delay has passed."""
-        out: list[Effect] = []
         for id in self._retries.pop_due(now):
             local = self._tasks[id]
             if local.removing:
-                self._perform(local, Operation.REMOVE, out)
+                self._perform(local, Operation.REMOVE)
             else:
-                self._proceed(now, local, out)
-        return out
+                self._proceed(now, local)
 
-    def on_operation_done(self, now: float, answer: OperationDone) -> list[Effect]:
+    def on_operation_done(self, now: float, answer: OperationDone) -> None:
         """Handle an executor's result. The result of a superseded operation contributes only its
         exit code."""
-        out: list[Effect] = []
         local = self._tasks.get(answer.task_id)
         if local is None:
-            return out
+            return
         if local.operation is not answer.operation:
-            self._note_exit(local, answer, out)
-            return out
+            self._note_exit(local, answer)
+            return
         local.operation = None
-        if self._stopping:
+        if self.is_stopping:
             self._unfinished -= 1
+            self._report_if_stopped()
         elif local.removing:
-            self._on_removed(now, local, answer, out)
+            self._on_removed(now, local, answer)
         elif answer.error is None:
-            self._advance(now, local, answer, out)
+            self._advance(now, local, answer)
         else:
-            self._on_failed(now, local, answer.operation, answer.error, out)
-        return out
+            self._on_failed(now, local, answer.operation, answer.error)
 
-    def on_unhealthy(self, task_id: str) -> list[Effect]:
+    def on_unhealthy(self, task_id: str) -> None:
         """Report that a running task failed its health check, before it has ended."""
-        out: list[Effect] = []
-        local = self._tasks.get(task_id)
-        if local is not None and not local.removing and local.status.state is TaskState.RUNNING:
+        local = self.assigned(task_id)
+        if local is not None and local.status.state is TaskState.RUNNING:
             before, local.status = local.status, mark_unhealthy(local.status)
-            self._save_and_report(local, before, out)
-        return out
+            self._save_and_report(local, before)
 
     def progress(self, task_id: str, message: str) -> None:
         """Report the progress of a task's preparation or start. It is not saved: it would soon be
         wrong."""
-        local = self._tasks.get(task_id)
-        if local is not None and not local.removing and local.operation in LONG_OPERATIONS:
+        local = self.assigned(task_id)
+        if local is not None and local.operation in LONG_OPERATIONS:
             local.status = with_progress(local.status, message)
             self._reporter.add(task_id, local.status)
 
-    def on_listening(self, task_id: str, ports: tuple[PortConfig, ...]) -> list[Effect]:
+    def on_listening(self, task_id: str, ports: tuple[PortConfig, ...]) -> None:
         """Report the ports at which a running task listens, in addition to those that it
         publishes."""
-        out: list[Effect] = []
-        local = self._tasks.get(task_id)
-        if local is not None and not local.removing and local.status.state is TaskState.RUNNING:
+        local = self.assigned(task_id)
+        if local is not None and local.status.state is TaskState.RUNNING:
             before = local.status
             published = [port for port in before.ports if port.published_port]
             local.status = attrs.evolve(before, ports=(*published, *ports))
-            self._save_and_report(local, before, out)
-        return out
+            self._save_and_report(local, before)
 
-    def stop(self, now: float, *, keep_tasks: bool = False) -> list[Effect]:
+    def stop(self, now: float, *, keep_tasks: bool = False) -> None:
         """Stop every task that runs or is about to, and save that it was interrupted. With
         ``keep_tasks``, only wait for the tasks that are stopping already."""
-        out: list[Effect] = []
-        if self._stopping:
-            return out
-        self._stopping = True
+        self.is_stopping = True
         for local in self._tasks.values():
             self._retries.discard(local.task.id)
             is_live = local.status.state in (TaskState.STARTING, TaskState.RUNNING)
-            is_stopping = local.operation in (*STOP_OPERATIONS, Operation.REMOVE)
-            if not is_stopping and keep_tasks:
+            is_ending = local.operation in (*STOP_OPERATIONS, Operation.REMOVE)
+            if not is_ending and keep_tasks:
                 local.operation = None  # the node's next run repeats the operation
-            elif not is_stopping and (is_live or local.operation is not None):
+            elif not is_ending and (is_live or local.operation is not None):
                 if is_live and local.task.spec.attachment is None:
                     local.status = mark_interrupted(local.status)
-                    out.append(SaveTask(local.task.id, local.task, local.status))
-                self._perform(local, Operation.SHUTDOWN, out)
+                    self._effects.append(SaveTask(local.task.id, local.task, local.status))
+                self._perform(local, Operation.SHUTDOWN)
             self._unfinished += local.operation is not None
-        return out
+        self._report_if_stopped()
+
+    def _report_if_stopped(self) -> None:
+        if not self._unfinished:
+            self._effects.append(AgentStopped())
 
     # -- one task
 
-    def _assign_task(self, now: float, task: Task, out: list[Effect]) -> None:
+    def _assign_task(self, now: float, task: Task) -> None:
         local = self._tasks.get(task.id)
         if local is None:
             # `at` was the time of the assignment; the leader stamps what this node reports.
@@ -258,13 +250,13 @@ class Worker:
         else:
             local.task = task
         before = local.status
-        self._proceed(now, local, out)
+        self._proceed(now, local)
         if local.status is before:
-            out.append(SaveTask(task.id, task, before))
+            self._effects.append(SaveTask(task.id, task, before))
 
-    def _proceed(self, now: float, local: LocalTask, out: list[Effect]) -> None:
+    def _proceed(self, now: float, local: LocalTask) -> None:
         """Take all steps that need no executor, then request the next operation."""
-        if self._stopping or local.removing:
+        if self.is_stopping or local.removing:
             return
         before, task = local.status, local.task
         # The node may have been killed before an interrupted task had ended, so stop it again.
@@ -272,7 +264,7 @@ class Worker:
         while (step := next_step(local.status.state, desired)) is not None:
             if step.operation is None:
                 if self._must_prepare_again(local):
-                    self._request(now, local, Operation.PREPARE, out)
+                    self._request(now, local, Operation.PREPARE)
                     break
                 local.status = after_step(local.status, step)
             elif step.operation is Operation.SHUTDOWN and not self._known_to_executor(local):
@@ -281,9 +273,9 @@ class Worker:
                 operation = step.operation
                 if operation is Operation.START and local.unprepared and not local.prepared:
                     operation = Operation.PREPARE
-                self._request(now, local, operation, out)
+                self._request(now, local, operation)
                 break
-        self._save_and_report(local, before, out)
+        self._save_and_report(local, before)
 
     def _must_prepare_again(self, local: LocalTask) -> bool:
         return local.resumed and not local.prepared and local.status.state is TaskState.READY
@@ -293,9 +285,7 @@ class Worker:
         """Return whether the executor may have begun work on this task, and so must stop it."""
         return local.operation is not None or local.status.state >= TaskState.PREPARING
 
-    def _request(
-        self, now: float, local: LocalTask, operation: Operation, out: list[Effect]
-    ) -> None:
+    def _request(self, now: float, local: LocalTask, operation: Operation) -> None:
         """Request ``operation``, unless it or a more forceful one is in progress or scheduled."""
         if operation is Operation.SHUTDOWN:
             if local.operation in STOP_OPERATIONS:
@@ -317,21 +307,15 @@ class Worker:
                 else:
                     self._set_failed(local, error)
                 return
-        self._perform(local, operation, out, files)
+        self._perform(local, operation, files)
 
     def _perform(
-        self,
-        local: LocalTask,
-        operation: Operation,
-        out: list[Effect],
-        files: tuple[FileSource, ...] = (),
+        self, local: LocalTask, operation: Operation, files: tuple[FileSource, ...] = ()
     ) -> None:
         local.operation = operation
-        out.append(Perform(local.task, operation, self.description, files))
+        self._effects.append(Perform(local.task, operation, self.description, files))
 
-    def _advance(
-        self, now: float, local: LocalTask, answer: OperationDone, out: list[Effect]
-    ) -> None:
+    def _advance(self, now: float, local: LocalTask, answer: OperationDone) -> None:
         before = local.status
         step = STEPS.get(before.state)
         if answer.operation is Operation.PREPARE:
@@ -344,21 +328,16 @@ class Worker:
                 local.status = after_stop(before, step, answer.result)
         elif step is not None and step.operation is answer.operation:
             local.status = after_operation(before, step, answer.result)
-        self._save_and_report(local, before, out)
-        self._proceed(now, local, out)
+        self._save_and_report(local, before)
+        self._proceed(now, local)
 
     def _on_failed(
-        self,
-        now: float,
-        local: LocalTask,
-        operation: Operation,
-        error: SwarmError,
-        out: list[Effect],
+        self, now: float, local: LocalTask, operation: Operation, error: SwarmError
     ) -> None:
         before = local.status
         if operation in STOP_OPERATIONS:
             if isinstance(error, TaskGone):
-                self._advance(now, local, OperationDone(local.task.id, operation), out)
+                self._advance(now, local, OperationDone(local.task.id, operation))
             else:
                 # The task may still run, so it must not be reported as stopped: end it by force,
                 # and repeat that until it works.
@@ -374,19 +353,19 @@ class Worker:
         never_ran = isinstance(error, TaskGone) and error.details.get("started") is False
         if never_ran and operation is Operation.START and local.resumed and not local.prepared:
             local.unprepared = True
-            self._proceed(now, local, out)
+            self._proceed(now, local)
             return
         self._set_failed(local, error)
-        self._save_and_report(local, before, out)
+        self._save_and_report(local, before)
 
-    def _note_exit(self, local: LocalTask, answer: OperationDone, out: list[Effect]) -> None:
+    def _note_exit(self, local: LocalTask, answer: OperationDone) -> None:
         """Add the exit code to the status of a task that was asked to stop and has ended."""
         is_reported = local.status.state in (TaskState.RUNNING, TaskState.SHUTDOWN)
         if isinstance(answer.result, Exited) and is_reported and not local.removing:
             before = local.status
             local.status = attrs.evolve(before, exit_code=answer.result.code)
             if before.state is TaskState.SHUTDOWN and local.status != before:
-                self._save_and_report(local, before, out)
+                self._save_and_report(local, before)
 
     def _set_failed(self, local: LocalTask, error: SwarmError) -> None:
         gone = local.resumed and isinstance(error, TaskGone)
@@ -395,26 +374,26 @@ class Worker:
             local.status, NODE_RESTARTED if gone else format_error(error), code, note
         )
 
-    def _resume_with_files(self, now: float, out: list[Effect]) -> None:
+    def _resume_with_files(self, now: float) -> None:
         """Continue resumed tasks whose secrets a session has sent again."""
         for local in self._tasks.values():
             waits = local.task.id in self._retries and local.operation is None and local.resumed
             is_early = local.status.state in (TaskState.PREPARING, TaskState.READY)
             if waits and (is_early or local.unprepared):
                 self._retries.discard(local.task.id)
-                self._proceed(now, local, out)
+                self._proceed(now, local)
 
-    def _save_and_report(self, local: LocalTask, before: TaskStatus, out: list[Effect]) -> None:
+    def _save_and_report(self, local: LocalTask, before: TaskStatus) -> None:
         if local.status is not before:
             assert local.status.state >= before.state
-            out.append(SaveTask(local.task.id, local.task, local.status))
+            self._effects.append(SaveTask(local.task.id, local.task, local.status))
             is_running = local.status.state is TaskState.RUNNING
             is_brief = is_running and KEEP_OUTPUT in local.task.service_labels
             self._reporter.add(local.task.id, local.status, is_brief)
 
     # -- removal
 
-    def _remove(self, task_id: str, out: list[Effect]) -> None:
+    def _remove(self, task_id: str) -> None:
         local = self._tasks.get(task_id)
         if local is None or local.removing:
             if local is not None:
@@ -426,12 +405,10 @@ class Worker:
         # The task stays saved until its removal is done: a node that stops meanwhile removes it
         # after its restart.
         local.task = attrs.evolve(local.task, desired_state=TaskState.REMOVE)
-        out.append(SaveTask(task_id, local.task, local.status))
-        self._perform(local, Operation.REMOVE, out)
+        self._effects.append(SaveTask(task_id, local.task, local.status))
+        self._perform(local, Operation.REMOVE)
 
-    def _on_removed(
-        self, now: float, local: LocalTask, answer: OperationDone, out: list[Effect]
-    ) -> None:
+    def _on_removed(self, now: float, local: LocalTask, answer: OperationDone) -> None:
         if isinstance(answer.error, TemporaryFailure):
             self._retries.set(local.task.id, now + RETRY_SECONDS)
             return
@@ -439,6 +416,6 @@ class Worker:
         del self._tasks[local.task.id], self._by_service[service_id][local.task.id]
         if not self._by_service[service_id]:
             del self._by_service[service_id]
-        out.append(SaveTask(local.task.id, None, None))
+        self._effects.append(SaveTask(local.task.id, None, None))
         if local.successor is not None:
-            self._assign_task(now, local.successor, out)
+            self._assign_task(now, local.successor)
