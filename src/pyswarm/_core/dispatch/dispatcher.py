@@ -18,13 +18,13 @@ because every node must then register again to report its new certificate or roo
 
 from __future__ import annotations
 
-import heapq
 from collections.abc import Iterable, Iterator
-from itertools import count, islice
+from itertools import islice
 from math import inf
 
 import attrs
 
+from pyswarm._base.deadlines import Deadlines
 from pyswarm._base.env import Rng
 from pyswarm._base.ids import new_id
 from pyswarm._base.machine import frozen
@@ -105,8 +105,7 @@ class Dispatcher:
         self._overslept_s = 0.0
         self._deadline_of: dict[str, tuple[float, float]] = {}
         """Node id → its deadline, and the value of ``_overslept_s`` when it was set."""
-        self._deadlines: list[tuple[float, int, str]] = []
-        self._tie_breaker = count()
+        self._deadlines: Deadlines[str] = Deadlines()
         self._trust = trust_of(view)
         self._traffic = TrafficTable(view)
         self._networks = NetworkTable(view)
@@ -310,17 +309,13 @@ class Dispatcher:
     def expired(self, view: Reader, now: float) -> tuple[tuple[str, NodeState, str], ...]:
         """Return nodes whose deadline passed, as (id, new state, message), for the next turn."""
         silent: list[tuple[str, NodeState, str]] = []
-        while self._deadlines and self._deadlines[0][0] <= now:
-            at, _, node_id = heapq.heappop(self._deadlines)
-            expected, slept = self._deadline_of.get(node_id, (None, 0.0))
-            if expected != at:
-                continue
+        for node_id in self._deadlines.pop_due(now):
+            at, slept = self._deadline_of.pop(node_id)
             late = now - at
             lost = max(self._overslept_s - slept, late if late > LATE_TICK_S else 0.0)
             if lost > 0.0:
                 self._set_deadline(node_id, now + min(lost, GRACE_PERIODS * self._period))
                 continue
-            del self._deadline_of[node_id]
             self._sessions.pop(node_id, None)
             self._reports.pop(node_id, None)
             node = view.node(node_id)
@@ -330,12 +325,7 @@ class Dispatcher:
 
     def wake_at(self) -> float | None:
         """Return the next deadline of a node."""
-        while self._deadlines:
-            at, _, node_id = self._deadlines[0]
-            if self._deadline_of.get(node_id, (None, 0.0))[0] == at:
-                return at
-            heapq.heappop(self._deadlines)
-        return None
+        return self._deadlines.next()
 
     def take(self) -> list[ToNode]:
         """Return the messages since the last call."""
@@ -368,6 +358,7 @@ class Dispatcher:
         session = self._sessions.get(change.id)
         if node is None:
             self._deadline_of.pop(change.id, None)
+            self._deadlines.discard(change.id)
             self._attempts.pop(change.id, None)
             if session is not None:
                 del self._sessions[change.id]
@@ -445,7 +436,7 @@ class Dispatcher:
 
     def _set_deadline(self, node_id: str, deadline: float) -> None:
         self._deadline_of[node_id] = deadline, self._overslept_s
-        heapq.heappush(self._deadlines, (deadline, next(self._tie_breaker), node_id))
+        self._deadlines.set(node_id, deadline)
 
 
 def trust_of(view: Reader) -> Trust:
