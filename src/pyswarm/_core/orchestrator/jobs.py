@@ -124,46 +124,40 @@ class Jobs:
         """Create the tasks that a job needs now. Return False if the turn is full."""
         if has_never_run(service):
             return True
+        is_cached = service.id in self._runs or service.id in self._nodes
+        if not is_cached and not self._load_iteration(tx, service):
+            return False
         if isinstance(service.spec.mode, ReplicatedJob):
-            run = self._run_of(tx, service)
-            return run is not None and _fill_slots(tx, service, service.spec.mode, run, rng)
-        nodes = self._pending_nodes_of(tx, service)
-        while nodes is not None and (node_id := nodes.first()) is not None:
+            return _fill_slots(tx, service, service.spec.mode, self._runs[service.id], rng)
+        nodes = self._nodes[service.id]
+        while (node_id := nodes.first()) is not None:
             if tx.room <= 0:
                 return False
             _fill_node(tx, service, node_id, rng)
             nodes.discard(node_id)
-        return nodes is not None
+        return True
 
-    def _run_of(self, tx: Transaction, service: Service) -> Run | None:
-        """Return the job's current iteration, brought up to date; None if the turn is full."""
+    def _load_iteration(self, tx: Transaction, service: Service) -> bool:
+        """Remove the obsolete tasks of earlier iterations, and cache the state of the current one.
+        Return False if the turn is full."""
         assert service.job_status is not None
         iteration = service.job_status.iteration
-        run = self._runs.get(service.id)
-        if run is None:
-            current = _current_tasks(tx, service, iteration)
-            if current is None:
-                return None
-            run = self._runs[service.id] = Run(iteration, current)
-        for slot in run.touched:
-            tasks = tasks_of_slot(tx, service, slot, "")
-            run.set(slot, slot_state([task for task in tasks if task.job_iteration == iteration]))
-        run.touched.clear()
-        return run
-
-    def _pending_nodes_of(self, tx: Transaction, service: Service) -> Backlog[str] | None:
-        """Return the nodes to check, which on the first call are all nodes; None if the turn is
-        full."""
-        assert service.job_status is not None
-        nodes = self._nodes.get(service.id)
-        if nodes is None:
-            current = _current_tasks(tx, service, service.job_status.iteration)
-            if current is None:
-                return None
+        current: list[Task] = []
+        for task in tx.tasks_of_service(service.id):
+            if task.job_iteration == iteration:
+                current.append(task)
+            elif _is_obsolete(task, iteration, overlaps=may_overlap(service)):
+                if tx.room <= 0:
+                    return False
+                reason = because("job-iteration-old", iteration)
+                change_slot(tx, reason, stop=[task], desired=TaskState.REMOVE)
+        if isinstance(service.spec.mode, ReplicatedJob):
+            self._runs[service.id] = Run(iteration, current)
+        else:
             nodes = self._nodes[service.id] = Backlog()
             nodes.update(node.id for node in tx.nodes())
             nodes.update(task.node_id for task in current)
-        return nodes
+        return True
 
 
 def _has_finished(view: Reader, service: Service) -> bool:
@@ -189,21 +183,6 @@ def _may_free_slot(old: Task, new: Task | None) -> bool:
     return ended or new.desired_state > TaskState.COMPLETE >= old.desired_state
 
 
-def _current_tasks(tx: Transaction, service: Service, iteration: int) -> list[Task] | None:
-    """Return the current iteration's tasks and remove the obsolete tasks of earlier iterations;
-    None if the turn is full."""
-    current: list[Task] = []
-    for task in tx.tasks_of_service(service.id):
-        if task.job_iteration == iteration:
-            current.append(task)
-        elif _is_obsolete(task, iteration, overlaps=may_overlap(service)):
-            if tx.room <= 0:
-                return None
-            reason = because("job-iteration-old", iteration)
-            change_slot(tx, reason, stop=[task], desired=TaskState.REMOVE)
-    return current
-
-
 def _is_obsolete(task: Task, iteration: int, *, overlaps: bool) -> bool:
     """Return whether an earlier iteration's task must be removed, because it is unfinished, or too
     old to keep."""
@@ -215,6 +194,12 @@ def _is_obsolete(task: Task, iteration: int, *, overlaps: bool) -> bool:
 
 
 def _fill_slots(tx: Transaction, service: Service, mode: ReplicatedJob, run: Run, rng: Rng) -> bool:
+    """Bring ``run`` up to date, and fill its free slots. Return False if the turn is full."""
+    for touched in run.touched:
+        tasks = tasks_of_slot(tx, service, touched, "")
+        current = [task for task in tasks if task.job_iteration == run.iteration]
+        run.set(touched, slot_state(current))
+    run.touched.clear()
     total = total_completions(mode)
     missing = min(mode.max_concurrent - run.under_way, total - len(run))
     allowed = max(tx.room // WRITES_PER_TASK, 1)
