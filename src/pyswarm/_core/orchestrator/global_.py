@@ -66,33 +66,32 @@ class GlobalServices:
         self._services: dict[str, None] = {}  # all global services
         # Global services with constraints on neighbours.
         self._with_neighbour_constraints: dict[str, None] = {}
-        self._nodes: dict[str, None] = {}  # nodes to check against all global services
         self._pending_nodes = defaultdict[str, Backlog[str]](Backlog)  # nodes to check, by service
         for service in view.services():
             if is_global(service):
                 self._track(view, service)
 
     def wake_at(self) -> float | None:
-        return 0.0 if self._nodes or self._pending_nodes else None
+        return 0.0 if self._pending_nodes else None
 
     def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng, /) -> None:
         """Check services and nodes that changed, and nodes whose task was stopped or deleted."""
+        nodes: dict[str, None] = {}  # nodes to check against all global services
         for change in changed:
             if change.kind == "service":
                 self._on_service(tx, change)
             elif change.kind == "node" and may_change_fit(change.old, change.new):
-                self._nodes[change.id] = None
+                nodes[change.id] = None
             elif change.kind == "task":
                 if self._with_neighbour_constraints:
                     self._on_neighbour(change)
                 if self._services and _may_advance_drain(tx, change):
-                    self._nodes[change.old.node_id] = None
+                    nodes[change.old.node_id] = None
                 if _may_free_node(change) and change.old.service_id in self._services:
                     self._pending_nodes[change.old.service_id].add(change.old.node_id)
-        for node_id in self._nodes:
+        for node_id in nodes:
             for service_id in self._services:
                 self._pending_nodes[service_id].add(node_id)
-        self._nodes = {}
         for service_id in sorted(self._pending_nodes, key=lambda key: service_order(tx, key)):
             service = tx.service(service_id)
             if service is not None and is_global(service) and not self._reconcile(tx, service, rng):
