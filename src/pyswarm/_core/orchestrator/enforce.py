@@ -20,10 +20,10 @@ from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.store import Change, Changes, Reader, Transaction
 from pyswarm.model.backoff import NODE_UNFIT
 from pyswarm.model.budgets import MAX_UNAVAILABLE
-from pyswarm.model.objects import Node, Service, Task
+from pyswarm.model.objects import Node, NodeDescription, Service, Task
 from pyswarm.model.replace import replace
 from pyswarm.model.states import Availability, TaskState
-from pyswarm.scheduler.units import Units, units_of
+from pyswarm.scheduler.units import units_of
 
 MESSAGE = "task rejected by constraint enforcer"
 
@@ -126,13 +126,10 @@ class _FreeResources:
     __slots__ = ("generic", "memory_bytes", "nano_cpus")
 
     def __init__(self, node: Node) -> None:
-        self.nano_cpus = self.memory_bytes = 0
-        self.generic: dict[str, Units] = {}
-        if node.description is not None:
-            resources = node.description.resources
-            self.nano_cpus = resources.nano_cpus
-            self.memory_bytes = resources.memory_bytes
-            self.generic = units_of(resources)
+        resources = (node.description or NodeDescription()).resources
+        self.nano_cpus = resources.nano_cpus
+        self.memory_bytes = resources.memory_bytes
+        self.generic = units_of(resources)
 
     def take(self, task: Task) -> bool:
         """Subtract the task's resources. If it does not fit, subtract nothing and return False."""
