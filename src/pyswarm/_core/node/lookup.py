@@ -89,16 +89,13 @@ def list_objects(
     ``state``, ``node_label``. Networks: ``driver``. Raises ``InvalidArgument`` for an unknown
     filter.
     """
-    wanted = {
-        key: _values(key, value) for key, value in (filters or {}).items() if value is not None
-    }
-    tests = []
-    for key, values in wanted.items():
+    given = {key: value for key, value in (filters or {}).items() if value is not None}
+    wanted, tests = {}, []
+    for key, value in given.items():
         test = _FILTERS.get((kind, key)) or _FILTERS.get(("", key))
         if test is None:
             raise InvalidArgument(f"invalid filter '{key}' for {kind}s")
-        _check_choices(kind, key, values)
-        wanted[key] = _resolve_ids(reader, kind, key, values, self_id)
+        wanted[key] = _alternatives(reader, kind, key, value, self_id)
         tests.append((test, wanted[key]))
     return [
         item
@@ -107,13 +104,16 @@ def list_objects(
     ]
 
 
-def _values(key: str, value: Any) -> list[Any]:
-    """Return the alternatives of a filter. A filter by labels has only one: its matcher."""
+def _alternatives(reader: Reader, kind: str, key: str, value: Any, self_id: str) -> list[Any]:
+    """Return the alternatives of a filter as strings. The services and nodes in a task filter
+    become ids. A filter by labels has only one alternative: its matcher."""
     if key.endswith("label"):
         return [label_matcher(value)]
-    if isinstance(value, (str, int)):
-        return [value]
-    return list(value)
+    values = [value] if isinstance(value, (str, int)) else list(value)
+    _check_choices(kind, key, values)
+    if kind == "task" and key in ("service", "node"):
+        return [find(reader, key, str(one), self_id=self_id).id for one in values]
+    return [str(one) for one in values]
 
 
 def _check_choices(kind: str, key: str, values: list[Any]) -> None:
@@ -127,28 +127,17 @@ def _check_choices(kind: str, key: str, values: list[Any]) -> None:
             )
 
 
-def _resolve_ids(reader: Reader, kind: str, key: str, values: list[Any], self_id: str) -> list[Any]:
-    """Return a filter's values as strings. The services and nodes in a task filter become ids."""
-    if kind == "task" and key in ("service", "node"):
-        return [find(reader, key, str(value), self_id=self_id).id for value in values]
-    return values if key.endswith("label") else [str(value) for value in values]
-
-
 def _candidates(reader: Reader, kind: str, wanted: Mapping[str, list[Any]]) -> Iterable[Any]:
     """Return the objects to filter, narrowed down by an index where possible."""
-    if kind == "task" and len(wanted.get("service", ())) == 1:
-        return reader.tasks_of_service(wanted["service"][0])
-    if kind == "task" and len(wanted.get("node", ())) == 1:
-        return _without_attachments(reader.tasks_of_node(wanted["node"][0]))
-    if kind == "task":
-        return _without_attachments(reader.tasks())
     if kind == "secret":
         return [secret for secret in reader.all(kind) if not secret.internal]
-    return reader.all(kind)
-
-
-def _without_attachments(tasks: Iterable[Any]) -> list[Any]:
-    """Leave out the network attachments of stand-alone containers, as Docker's lists do."""
+    if kind != "task":
+        return reader.all(kind)
+    services, nodes = wanted.get("service", ()), wanted.get("node", ())
+    if len(services) == 1:
+        return reader.tasks_of_service(services[0])
+    tasks = reader.tasks_of_node(nodes[0]) if len(nodes) == 1 else reader.tasks()
+    # Leave out the network attachments of stand-alone containers, as Docker's lists do.
     return [task for task in tasks if task.spec.attachment is None]
 
 
