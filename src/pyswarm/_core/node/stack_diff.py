@@ -21,7 +21,7 @@ from pyswarm._core.node.whatif import Prediction, WhatIf
 from pyswarm._core.orchestrator.task import Outdated, is_wanted
 from pyswarm._core.store import Reader, Store
 from pyswarm.compose.stack import IMAGE
-from pyswarm.model import Network, Service, Task
+from pyswarm.model import Network, Service, ServiceSpec, Task
 from pyswarm.model.differences import Difference, differences
 from pyswarm.model.references import with_names, with_networks
 from pyswarm.model.requests import (
@@ -158,11 +158,7 @@ def _change(
     old: Any = store.by_name(kind, name)
     fields: Iterable[Difference] = ()
     if isinstance(step, UpdateService) and step.spec is not None:
-        fields = _without_image_label(
-            differences(
-                _with_readable_names(store, old.spec), _with_readable_names(store, step.spec)
-            )
-        )
+        fields = _spec_differences(store, old.spec, step.spec)
     elif isinstance(step, UpdateSecret | UpdateConfig_):
         fields = differences(old.spec.labels, step.labels, "labels")
     elif isinstance(step, CreateSecret | CreateConfig):
@@ -196,15 +192,12 @@ def _change(
     )
 
 
-def _without_image_label(fields: Iterable[Difference]) -> list[Difference]:
-    """Omit the label that records the image as written in the file, if the image itself differs."""
-    fields = list(fields)
-    is_new_image = any(difference.field == "image" for difference in fields)
-    return [
-        difference
-        for difference in fields
-        if not (is_new_image and difference.field == f"labels {IMAGE}")
-    ]
+def _spec_differences(store: Reader, old: ServiceSpec, new: ServiceSpec) -> list[Difference]:
+    """Compare two specs. A new image hides the label that records it as written in the file."""
+    fields = list(differences(_with_readable_names(store, old), _with_readable_names(store, new)))
+    if any(difference.field == "image" for difference in fields):
+        return [difference for difference in fields if difference.field != f"labels {IMAGE}"]
+    return fields
 
 
 def _node_name(store: Reader, task: Task) -> str:
