@@ -45,7 +45,7 @@ from pyswarm._core.node.membership import (
     demoted_voter,
     is_demotion_confirmed,
     manager_addresses,
-    node_of_member,
+    member_nodes,
 )
 from pyswarm._core.node.networks import create_predefined
 from pyswarm._core.node.nodes import drop_replica
@@ -729,12 +729,8 @@ class Leadership:
         is_needed = self.members.replicas or store.swarm.is_forming
         if not is_needed or store.swarm.format < voters.REPLICAS_FORMAT:
             return False
-        nodes = {
-            member.id: node
-            for member in replica.configuration.members
-            if (node := store.node(node_of_member(member).node_id)) is not None
-            and node.should_be_manager
-        }
+        members = member_nodes(store, replica.configuration)
+        nodes = {id: node for id, node in members.items() if node.should_be_manager}
         cluster_now, led_s = self.clock.at(self._now), self._now - self._started_at
         states = voters.member_states(
             replica,

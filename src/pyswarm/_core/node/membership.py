@@ -70,6 +70,12 @@ def node_of_member(member: Member) -> ManagerAddress:
     return _parse_context(member.context)
 
 
+def member_nodes(view: Reader, configuration: Configuration) -> dict[int, Node]:
+    """Return the nodes of the Raft members by member id, without those that were deleted."""
+    nodes = {one.id: view.node(node_of_member(one).node_id) for one in configuration.members}
+    return {id: node for id, node in nodes.items() if node is not None}
+
+
 @lru_cache(maxsize=1024)  # called for every member whenever the leader reviews the membership
 def _parse_context(context: bytes) -> ManagerAddress:
     node_id, _, addr = context.decode().partition(" ")
@@ -224,8 +230,8 @@ class RaftMembership:
 
         After ``cluster.recover()``, the other replicas are removed instead, because they join again
         as new nodes. Return whether the cluster was recreated."""
-        member_nodes = [tx.node(node_id) for node_id in self._members]
-        statuses = [node.manager for node in member_nodes if node is not None and node.manager]
+        nodes = filter(None, map(tx.node, self._members))
+        statuses = [node.manager for node in nodes if node.manager]
         if all(status.epoch == configuration.epoch for status in statuses):
             return False
         epochs = (node.manager.epoch for node in tx.nodes() if node.manager)

@@ -20,7 +20,7 @@ from math import inf
 
 from pyswarm._core.node.calls import Done
 from pyswarm._core.node.manager import Manager
-from pyswarm._core.node.membership import node_of_member
+from pyswarm._core.node.membership import member_nodes
 from pyswarm._core.node.voters import HAND_OVER_VOTE_S, REPLICAS_FORMAT, may_vote, wanted_voters
 from pyswarm.errors import SwarmError
 from pyswarm.model import Node, NodeState, Request
@@ -142,14 +142,10 @@ class Shutdown:
         return _is_only_member(manager) or not _has_quorum(manager)
 
 
-def _member_nodes(manager: Manager) -> dict[int, Node]:
+def _other_members(manager: Manager) -> dict[int, Node]:
     """Return the nodes of the other Raft members, by member id."""
-    replica = manager.replica
-    return {
-        member.id: node
-        for member in replica.configuration.members
-        if member.id != replica.id and (node := manager.store.node(node_of_member(member).node_id))
-    }
+    nodes = member_nodes(manager.store, manager.replica.configuration)
+    return {id: node for id, node in nodes.items() if id != manager.replica.id}
 
 
 def _is_only_member(manager: Manager) -> bool:
@@ -161,7 +157,7 @@ def _has_quorum(manager: Manager) -> bool:
     has announced its own stop counts, because it keeps running until its vote has moved."""
     running = [
         id
-        for id, node in _member_nodes(manager).items()
+        for id, node in _other_members(manager).items()
         if is_replica(node) or not has_stopped(node)
         if manager.leader is not None or manager.is_reachable(id)
     ]
@@ -173,7 +169,7 @@ def _successor(manager: Manager) -> int | None:
     replica = manager.replica
     if manager.leadership is None or replica.transferee is not None:
         return None
-    nodes, active = _member_nodes(manager), replica.active_members()
+    nodes, active = _other_members(manager), replica.active_members()
     candidates = [
         follower
         for follower in replica.status().followers
@@ -194,7 +190,7 @@ def _hands_over_vote(manager: Manager) -> bool:
     voters = replica.committed_configuration.voters
     if replica.id not in voters and replica.id not in replica.configuration.voters:
         return False
-    others = _member_nodes(manager)
+    others = _other_members(manager)
     wanted = wanted_voters(others.values())
     if wanted is None:  # no other replica is running
         return False

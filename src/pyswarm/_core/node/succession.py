@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 from pyswarm._core.node.config import NodeConfig
-from pyswarm._core.node.membership import node_of_member
+from pyswarm._core.node.membership import member_nodes
 from pyswarm._core.node.outbox import Outbox
 from pyswarm._core.node.plugins import ADMISSION, missing_plugins, plugins_of
 from pyswarm._core.store import Store
@@ -70,11 +70,10 @@ class Succession:
 
     def _candidates(self) -> list[tuple[int, Node]]:
         """Return the other reachable voters that report all recorded plug-ins."""
-        replica, candidates = self._replica, []
-        active = replica.active_members()
-        for member in replica.configuration.members:
-            node = self._store.node(node_of_member(member).node_id)
-            is_eligible = member.voter and member.id != replica.id and member.id in active
-            if is_eligible and node and not missing_plugins(self._store, plugins_of(node)):
-                candidates.append((member.id, node))
-        return candidates
+        replica, active = self._replica, self._replica.active_members()
+        return [
+            (id, node)
+            for id, node in member_nodes(self._store, replica.configuration).items()
+            if id in replica.configuration.voters and id != replica.id and id in active
+            if not missing_plugins(self._store, plugins_of(node))
+        ]
