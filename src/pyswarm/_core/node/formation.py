@@ -551,11 +551,8 @@ def lacks_leader(machine: NodeMachine) -> bool:
 
 def peers_found(own: PeerState, survey: Survey) -> PeersFound:
     """Return the input that tells a running node where the other replicas of its swarm are."""
-    replicas = [
-        peer
-        for peer in states_of(survey).values()
-        if peer.swarm_id == own.swarm_id and peer.node_id not in ("", own.node_id)
-    ]
+    members = members_of(own.swarm_id, survey).values()
+    replicas = [peer for peer in members if peer.node_id not in ("", own.node_id)]
     leader_addr = next((peer.addr for peer in replicas if peer.is_leader), "")
     return PeersFound(
         tuple(ManagerAddress(peer.node_id, peer.addr) for peer in replicas),
@@ -632,20 +629,18 @@ def unanswered_peers_error(survey: Survey) -> SwarmError | None:
 def _check_accepted(survey: Survey) -> None:
     """Raise an error if this replica, which no peer accepts, is probably misconfigured itself. That
     is assumed if a swarm member or at least half of the peers reject it."""
-    rejections = _unanswered_peers(survey, "wrong-secret") | _unanswered_peers(
-        survey, "not-forming"
-    )
+    rejections = _unanswered_peers(survey, "wrong-secret", "not-forming")
     is_by_swarm = any(answer.is_member for answer in rejections.values())
     error = unanswered_peers_error(rejections)
     if error is not None and (is_by_swarm or 2 * len(rejections) >= len(survey)):
         raise error
 
 
-def _unanswered_peers(survey: Survey, cause: str) -> dict[str, NoAnswer]:
+def _unanswered_peers(survey: Survey, *causes: str) -> dict[str, NoAnswer]:
     return {
         addr: answer
         for addr, answer in survey.items()
-        if isinstance(answer, NoAnswer) and answer.cause == cause
+        if isinstance(answer, NoAnswer) and answer.cause in causes
     }
 
 
