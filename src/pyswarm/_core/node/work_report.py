@@ -7,7 +7,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
 
 import attrs
@@ -50,16 +50,13 @@ class LockRow:
 
 def lock_rows(locks: Sequence[Lock], records: Sequence[WorkRecord], now: float) -> list[LockRow]:
     """Return the rows of all locks, by name."""
-    rows = [
-        LockRow(
-            lock,
-            "held" if lock.is_held else "waiting",
-            _share(dict(lock.owned), lock.partitions),
-            _overdue(lock),
-        )
-        for lock in locks
-    ]
-    holders = _holders_by_name(locks)
+    rows: list[LockRow] = []
+    holders: dict[str, list[Lock]] = {}  # by name
+    for lock in locks:
+        state = "held" if lock.is_held else "waiting"
+        rows.append(LockRow(lock, state, _share(dict(lock.owned), lock.partitions), _overdue(lock)))
+        if lock.is_held:
+            holders.setdefault(lock.name, []).append(lock)
     for record in records:
         alike: dict[tuple[str, str], list[WorkFailure]] = {}
         for failure in record.failures:
@@ -167,14 +164,6 @@ def _absent_controller(
     if waiting:
         text = f"no process runs it, and objects wait for it ({waiting}); start it, or remove them"
         yield "work-unowned", f"{_subject(name, 0)}: {text}"
-
-
-def _holders_by_name(locks: Iterable[Lock]) -> Mapping[str, list[Lock]]:
-    holders: dict[str, list[Lock]] = {}
-    for lock in locks:
-        if lock.is_held:
-            holders.setdefault(lock.name, []).append(lock)
-    return holders
 
 
 def _subject(name: str, partitions: int) -> str:
