@@ -46,13 +46,12 @@ class SnapshotTaker:
     def step(self) -> bool:
         """Encode one slice, or several small slices. Return True once all slices are encoded."""
         size = 0
-        while size < STEP_BYTES:
-            slice_ = next(self._slices, None)
-            if slice_ is None:
-                return True
+        for slice_ in self._slices:
             self._packer.add(slice_)
             size += len(slice_)
-        return False
+            if size >= STEP_BYTES:
+                return False
+        return True
 
     @property
     def chunks(self) -> tuple[bytes, ...]:
