@@ -385,14 +385,9 @@ def _apply_hypothesis(
 
 def _selected_nodes(tx: Transaction, change: Drain | Lose) -> list[Node]:
     """Return the nodes that are named, and the nodes that satisfy all constraints in ``where``."""
-    selected: dict[str, Node] = {}
-    for reference in change.nodes:
-        node = find(tx, "node", reference)
-        selected[node.id] = node
-    constraints = [Constraint.parse(text) for text in change.where]
-    for node in tx.nodes() if constraints else ():
-        if all(constraint.matches(node) for constraint in constraints):
-            selected[node.id] = node
-    if not selected:
+    nodes = [find(tx, "node", reference) for reference in change.nodes]
+    if constraints := [Constraint.parse(text) for text in change.where]:
+        nodes += [node for node in tx.nodes() if all(one.matches(node) for one in constraints)]
+    if not nodes:
         raise NotFound("no node matches", hint=f"where: {', '.join(change.where) or 'nothing'}")
-    return list(selected.values())
+    return list({node.id: node for node in nodes}.values())
