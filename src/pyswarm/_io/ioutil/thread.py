@@ -11,7 +11,7 @@ import queue
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Generic, ParamSpec, TypeVar
+from typing import ParamSpec, TypeVar
 
 import outcome
 import trio
@@ -20,51 +20,47 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-class _Call(Generic[T]):
-    """One call to the thread, and its outcome."""
-
-    __slots__ = ("done", "function", "result", "token")
-
-    def __init__(self, function: Callable[[], T]) -> None:
-        self.function = function
-        self.token = trio.lowlevel.current_trio_token()
-        self.done = trio.Event()
-
-    def run(self) -> None:
-        self.result: outcome.Outcome[T] = outcome.capture(self.function)
-        with suppress(trio.RunFinishedError):  # the caller's loop has ended
-            self.token.run_sync_soon(self.done.set)
-
-
 class DedicatedThread:
     """A thread that starts with its first call and ends with :meth:`stop`."""
 
     def __init__(self, name: str) -> None:
         self._name = name
-        self._calls: queue.SimpleQueue[_Call[Any] | None] = queue.SimpleQueue()
+        self._calls: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
         self._thread: threading.Thread | None = None
-        self._last: _Call[Any] | None = None
+        self._last_done: trio.Event | None = None
         self._stopped = False
 
     @property
     def is_idle(self) -> bool:
         """Whether all calls have finished."""
-        return self._last is None or self._last.done.is_set()
+        return self._last_done is None or self._last_done.is_set()
 
     async def run(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run ``function`` in the thread; return its result. Cancellation does not interrupt it."""
-        call = self._submit(lambda: function(*args, **kwargs))
         with trio.CancelScope(shield=True):
-            await call.done.wait()
-        return call.result.unwrap()
+            result = await self.run_abandonable(function, *args, **kwargs)
+        return result  # noqa: RET504 - mypy assumes that the scope can swallow an error
 
     async def run_abandonable(
         self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """Like :meth:`run`, but abandon the call on cancellation and drop its result."""
-        call = self._submit(lambda: function(*args, **kwargs))
-        await call.done.wait()
-        return call.result.unwrap()
+        assert not self._stopped, "the thread was stopped"
+        token, done = trio.lowlevel.current_trio_token(), trio.Event()
+        results: list[outcome.Outcome[T]] = []
+
+        def call() -> None:
+            results.append(outcome.capture(function, *args, **kwargs))
+            with suppress(trio.RunFinishedError):  # the caller's loop has ended
+                token.run_sync_soon(done.set)
+
+        if self._thread is None:
+            self._thread = threading.Thread(target=self._main, name=self._name, daemon=True)
+            self._thread.start()
+        self._last_done = done
+        self._calls.put(call)
+        await done.wait()
+        return results.pop().unwrap()
 
     def stop(self) -> None:
         """End the thread after its pending calls. This blocks, so await them first."""
@@ -80,15 +76,6 @@ class DedicatedThread:
             self._calls.put(None)
             self._thread = None
 
-    def _submit(self, function: Callable[[], T]) -> _Call[T]:
-        assert not self._stopped, "the thread was stopped"
-        if self._thread is None:
-            self._thread = threading.Thread(target=self._main, name=self._name, daemon=True)
-            self._thread.start()
-        call = self._last = _Call(function)
-        self._calls.put(call)
-        return call
-
     def _main(self) -> None:
         while (call := self._calls.get()) is not None:
-            call.run()
+            call()
