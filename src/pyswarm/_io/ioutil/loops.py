@@ -27,6 +27,7 @@ from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Any, TypeVar, cast
 
+import outcome
 import trio
 
 from pyswarm._io.ioutil import fork, greenlets, internals
@@ -257,22 +258,16 @@ class Loop(ABC):
         check_not_forked(self._pid)
         if self._is_own_thread():
             return function()
-        answer: SimpleQueue[tuple[T | None, Exception | None]] = SimpleQueue()
-
-        def evaluate() -> None:
-            try:
-                answer.put((function(), None))
-            except Exception as error:
-                answer.put((None, error))
-
-        self.soon(evaluate, lambda: answer.put((None, Unavailable(STOPPED))))
+        answer: SimpleQueue[outcome.Outcome[T]] = SimpleQueue()
+        self.soon(
+            lambda: answer.put(outcome.capture(function)),
+            lambda: answer.put(outcome.Error(Unavailable(STOPPED))),
+        )
         try:
-            value, error = answer.get(timeout=ASK_TIMEOUT_S)
+            result = answer.get(timeout=ASK_TIMEOUT_S)
         except Empty:
             raise Unavailable("the node has stopped, or its event loop is blocked") from None
-        if error is not None:
-            raise error
-        return cast("T", value)
+        return result.unwrap()
 
     def _is_own_thread(self) -> bool:
         return threading.get_ident() == self._thread_id
