@@ -12,7 +12,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, asynccontextmanager, suppress
-from typing import Any, ClassVar, Protocol
+from typing import Any, Protocol
 
 import attrs
 import trio
@@ -98,27 +98,24 @@ class LogSource(Protocol):
 
 
 class Broker:
-    """Exchanges messages with the brokers of other nodes. ``questions`` lists the request classes,
-    which only managers may send. ``answers`` is the response class, which every node may send."""
+    """Exchanges messages of the classes ``kinds`` with the brokers of other nodes. Their
+    registration in :mod:`.tls.wire` says which of them only managers may send."""
 
-    questions: ClassVar[tuple[type, ...]]
-    answers: ClassVar[type]
-
-    def __init__(self, node: RunningNode, nursery: trio.Nursery) -> None:
+    def __init__(self, node: RunningNode, nursery: trio.Nursery, *kinds: type) -> None:
         self._node = node
         self._nursery = nursery
         self._token = trio.lowlevel.current_trio_token()
         # Request numbers start at a random value, so that a restarted node cannot mistake answers
         # to its previous run for answers to this run.
         self._numbers = itertools.count(int.from_bytes(system_entropy(6), "big"))
-        for kind in (*self.questions, self.answers):
+        for kind in kinds:
             node.message_handlers[kind] = self._on_message
 
     def _on_message(self, identity: Any, addr: str, message: Any) -> None:
         """Receive a message from another node's broker, on any thread."""
         if identity is None or identity.swarm_id != self._node.machine.identity.swarm_id:
             return
-        if identity.is_manager or not isinstance(message, self.questions):
+        if identity.is_manager or wire.kind_of(type(message)).sender is not wire.Sender.MANAGER:
             with suppress(trio.RunFinishedError):
                 self._token.run_sync_soon(self._take, identity.node_id, addr, message)
 
@@ -130,11 +127,8 @@ class Broker:
 class LogBroker(Broker):
     """Sends the logs of this node's tasks, and fetches the logs of tasks on other nodes."""
 
-    questions: ClassVar[tuple[type, ...]] = (LogsRequest, LogsCancel)
-    answers = LogsResponse
-
     def __init__(self, node: RunningNode, nursery: trio.Nursery) -> None:
-        super().__init__(node, nursery)
+        super().__init__(node, nursery, LogsRequest, LogsCancel, LogsResponse)
         self._serving: dict[tuple[str, int], trio.MemorySendChannel[LogsRequest]] = {}
         self._reading: dict[int, tuple[str, trio.MemorySendChannel[LogsResponse]]] = {}
         """For each stream, the id of the node that has the log and the channel for its

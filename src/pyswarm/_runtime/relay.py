@@ -11,7 +11,6 @@ until the other side has read it. That also keeps a slow reader from filling any
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import ClassVar
 
 import attrs
 import trio
@@ -128,11 +127,8 @@ class RelayStream:
 class Relay(Broker):
     """Opens streams for this node's tasks and, on a manager, accepts those of all nodes."""
 
-    questions: ClassVar[tuple[type, ...]] = (ToTask,)
-    answers = FromTask
-
     def __init__(self, node: RunningNode, nursery: trio.Nursery) -> None:
-        super().__init__(node, nursery)
+        super().__init__(node, nursery, FromTask, ToTask)
         self._streams: dict[_Key, RelayStream] = {}
         self._arrivals, self._accepted = trio.open_memory_channel[RelayStream](ARRIVALS_MAX)
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import ClassVar
 
 import trio
 
@@ -46,11 +45,8 @@ class UsageResponse:
 class UsageBroker(Broker):
     """Measures the tasks of this node, and asks other nodes for the usage of their tasks."""
 
-    questions: ClassVar[tuple[type, ...]] = (UsageRequest,)
-    answers = UsageResponse
-
     def __init__(self, node: RunningNode, nursery: trio.Nursery) -> None:
-        super().__init__(node, nursery)
+        super().__init__(node, nursery, UsageRequest, UsageResponse)
         self._pending: dict[tuple[str, int], Waiter] = {}  # by node id and request number
 
     async def usage_of(self, tasks: Iterable[Task]) -> list[TaskUsage]:
