@@ -14,7 +14,7 @@ import ssl
 import stat
 import struct
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, suppress
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Literal
@@ -190,46 +190,34 @@ async def listening(addresses: Sequence[ListenAddress]) -> AsyncIterator[list[so
 
     Raises ``AlreadyExists`` if another process listens there, ``Unavailable`` without permission.
     """
-    async with AsyncExitStack() as stack:
+    with ExitStack() as stack:
         sockets = []
         for address in addresses:
             try:
-                sock = _open(address)
+                sockets.append(_open(address, stack))
             except OSError as problem:
                 reason = f"cannot listen at {address}: {problem.strerror or problem}"
                 if problem.errno == errno.EADDRINUSE:
                     raise AlreadyExists(reason) from None
                 raise Unavailable(reason) from None
-            stack.callback(_close, sock, address.path)
-            if address.path:
-                stack.enter_context(hide_from_tasks(address.path))
-            sockets.append(fork.close_on_fork(sock))
         yield sockets
 
 
-def _open(address: ListenAddress) -> socket.socket:
-    path = address.path
-    sock = _bind_unix(path) if path else bind_tcp(HostPort(address.host, address.port))
-    try:
-        sock.listen(BACKLOG)
-    except OSError:
-        sock.close()
-        raise
-    sock.setblocking(False)
-    return sock
-
-
-def _bind_unix(path: str) -> socket.socket:
-    """Create a private unix socket, replacing a stale one."""
-    _remove_stale(path)
-    sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-    try:
+def _open(address: ListenAddress, stack: ExitStack) -> socket.socket:
+    """Return a listening socket, which ``stack`` closes. A Unix socket is private, replaces a stale
+    one, and is removed at the end."""
+    if path := address.path:
+        _remove_stale(path)
+        sock = stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
         sock.bind(path)
+        stack.callback(Path(path).unlink, missing_ok=True)
         os.chmod(path, SOCKET_MODE)  # nobody can connect before `listen`
-    except OSError:
-        sock.close()
-        raise
-    return sock
+        stack.enter_context(hide_from_tasks(path))
+    else:
+        sock = stack.enter_context(bind_tcp(HostPort(address.host, address.port)))
+    sock.listen(BACKLOG)
+    sock.setblocking(False)
+    return fork.close_on_fork(sock)
 
 
 def _remove_stale(path: str) -> None:
@@ -249,12 +237,6 @@ def _remove_stale(path: str) -> None:
         except OSError:
             pass
     raise OSError(errno.EADDRINUSE, "another process is listening there")
-
-
-def _close(sock: socket.socket, path: str) -> None:
-    sock.close()
-    if path:
-        Path(path).unlink(missing_ok=True)
 
 
 async def accept_all(
