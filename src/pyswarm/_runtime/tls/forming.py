@@ -21,7 +21,6 @@ import attrs
 import trio
 
 from pyswarm._core.node.formation import NoAnswer, PeerState
-from pyswarm._io.ioutil.errorgroups import plain_errors
 from pyswarm._io.ioutil.shared_secret import (
     KEY_BYTES,
     NONCE_BYTES,
@@ -89,15 +88,14 @@ async def ask_peer(
         question["recover"] = recover_epoch
     body = json.dumps(question).encode()
     try:
-        with plain_errors():
-            async with connect_to_manager(addr, unverified_context()) as peer:
-                certificate = peer.connection.channel.peer_certificate
-                challenge = await peer.ask(FormOpen(nonce), FormChallenge)
-                if not challenge.nonce:
-                    return NoAnswer("not-forming", is_member=True)
-                binding = channel_binding(certificate, nonce, challenge.nonce)
-                proofs = prove(keys, b"question", binding, body)
-                answer = await peer.ask(FormQuestion(body, proofs), FormAnswer)
+        async with connect_to_manager(addr, unverified_context()) as peer:
+            certificate = peer.connection.channel.peer_certificate
+            challenge = await peer.ask(FormOpen(nonce), FormChallenge)
+            if not challenge.nonce:
+                return NoAnswer("not-forming", is_member=True)
+            binding = channel_binding(certificate, nonce, challenge.nonce)
+            proofs = prove(keys, b"question", binding, body)
+            answer = await peer.ask(FormQuestion(body, proofs), FormAnswer)
     except Unavailable as error:
         return NoAnswer("unreachable", error.details.get("cause", "no answer"))
     if proven_key(keys, answer.proof, b"answer", binding, answer.body) is None:

@@ -10,7 +10,8 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
+from functools import partial
 from itertools import cycle
 from typing import Any, TypeVar
 
@@ -22,6 +23,7 @@ from pyswarm._core.node.messages import JoinReply, JoinRequest
 from pyswarm._io.ioutil.addresses import split
 from pyswarm._io.ioutil.channel import Channel
 from pyswarm._io.ioutil.clock import wall_time
+from pyswarm._io.ioutil.errorgroups import run_alongside
 from pyswarm._io.ioutil.outcomes import TrackedWrites, write_attempt
 from pyswarm._io.ioutil.resolver import connect_any, resolve
 from pyswarm._io.ioutil.shared_secret import unverified_context
@@ -113,22 +115,12 @@ async def connect_to_manager(
         ) from None
 
     async def run() -> None:
-        async with send:
+        async with send, run_alongside(partial(keep_alive, lambda: [connection])):
             await connection.run(on_message)
 
-    refusal: SwarmError | None = None
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(run)
-        nursery.start_soon(keep_alive, lambda: [connection])
-        try:
+    async with run_alongside(run):
+        with closing(connection):
             yield ManagerConnection(connection, receive)
-        except SwarmError as error:
-            refusal = error  # raised outside the nursery, to avoid an exception group
-        finally:
-            connection.close()
-            nursery.cancel_scope.cancel()
-    if refusal is not None:
-        raise refusal
 
 
 async def fetch_root(remote: str, token: JoinToken, *, with_time: bool = True) -> tuple[bytes, str]:
