@@ -360,17 +360,9 @@ class TlsEndpoint:
 
     async def _dial(self, link: PeerLink) -> None:
         """Connect a link. If this fails, its queued messages are lost."""
-        connection = None
         try:
-            connection = await self._connect(link.addr)
-            assert connection.identity is not None
-            if link.node_id and connection.identity.node_id != link.node_id:
-                raise PeerRefused("another node answers there")
-            if connection.is_removed:
-                raise PeerRefused(REMOVED.format(connection.identity.node_id))
+            connection = await self._connect(link.addr, link.node_id or None)
         except CONNECT_ERRORS as problem:
-            if connection is not None:
-                connection.close()
             self._dial_failed(link, problem)
             return
         link.dialing = False
@@ -391,28 +383,32 @@ class TlsEndpoint:
     async def open_tunnel(self, node_id: str, addr: str) -> Channel | None:
         """Open a connection for the traffic of another node's tasks, or return None."""
         try:
-            connection = await self._connect(addr, self._for_traffic)
+            return (await self._connect(addr, node_id, for_traffic=True)).channel
         except CONNECT_ERRORS as problem:
             self._refuse("tunnel", addr=addr, error=str(problem))
             return None
-        peer = None if connection.is_removed else connection.identity
-        if peer is not None and peer.node_id == node_id and connection.channel.protocol:
-            return connection.channel
-        self._refuse("tunnel", addr=addr, error="another node answers there, or an older version")
-        connection.close()
-        return None
 
-    async def _connect(self, addr: str, context: ssl.SSLContext | None = None) -> PeerConnection:
+    async def _connect(
+        self, addr: str, node_id: str | None, *, for_traffic: bool = False
+    ) -> PeerConnection:
+        """Connect to the member ``node_id``, or to any for None. Raises ``CONNECT_ERRORS``."""
         address = split(addr)
         with trio.move_on_after(CONNECT_S):
             tcp = await trio.open_tcp_stream(address.host, address.port)
             _set_socket_options(tcp)
-            connection = PeerConnection(Channel(tcp, context or self._client), dialed=True)
+            context = self._for_traffic if for_traffic else self._client
+            connection = PeerConnection(Channel(tcp, context), dialed=True)
             connection.root_pem = self.credentials.root_pem
             try:
-                hello = Hello(self.addr, self.identity.node_id)
-                await connection.handshake(hello, now=wall_time())
+                await connection.handshake(Hello(self.addr, self.identity.node_id), now=wall_time())
                 self._check_peer(connection)
+                assert connection.identity is not None
+                if node_id not in (None, connection.identity.node_id):
+                    raise PeerRefused("another node answers there")
+                if connection.is_removed:
+                    raise PeerRefused(REMOVED.format(connection.identity.node_id))
+                if for_traffic and not connection.channel.protocol:
+                    raise PeerRefused("an older version answers there")
             except BaseException:
                 connection.close()
                 raise
