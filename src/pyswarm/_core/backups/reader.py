@@ -320,19 +320,17 @@ class Reader:
         parts = record.snapshot.names
         segments = [layout.record_name(sequence) for sequence in record.segment_sequences()]
         total, bodies = len(parts) + len(segments), list[records.Record]()
-        yield from _each(
-            parts,
-            PART_BATCH,
-            lambda name, data: bodies.extend(layout.decode_part(name, data, key)),
-            lambda done: on_progress(done, total, "objects"),
-        )
+        for start in range(0, len(parts), PART_BATCH):
+            on_progress(start, total, "objects")
+            batch = parts[start : start + PART_BATCH]
+            for name, data in zip(batch, (yield Get(batch)), strict=True):
+                bodies += layout.decode_part(name, data, key)
         state = State(record, key, records.decode_snapshot(bodies, record.snapshot.name))
-        yield from _each(
-            segments,
-            RECORD_BATCH,
-            lambda name, data: state.extend(self._decode(name, data)),
-            lambda done: on_progress(len(parts) + done, total, "objects"),
-        )
+        for start in range(0, len(segments), RECORD_BATCH):
+            on_progress(len(parts) + start, total, "objects")
+            batch = segments[start : start + RECORD_BATCH]
+            for opened in map(self._decode, batch, (yield Get(batch))):
+                state.extend(opened)
         state.check_reaches(record)
         return state
 
@@ -421,16 +419,3 @@ def _counts_down(names: Sequence[str], *, to: float) -> bool:
         if count >= ORDERED_NAMES and sequence <= to:
             return True
     return False
-
-
-def _each(
-    names: list[str],
-    batch_size: int,
-    use: Callable[[str, bytes | None], object],
-    on_progress: Callable[[int], None],
-) -> Procedure[None]:
-    for start in range(0, len(names), batch_size):
-        on_progress(start)
-        batch = names[start : start + batch_size]
-        for name, data in zip(batch, (yield Get(batch)), strict=True):
-            use(name, data)
