@@ -16,7 +16,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from email.utils import formatdate
 from http import HTTPStatus
 from typing import Any, Protocol, TypeAlias
@@ -494,18 +494,12 @@ class _Connection:
     async def _watch_client(self, scope: trio.CancelScope) -> None:
         """End the stream as soon as the client disconnects."""
         ahead = 0
-        try:
-            while ahead < HEAD_BYTES_MAX:
-                data = await self._stream.receive_some(CHUNK_BYTES)
+        with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
+            while data := await self._stream.receive_some(CHUNK_BYTES):
                 self._h11.receive_data(data)
                 ahead += len(data)
-                if not data:
-                    break
-            else:
-                # The read-ahead limit is reached. A disconnect will show as a failed write.
-                return
-        except (trio.BrokenResourceError, trio.ClosedResourceError):
-            pass
+                if ahead >= HEAD_BYTES_MAX:
+                    return  # the read-ahead limit: a disconnect will show as a failed write
         scope.cancel()
 
     async def _forward_client_input(self, answer: Streaming, scope: trio.CancelScope) -> None:
