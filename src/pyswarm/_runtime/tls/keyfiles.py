@@ -205,22 +205,17 @@ class CertificateFiles:
         """Encrypt the key with ``kek``, and call ``rewrap``, which does the same for the data keys;
         return its result. Raises ``DiskFull`` and ``WriteFailed``."""
         async with self._lock:
-            previous_kek = self._ring.kek
-            if not self._key_pem or kek == previous_kek:
+            if not self._key_pem or kek == self._ring.kek:
                 return await rewrap()
-            was_unencrypted = kek is not None
-            await trio.to_thread.run_sync(self._write_next_key, kek, was_unencrypted)
+            with disk_errors(WHAT):
+                await trio.to_thread.run_sync(self._write_key, self._key_pem, kek, NEXT_KEY)
             try:
                 return await rewrap()
             finally:
                 is_rewrapped = self._ring.kek == kek
-                self.was_unencrypted |= is_rewrapped and was_unencrypted
+                self.was_unencrypted |= is_rewrapped and kek is not None
                 with trio.CancelScope(shield=True):
                     await trio.to_thread.run_sync(self._finish_key_change, is_rewrapped)
-
-    def _write_next_key(self, kek: UnlockKey | None, was_unencrypted: bool) -> None:
-        with disk_errors(WHAT):
-            self._write_key(self._key_pem, kek, NEXT_KEY, was_unencrypted=was_unencrypted)
 
     def _finish_key_change(self, is_rewrapped: bool) -> None:
         with disk_errors(WHAT):
@@ -229,13 +224,11 @@ class CertificateFiles:
             else:
                 remove_file(self._files, self.path / NEXT_KEY)
 
-    def _write_key(
-        self, key: bytes, kek: UnlockKey | None, name: str, *, was_unencrypted: bool = False
-    ) -> None:
+    def _write_key(self, key: bytes, kek: UnlockKey | None, name: str) -> None:
         text = key
         if kek is not None:
             header = f"kek-version: {self._ring.kek_version}\n"
-            if was_unencrypted or self.was_unencrypted:
+            if name == NEXT_KEY or self.was_unencrypted:  # only a new unlock key needs that file
                 header += f"{WAS_UNENCRYPTED}\n"
             text = header.encode() + lock_key(key, kek.text.encode())
         replace_file(self._files, self.path / name, text)
