@@ -19,11 +19,10 @@ async def run_in_asyncio(main: Callable[..., Awaitable[T]], *args: Any) -> T:
     loop = asyncio.get_running_loop()
     ended: asyncio.Future[Any] = loop.create_future()
     scope = trio.CancelScope()
-    results: list[T] = []
 
-    async def guest() -> None:
+    async def guest() -> Any:
         with scope:
-            results.append(await main(*args))
+            return await main(*args)
 
     trio.lowlevel.start_guest_run(
         guest,
@@ -38,7 +37,7 @@ async def run_in_asyncio(main: Callable[..., Awaitable[T]], *args: Any) -> T:
         except asyncio.CancelledError as error:
             cancelled = error
             scope.cancel()
-    ended.result().unwrap()
+    result: T = ended.result().unwrap()
     if cancelled is not None:
         raise cancelled
-    return results[0]
+    return result
