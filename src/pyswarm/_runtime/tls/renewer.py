@@ -21,6 +21,7 @@ from pyswarm._core.agent import DescriptionChanged
 from pyswarm._core.node import FromExecutor, FromPeer
 from pyswarm._core.node.certificate_policy import needs_new_certificate, own_node, rejection_reason
 from pyswarm._core.node.rights import earliest_start
+from pyswarm._io.ioutil.waiter import Waiter
 from pyswarm._runtime.network import Network
 from pyswarm._runtime.node import RunningNode
 from pyswarm._runtime.tls import expiry
@@ -55,7 +56,7 @@ class Renewer:
         self._store = node.disk.certificates
         self._rng = Rng(int.from_bytes(system_entropy(16), "big"))
         self._number = self._rng.getrandbits(32)
-        self._answers: trio.MemorySendChannel[CertificateResponse] | None = None
+        self._response = Waiter()  # for the request with that number
         node.message_handlers[CertificateResponse] = self._on_message
         self._renewal = Renewal(self._rng)
         self._redate_at = float("-inf")
@@ -90,9 +91,8 @@ class Renewer:
         return not_before < earliest_start(manager.store.swarm, self._node.machine.node_id)
 
     def _on_message(self, _: object, __: str, message: CertificateResponse) -> None:
-        if self._answers is not None and message.number == self._number:
-            with suppress(trio.WouldBlock, trio.BrokenResourceError, trio.ClosedResourceError):
-                self._answers.send_nowait(message)
+        if message.number == self._number:
+            self._response.answer(message)
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -211,13 +211,13 @@ class Renewer:
             if manager.node_id == own_id:
                 continue
             self._number += 1
-            self._answers, answers = trio.open_memory_channel[CertificateResponse](1)
+            self._response = Waiter()
             last_error = Unavailable(f"the manager at {manager.addr} does not answer")
             request = CertificateRequest(self._number, csr)
             if not self._endpoint.send(manager.addr, request, manager.node_id):
                 continue
             with trio.move_on_after(RENEW_ANSWER_S):
-                response = await answers.receive()
+                response: CertificateResponse = await self._response.wait()
                 problem = unpack_error(response.error)
                 if problem is None:
                     return response
