@@ -5,8 +5,7 @@ The main modules, by subject:
 
 - Event loops and threads: ``loops``, ``calls``, ``asyncio_host``, ``startable``, ``waiter``,
   ``thread``, ``user_calls``.
-- The host program: ``fork``, ``greenlets``, ``wsgi_servers``, ``collector``, ``interpreter``,
-  ``internals``.
+- The host program: ``fork``, ``wsgi_servers``, ``collector``, ``interpreter``, ``internals``.
 - Networks: ``addresses``, ``resolver``, ``channel``, ``listener``, ``tls_server``, ``httpclient``,
   ``httpserver``, ``proxies``.
 - Processes and files: ``programs``, ``process_table``, ``reaper``, ``signals``, ``paths``,

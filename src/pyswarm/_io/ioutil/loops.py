@@ -30,12 +30,12 @@ from typing import Any, TypeVar, cast
 import outcome
 import trio
 
-from pyswarm._io.ioutil import fork, greenlets, internals
+from pyswarm._io.ioutil import fork, internals
 from pyswarm._io.ioutil.calls import STOPPED as STOPPED, Call, DirectCall, Workers, deliver, nothing
 from pyswarm._io.ioutil.fork import check_not_forked
 from pyswarm._io.ioutil.trio_clock import RealTrioClock, keep_clock_running
 from pyswarm._io.ioutil.waiter import Waiter
-from pyswarm._io.ioutil.wsgi_servers import adapt_to_server
+from pyswarm._io.ioutil.wsgi_servers import adapt_to_gevent, adapt_to_server
 from pyswarm.errors import Cancelled, SwarmError, Unavailable
 
 T = TypeVar("T")
@@ -498,7 +498,7 @@ class LoopThread(BackgroundLoop):
 
     def start(self) -> None:
         """Start the thread, and return as soon as it accepts calls."""
-        greenlets.adapt_trio()
+        adapt_to_gevent()
         adapt_to_server()
         self._thread.start()
         self._started.wait()

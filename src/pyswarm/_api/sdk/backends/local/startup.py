@@ -22,9 +22,9 @@ from pyswarm._core.node import FromExecutor
 from pyswarm._io.ioutil.clock import loop_entropy, simulated_clock, virtual_clock
 from pyswarm._io.ioutil.collector import keep_frozen
 from pyswarm._io.ioutil.errorgroups import plain_errors
-from pyswarm._io.ioutil.greenlets import check_node_can_run
 from pyswarm._io.ioutil.loops import trio_loop
 from pyswarm._io.ioutil.startable import Startable
+from pyswarm._io.ioutil.wsgi_servers import check_node_can_run
 from pyswarm._runtime import callers
 from pyswarm._runtime.backup_stream import BackupStream
 from pyswarm._runtime.bootstrap import (
