@@ -301,15 +301,15 @@ async def call_driver(node: str, name: str, function: Callable[..., Any], reques
     unprotected, returned = trio.Event(), trio.Event()
     unprotected.set()
     call = _DriverCall(node, name, unprotected=unprotected)
-    results: list[Any] = []
-    errors: list[Exception] = [Cancelled(STOPPED)]
+    outcome = Call(function, (request,))
+    outcome.error = Cancelled(STOPPED)  # unless the driver gets to return or raise
 
     async def run() -> None:
         is_unattended.set(True)
         try:
-            results.append(await call.run(function, request, may_block=True))
+            outcome.value, outcome.error = await call.run(function, request, may_block=True), None
         except Exception as error:
-            errors.append(error)
+            outcome.error = error
             if not isinstance(error, SwarmError):
                 call.on_late_error(error)
 
@@ -318,9 +318,7 @@ async def call_driver(node: str, name: str, function: Callable[..., Any], reques
         await returned.wait()
     finally:
         cancel()
-    if not results:
-        raise errors.pop()
-    return results[0]
+    return outcome.result()
 
 
 def without_message(error: Exception) -> Exception:
