@@ -256,13 +256,12 @@ class Disk:
             self._on_state_written(error)
             if error is None and self._is_closed:
                 error = Cancelled("the storage was closed")
-            if error is None and self._failed_ready is None:
-                self._submit(ready, done)
-                return
-            if self._failed_ready is None:
-                assert error is not None
+            if error is not None and self._failed_ready is None:
                 self._failed_ready = (ready.number, error)
-            done(self._failed_ready[1])
+            if self._failed_ready is None:
+                self._submit(ready, done)
+            else:
+                done(self._failed_ready[1])
 
         self.directory.state.save(RECORD, self.directory.state.load(RECORD) or b"", on_saved)
 
