@@ -454,13 +454,12 @@ class TlsEndpoint:
             return node_link
         if previous is not None:
             previous.queue.move_to(connection.queue)
+            previous.retire()
         node_link.queue.move_to(connection.queue)
         connection.addr = connection.addr or connection.hello.addr
         node_link.connection = connection
         node_link.queue = SendQueue()
         connection.wake()
-        if previous is not None:
-            previous.retire()
         return node_link
 
     def _replaces(self, connection: PeerConnection, previous: PeerConnection) -> bool:
