@@ -132,9 +132,8 @@ class SecretDrivers:
     async def fetch(self, source: FileSource) -> Plain:
         """Return the payload for a task of the leader's own node, which gets no message."""
         assert isinstance(source.payload, Driven)
-        resolved = await self._resolve_dependency(
-            Dependency(source.kind, source.id, source.name, source.payload)
-        )
+        dependency = Dependency(source.kind, source.id, source.name, source.payload)
+        resolved = await self._resolve_dependency(dependency, source.payload)
         if resolved.error:
             raise TaskRejected(resolved.error)
         assert isinstance(resolved.payload, Plain)
@@ -159,20 +158,17 @@ class SecretDrivers:
     async def _with_driver_payloads(self, message: Assignments) -> Assignments:
         filled = list(message.dependencies)
 
-        async def fill(index: int, dependency: Dependency) -> None:
-            filled[index] = await self._resolve_dependency(dependency)
+        async def fill(index: int, dependency: Dependency, driven: Driven) -> None:
+            filled[index] = await self._resolve_dependency(dependency, driven)
 
         async with trio.open_nursery() as nursery:
             for index, dependency in enumerate(message.dependencies):
-                nursery.start_soon(fill, index, dependency)
+                if isinstance(dependency.payload, Driven):
+                    nursery.start_soon(fill, index, dependency, dependency.payload)
         return attrs.evolve(message, dependencies=tuple(filled))
 
-    async def _resolve_dependency(self, dependency: Dependency) -> Dependency:
+    async def _resolve_dependency(self, dependency: Dependency, driven: Driven) -> Dependency:
         """Return the dependency with its driver's payload, or with the reason why there is none."""
-        if not isinstance(dependency.payload, Driven):
-            await trio.lowlevel.checkpoint()
-            return dependency
-        driven = dependency.payload
         subject = f"{dependency.kind} {dependency.name}: driver {driven.driver.name}"
         data, error = b"", f"{subject} did not answer within {DRIVER_SECONDS_MAX:g} s"
         with trio.move_on_after(DRIVER_SECONDS_MAX):
