@@ -29,7 +29,7 @@ class SnapshotUpload:
         self.stored: StoredSnapshot | None = None
         """The reference to the snapshot, once it is complete."""
         self.key: StateKey = key
-        self._index, self._head, self._size = header.index, head, 0
+        self.header, self.head, self._size = header, head, 0
         self._parts = layout.encode_parts(
             self.name, header, store.snapshot().chunks(), key, entropy
         )
@@ -52,9 +52,9 @@ class SnapshotUpload:
                 name=self.name,
                 parts=len(self.sent),
                 size=self._size,
-                index=self._index,
-                sequence=self._head.sequence + 1,
-                age=self._head.age,
+                index=self.header.index,
+                sequence=self.head.sequence + 1,
+                age=self.head.age,
                 lock=self.key.lock,
                 key_id=self.key.key_id,
             )

@@ -110,10 +110,8 @@ class _Upload:
     """A snapshot that no record refers to yet."""
 
     parts: SnapshotUpload
-    term: int
     time: float
     clock_steps: float
-    follows: StoredSnapshot | None  # the head's snapshot when this one was taken
 
 
 def is_sound(manager: Manager) -> bool:
@@ -547,12 +545,12 @@ class Writer:
                 segments=(),
                 segment_bytes=0,
                 index=snapshot.index,
-                term=upload.term,
+                term=upload.parts.header.term,
                 time=upload.time,
                 clock_steps=upload.clock_steps,
                 complete_time=None,
             )
-        if head.snapshot != upload.follows or not head.snapshot.has_key(snapshot):
+        if head.snapshot != upload.parts.head.snapshot or not head.snapshot.has_key(snapshot):
             return head
         start = snapshot.sequence
         segments = tuple(
@@ -626,10 +624,8 @@ class Writer:
             header = manager.replica.snapshot_at(manager.replica.applied_index, ())
             upload = self._upload = _Upload(
                 SnapshotUpload(manager.store, header, head, key, self._codec.entropy),
-                header.term,
                 manager.clock.at(self._now()),
                 manager.store.swarm.clock_steps,
-                head.snapshot,
             )
         yield from upload.parts.step()
         self._has_own_snapshot |= upload.parts.stored is not None
