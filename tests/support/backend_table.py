@@ -414,7 +414,10 @@ async def main(backend: str, directory: str, engine: str = "") -> None:
             cells[name] = await run_case(Trial(cluster, image, name, Path(directory)), CASES[name])
 
     async with opening as cluster, trio.open_nursery() as nursery:
-        for name in CASES:
+        # A process counts as started after a second. While the other cases start, its exit could
+        # be noticed later than that.
+        await fill("stack-that-exits")
+        for name in [name for name in CASES if name not in cells]:
             nursery.start_soon(fill, name)
     print(json.dumps(cells))
 
