@@ -97,6 +97,7 @@ class EngineClient:
         self._version = ""
         self._last_response_at = 0.0
         self.is_podman: bool = False
+        self.podman_release: tuple[int, ...] = ()
         self.lacks: tuple[str, ...] = ()
         """The resource limits that the engine cannot set. It is known once the engine has been
         described."""
@@ -129,6 +130,8 @@ class EngineClient:
                     f"{wanted} or newer, and {problem}"
                 )
             self.is_podman = "libpod-api-version" in reply.headers
+            release = reply.headers.get("libpod-api-version", "").partition("-")[0]
+            self.podman_release = _parse_version(release)
             self.api = engine_version if self._newest is None else min(engine_version, self._newest)
             self._version = "/v" + ".".join(map(str, self.api))
         return self._version
