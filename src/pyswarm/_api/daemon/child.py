@@ -31,12 +31,13 @@ from pyswarm._api.sdk.backends.child.description import NodeLaunch, unpack
 from pyswarm._api.sdk.backends.child.methods import OUTPUT, SOCKET, ProcessMethods, Updates
 from pyswarm._api.sdk.backends.local import constructors
 from pyswarm._api.sdk.backends.local.member import Member
+from pyswarm._api.sdk.operations import InProcess
 from pyswarm._core.agent.abilities import RestoresTasks
 from pyswarm._io.ioutil import fork, procfs
 from pyswarm._io.ioutil.clock import OWN_PROCESS_HINT, LagMonitor
 from pyswarm._io.ioutil.errorgroups import plain_errors, run_alongside
 from pyswarm._io.ioutil.listener import ListenAddress, SocketStream, accept_all, listening
-from pyswarm._io.ioutil.loops import is_unattended, run_under_trio
+from pyswarm._io.ioutil.loops import is_unattended, run_under_trio, trio_loop
 from pyswarm._io.ioutil.observe import log_event
 from pyswarm._io.ioutil.private_paths import hide_from_tasks
 from pyswarm._io.ioutil.temporary import remove_tree
@@ -69,13 +70,13 @@ def main(make_cluster: MakeCluster) -> None:
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, process.terminate)
     if process.launch.uses_asyncio:  # the application's async functions then need asyncio
-        asyncio.run(run_under_trio(process._run))
+        asyncio.run(run_under_trio(process.run))
     else:
-        trio.run(process._run)
+        trio.run(process.run)
     process.exit()
 
 
-class NodeProcess(ProcessMethods):
+class NodeProcess:
     """A node, and the clients that keep it running."""
 
     def __init__(self, launch: NodeLaunch, make_cluster: MakeCluster) -> None:
@@ -105,10 +106,11 @@ class NodeProcess(ProcessMethods):
         """Handle a signal that asks the process to end."""
         self._is_terminated = True
 
-    async def _run(self) -> None:
+    async def run(self) -> None:
         """Run the node until it fails or is no longer needed."""
         is_unattended.set(True)
-        serve = partial(self._serve, ControlServer(self, self._make_cluster, self))
+        methods = ProcessMethods(InProcess(trio_loop()), self)
+        serve = partial(self._serve, ControlServer(self, self._make_cluster, methods))
         with ExitStack() as stack:
             for name in (meeting.LOCK, OUTPUT):
                 stack.enter_context(hide_from_tasks(self._directory / name))
@@ -222,7 +224,7 @@ class NodeProcess(ProcessMethods):
             self._connections -= 1
             self._changed.unpark_all()
 
-    async def _attach(self, client: str, server_pid: int) -> dict[str, Any] | None:
+    async def attach(self, client: str, server_pid: int) -> dict[str, Any] | None:
         if not self._is_stopping:
             self._clients[client], self._is_abandoned = server_pid, False
             self._known_workers = _workers_of(server_pid)
@@ -237,7 +239,7 @@ class NodeProcess(ProcessMethods):
                 self._is_abandoned = True
         return self._failure
 
-    async def _release(self, client: str, wait_s: float | None) -> bool:
+    async def release(self, client: str, wait_s: float | None) -> bool:
         if client in self._clients:
             self._remove(client, LINGER_S if wait_s is None else wait_s)
         while wait_s is not None and not self._clients and not self._is_stopping:
@@ -255,7 +257,7 @@ class NodeProcess(ProcessMethods):
         self._unused_until = trio.current_time() + wait_s
         self._changed.unpark_all()
 
-    async def _updates(self, known: int, level: int) -> Updates | None:
+    async def updates(self, known: int, level: int) -> Updates | None:
         self._reports.show(level)
         self._note_role()
         while self._reports.is_empty and known == self._role_number:

@@ -7,8 +7,9 @@ and clients of the node's main socket, such as the CLI, do not keep the process 
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Protocol
 
+from pyswarm._api.sdk.backends.protocols import Backend
 from pyswarm._api.sdk.operations import ApiObject, reads, writes
 
 SOCKET = "process.sock"
@@ -22,9 +23,27 @@ Updates = tuple[int, str | None, list[Report]]
 """A number that grows when the node's role changes, its unlock key, and the new reports."""
 
 
+class SupervisedProcess(Protocol):
+    """The process's side of :class:`ProcessMethods`."""
+
+    async def attach(self, client: str, server_pid: int) -> dict[str, Any] | None: ...
+
+    async def release(self, client: str, wait_s: float | None) -> bool: ...
+
+    async def updates(self, known: int, level: int) -> Updates | None: ...
+
+
 class ProcessMethods(ApiObject, target="process"):
-    """Declares the methods of a node's process, for its clients. The subclass
-    :class:`pyswarm._api.daemon.child.NodeProcess` implements them."""
+    """The methods of a node's process. ``process`` is given only in that process."""
+
+    def __init__(self, backend: Backend, process: SupervisedProcess | None = None) -> None:
+        self._backend = backend
+        self._supervised = process
+
+    @property
+    def _process(self) -> SupervisedProcess:
+        assert self._supervised is not None, "the bodies of the methods run in the node's process"
+        return self._supervised
 
     @reads
     async def _attach(self, client: str, server_pid: int) -> dict[str, Any] | None:
@@ -32,7 +51,7 @@ class ProcessMethods(ApiObject, target="process"):
 
         ``server_pid`` is the process that would replace this client by another worker, or 0.
         """
-        raise NotImplementedError
+        return await self._process.attach(client, server_pid)
 
     @writes
     async def _release(self, client: str, wait_s: float | None) -> bool:
@@ -41,7 +60,7 @@ class ProcessMethods(ApiObject, target="process"):
         The last client waits ``wait_s`` seconds for a new client. With None it returns at once, and
         the process waits by itself.
         """
-        raise NotImplementedError
+        return await self._process.release(client, wait_s)
 
     @reads
     async def _updates(self, known: int, level: int) -> Updates | None:
@@ -49,4 +68,4 @@ class ProcessMethods(ApiObject, target="process"):
 
         Each report goes to one client. ``level`` is the lowest log level that this client shows.
         """
-        raise NotImplementedError
+        return await self._process.updates(known, level)
