@@ -347,3 +347,13 @@ async def test_commands_are_served_during_a_backup(
             made = await cluster.backup(tmp_path / "backup")
             nursery.cancel_scope.cancel()
         assert len([one for one in versions if one > made.version]) >= 2
+
+
+@pytest.mark.parametrize("stale", [False, True])
+async def test_a_stopped_worker_refuses_a_backup_as_a_worker(tmp_path, stale):
+    async with Cluster.init(listen_addr="127.0.0.1:0") as manager:
+        token = await manager.join_token()
+        async with Cluster.join(manager.addr, token, listen_addr="127.0.0.1:0") as worker:
+            pass
+        with pytest.raises(FailedPrecondition, match="This node is not a swarm manager"):
+            await worker.backup(tmp_path / "backup", stale=stale)

@@ -240,6 +240,8 @@ class Member(NodeBackend):
 
     async def backup(self, path: str | os.PathLike[str], *, stale: bool) -> Backup:
         target = backup_target(path)
+        if self.node.machine.manager is None:  # a stopped worker's barrier would invite a retry
+            raise FailedPrecondition(NOT_A_MANAGER)
         image = await self.capture(stale=stale)
         return await trio.to_thread.run_sync(write_image, image, target, SystemClock().realtime())
 
