@@ -150,6 +150,10 @@ class SwarmError(Exception):
             self.add_note(hint)  # so that tracebacks show it below the message
         self.details: dict[str, Any] = dict(details or {})
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        # By default, the message would be passed to a constructor that takes other arguments.
+        return type(self).__new__, (type(self), *self.args), vars(self)
+
     def to_wire(self) -> dict[str, object]:
         """Convert to plain data (code, message, hint, details), for :func:`from_wire`."""
         return {
