@@ -16,6 +16,7 @@ from pyswarm._api.sdk import core
 from pyswarm._api.sdk.autolock import change_swarm
 from pyswarm._api.sdk.backends.protocols import Backend, NodeBackend, StoreBackend, require_node
 from pyswarm._api.sdk.operations import ApiObject, reads
+from pyswarm._api.sdk.sources import encoded
 from pyswarm._base.env import system_entropy
 from pyswarm._base.exports import exported_by
 from pyswarm._io.ioutil.clock import SystemClock
@@ -231,7 +232,7 @@ def _pem(text: Pem | None, name: str) -> bytes:
         return b""
     if not isinstance(text, (bytes, str)) or not text:
         raise InvalidArgument(f"{name} must be PEM text, as str or bytes, and not be empty")
-    return text.encode() if isinstance(text, str) else text
+    return encoded(text, name) if isinstance(text, str) else text
 
 
 async def check_external(backend: NodeBackend, cert: bytes, key: bytes) -> None:

@@ -159,3 +159,5 @@ def _read_errors() -> Iterator[None]:
         yield
     except OSError as error:
         raise InvalidArgument(f"code cannot be read: {error.filename}: {error.strerror}") from None
+    except UnicodeEncodeError as error:
+        raise InvalidArgument(f"code: the path {error.object!a} cannot be encoded") from None

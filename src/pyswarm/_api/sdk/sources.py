@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Awaitable, Mapping
+from contextlib import suppress
 from typing import Any, Protocol, TypeVar
 
 import attrs
@@ -44,7 +45,7 @@ async def read_payload(kind: core.Kind, source: Source) -> bytes:
     exceptions of the reader itself pass through.
     """
     if isinstance(source, str):
-        return source.encode()
+        return encoded(source, f"{kind} data")
     if isinstance(source, (bytes, bytearray, memoryview)):
         return bytes(source)
     if isinstance(source, os.PathLike):
@@ -55,6 +56,13 @@ async def read_payload(kind: core.Kind, source: Source) -> bytes:
         f"{kind} data must be bytes, a string, a path or a readable file, not "
         f"{type(source).__name__}"
     )
+
+
+def encoded(text: str, what: str) -> bytes:
+    """Encode a secret as UTF-8. Raises ``InvalidArgument``, since Python's error holds the text."""
+    with suppress(UnicodeEncodeError):
+        return text.encode()
+    raise InvalidArgument(f"{what} has a surrogate, which UTF-8 cannot encode", hint="pass bytes")
 
 
 def _read_file(kind: core.Kind, path: str) -> bytes:
@@ -73,7 +81,7 @@ async def _read_all(kind: core.Kind, reader: Any) -> bytes:
     while len(data) < limit:
         piece = await call_user(reader.read, limit - len(data), may_block=True)
         if isinstance(piece, str):
-            piece = piece.encode()
+            piece = encoded(piece, f"{kind} data")
         if not isinstance(piece, (bytes, bytearray)):
             raise InvalidArgument(f"{kind} data must be read as bytes or text")
         if not piece:
