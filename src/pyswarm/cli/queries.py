@@ -165,19 +165,16 @@ def whatif(
     """Predict which tasks a change would stop and start. Nothing is changed."""
     if not (drain or lose or scale or remove):
         raise click.UsageError("nothing would change: give --drain, --lose, --scale or --remove")
-    changes: dict[str, Any] = {
-        "drain": [_node_selector(word) for word in drain],
-        "lose": [_node_selector(word) for word in lose],
-        "scale": counts(scale, "--scale"),
-        "remove": list(remove),
-    }
-    if graceful:
-        from pyswarm._core.node.whatif import hypotheses
-
-        if not drain:
-            raise click.UsageError("--graceful needs --drain")
-        changes = {"change": hypotheses(**changes, graceful=True)}
+    changes: dict[str, Any] = {"scale": counts(scale, "--scale"), "remove": list(remove)}
+    if graceful and not drain:
+        raise click.UsageError("--graceful needs --drain")
     with connected() as cluster:
+        for key, words in ("drain", drain), ("lose", lose):
+            changes[key] = [_node_selector(word, cluster.node_id) for word in words]
+        if graceful:
+            from pyswarm._core.node.whatif import hypotheses
+
+            changes = {"change": hypotheses(**changes, graceful=True)}
         plan: WhatIf = cluster.plan(**changes)
         nodes = {node.id: node.hostname for node in cluster.nodes.list()}
     if wants_json():
@@ -189,11 +186,11 @@ def whatif(
         print_line(f"  {name} stops on {node}")
 
 
-def _node_selector(word: str) -> str:
-    """Return a node's name as it is, and ``LABEL=VALUE`` as a constraint."""
+def _node_selector(word: str, own_id: str) -> str:
+    """Return a node's name or id, and ``LABEL=VALUE`` as a constraint."""
     label, sign, value = word.partition("=")
     if not sign or value.startswith("=") or label.endswith("!"):
-        return word
+        return own_id if word == "self" else word
     return f"{label if '.' in label else f'node.labels.{label}'}=={value}"
 
 
