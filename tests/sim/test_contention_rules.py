@@ -7,6 +7,7 @@ import pytest
 from pyswarm._core.invariants.contention import check_contention
 from pyswarm._core.node import control
 from pyswarm._core.node.rebalancing import plan_moves
+from pyswarm._core.sim.campaign import Plan
 from pyswarm.model.requests import MoveTasks
 from pyswarm.testing.placement import fleet, node, requests, service
 
@@ -57,3 +58,8 @@ def test_a_planted_bug_violates_its_invariant(invariant, before, actions, bug, m
     assert violated(before, actions) == set()
     monkeypatch.setattr(*bug)
     assert invariant in violated(before, actions)
+
+
+@pytest.mark.long
+def test_a_gang_has_the_age_of_a_slot_that_is_requeued_and_placed_in_one_commit():
+    assert not Plan(workload="contention", seconds=40).play(772009).violations

@@ -114,9 +114,10 @@ class _Decisions:
         turn = self._queue_position(task)
         # A gang is placed as a whole, at the queue position of its oldest slot.
         if self._policy(task).is_gang:
-            siblings = map(self._previous, self._view.tasks_of_service(task.service_id))
-            waiting = [other for other in siblings if other and _is_waiting(other)]
-            turn = min(map(self._queue_position, [task, *waiting]))
+            for sibling in self._view.tasks_of_service(task.service_id):
+                previous = self._previous(sibling)  # None if it joined the queue in this commit
+                if _is_waiting(previous) if previous else is_active(sibling):
+                    turn = min(turn, self._queue_position(previous or sibling))
         for other in self._waiting:
             previous = self._previous(other)
             if previous is None or not _is_waiting(previous) or other.service_id in self._changed:
