@@ -77,6 +77,7 @@ def test_no_other_module_uses_private_names_of_a_library() -> None:
     others = [module for name, module in modules().items() if name != INTERNALS]
     own_names = {name for module in others for name in defined_names(module) if name[0] == "_"}
     own_names.add("_due_callbacks")  # `RoundBasedLoop` has it for its subclass
+    own_names.add("_operation")  # `operations.py` stores it on functions through `vars`
     assert [use for module in others for use in foreign_uses(module, own_names)] == []
 
 
