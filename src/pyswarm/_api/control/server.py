@@ -83,6 +83,7 @@ DISCONNECT_ERRORS = (trio.BrokenResourceError, trio.ClosedResourceError, trio.To
 GOODBYE_S = 0.5  # how long a client may take to read the last frame of a connection
 
 DESCRIBE_EVERY_S = 10.0  # an unchanged description is repeated, because it has the swarm's time
+TIME_JUMP_S = 1.0  # it is repeated at once if that time has jumped by more
 
 OTHER_VERSION = "the daemon and this client may have different versions"
 
@@ -201,6 +202,7 @@ class _ClientSession:
         self._streams: dict[int, Stream[Any]] = {}
         self._last_description: Any = None
         self._described_at = -inf
+        self._described_offset = 0.0  # the swarm's time minus this host's boot time
         self._items_sent_at = -inf
         self._nursery: trio.Nursery | None = None
 
@@ -541,12 +543,15 @@ class _ClientSession:
             # None means "unchanged", so a node that has stopped is described without its roles.
             node_id, addr, _, _, node = self._last_description
             description = [node_id, addr, False, False, node]
-        now = boot_time()
-        if description == self._last_description and now < self._described_at + DESCRIBE_EVERY_S:
+        now, member = boot_time(), self._host.node()
+        offset = member.cluster_time() - now if member else 0.0
+        has_jumped = abs(offset - self._described_offset) > TIME_JUMP_S
+        is_due = has_jumped or now >= self._described_at + DESCRIBE_EVERY_S
+        if description == self._last_description and not is_due:
             return None
         self._last_description, self._described_at = description, now
-        member = self._host.node()
-        return description and [*description, *([member.cluster_time()] if member else [])]
+        self._described_offset = offset
+        return description and [*description, *([now + offset] if member else [])]
 
     def _describe_node(self) -> Any:
         """Describe the node, for the attributes of the client's handle; None outside a swarm."""
