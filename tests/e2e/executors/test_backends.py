@@ -42,6 +42,8 @@ from pyswarm.model.build import service_spec
 from support.backend_table import CASES
 from support.engines import engine
 
+pytestmark = pytest.mark.long
+
 TESTS = Path(__file__).parents[2]
 PAGE = (TESTS.parent / "docs/reference/executors.md").read_text(encoding="utf-8")
 SECTION = PAGE.partition("## Differences between backends")[2].partition("\n## ")[0]

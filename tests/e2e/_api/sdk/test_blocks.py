@@ -22,6 +22,8 @@ from pyswarm import CallableExecutor, LeaseLost, MemoryNetwork, SwarmError, Unav
 from pyswarm._api.sdk.backends.local import startup
 from support.swarms import WAIT_S
 
+pytestmark = pytest.mark.long
+
 SHORT_TTL = 2.0
 """A holder notices a loss within a quarter of this."""
 

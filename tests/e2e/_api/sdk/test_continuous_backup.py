@@ -24,6 +24,8 @@ from pyswarm._runtime import backup_restore, backup_stream
 from pyswarm.raft.starts import OUTDATED
 from support.swarms import WAIT_S, executor, free_ports, until
 
+pytestmark = pytest.mark.long
+
 OTHER_SECRET = pyswarm.new_secret()
 
 

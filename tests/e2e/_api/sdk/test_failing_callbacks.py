@@ -26,7 +26,7 @@ from pyswarm.blocking import Block
 from pyswarm.model import Healthcheck, IPAMOptions
 from pyswarm.testing import LocalSwarm, VirtualEventLoop
 
-pytestmark = pytest.mark.computes
+pytestmark = [pytest.mark.computes, pytest.mark.long]
 
 STYLES = ["asyncio", "trio", "blocking"]
 TTL = 10

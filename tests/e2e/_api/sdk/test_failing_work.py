@@ -14,7 +14,7 @@ import pytest
 from pyswarm import LeaseLost, NotFound
 from pyswarm.testing import LocalSwarm, VirtualEventLoop
 
-pytestmark = pytest.mark.computes
+pytestmark = [pytest.mark.computes, pytest.mark.long]
 
 
 @dataclass(frozen=True)
