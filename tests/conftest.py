@@ -14,7 +14,6 @@ import inspect
 import os
 import re
 import signal
-import subprocess
 import sys
 import threading
 from collections.abc import Iterator
@@ -26,12 +25,8 @@ import trio
 from hypothesis import HealthCheck, settings
 from trio.testing import MockClock
 
+from support.collection import FastCollection
 from support.phases import FILES_SHOWN, FileTimes, Phases
-
-try:
-    import fcntl
-except ImportError:
-    fcntl = None
 
 # Tests start hundreds of interpreters, and each would compile the package anew.
 sys.dont_write_bytecode = False
@@ -116,13 +111,13 @@ def pytest_configure(config: pytest.Config) -> None:
         "markers", "computes: keeps a core busy, so it never runs beside tests in real time"
     )
     config.addinivalue_line("markers", "real_time: a synchronous test that waits for a real clock")
+    config.pluginmanager.register(FastCollection(config))
     config.pluginmanager.register(Phases(config))
     config.pluginmanager.register(FileTimes(config.getoption("--slowest-files")))
     config.args[:] = [MOVED_TESTS.get(path, path) for path in config.args]
     is_whole_run = config.args_source is pytest.Config.ArgsSource.TESTPATHS
     if is_whole_run and not config.option.markexpr:
         config.option.markexpr = "not long"
-        compile_unit_tests_meanwhile(config)
     forget_docker_settings()
 
 
@@ -139,15 +134,6 @@ def continue_below_a_reaper() -> None:
     os._exit(code if code >= 0 else 128 - code)
 
 
-def compile_unit_tests_meanwhile(config: pytest.Config) -> None:
-    """In a new clone, one process compiles all tests while the others wait for it. A second process
-    therefore compiles the unit tests, which the first one reaches last."""
-    unit = Path(__file__).with_name("unit")
-    if "PYTEST_XDIST_WORKER" not in os.environ and not any(unit.glob("*/__pycache__")):
-        command = [sys.executable, "-m", "pytest", "-n0", "--collect-only", str(unit)]
-        config.add_cleanup(subprocess.Popen(command, stdout=subprocess.DEVNULL).wait)
-
-
 def forget_docker_settings() -> None:
     """Hide the user's settings from Docker's clients. Their configuration directory does not
     exist, so it needs no clean-up."""
@@ -156,30 +142,9 @@ def forget_docker_settings() -> None:
     os.environ["DOCKER_CONFIG"] = str(Path(gettempdir(), f"no-docker-settings-{os.getpid()}"))
 
 
-@pytest.hookimpl(wrapper=True)
-def pytest_collection() -> Iterator[None]:
-    """Let the first worker compile the tests, while the others wait and then read its cache."""
-    if fcntl is None or "PYTEST_XDIST_WORKER" not in os.environ:
-        return (yield)
-    with open(__file__) as own:
-        try:
-            fcntl.flock(own, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except OSError:
-            fcntl.flock(own, fcntl.LOCK_SH)
-        return (yield)
-
-
 def pytest_itemcollected(item: pytest.Item) -> None:
     if item.get_closest_marker("long") and RELEASE_TESTS.match(item.nodeid):
         item.add_marker(pytest.mark.release)
-
-
-@pytest.hookimpl(trylast=True)
-def pytest_collection_finish() -> None:
-    """Exempt the modules and tests, which live until the end, from garbage collections.
-    That saves a tenth of the CPU time."""
-    gc.collect()
-    gc.freeze()
 
 
 def run_seed(config: pytest.Config) -> int:

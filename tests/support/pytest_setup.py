@@ -11,5 +11,10 @@ TESTS = Path(__file__).parents[1]
 def copy_setup(directory: Path) -> None:
     """Copy ``conftest.py``, and the modules that it imports, into ``directory``."""
     (directory / "support").mkdir(exist_ok=True)
-    for name in ("conftest.py", "support/__init__.py", "support/phases.py"):
+    for name in (
+        "conftest.py",
+        "support/__init__.py",
+        "support/collection.py",
+        "support/phases.py",
+    ):
         shutil.copy(TESTS / name, directory / name)

@@ -1,0 +1,45 @@
+"""A pytest plug-in that shortens the collection, which every worker does for the whole suite.
+
+In a new clone, most of that time goes into compiling the tests. Each worker therefore visits the
+files in a different order, and finds most of them already compiled by another worker.
+"""
+
+from __future__ import annotations
+
+import gc
+from collections.abc import Iterator
+from random import Random
+
+import pytest
+
+
+class FastCollection:
+    """Spreads the compilation over the workers, and keeps the garbage collector out of it."""
+
+    def __init__(self, config: pytest.Config) -> None:
+        self._worker: str | None = getattr(config, "workerinput", {}).get("workerid")
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_collection(self) -> Iterator[None]:
+        """The modules and tests live until the end, so garbage collections need not visit them."""
+        gc.disable()
+        try:
+            return (yield)
+        finally:
+            gc.collect()
+            gc.freeze()
+            gc.enable()
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_make_collect_report(self, collector: pytest.Collector) -> Iterator[None]:
+        report = yield
+        if self._worker is not None and isinstance(collector, pytest.Directory):
+            Random(self._worker).shuffle(report.result)
+        return report
+
+    @pytest.hookimpl(wrapper=True, tryfirst=True)
+    def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> Iterator[None]:
+        """Restore the usual order, because all workers must report the same list."""
+        if self._worker is not None:
+            items.sort(key=lambda item: item.path.parts)
+        return (yield)
