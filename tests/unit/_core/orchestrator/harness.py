@@ -92,6 +92,7 @@ class ReconcilerHarness:
         self.programs: dict[str, Program] = {}
         self.turns = 0
         self._made = 0
+        self._twins_idle_at: tuple[int, float] | None = None
         self._ids: dict[str, None] = {}
         self.log: list[str] = []
         self._agents: dict[str, tuple[float, TaskState, str, str]] = {}  # task -> next report
@@ -121,14 +122,11 @@ class ReconcilerHarness:
     def turn(self, work: Callable[[Transaction], Any] | None = None) -> Any:
         """Run one turn, which may be empty, and return the result of ``work``."""
         version = self.store.version + 1
-        if self.twins:
-            twins = [cls(self.store, self.now) for cls in self.classes]
-            other = self._begin(version)
-            self._decide(other, twins, work)
+        theirs = self._changes_of_twins(version, work) if self.twins else None
         tx = self._begin(version)
         answer = self._decide(tx, self._running, work)
         if self.twins:
-            mine, theirs = net(tx), net(other)
+            mine = net(tx)
             assert mine == theirs, difference(mine, theirs)
         if tx.is_empty:
             return answer
@@ -137,6 +135,18 @@ class ReconcilerHarness:
             self._remember(change)
         self._installed(self.store.install(tx))
         return answer
+
+    def _changes_of_twins(self, version: int, work: Any) -> list[tuple[str, str, Any]]:
+        """Return what rebuilt reconcilers write. Without a request, that depends only on the store
+        and the time, so an idle turn is not decided again."""
+        if work is None and self._twins_idle_at == (version, self.now):
+            return []
+        twins = [cls(self.store, self.now) for cls in self.classes]
+        tx = self._begin(version)
+        self._decide(tx, twins, work)
+        if work is None and tx.is_empty:
+            self._twins_idle_at = (version, self.now)
+        return net(tx)
 
     def _installed(self, commit: Commit) -> None:
         """Called after each commit, for subclasses."""
@@ -150,6 +160,7 @@ class ReconcilerHarness:
     def _decide(self, tx: Transaction, reconcilers: list[Any], work: Any) -> Any:
         answer = work(tx) if work is not None else None
         seen = [0] * len(reconcilers)
+        turn_rng = Rng(self.seed).child(tx.version)
         for round_ in range(ROUNDS_MAX):
             before = tx.mark()
             for place, reconciler in enumerate(reconcilers):
@@ -158,7 +169,7 @@ class ReconcilerHarness:
                 due = round_ == 0 and wake is not None and wake <= self.now
                 if seen[place] == start and not due:
                     continue
-                rng = Rng(self.seed).child(tx.version).child(place).child(round_)
+                rng = turn_rng.child(place).child(round_)
                 reconciler.reconcile(tx, tx.changes_since(start), self.now, rng)
             if tx.mark() == before and all(mark == before for mark in seen):
                 return answer
