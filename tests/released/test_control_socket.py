@@ -94,9 +94,6 @@ def test_clients_know_the_release_that_added_each_method(rewrite: bool) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("old", ["client", "daemon"])
 async def test_old_and_new_interoperate(release: Path, old: str, tmp_path: Path) -> None:  # noqa: F811
-    checkers = release / "pyswarm" / "sim" / "checkers"  # the archive lacks the simulator
-    checkers.mkdir(parents=True, exist_ok=True)
-    (checkers / "state.py").touch()
     client, daemon = (release, TODAY) if old == "client" else (TODAY, release)
     # A format 1 client cannot be told from a format 2 one, whose Status has more fields.
     flags = ["basic"] if FORMATS.get(client.name) == 1 else []

@@ -8,7 +8,6 @@ does an old feature that moves the swarm.
 from __future__ import annotations
 
 import json
-import tarfile
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from itertools import count
 from pathlib import Path
@@ -25,7 +24,7 @@ from pyswarm.errors import SwarmError
 from pyswarm.model.formats import FORMAT
 from pyswarm.node import leadership, upgrade
 from released.member import exercise
-from released.releases import FORMATS, NEWEST
+from released.releases import FORMATS, NEWEST, extract, package_of
 from released.stored import FORM_SECRET, LOCKED, MANAGER, WORKER, facts, options
 from released.test_mixed_versions import HERE, Lives, program
 from released.test_stored import known, opened
@@ -50,16 +49,9 @@ print("superseded", flush=True)
 """
 
 
-def extracted(name: str, directory: Path) -> Path:
-    with tarfile.open(HERE / NEWEST / name) as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # from 3.11.4 on
-        archive.extractall(directory)
-    return directory
-
-
 @pytest.fixture(scope="module")
 def previous(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return extracted("sources.tar.xz", tmp_path_factory.mktemp(NEWEST))
+    return package_of(NEWEST, tmp_path_factory)
 
 
 async def reopened(previous: Path, *places: dict[str, object]) -> list[object]:
@@ -85,7 +77,7 @@ async def wait_until_moved(manager: Cluster) -> None:
 
 
 async def test_the_previous_release_opens_the_disks_and_backups(previous, tmp_path) -> None:
-    stored = extracted("stored.tar.xz", tmp_path)
+    stored = extract(NEWEST, "stored.tar.xz", tmp_path)
     backup = BackupPolicy(stored / "continuous", secret=FORM_SECRET, interval=0.05)
     async with (
         opened(stored / "manager", MANAGER, backup=backup) as manager,
@@ -113,7 +105,7 @@ async def test_the_previous_release_refuses_them_after_the_move(
     previous, tmp_path, monkeypatch
 ) -> None:
     monkeypatch.setattr(upgrade, "UNDO_WINDOW_S", 0.0)
-    stored = extracted("stored.tar.xz", tmp_path)
+    stored = extract(NEWEST, "stored.tar.xz", tmp_path)
     backup = BackupPolicy(stored / "continuous", secret=FORM_SECRET, interval=0.05)
     async with opened(stored / "manager", MANAGER, backup=backup) as manager:
         await wait_until_moved(manager)

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import os
 import sys
-import tarfile
-from pathlib import Path
 
 import pytest
 import trio
 
 from pyswarm import Cluster
 from pyswarm.model.formats import FORMAT
+from released.releases import package_of
 from released.stored import FORM_SECRET, options
 from released.test_mixed_versions import HERE, Lives, Program, program
 from support.swarms import WAIT_S, free_ports
@@ -21,10 +20,8 @@ pytestmark = [pytest.mark.long, pytest.mark.release]
 RELEASE = "acce7656"  # the first with Cluster.form
 
 
-async def test_a_rolling_upgrade_makes_the_worker_a_spare(tmp_path: Path) -> None:
-    with tarfile.open(HERE / RELEASE / "sources.tar.xz") as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # from 3.11.4 on
-        archive.extractall(tmp_path / RELEASE)
+async def test_a_rolling_upgrade_makes_the_worker_a_spare(tmp_path, tmp_path_factory) -> None:
+    package = package_of(RELEASE, tmp_path_factory)
     peers = [f"127.0.0.1:{port}" for port in free_ports(4)]
 
     async def wait_for_voters(cluster: Cluster, count: int, *, managers: int) -> list[str]:
@@ -41,7 +38,7 @@ async def test_a_rolling_upgrade_makes_the_worker_a_spare(tmp_path: Path) -> Non
         old: dict[str, Program] = {}
         for number, addr in enumerate(peers):
             words = HERE / "member.py", tmp_path / str(number), addr, "--form", *peers
-            old[addr] = await lives.begin(addr, program(tmp_path / RELEASE, *words))
+            old[addr] = await lives.begin(addr, program(package, *words))
         for replica in old.values():
             await replica.line()
         is_manager = {addr: await old[addr].ask("manages") == "true" for addr in peers}
@@ -69,16 +66,16 @@ async def test_a_rolling_upgrade_makes_the_worker_a_spare(tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize(("release", "format"), [("a111ef92", 5), ("bd098373", 6)])
-async def test_status_shows_the_upgrade_through_an_older_replica(release, format, tmp_path) -> None:
-    with tarfile.open(HERE / release / "sources.tar.xz") as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)
-        archive.extractall(tmp_path / release)
+async def test_status_shows_the_upgrade_through_an_older_replica(
+    release, format, tmp_path, tmp_path_factory
+) -> None:
+    package = package_of(release, tmp_path_factory)
     old, other, new = peers = sorted(f"127.0.0.1:{port}" for port in free_ports(3))
     given = {"peers": peers, "secret": FORM_SECRET, "timeout": WAIT_S, **options(new, "new")}
 
     def old_replica(name: str, addr: str):
         words = HERE / "member.py", tmp_path / name, addr, "--form", *peers
-        return program(tmp_path / release, *words)
+        return program(package, *words)
 
     async with (
         old_replica("old", old),

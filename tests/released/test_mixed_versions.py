@@ -7,7 +7,6 @@ import os
 import runpy
 import subprocess
 import sys
-import tarfile
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
@@ -22,7 +21,7 @@ from pyswarm.errors import FailedPrecondition, SwarmError
 from pyswarm.model.formats import FORMAT
 from pyswarm.raftnode import RaftNode, TcpTransport, run_raft
 from pyswarm.storage import FileDirectory, Identity
-from released.releases import COMMITS, FORMATS
+from released.releases import COMMITS, FORMATS, package_of
 from released.stored import options
 from support.swarms import WAIT_S, free_ports, until
 
@@ -35,12 +34,8 @@ EXAMPLE = HERE.parents[1] / "examples" / "replicated_dict.py"
 
 @pytest.fixture(scope="module", params=COMMITS)
 def release(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Extract a release's package, and return the directory to import it from."""
-    directory = tmp_path_factory.mktemp("release") / request.param
-    with tarfile.open(HERE / request.param / "sources.tar.xz") as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # from 3.11.4 on
-        archive.extractall(directory)
-    return directory
+    """Return the directory to import a release from."""
+    return package_of(request.param, tmp_path_factory)
 
 
 class Program:

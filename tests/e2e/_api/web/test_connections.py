@@ -54,9 +54,6 @@ async def test_a_limited_credential_shows_what_it_is_granted() -> None:
 
 
 async def test_an_older_daemon_shows_what_it_has(release, tmp_path) -> None:  # noqa: F811
-    checkers = release / "pyswarm" / "sim" / "checkers"  # the archive lacks the simulator
-    checkers.mkdir(parents=True, exist_ok=True)
-    (checkers / "state.py").touch()
     format = FORMATS[release.name]
     async with program(release, PEER, "daemon", tmp_path) as server:
         assert await server.line() == "ready"
