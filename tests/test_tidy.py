@@ -44,10 +44,11 @@ from tidy.source import (
 
 pytestmark = pytest.mark.long
 
-SET_UP = "python3 -m venv .venv && .venv/bin/pip install -e"
+SET_UP = "python3 -m venv .venv && .venv/bin/pip install"
 README_COMMANDS = [
-    f"{SET_UP} . && .venv/bin/python examples/quickstart.py",
-    f"{SET_UP} '.[test]' -c constraints.txt --no-compile && .venv/bin/pytest",
+    f"{SET_UP} -e . && .venv/bin/python examples/quickstart.py",
+    f"{SET_UP} uv && .venv/bin/uv pip install -p .venv -e '.[test]' -c constraints.txt"
+    " && .venv/bin/pytest",
 ]
 
 
