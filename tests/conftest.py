@@ -39,6 +39,18 @@ gc.set_threshold(50_000)
 
 LONG = pytest.mark.long
 
+LONG_FOLDERS = (
+    "tests/sim/",
+    "tests/properties/",
+    "tests/e2e/_api/daemon/",
+    "tests/e2e/_io/",
+    "tests/e2e/_runtime/",
+    "tests/e2e/executors/",
+    "tests/e2e/raftnode/",
+    "tests/e2e/storage/",
+)
+"""All tests in these folders are ``long``, so ``pytest`` without arguments does not import them."""
+
 RELEASE_TESTS = re.compile(
     r"""tests/(
         # Other projects' programs and the kernel's networks
@@ -60,7 +72,8 @@ RELEASE_TESTS = re.compile(
     )""",
     re.VERBOSE,
 )
-"""The ``long`` tests that get the marker ``release``, which keeps ``.ci/run`` within its time."""
+"""Of the tests that have their own ``long`` marker, these also get the marker ``release``, which
+keeps ``.ci/run`` within its time."""
 
 MOVED_TESTS = {
     "tests/e2e/test_containers.py": "tests/e2e/executors/container",
@@ -118,6 +131,8 @@ def pytest_configure(config: pytest.Config) -> None:
     is_whole_run = config.args_source is pytest.Config.ArgsSource.TESTPATHS
     if is_whole_run and not config.option.markexpr:
         config.option.markexpr = "not long"
+        folders = [str(config.rootpath / folder) for folder in LONG_FOLDERS]
+        config.option.ignore = [*(config.option.ignore or ()), *folders]
     forget_docker_settings()
 
 
@@ -145,6 +160,8 @@ def forget_docker_settings() -> None:
 def pytest_itemcollected(item: pytest.Item) -> None:
     if item.get_closest_marker("long") and RELEASE_TESTS.match(item.nodeid):
         item.add_marker(pytest.mark.release)
+    if item.nodeid.startswith(LONG_FOLDERS):
+        item.add_marker(LONG)
 
 
 def run_seed(config: pytest.Config) -> int:
