@@ -152,7 +152,8 @@ class SwarmError(Exception):
 
     def __reduce__(self) -> tuple[Any, ...]:
         # By default, the message would be passed to a constructor that takes other arguments.
-        return type(self).__new__, (type(self), *self.args), vars(self)
+        # `args` is also in the state, because `OSError.__new__` leaves it to the constructor.
+        return type(self).__new__, (type(self), *self.args), {**vars(self), "args": self.args}
 
     def to_wire(self) -> dict[str, object]:
         """Convert to plain data (code, message, hint, details), for :func:`from_wire`."""

@@ -8,6 +8,10 @@ import pytest
 from pyswarm import errors
 
 
+class Disconnected(errors.Unavailable, ConnectionError):
+    """An application's own error."""
+
+
 @pytest.mark.parametrize(
     "error",
     [
@@ -19,6 +23,7 @@ from pyswarm import errors
         errors.Unavailable("no leader", outcome="unknown"),
         errors.UnknownNode("no such node"),
         errors.NotStarted("start it first"),
+        Disconnected("it is down"),
     ],
     ids=lambda error: type(error).__name__,
 )
