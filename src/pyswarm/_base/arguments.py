@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Iterable
+from contextlib import suppress
 from types import UnionType
 from typing import Any
 
@@ -73,7 +74,6 @@ def as_tuple(value: object, single: type | UnionType = str) -> tuple[Any, ...]:
 def as_bytes(name: str, value: bytes | bytearray | memoryview | str) -> bytes:
     """Return an argument as bytes; a string is encoded in UTF-8. Raises ``InvalidArgument``."""
     check_type(name, value, bytes | bytearray | memoryview | str, "bytes or a string")
-    try:
+    with suppress(UnicodeEncodeError):  # that error holds the string, which may be a secret
         return value.encode() if isinstance(value, str) else bytes(value)
-    except UnicodeEncodeError:
-        raise InvalidArgument(f"{name} is a string that is not valid Unicode") from None
+    raise InvalidArgument(f"{name} is a string that is not valid Unicode")

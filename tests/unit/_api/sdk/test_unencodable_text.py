@@ -18,6 +18,7 @@ async def test_text_with_a_surrogate_is_refused():
             lambda: cluster.configs.create("key", io.StringIO(secret)),
             lambda: cluster.rotate_ca(cert="cert", key=secret),
             lambda: cluster.services.create("web", image="host", code=["\ud800"]),
+            lambda: cluster.services.create("web", image="host", env={"KEY": secret}),
         ):
             with pytest.raises(InvalidArgument) as raised:
                 await call()
