@@ -18,7 +18,8 @@ The id and a call's number then identify the call on every connection.
 On a swarm's port, the server also sends ``[PULSE, 0, has_leader, managers]`` every second. If a
 call fails because the server has no leader, the server appends ``True`` to the ``FAIL`` frame,
 which tells the client that another server may succeed. ``[END, 0, error]`` is the last frame to a
-client whose credential has ended.
+client whose credential has ended. On any socket, ``[DONE, 0, None, None, about]`` tells an idle
+client that the swarm's time has jumped.
 
 A stream's items are sent only on request (``TAKE``), so a slow reader delays nobody else. From
 format 7 on, a limited number of ``[ITEMS, n, items]`` may precede the answer, which spares most of

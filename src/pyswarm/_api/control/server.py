@@ -37,7 +37,7 @@ from pyswarm._api.sdk.handles import Handle
 from pyswarm._api.sdk.operations import ApiObject, has_state, remote_methods, target_class
 from pyswarm._api.sdk.streams import Stream
 from pyswarm._base.machine import Caller
-from pyswarm._io.ioutil.clock import boot_time
+from pyswarm._io.ioutil.clock import lease_clock
 from pyswarm._io.ioutil.errorgroups import leaves
 from pyswarm._io.ioutil.listener import SocketStream
 from pyswarm._io.ioutil.observe import log_event
@@ -84,6 +84,7 @@ GOODBYE_S = 0.5  # how long a client may take to read the last frame of a connec
 
 DESCRIBE_EVERY_S = 10.0  # an unchanged description is repeated, because it has the swarm's time
 TIME_JUMP_S = 1.0  # it is repeated at once if that time has jumped by more
+TIME_FORMAT = 6  # earlier clients do not read that time
 
 OTHER_VERSION = "the daemon and this client may have different versions"
 
@@ -202,7 +203,8 @@ class _ClientSession:
         self._streams: dict[int, Stream[Any]] = {}
         self._last_description: Any = None
         self._described_at = -inf
-        self._described_offset = 0.0  # the swarm's time minus this host's boot time
+        self._now = lease_clock()  # virtual time must not look like a series of jumps
+        self._described_offset = 0.0  # the swarm's time minus that clock's
         self._items_sent_at = -inf
         self._nursery: trio.Nursery | None = None
 
@@ -261,8 +263,7 @@ class _ClientSession:
         if handshake[:2] != [MAGIC, VERSION]:
             raise BadFrame("the handshake is for a different protocol version")
         async with trio.open_nursery() as nursery:
-            if self._manager is not None:
-                nursery.start_soon(self._send_pulses, self._manager)
+            nursery.start_soon(self._send_pulses, self._manager)
             try:
                 await self._frames.dispatch(partial(self._handle_frame, nursery))
             finally:
@@ -270,11 +271,16 @@ class _ClientSession:
                 for stream in self._streams.values():
                     await stream.aclose()
 
-    async def _send_pulses(self, manager: ServingManager) -> None:
+    async def _send_pulses(self, manager: ServingManager | None) -> None:
+        """Report jumps of the swarm's time, and on a swarm's port also the manager's state."""
         is_task = self._guard is not None and self._guard.access.caller.via == VIA_TASK
         sent_at, last = -inf, None
         while True:
             await trio.sleep(PULSE_S)
+            if self._wire.peer_format >= TIME_FORMAT and self._has_time_jumped():
+                await self._send([Op.DONE, 0, None, None])  # `_send` adds the description
+            if manager is None:
+                continue
             now, has_leader = trio.current_time(), manager.has_leader()
             addresses = [] if is_task else manager.manager_addresses()  # a task asks its node
             pulse = [Op.PULSE, 0, has_leader, addresses]
@@ -543,15 +549,19 @@ class _ClientSession:
             # None means "unchanged", so a node that has stopped is described without its roles.
             node_id, addr, _, _, node = self._last_description
             description = [node_id, addr, False, False, node]
-        now, member = boot_time(), self._host.node()
+        now, member = self._now(), self._host.node()
         offset = member.cluster_time() - now if member else 0.0
-        has_jumped = abs(offset - self._described_offset) > TIME_JUMP_S
-        is_due = has_jumped or now >= self._described_at + DESCRIBE_EVERY_S
+        is_due = self._has_time_jumped() or now >= self._described_at + DESCRIBE_EVERY_S
         if description == self._last_description and not is_due:
             return None
         self._last_description, self._described_at = description, now
         self._described_offset = offset
         return description and [*description, *([now + offset] if member else [])]
+
+    def _has_time_jumped(self) -> bool:
+        if (member := self._host.node()) is None or self._has_retired():
+            return False
+        return abs(member.cluster_time() - self._now() - self._described_offset) > TIME_JUMP_S
 
     def _describe_node(self) -> Any:
         """Describe the node, for the attributes of the client's handle; None outside a swarm."""
