@@ -39,7 +39,7 @@ class FastCollection:
 
     @pytest.hookimpl(wrapper=True, tryfirst=True)
     def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> Iterator[None]:
-        """Restore the usual order, because all workers must report the same list."""
+        """Sort the files by path, because all workers must report the same list."""
         if self._worker is not None:
             items.sort(key=lambda item: item.path.parts)
         return (yield)
