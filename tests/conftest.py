@@ -62,9 +62,14 @@ RELEASE_TESTS = re.compile(
         | e2e/testing/test_frozen_time | e2e/.*(gevent|gunicorn|beside_other_plugins|uvloop)
         # More seeds, larger sizes and longer scenarios of what other tests check
         | properties/ | unit/ipam/test_leaks | e2e/benchmarks/ | e2e/cli/test_admin_guide
-        | sim/(?!.*(planted|finds_bugs|unfair|combined|failing_store|short_histories_of_every))
-        | unit/storage/test_log_crash
-        | e2e/executors/process/test_(crash_points.*(False|below)|live_restore.*under_load)
+        | sim/(?!.*(unfair|combined(?!.*disasters)|failing_store|short_histories_of_every))
+        | unit/storage/test_log_crash | unit/testing/test_fleet_timing
+        | unit/_core/orchestrator/test_(bad_images|task_states|update)
+        | released/test_downgrade.*(every_stage|ways_back) | e2e/_api/sdk/test_operator_releases
+        | e2e/_runtime/test_(packet_loss|processes.*all_processes)
+        | e2e/docs/test_examples.*under_faults
+        | e2e/testing/.*(application_bugs|twenty_lines|race_in_the_guide|seed_repeats_in_other)
+        | e2e/executors/process/test_(crash_points|live_restore.*under_load)
         | e2e/testing/.*(seed[1-9]|failover_operator) | e2e/_api/daemon/test_daemon.*five_daemons
         | e2e/_api/sdk/test_calling_styles.*(trio-connect|blocking-process)
         # Real-time versions of the start-up scenarios that the simulator enumerates
