@@ -58,6 +58,7 @@ def test_the_store_behaves_as_apschedulers_own(monkeypatch) -> None:
         assert stores[1].objects.list() == []
 
 
+@pytest.mark.usefixtures("default_sigint")
 def test_one_replica_runs_the_job_through_a_crash_and_a_lost_quorum(tmp_path) -> None:
     addrs = [f"127.0.0.1:{port}" for port in free_ports(3)]
     env = os.environ | {"PEERS": ",".join(addrs), "SECRET": pyswarm.new_secret()}
