@@ -9,7 +9,15 @@ from pathlib import Path
 
 import pytest
 
-FORMATS = {"e0c1718": 1, "b048750f": 2, "acce7656": 3, "63c9c65f": 4, "a111ef92": 5, "bd098373": 6}
+FORMATS = {
+    "e0c1718": 1,
+    "b048750f": 2,
+    "acce7656": 3,
+    "63c9c65f": 4,
+    "a111ef92": 5,
+    "bd098373": 6,
+    "1741a440": 7,
+}
 """The storage format of each release, from the oldest to the newest."""
 
 *OLDER, NEWEST = FORMATS

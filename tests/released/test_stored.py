@@ -94,7 +94,9 @@ async def test_the_first_call_after_upgrading_the_only_manager_may_use_new_featu
         assert policy_of(service.spec).budget
 
 
-async def test_setting_a_quota_moves_a_stored_swarm_at_once(stored) -> None:
+async def test_setting_a_quota_moves_a_stored_swarm_at_once(stored, commit) -> None:
+    if FORMATS[commit] >= 7:
+        pytest.skip("this release had a quota already")
     async with opened(stored / "manager", MANAGER, wait=False) as manager:
         await manager.configs.create("before-the-move", b"x")
         status = await manager.status()
@@ -109,7 +111,7 @@ async def test_a_feature_of_the_previous_release_leaves_the_undo_window_open(sto
         await manager.rotate_keys(wait=False)
         status = await manager.status()
         assert status.format == FORMAT - 1
-        assert "can go back to pyswarm 0.6.0" in status.format_delay
+        assert "can go back to pyswarm 1.0.0" in status.format_delay
 
 
 async def test_stored_swarm_opens_and_keeps_working(stored: Path) -> None:

@@ -51,4 +51,7 @@ ADDITIONS = {
         services.apply:code services.apply:env_secrets services.apply:owner services.create:code
         services.create:env_secrets services.create:owner
     """,
+    8: """
+
+    """,
 }
