@@ -1,0 +1,93 @@
+"""Runs work in a forked child, and ends the child when it loops, hangs or fills the memory.
+
+No limit is in elapsed time, so a busy machine does not change a verdict. A loop is noticed by its
+CPU time, and a hang by the time in which the child did not even ask for a core.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import sys
+import traceback
+from collections.abc import Callable, Iterator
+from multiprocessing import Pipe
+from multiprocessing.connection import Connection
+from typing import NamedTuple, NoReturn
+
+import psutil
+
+POLL_S = 0.1
+MEMORY_BYTES_MAX = 2 << 30  # several times the need of any quick test
+
+
+class Limits(NamedTuple):
+    """A child yields this to say what its next step may use."""
+
+    cpu_s: float
+    idle_s: float
+
+
+class LimitExceeded(Exception):
+    """The child was killed."""
+
+
+class ChildDied(Exception):
+    """The child ended before its work did."""
+
+
+def in_child(work: Callable[[], Iterator[object]]) -> Iterator[object]:
+    """Run a generator in a child, and yield its values apart from the :class:`Limits`."""
+    reader, writer = Pipe(duplex=False)
+    if (pid := os.fork()) == 0:
+        _serve(work, writer)
+    writer.close()
+    child = psutil.Process(pid)
+    try:
+        limits = Limits(float("inf"), float("inf"))
+        while (value := _receive(reader, child, limits)) is not StopIteration:
+            if isinstance(value, Limits):
+                limits = value
+            else:
+                yield value
+    finally:
+        reader.close()
+        for kill in (os.killpg, os.kill):  # the child may not have its own group yet
+            with contextlib.suppress(ProcessLookupError):
+                kill(pid, signal.SIGKILL)
+        os.waitpid(pid, 0)
+
+
+def _serve(work: Callable[[], Iterator[object]], writer: Connection) -> NoReturn:
+    try:
+        os.setpgid(0, 0)
+        for value in work():
+            writer.send(value)
+        writer.send(StopIteration)
+    except BaseException:
+        traceback.print_exc(file=sys.stderr)
+    finally:
+        os._exit(0)
+
+
+def _receive(reader: Connection, child: psutil.Process, limits: Limits) -> object:
+    cpu_before, idle_s = _cpu_seconds(child), 0.0
+    while not reader.poll(POLL_S):
+        if child.status() in (psutil.STATUS_SLEEPING, psutil.STATUS_STOPPED, psutil.STATUS_ZOMBIE):
+            idle_s += POLL_S
+        if (
+            _cpu_seconds(child) - cpu_before > limits.cpu_s
+            or idle_s > limits.idle_s
+            or child.memory_info().rss > MEMORY_BYTES_MAX
+        ):
+            raise LimitExceeded
+    try:
+        return reader.recv()
+    except EOFError:
+        raise ChildDied from None
+
+
+def _cpu_seconds(process: psutil.Process) -> float:
+    times = process.cpu_times()
+    return times.user + times.system
