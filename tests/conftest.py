@@ -25,8 +25,10 @@ import trio
 from hypothesis import HealthCheck, settings
 from trio.testing import MockClock
 
-from support.collection import FastCollection
-from support.phases import FILES_SHOWN, FileTimes, Phases
+pytest.register_assert_rewrite("support")  # so that a helper's failed assertion shows its values
+
+from support.collection import FastCollection  # noqa: E402
+from support.phases import FILES_SHOWN, FileTimes, Phases  # noqa: E402
 
 # Tests start hundreds of interpreters, and each would compile the package anew.
 sys.dont_write_bytecode = False

@@ -18,7 +18,6 @@ from pathlib import Path
 
 import trio
 
-from e2e.private_namespaces import groups_of, mounted, take_leave
 from pyswarm._core.agent import TaskContext, task_context
 from pyswarm._core.agent.executor import TaskFile
 from pyswarm.executors import ProcessExecutor
@@ -28,6 +27,7 @@ from pyswarm.model import ContainerSpec, Mount, Task, TaskSpec
 from pyswarm.model.resources import Limits, ResourceRequirements
 from pyswarm.model.specs import VolumeOptions
 from pyswarm.model.states import MountType
+from support.private_namespaces import groups_of, mounted, take_leave
 
 NODE_STEPS = (
     *("open", "os.mkdir", "os.chmod", "os.chown", "os.rename", "os.remove", "os.rmdir"),

@@ -9,6 +9,7 @@ import typing
 import pytest
 
 from pyswarm import Cluster, NodeOptions, Swarm
+from support.lazy_imports import MACHINERY
 
 pytestmark = pytest.mark.long
 
@@ -83,10 +84,6 @@ with Cluster.open_or_init(sys.argv[1], shared=True, own_process=True) as host:
             cluster.run(["true"])
         print(*sys.modules)
 """
-MACHINERY = {
-    *("pyswarm.raft", "pyswarm.scheduler", "pyswarm.executors", "pyswarm._io.dataplane"),
-    *("pyswarm.storage", "pyswarm._core.node.machine", "pyswarm._runtime.node", "cryptography"),
-}
 PURE_PARTS = {
     "pyswarm._core.node",
     "pyswarm._core.orchestrator",

@@ -43,7 +43,7 @@ from pyswarm.model.session import (
     ToAgent,
 )
 from pyswarm.model.states import DESIRED_STATES, TaskState
-from unit._core.agent.harness import LEADER, make_task
+from support.agent_harness import LEADER, make_task
 
 TASKS = 6
 STEPS_WILD, STEPS_HEALED_MAX = 120, 2000

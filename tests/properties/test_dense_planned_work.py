@@ -22,7 +22,7 @@ from pyswarm._core.sim.workloads.services import NothingToChoose, Workload
 from pyswarm.errors import SwarmError
 from pyswarm.model import NodeState, Resources, TaskState, replace, requests
 from pyswarm.model.resources import NANO, ResourceRequirements
-from unit._core.orchestrator.harness import WHY, Program, ReconcilerHarness
+from support.reconciler_harness import WHY, Program, ReconcilerHarness
 
 STEPS = 45
 HANDLERS = {

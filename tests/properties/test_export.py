@@ -8,12 +8,12 @@ import attrs
 import pytest
 from hypothesis import given
 
-from properties.test_api_convert import services
 from pyswarm.compose import export_stack, load_stack
 from pyswarm.compose.export import comparable_spec
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Service, ServiceSpec
 from pyswarm.model.differences import differences
+from support.spec_strategies import services
 
 
 @given(services)

@@ -14,7 +14,7 @@ from hypothesis import given, settings, strategies as st
 from pyswarm.errors import AlreadyExists, NotFound, SwarmError, Unavailable
 from pyswarm.model import Replicated, TaskState, replace, service_spec
 from pyswarm.model.requests import CreateService, RemoveService, UpdateService
-from unit._core.node.stepped_cluster import SteppedCluster
+from support.stepped_cluster import SteppedCluster
 
 NAMES = ("a", "b", "c")
 MANAGERS = ("m1", "m2", "m3")

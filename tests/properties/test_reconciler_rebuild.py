@@ -32,7 +32,7 @@ from pyswarm.model.states import (
     UpdateOrder,
     UpdateState,
 )
-from unit._core.orchestrator.harness import (
+from support.reconciler_harness import (
     Global,
     GlobalJob,
     Program,

@@ -12,10 +12,10 @@ import tempfile
 from collections import Counter
 from pathlib import Path
 
-from recorded.daemons import Daemons
 from recorded.differences import KNOWN
 from recorded.player import REGISTRY, REGISTRY_IMAGES, Player, records
 from recorded.registry import Registries
+from support.daemons import Daemons
 
 PATIENCE_S = 20.0
 

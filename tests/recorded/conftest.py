@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from e2e.private_namespaces import take_leave
+from support.private_namespaces import take_leave
 
 
 def pytest_configure() -> None:

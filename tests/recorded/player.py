@@ -20,10 +20,10 @@ from pathlib import Path
 
 import attrs
 
-from recorded.daemons import Daemons
 from recorded.normal import normal
 from recorded.registry import Registries
 from recorded.script import BEFORE, PATIENCE_S, PREFIXES, RENAMED, STDIN
+from support.daemons import Daemons
 
 NETWORK = f"127.{os.getpid() % 250 + 1}.{os.getpid() // 250 % 250}."
 """A loopback subnet for this process, so that concurrent replays do not collide."""

@@ -21,11 +21,11 @@ from typing import Any
 
 import pytest
 
-from recorded.daemons import Daemons
 from recorded.player import REGISTRY
 from recorded.registry import Registries
 from recorded.replay import Ask, Replay, problems, records
 from recorded.script import WORKER
+from support.daemons import Daemons
 
 pytestmark = [
     pytest.mark.long,

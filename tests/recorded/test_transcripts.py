@@ -13,10 +13,10 @@ from pathlib import Path
 
 import pytest
 
-from recorded.daemons import Daemons
 from recorded.differences import KNOWN
 from recorded.player import Player, records
 from recorded.script import WORKER
+from support.daemons import Daemons
 
 PATIENCE_S = 20.0
 

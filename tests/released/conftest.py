@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from e2e.private_namespaces import take_leave
 from released.releases import OLDER
+from support.private_namespaces import take_leave
 
 # The examples are recordings; tests/e2e runs those that have changed.
 collect_ignore_glob = ["*/examples/*"]

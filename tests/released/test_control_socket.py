@@ -15,22 +15,23 @@ import pytest
 import trio
 
 import pyswarm
-from e2e._api.sdk.test_calling_styles import daemon
-from e2e._api.sdk.test_object_filters import Report, change_some, check_lists
 from pyswarm.control import additions
 from pyswarm.control.codec import DEFAULT_PEER_FORMAT
 from pyswarm.control.wire_classes import value_classes
 from pyswarm.model.formats import FORMAT
-from released.test_mixed_versions import FORMATS, HERE, Lives, program, release  # noqa: F401
+from released.releases import FORMATS
+from support.calling_styles import daemon
+from support.credentials import Report
+from support.mixed_versions import PEER, RELEASED, Lives, program, release as release
+from support.object_filters import change_some, check_lists
 from support.swarms import until
 
-PEER = HERE / "socket_peer.py"
 TODAY = Path(pyswarm.__file__).parents[1]
 
 
 @pytest.mark.parametrize("commit", FORMATS)
 def test_values_keep_their_names_and_fields(commit: str) -> None:
-    for line in (HERE / commit / "socket_values.txt").read_text().splitlines():
+    for line in (RELEASED / commit / "socket_values.txt").read_text().splitlines():
         name, *released = line.split()
         assert name in value_classes(), (
             "a renamed class keeps its old name in wire_classes._RENAMED"
@@ -66,11 +67,11 @@ def offered(verbs: str) -> set[str]:
 
 @pytest.mark.long
 def test_clients_know_the_release_that_added_each_method(rewrite: bool) -> None:
-    stubs = {format: (HERE / one / "verbs.pyi").read_text() for one, format in FORMATS.items()}
+    stubs = {format: (RELEASED / one / "verbs.pyi").read_text() for one, format in FORMATS.items()}
     # In this process, other tests may have defined further targets.
     script = "from released.interfaces import verbs; print(*verbs(), sep='\\n')"
     command = [sys.executable, "-c", script]
-    stubs[FORMAT] = subprocess.check_output(command, cwd=HERE.parent, text=True)
+    stubs[FORMAT] = subprocess.check_output(command, cwd=RELEASED.parent, text=True)
     added = {}
     for format in range(DEFAULT_PEER_FORMAT + 1, FORMAT + 1):
         before, added[format] = offered(stubs[format - 1]), [*HIDDEN_KEYWORDS.get(format, ())]
@@ -93,7 +94,7 @@ def test_clients_know_the_release_that_added_each_method(rewrite: bool) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("old", ["client", "daemon"])
-async def test_old_and_new_interoperate(release: Path, old: str, tmp_path: Path) -> None:  # noqa: F811
+async def test_old_and_new_interoperate(release: Path, old: str, tmp_path: Path) -> None:
     client, daemon = (release, TODAY) if old == "client" else (TODAY, release)
     # A format 1 client cannot be told from a format 2 one, whose Status has more fields.
     flags = ["basic"] if FORMATS.get(client.name) == 1 else []
@@ -104,7 +105,7 @@ async def test_old_and_new_interoperate(release: Path, old: str, tmp_path: Path)
 
 
 @pytest.mark.long
-async def test_a_quota_needs_a_daemon_of_this_release(release, tmp_path) -> None:  # noqa: F811
+async def test_a_quota_needs_a_daemon_of_this_release(release, tmp_path) -> None:
     async with program(release, PEER, "daemon", tmp_path) as server:
         assert await server.line() == "ready"
         async with pyswarm.Daemon.connect(tmp_path / "control.sock") as old:
@@ -117,7 +118,7 @@ async def test_a_quota_needs_a_daemon_of_this_release(release, tmp_path) -> None
 
 @pytest.mark.long
 @pytest.mark.parametrize("first_call", ["list", "watch"])
-async def test_filters_survive_a_change_to_an_older_daemon(release, first_call, tmp_path) -> None:  # noqa: F811
+async def test_filters_survive_a_change_to_an_older_daemon(release, first_call, tmp_path) -> None:
     if FORMATS[release.name] < 3:
         pytest.skip("this release has no objects")
     (tmp_path / "new").mkdir()

@@ -16,7 +16,6 @@ import pytest
 import trio
 from click.testing import CliRunner
 
-from e2e._api.sdk.test_continuous_backup import backed_up
 from pyswarm import BackupPolicy, Cluster
 from pyswarm.backups import founding
 from pyswarm.cli import backups
@@ -24,15 +23,16 @@ from pyswarm.errors import SwarmError
 from pyswarm.model.formats import FORMAT
 from pyswarm.node import leadership, upgrade
 from released.member import exercise
+from released.opening import known, opened
 from released.releases import FORMATS, NEWEST, extract, package_of
 from released.stored import FORM_SECRET, LOCKED, MANAGER, WORKER, facts, options
-from released.test_mixed_versions import HERE, Lives, program
-from released.test_stored import known, opened
+from support.backups import backed_up
+from support.mixed_versions import RELEASED, Lives, program
 from support.swarms import WAIT_S, free_ports, until
 
 pytestmark = pytest.mark.long
 
-TODAY = HERE.parents[1] / "src"
+TODAY = RELEASED.parents[1] / "src"
 
 POINT_AT_A_COPY = """
 import sys, pyswarm
@@ -56,7 +56,9 @@ def previous(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 async def reopened(previous: Path, *places: dict[str, object]) -> list[object]:
     """Return what the previous release reads in each place, or the name of its error."""
-    async with program(previous, HERE / "reopen.py", json.dumps(places, default=str)) as process:
+    async with program(
+        previous, RELEASED / "reopen.py", json.dumps(places, default=str)
+    ) as process:
         return [json.loads(await process.line()) for _ in places]
 
 
@@ -147,7 +149,7 @@ async def test_the_manuals_ways_back_after_the_move_work(previous, tmp_path, mon
         async with AsyncExitStack() as stack:
             replicas = []
             for number, addr in enumerate(peers):
-                words = HERE / "member.py", root / str(number), addr, "--form", *peers
+                words = RELEASED / "member.py", root / str(number), addr, "--form", *peers
                 replicas.append(await stack.enter_async_context(program(previous, *words)))
             for replica in replicas:
                 await replica.line()
@@ -238,7 +240,7 @@ async def test_a_rollout_is_undone_at_every_stage_under_writes(previous, tmp_pat
         if number in replicas:
             assert await replicas[number].ask("stop") == '"stopped"'
             await lives.end(number)
-        words = HERE / "member.py", tmp_path / str(number), peers[number], "--form", *peers
+        words = RELEASED / "member.py", tmp_path / str(number), peers[number], "--form", *peers
         replicas[number] = await lives.begin(number, program(package, *words))
         await replicas[number].line()
 

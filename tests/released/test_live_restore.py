@@ -12,7 +12,7 @@ import trio
 from pyswarm import Cluster, ProcessExecutor
 from pyswarm.model import TaskState
 from released.releases import FORMATS
-from released.test_mixed_versions import program, release as release
+from support.mixed_versions import program, release as release
 from support.swarms import WAIT_S, until
 
 pytestmark = [

@@ -11,7 +11,7 @@ import trio
 
 from pyswarm import Cluster, Converged, FailedPrecondition, Unavailable
 from released.stored import options
-from released.test_mixed_versions import Lives, Upgrade, release  # noqa: F401
+from support.mixed_versions import Lives, Upgrade, release as release
 from support.swarms import WAIT_S, until
 
 pytestmark = pytest.mark.long
@@ -20,7 +20,7 @@ WEB = {"image": "reader", "code": [json], "replicas": 4}
 
 
 async def test_code_waits_for_older_managers_and_avoids_older_workers(
-    release: Path,  # noqa: F811
+    release: Path,
     tmp_path: Path,
 ) -> None:
     async with trio.open_nursery() as nursery:

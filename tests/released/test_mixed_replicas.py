@@ -12,7 +12,7 @@ from pyswarm import Cluster
 from pyswarm.model.formats import FORMAT
 from released.releases import package_of
 from released.stored import FORM_SECRET, options
-from released.test_mixed_versions import HERE, Lives, Program, program
+from support.mixed_versions import RELEASED, Lives, Program, program
 from support.swarms import WAIT_S, free_ports
 
 pytestmark = [pytest.mark.long, pytest.mark.release]
@@ -37,7 +37,7 @@ async def test_a_rolling_upgrade_makes_the_worker_a_spare(tmp_path, tmp_path_fac
         lives = Lives(nursery)
         old: dict[str, Program] = {}
         for number, addr in enumerate(peers):
-            words = HERE / "member.py", tmp_path / str(number), addr, "--form", *peers
+            words = RELEASED / "member.py", tmp_path / str(number), addr, "--form", *peers
             old[addr] = await lives.begin(addr, program(package, *words))
         for replica in old.values():
             await replica.line()
@@ -74,7 +74,7 @@ async def test_status_shows_the_upgrade_through_an_older_replica(
     given = {"peers": peers, "secret": FORM_SECRET, "timeout": WAIT_S, **options(new, "new")}
 
     def old_replica(name: str, addr: str):
-        words = HERE / "member.py", tmp_path / name, addr, "--form", *peers
+        words = RELEASED / "member.py", tmp_path / name, addr, "--form", *peers
         return program(package, *words)
 
     async with (

@@ -12,7 +12,7 @@ from pyswarm import Cluster, Converged, FailedPrecondition, Unavailable
 from pyswarm.model.grants import GRANTS_FORMAT
 from released.releases import FORMATS
 from released.stored import options
-from released.test_mixed_versions import Lives, Upgrade, release  # noqa: F401
+from support.mixed_versions import Lives, Upgrade, release as release
 from support.swarms import WAIT_S, until
 
 pytestmark = pytest.mark.long
@@ -21,7 +21,7 @@ WEB = {"image": "reader", "env_secrets": {"TOKEN": "token"}, "replicas": 4}
 
 
 async def test_each_option_works_or_is_refused_beside_older_nodes(
-    release: Path,  # noqa: F811
+    release: Path,
     tmp_path: Path,
 ) -> None:
     async with trio.open_nursery() as nursery:

@@ -12,7 +12,7 @@ from pyswarm import Cluster
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model.formats import FORMAT
 from released.stored import options
-from released.test_mixed_versions import Lives, Upgrade, release as release
+from support.mixed_versions import Lives, Upgrade, release as release
 from support.swarms import WAIT_S, until
 
 FILE = """

@@ -4,17 +4,16 @@ import pytest
 import trio
 
 import pyswarm
-from e2e._api.sdk.test_held_objects import Member
 from released.releases import NEWEST
 from released.stored import options
-from released.test_control_socket import PEER
-from released.test_mixed_versions import Lives, Upgrade, program, release  # noqa: F401
+from support.held_objects import Member
+from support.mixed_versions import PEER, Lives, Upgrade, program, release as release
 from support.swarms import WAIT_S
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("release", [NEWEST], indirect=True)
-async def test_an_older_daemon_takes_conditional_writes_but_no_ttl(release, tmp_path) -> None:  # noqa: F811
+async def test_an_older_daemon_takes_conditional_writes_but_no_ttl(release, tmp_path) -> None:
     async with program(release, PEER, "daemon", tmp_path) as server:
         assert await server.line() == "ready"
         async with pyswarm.Daemon.connect(tmp_path / "control.sock") as old:
@@ -24,7 +23,7 @@ async def test_an_older_daemon_takes_conditional_writes_but_no_ttl(release, tmp_
 
 @pytest.mark.long
 @pytest.mark.parametrize("release", [NEWEST], indirect=True)
-async def test_an_older_leader_takes_conditional_writes_but_no_ttl(release, tmp_path) -> None:  # noqa: F811
+async def test_an_older_leader_takes_conditional_writes_but_no_ttl(release, tmp_path) -> None:
     async with trio.open_nursery() as nursery:
         swarm = Upgrade(tmp_path, release, lives := Lives(nursery))
         addr = await swarm.start("a")

@@ -15,13 +15,13 @@ from typing import Any
 import pytest
 import trio
 
-from e2e._io.dataplane.test_mesh import ask_until
 from pyswarm import Cluster, TlsNetwork
 from pyswarm.agent import Exited, Started, TaskContext
 from pyswarm.dataplane.host_ports import HostPorts
 from pyswarm.executors import Image, ProcessExecutor
 from pyswarm.model import Endpoint, NodeDescription, PortConfig, PublishMode, Task, TaskSpec
 from pyswarm.model.states import Protocol
+from support.published_ports import ask_until
 from support.swarms import free_ports, until
 
 PROGRAM = """

@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-import json
 import tarfile
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
+from contextlib import AsyncExitStack, nullcontext
 from pathlib import Path
 from typing import Any
 
 import pytest
-import trio
 
 from pyswarm import Cluster, Grants, Locked
 from pyswarm.daemon.saved_addresses import AddressFile, SavedAddresses
-from pyswarm.errors import AlreadyExists, InvalidArgument, PermissionDenied
+from pyswarm.errors import InvalidArgument, PermissionDenied
 from pyswarm.ioutil.capabilities import can_make_namespaces
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.policies import Policy, policy_of
@@ -25,6 +22,7 @@ from pyswarm.sdk.backends.local.backup import restore
 from pyswarm.secretstore import Sealer, SecretStore
 from pyswarm.storage import FileDirectory, Identity
 from released.objects import SPECS, STATUS
+from released.opening import known, opened
 from released.releases import COMMITS, FORMATS
 from released.stored import (
     FORMED,
@@ -36,7 +34,6 @@ from released.stored import (
     all_partitions,
     facts,
     formed,
-    options,
     quota_class,
 )
 from support.swarms import WAIT_S, until
@@ -53,31 +50,6 @@ def stored(commit: str, tmp_path: Path) -> Path:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)  # from 3.11.4 on
         archive.extractall(tmp_path)
     return tmp_path
-
-
-def known(stored: Path, what: str) -> Any:
-    return json.loads((stored / "facts.json").read_text())[what]
-
-
-@asynccontextmanager
-async def opened(
-    directory: Path, addr: str, *, wait: bool = True, **more: Any
-) -> AsyncIterator[Cluster]:
-    """Open a node at its stored address. Retry while another test run is using that address."""
-    late = trio.current_time() + WAIT_S
-    async with AsyncExitStack() as node:
-        cluster = None
-        while cluster is None:
-            opening = Cluster.open(directory, **options(addr, directory.name), **more)
-            try:
-                cluster = await node.enter_async_context(opening)
-            except AlreadyExists:
-                if trio.current_time() > late:
-                    raise
-                await trio.sleep(0.1)
-        if wait and cluster.is_manager:
-            await cluster.wait_ready(timeout=WAIT_S)
-        yield cluster
 
 
 async def goes_on(cluster: Cluster, secret: str) -> None:

@@ -377,6 +377,18 @@ def run(seeds: range) -> tuple[dict[int, list[str]], Counter[str]]:
     return failed, counts
 
 
+def started(*, keep=604_800.0, bandwidth=float("inf"), order="sorted", interval=1.0) -> History:
+    one = History(0, interval=interval, keep=keep, order=order, bandwidth=bandwidth)
+    one.start()
+    one.world.run(5.0)
+    return one
+
+
+def restored_names(one: History, time=None) -> list[str]:
+    found = one.store.read(history.restore_at(Reader(one.codec), "", time))
+    return sorted(config.spec.name for config in found.restored.store.all("config"))
+
+
 if __name__ == "__main__":
     first, count = map(int, sys.argv[1:])
     failed, counts = run(range(first, first + count))

@@ -9,7 +9,7 @@ from pyswarm._core.backups import history, layout
 from pyswarm._core.backups.founding import Founder
 from pyswarm._core.backups.reader import Reader
 from pyswarm._core.node.inputs import Wake
-from sim.test_failing_store import restored_names, started
+from sim.failing_store import restored_names, started
 
 
 def cluster_time(one) -> float:

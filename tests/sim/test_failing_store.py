@@ -12,7 +12,7 @@ from pyswarm._core.backups.founding import Empty, Founder
 from pyswarm._core.backups.reader import Reader
 from pyswarm._core.backups.requests import Create, Delete, Get, List
 from pyswarm.errors import DamagedBackup, NotABackup
-from sim.failing_store import History, run
+from sim.failing_store import restored_names, run, started
 
 
 @pytest.mark.parametrize("seeds", [range(12), pytest.param(range(12, 50), marks=pytest.mark.long)])
@@ -20,18 +20,6 @@ def test_the_backup_keeps_its_rules(seeds):
     failed, counts = run(seeds)
     assert failed == {}
     assert counts["reads: done"] and counts["flaky"] and counts["fill"] and counts["lags compared"]
-
-
-def started(*, keep=604_800.0, bandwidth=float("inf"), order="sorted", interval=1.0) -> History:
-    one = History(0, interval=interval, keep=keep, order=order, bandwidth=bandwidth)
-    one.start()
-    one.world.run(5.0)
-    return one
-
-
-def restored_names(one: History, time=None) -> list[str]:
-    found = one.store.read(history.restore_at(Reader(one.codec), "", time))
-    return sorted(config.spec.name for config in found.restored.store.all("config"))
 
 
 def test_a_burst_on_a_slow_link_is_backed_up_and_restored_without_a_silence():

@@ -13,6 +13,7 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
+import pytest
 import trio
 from trio_websocket import open_websocket_url
 
@@ -138,3 +139,15 @@ def _page(port: int) -> str:
     with urlopen(f"http://127.0.0.1:{port}/json/list", timeout=SECONDS_MAX) as answer:
         pages = [one for one in json.load(answer) if one["type"] == "page"]
     return str(pages[0]["webSocketDebuggerUrl"])
+
+
+HOSTILE = "<img src=x onerror=alert(1)>"
+
+needs_chromium = pytest.mark.skipif(not CHROMIUM, reason="needs chromium")
+
+
+async def shows(tab, selector: str, *texts: str) -> None:
+    """Wait until an element contains all texts; none of them may have become markup."""
+    content = f"document.querySelector({selector!r})?.textContent"
+    await tab.until(f"{list(texts)}.every(text => {content}?.includes(text))")
+    assert not await tab.run("document.querySelectorAll('[onerror]').length")

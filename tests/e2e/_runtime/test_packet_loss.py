@@ -15,8 +15,8 @@ from typing import Any
 import pytest
 import trio
 
-from e2e._runtime.test_processes import Process, started
 from e2e.wire_switch import Switch, namespaces
+from support.node_processes import Process, started
 from support.swarms import WAIT_S, until
 
 pytestmark = pytest.mark.long

@@ -27,8 +27,8 @@ from pyswarm.errors import PermissionDenied
 from pyswarm.model import Identity, NodeDescription, Request, Role, requests
 from pyswarm.model.formats import introduced
 from pyswarm.model.session import SessionRefused
+from support.peer_messages import ANYONE, EVERYTHING, INSIDE, MEMBERS
 from support.swarms import executor, until
-from unit._runtime.tls.test_message_authorization import ANYONE, EVERYTHING, INSIDE, MEMBERS
 
 MESSAGES = [*EVERYTHING, SessionRefused("", REMOVED_CODE, "you were removed")]
 

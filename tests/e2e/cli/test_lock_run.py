@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from e2e._api.sdk.test_calling_styles import daemon
 from pyswarm import DeadlineExceeded, InvalidArgument, blocking
 from pyswarm._api.sdk.leased_command import LeasedCommand
+from support.calling_styles import daemon
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 

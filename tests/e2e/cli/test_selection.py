@@ -6,9 +6,9 @@ from dataclasses import dataclass
 
 import click
 
-from e2e.cli.test_management_commands import daemons, data, home as home, run
 from pyswarm import Cluster
 from pyswarm.cli.commands import pyswarm
+from support.commands import daemons, data, home as home, run
 
 
 @dataclass

@@ -18,8 +18,8 @@ import psutil
 import pytest
 
 import pyswarm
-from e2e._io.dataplane.test_networks_rootless import NOBODY, python
 from pyswarm.blocking import Cluster
+from support.rootless import NOBODY, python
 from support.swarms import free_ports
 
 pytestmark = pytest.mark.long

@@ -6,10 +6,8 @@ import json
 import re
 import shlex
 import signal
-import subprocess
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
 from urllib.error import HTTPError, URLError
 from urllib.request import Request, urlopen
@@ -20,9 +18,9 @@ import trio
 
 from pyswarm._api.daemon.child import LINGER_S
 from support.documented import BLOCK, released_marks, versions
+from support.recipes import DEADLINE_S, running, section
 from support.swarms import free_ports, until
 
-DEADLINE_S = 120
 PAGES = versions("docs/how-to/frameworks.md", "docs/recipes.md")
 NEEDED = "pip install -r .ci/requirements.txt"
 
@@ -35,30 +33,6 @@ pytestmark = [
         ids=lambda page: page.parts[-3],
     ),
 ]
-
-
-def section(page: Path, heading: str) -> str:
-    return page.read_text(encoding="utf-8").split(f"\n## {heading}\n")[1].split("\n## ")[0]
-
-
-@contextmanager
-def running(arguments: list[str], directory: Path) -> Iterator[subprocess.Popen[str]]:
-    """Run Python for the block; then SIGTERM must end it cleanly, with all of its tasks."""
-    with (directory / "stderr").open("w") as stderr:
-        command = [sys.executable, *arguments]
-        process = subprocess.Popen(
-            command, cwd=directory, stdout=subprocess.PIPE, stderr=stderr, text=True
-        )
-    with process:
-        try:
-            yield process
-            children = psutil.Process(process.pid).children(recursive=True)
-        finally:
-            process.terminate()
-            process.wait(DEADLINE_S)
-            print(errors := (directory / "stderr").read_text())
-    assert "Traceback" not in errors
-    assert psutil.wait_procs(children, DEADLINE_S)[1] == []
 
 
 def post(url: str) -> tuple[int, dict]:

@@ -6,14 +6,14 @@ import attrs
 import pytest
 import trio
 
-from e2e.executors.test_bridge import open_harness
 from pyswarm._core.agent import TaskContext
 from pyswarm.executors import CallableExecutor
 from pyswarm.executors.process.executor import ProcessExecutor
 from pyswarm.model.specs import ContainerSpec, Healthcheck
 from pyswarm.model.states import TaskState
 from pyswarm.testing.executors import ShellBehaviours
-from unit._core.agent.harness import make_task
+from support.agent_harness import make_task
+from support.bridge_harness import open_harness
 
 SHELL = ShellBehaviours()
 UNHEALTHY = "task: non-zero exit (137): dockerexec: unhealthy container"

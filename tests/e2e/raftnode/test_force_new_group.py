@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 import trio
 
-from e2e.raftnode.test_node import TICK, Group, Log, group, until
 from pyswarm.errors import FailedPrecondition, InvalidArgument
 from pyswarm.raft import AddMember, PromoteMember, RaftConfig, UpdateMember
 from pyswarm.raftnode import RaftNode, run_raft
@@ -13,6 +12,7 @@ from pyswarm.raftnode.handshake import FRAME_VERSION
 from pyswarm.raftnode.peers import Frame
 from pyswarm.raftnode.transport import MemoryTransport
 from pyswarm.storage import DiskFull, MemoryStorage
+from support.raft_nodes import TICK, Group, Log, group, until
 
 
 async def lost_majority(swarm: Group) -> int:

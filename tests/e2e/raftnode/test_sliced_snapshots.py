@@ -16,7 +16,6 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from e2e.raftnode.test_node import Group, group, tls_contexts, until
 from pyswarm._base.env import Rng
 from pyswarm.errors import InvalidArgument, Unavailable
 from pyswarm.raft import AddMember, Configuration, Member, Snapshot, split_chunks
@@ -24,6 +23,7 @@ from pyswarm.raftnode import RaftNode, SlicedStateMachine, StateMachine, run_raf
 from pyswarm.raftnode.statemachine import take_snapshot
 from pyswarm.raftnode.transport import MemoryTransport, TcpTransport
 from pyswarm.storage import Batch, FileDirectory, Identity, MemoryStorage
+from support.raft_nodes import Group, group, tls_contexts, until
 from support.swarms import free_ports
 
 SLICE = 10  # commands

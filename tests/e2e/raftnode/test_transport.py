@@ -12,13 +12,13 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from e2e.raftnode.test_node import Log, group, tls_contexts, until
 from pyswarm._base.env import Rng
 from pyswarm.errors import NotFound, Unavailable
 from pyswarm.raft import AddMember, RemoveMember
 from pyswarm.raftnode import RaftNode, run_raft
 from pyswarm.raftnode.transport import QUEUE_BYTES_MAX, MemoryTransport, TcpTransport
 from pyswarm.storage import DiskFull, FileDirectory, Identity, MemoryStorage, WriteFailed
+from support.raft_nodes import Log, group, tls_contexts, until
 from support.swarms import free_ports
 
 

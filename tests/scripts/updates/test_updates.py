@@ -21,7 +21,7 @@ import pytest
 from pyswarm._core.orchestrator.rollout import progress
 from pyswarm.model.specs import ContainerSpec, Replicated, RestartPolicy, ServiceSpec, UpdateConfig
 from pyswarm.model.states import Availability, FailureAction, NodeState, UpdateOrder
-from unit._core.orchestrator.harness import Program, ReconcilerHarness, make_spec
+from support.reconciler_harness import Program, ReconcilerHarness, make_spec
 
 SCRIPTS = sorted(Path(__file__).parent.glob("*.txt"))
 NUMBERS = {"parallelism": int, "delay": float, "monitor": float, "max-failure": float}

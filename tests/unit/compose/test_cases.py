@@ -23,25 +23,8 @@ from pyswarm.cli.stack import requests_of
 from pyswarm.compose import Stack, load_stack, merge_files
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import ServiceSpec
+from support.stack_cases import CASES, FOLDER, WRONG, load, sources
 from support.stack_form import differences, normal
-
-FOLDER = Path(__file__).parents[2] / "golden" / "stacks"
-RECORDS = map(json.loads, (FOLDER / "cases.jsonl").read_text(encoding="utf-8").splitlines())
-CASES = {case["name"]: case for case in RECORDS}
-WRONG = [name for name, case in CASES.items() if case["kind"] == "wrong"]
-
-
-def sources(case: dict[str, Any]) -> dict[str, Any]:
-    return {
-        "files": [str(FOLDER / case["name"] / file) for file in case["files"]],
-        "env": {"HOME": "/home/user", **case["env"]},
-        "profiles": ["*"],  # the recordings have every service
-        "read": lambda path: Path(path).read_bytes(),
-    }
-
-
-def load(case: dict[str, Any]) -> Stack:
-    return load_stack("shop", **sources(case))
 
 
 def as_the_cli(case: dict[str, Any]) -> Stack:

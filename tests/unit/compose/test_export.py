@@ -12,7 +12,7 @@ from pyswarm.compose import Stack, export_stack, load_stack
 from pyswarm.compose.export import comparable_spec
 from pyswarm.model import Config, Network, Service
 from pyswarm.model.differences import differences
-from unit.compose.test_cases import CASES, WRONG, load
+from support.stack_cases import CASES, WRONG, load
 
 
 def deployed(stack: Stack) -> dict[str, Any]:

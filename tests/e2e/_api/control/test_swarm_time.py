@@ -2,9 +2,9 @@
 
 import pytest
 
-from e2e._api.sdk.test_calling_styles import daemon
 from pyswarm import Cluster
 from pyswarm._api.sdk.backends.local.member import Member
+from support.calling_styles import daemon
 from support.swarms import until
 
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from e2e._api.sdk.test_calling_styles import daemon
 from pyswarm import Cluster
 from pyswarm.errors import InvalidArgument
+from support.calling_styles import daemon
 
 
 async def test_the_error_does_not_keep_a_key_with_a_surrogate(tmp_path):

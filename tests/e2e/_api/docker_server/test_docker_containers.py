@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from e2e.docker_cli import HAS_CLI, NEEDS_CLI, PATIENCE_S, Cli, opened
+from support.docker_cli import HAS_CLI, NEEDS_CLI, PATIENCE_S, Cli, opened
 
 docker = pytest.importorskip("docker")
 pytestmark = [pytest.mark.long, pytest.mark.skipif(not HAS_CLI, reason=NEEDS_CLI)]

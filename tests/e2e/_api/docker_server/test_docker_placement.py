@@ -10,11 +10,10 @@ from collections.abc import Iterator
 import pytest
 from click.testing import CliRunner, Result
 
-from e2e._api.docker_server.test_docker_swarm import join
-from e2e.docker_cli import HAS_CLI, NEEDS_CLI, PATIENCE_S, Cli, opened
 from pyswarm.blocking import Cluster
 from pyswarm.cli.commands import pyswarm
 from pyswarm.errors import FailedPrecondition
+from support.docker_cli import HAS_CLI, NEEDS_CLI, PATIENCE_S, Cli, join, opened
 
 pytestmark = pytest.mark.skipif(not HAS_CLI, reason=NEEDS_CLI)
 

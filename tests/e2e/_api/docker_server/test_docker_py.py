@@ -18,7 +18,7 @@ from typing import Any
 
 import pytest
 
-from recorded.daemons import Daemons
+from support.daemons import Daemons
 
 docker = pytest.importorskip("docker")
 pytestmark = [

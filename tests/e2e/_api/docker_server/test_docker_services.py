@@ -10,50 +10,14 @@ from pathlib import Path
 
 import pytest
 
-from e2e.docker_cli import HAS_CLI, NEEDS_CLI, PATIENCE_S, Cli, opened
+from support.docker_cli import HAS_CLI, NEEDS_CLI, PATIENCE_S, Cli, opened
+from support.sample_stacks import WORDPRESS
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(not HAS_CLI, reason=NEEDS_CLI)]
 
 QUICK = "--update-monitor 2s --update-delay 0s --stop-grace-period 1s"
 """The CLI misses the end of an update that finishes, monitoring included, before its first poll."""
 CONVERGED = re.compile(r"verify: Service( web)? converged$")  # older CLIs name no service
-
-WORDPRESS = """
-version: '3.1'
-services:
-   db:
-     image: mysql:latest
-     volumes:
-       - db_data:/var/lib/mysql
-     environment:
-       MYSQL_ROOT_PASSWORD_FILE: /run/secrets/db_root_password
-       MYSQL_DATABASE: wordpress
-       MYSQL_USER: wordpress
-       MYSQL_PASSWORD_FILE: /run/secrets/db_password
-     secrets:
-       - db_root_password
-       - db_password
-   wordpress:
-     depends_on:
-       - db
-     image: wordpress:latest
-     ports:
-       - "8000:80"
-     environment:
-       WORDPRESS_DB_HOST: db:3306
-       WORDPRESS_DB_USER: wordpress
-       WORDPRESS_DB_PASSWORD_FILE: /run/secrets/db_password
-     secrets:
-       - db_password
-secrets:
-   db_password:
-     file: db_password.txt
-   db_root_password:
-     file: db_root_password.txt
-volumes:
-    db_data:
-"""
-"""The user's guide's example; its images only sleep here."""
 
 
 @pytest.fixture(scope="module")

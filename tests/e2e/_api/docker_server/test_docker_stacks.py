@@ -10,9 +10,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from e2e._api.docker_server.test_docker_services import WORDPRESS
-from e2e.docker_cli import HAS_CLI, NEEDS_CLI, PATIENCE_S, Cli, opened
 from pyswarm.blocking import Cluster
+from support.docker_cli import HAS_CLI, NEEDS_CLI, PATIENCE_S, Cli, opened
+from support.sample_stacks import WORDPRESS
 
 pytestmark = pytest.mark.skipif(not HAS_CLI, reason=NEEDS_CLI)
 

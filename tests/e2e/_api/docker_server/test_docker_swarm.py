@@ -6,11 +6,10 @@ from collections.abc import Callable
 
 import pytest
 
-from e2e.docker_cli import HAS_CLI, NEEDS_CLI, Cli, opened
+from support.docker_cli import HAS_CLI, HOSTS, NEEDS_CLI, Cli, join, opened
 
 pytestmark = pytest.mark.skipif(not HAS_CLI, reason=NEEDS_CLI)
 
-HOSTS = {"n2": "127.0.0.2", "n3": "127.0.0.3", "n4": "127.0.0.4"}
 NODES = "node ls --format '{{.Hostname}} {{.Status}} {{.Availability}} {{.ManagerStatus}}'"
 
 REFUSED = "Error response from daemon: "
@@ -18,16 +17,6 @@ NO_LEADER = (
     f"{REFUSED}rpc error: code = Unknown desc = The swarm does not have a leader. It's possible "
     "that too few managers are online. Make sure more than half of the managers are online."
 )
-
-
-def join(cli: Cli, node: str, role: str) -> str:
-    token = cli("n2", f"swarm join-token -q {role}")
-    host = HOSTS[node]
-    peers = cli("n2", "info --format '{{range .Swarm.RemoteManagers}}{{.Addr}} {{end}}'").split()
-    return cli(
-        node,
-        f"swarm join --token {token} --listen-addr {host}:0 --advertise-addr {host} {peers[0]}",
-    )
 
 
 def ready(count: int, *words: str) -> Callable[[str], bool]:

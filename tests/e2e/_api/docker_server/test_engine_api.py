@@ -17,24 +17,15 @@ import pytest
 import trio
 from docker.errors import APIError
 
-from pyswarm import MemoryNetwork, TlsNetwork
+from pyswarm import TlsNetwork
 from pyswarm._api import sdk
-from pyswarm._api.daemon import Host, HostConfig, open_host
 from pyswarm._api.docker_server.server import Engine, serve
 from pyswarm._core.docker_api.host_operations import InitSwarm
 from pyswarm._core.docker_api.messages import Response
 from pyswarm._io.ioutil.listener import parse_address
 from pyswarm.errors import AlreadyExists, InvalidArgument
-from support.swarms import executor, free_ports, until
-
-
-@asynccontextmanager
-async def hosted(state_dir: Path, network: Any = None) -> AsyncIterator[Host]:
-    config = HostConfig(
-        state_dir=state_dir, executor=executor, network=network or MemoryNetwork(), name="node-1"
-    )
-    async with open_host(config) as host:
-        yield host
+from support.engine_api_server import hosted
+from support.swarms import free_ports, until
 
 
 @asynccontextmanager

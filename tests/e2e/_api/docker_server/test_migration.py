@@ -14,11 +14,11 @@ from pathlib import Path
 
 import pytest
 
-from e2e.executors.container.test_daemon import Daemon
 from pyswarm._io.dataplane.overlay import missing
 from pyswarm.cli.output import write_files, yaml_of
 from pyswarm.compose import export_stack, load_stack
 from pyswarm.model import Config, Network, Service
+from support.containers import Daemon
 from support.engines import IMAGE, PATIENCE_S, engine
 
 PAGE = Path(__file__).parents[4] / "docs" / "how-to" / "containers.md"

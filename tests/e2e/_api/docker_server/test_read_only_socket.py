@@ -10,13 +10,13 @@ from pathlib import Path
 import pytest
 import trio
 
-from e2e._api.docker_server.test_engine_api import hosted
 from pyswarm._api.docker_server.read_only import ALLOWED, REFUSAL
 from pyswarm._api.docker_server.server import serve
 from pyswarm._core.docker_api.host_operations import InitSwarm
 from pyswarm._core.docker_api.routes import TABLES
 from pyswarm._io.docker_client import EngineAddress, EngineClient
 from pyswarm._io.docker_client.engine import EngineRefusal
+from support.engine_api_server import hosted
 
 DISGUISED = (
     "/services/web%2Flogs?stdout=1",

@@ -18,7 +18,6 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from e2e.docker_cli import HAS_CLI, NEEDS_CLI
 from pyswarm import Caller, Cluster, InvalidArgument, MemoryNetwork, PermissionDenied
 from pyswarm._api import sdk
 from pyswarm._api.daemon import HostConfig, open_host
@@ -30,6 +29,7 @@ from pyswarm._io.ioutil import tls_server as tls
 from pyswarm._io.ioutil.listener import parse_address
 from pyswarm.cli.commands import pyswarm
 from pyswarm.raft import RaftConfig
+from support.docker_cli import HAS_CLI, NEEDS_CLI
 from support.swarms import executor, free_ports, until
 
 PEM, PKCS8 = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8

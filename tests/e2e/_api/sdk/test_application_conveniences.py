@@ -10,9 +10,9 @@ import pytest
 import trio
 
 import pyswarm
-from e2e._api.sdk.test_calling_styles import caller, done, entered  # noqa: F401
 from pyswarm import DeadlineExceeded, InvalidArgument, LocalSwarm, NotFound, OutOfSequence
 from pyswarm.model.immutable import is_immutable
+from support.calling_styles import caller as caller, done, entered
 
 
 @dataclass(frozen=True)
@@ -71,7 +71,7 @@ def test_only_values_that_are_frozen_throughout_count_as_immutable():
     assert not is_immutable(attrs.make_class("Mutable", ["content"])(1))
 
 
-def test_waits_defaults_statuses_and_conditional_removals(caller):  # noqa: F811
+def test_waits_defaults_statuses_and_conditional_removals(caller):
     async def scenario(cluster):
         flags, missing = cluster.objects(Flag), object()
         for collection in (flags, cluster.services, cluster.stacks):

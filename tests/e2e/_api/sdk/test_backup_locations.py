@@ -10,14 +10,14 @@ import trio
 from click.testing import CliRunner
 
 import pyswarm
-from e2e._api.sdk.test_continuous_backup import backed_up, names, node, policy
-from e2e._api.sdk.test_forming import SECRET, replicas, until_voters
 from pyswarm import BackupPolicy, Cluster
 from pyswarm._api.sdk.backends.local import startup
 from pyswarm._core.backups import agreement
 from pyswarm._runtime import backup_stream, self_check
 from pyswarm.cli import backups
 from pyswarm.model.formats import FORMAT
+from support.backups import backed_up, names, node, policy
+from support.replicas import SECRET, replicas, until_voters
 from support.swarms import until
 
 pytestmark = pytest.mark.long

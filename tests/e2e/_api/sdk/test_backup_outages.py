@@ -13,19 +13,12 @@ import pytest
 import trio
 
 import pyswarm
-from e2e._api.sdk.test_continuous_backup import (
-    OTHER_SECRET,
-    backed_up,
-    names,
-    node,
-    policy,
-    with_configs,
-)
 from pyswarm import AlreadyExists, BackupPolicy, Cluster, InvalidArgument
 from pyswarm._core.backups import layout, reader, writer
 from pyswarm._core.backups.requests import PAGE_NAMES, Get, Pause, TimeLimits
 from pyswarm._runtime.backup_restore import new_reader
 from pyswarm._runtime.object_store import BackupLocation, DirectoryStore
+from support.backups import OTHER_SECRET, backed_up, names, node, policy, with_configs
 from support.swarms import WAIT_S, executor, until
 
 

@@ -9,7 +9,6 @@ import base64
 import hmac
 import json
 import os
-import re
 import select
 import shutil
 import socket
@@ -17,19 +16,17 @@ import subprocess
 import sys
 import threading
 import time
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, suppress
 from email.utils import formatdate
 from http.client import HTTPConnection
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from importlib.metadata import version
 from pathlib import Path
-from urllib.parse import parse_qsl, quote, unquote, urlsplit
+from urllib.parse import quote, urlsplit
 
 import pytest
 import trio
 
 import pyswarm
-from e2e._api.sdk.test_continuous_backup import SECRET, backed_up, names, node, problems
 from pyswarm import BackupPolicy, Cluster
 from pyswarm._api.sdk.backends.local.restoring import summarize
 from pyswarm._core.backups import layout, requests
@@ -40,106 +37,27 @@ from pyswarm._runtime.cloud_store import CloudStore
 from pyswarm._runtime.listing_proxy import renaming_foreign_keys
 from pyswarm.ca import Identity, RootCA, create_csr, create_key
 from pyswarm.model import Role
+from support.backups import backed_up, names, node, problems
+from support.object_store_servers import (
+    ACCOUNT,
+    KEY,
+    ODD_NAMES,
+    OWN_NAMES,
+    Bucket,
+    Proxy,
+    failure,
+    no_cloud_settings as no_cloud_settings,
+    odd_bucket,
+    own_names,
+    refusing as refusing,
+    serving,
+)
+from support.replicas import SECRET
 from support.swarms import WAIT_S, executor, free_ports, until
 
 pytest.importorskip("obstore")
 
-ACCOUNT, KEY = "pyswarm", base64.b64encode(b"a made-up key").decode()
 S3_KEYS = {"access_key_id": "made-up", "secret_access_key": "made-up", "region": "local"}
-
-
-class Proxy(ThreadingHTTPServer):
-    """Forwards requests to a local port, unless ``fault(request)`` handles them and returns True.
-    Without a port, it refuses everything."""
-
-    def __init__(self, port: int | None) -> None:
-        super().__init__(("127.0.0.1", 0), Request)
-        self.port, self.url, self.seen = port, f"http://127.0.0.1:{self.server_port}", []
-        self.fault = lambda request: False
-        self.seconds_per_piece = 0.0
-
-    def handle_error(self, *_):
-        pass  # a client has hung up
-
-
-class Request(BaseHTTPRequestHandler):
-    def log_message(self, *_):
-        pass
-
-    def answer(self, status, body=b"", headers=()):
-        self.send_response_only(status)
-        for name, value in headers:
-            if name.lower() not in ("content-length", "transfer-encoding", "connection"):
-                self.send_header(name, value)
-        self.send_header("Content-Length", str(len(body)))
-        self.end_headers()
-        for start in range(0, len(body), 32 * 1024):
-            time.sleep(self.server.seconds_per_piece)
-            self.wfile.write(body[start : start + 32 * 1024])
-        return True
-
-    def refuse(self, status, code):
-        return self.answer(status, f"<Error><Code>{code}</Code></Error>".encode())
-
-    def forward(self):
-        connection = HTTPConnection("127.0.0.1", self.server.port)
-        try:
-            connection.request(self.command, self.path, self.body, dict(self.headers))
-            reply = connection.getresponse()
-            return reply.status, reply.read(), reply.getheaders()
-        finally:
-            connection.close()
-
-    def serve(self):
-        self.body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        self.server.seen.append(self)
-        if self.server.fault(self):
-            return
-        if self.server.port is None:
-            self.refuse(403, "AccessDenied")
-        else:
-            self.answer(*self.forward())
-
-    do_GET = do_PUT = do_POST = do_DELETE = do_CONNECT = serve
-
-
-@contextmanager
-def serving(port=None):
-    with Proxy(port) as proxy:
-        threading.Thread(target=proxy.serve_forever, args=(0.05,), daemon=True).start()
-        try:
-            yield proxy
-        finally:
-            proxy.shutdown()
-
-
-@pytest.fixture(autouse=True)
-def _no_cloud_settings(monkeypatch, tmp_path):
-    for name in list(os.environ):
-        if name.startswith(("AWS_", "AZURE_", "GOOGLE_", "CLOUDSDK_")):
-            monkeypatch.delenv(name)
-    monkeypatch.setenv("HOME", str(tmp_path))
-    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
-    monkeypatch.setenv("NO_GCE_CHECK", "true")
-    monkeypatch.setenv("no_proxy", "127.0.0.1")
-
-
-@pytest.fixture
-def refusing(monkeypatch):
-    """A server that refuses everything, and also stands in for the metadata service."""
-    with serving() as proxy:
-        monkeypatch.setenv("AWS_METADATA_ENDPOINT", proxy.url)
-        for name in "GCE_METADATA_HOST", "GCE_METADATA_ROOT", "GCE_METADATA_IP":
-            monkeypatch.setenv(name, proxy.url.removeprefix("http://"))
-        yield proxy
-
-
-def failure(location: str, **options) -> pyswarm.SwarmError:
-    with pytest.raises(pyswarm.SwarmError) as caught:
-        trio.run(
-            lambda: summarize(BackupPolicy(location, options=options), SECRET, None, verify=False)
-        )
-    return caught.value
 
 
 # -- settings and errors
@@ -208,66 +126,7 @@ def test_a_file_url_that_has_lost_a_slash_is_refused(tmp_path, monkeypatch):
 # -- foreign keys
 
 
-class Bucket(dict):
-    """The objects of a bucket, as a proxy's ``fault`` that speaks the stores' XML APIs."""
-
-    page_keys = 3
-
-    def __call__(self, request):
-        url = urlsplit(request.path)
-        key = unquote(url.path).removeprefix("/bucket").removeprefix("/")
-        if request.command == "POST":
-            keys = re.findall("<Key>(.*?)</Key>", request.body.decode())
-            for key in keys:
-                self.pop(key, None)
-            deleted = "".join(f"<Deleted><Key>{key}</Key></Deleted>" for key in keys)
-            return request.answer(200, f"<DeleteResult>{deleted}</DeleteResult>".encode())
-        if not key:
-            return request.answer(200, self.listing(dict(parse_qsl(url.query))).encode())
-        if request.command == "PUT" and self.setdefault(key, request.body) is not request.body:
-            return request.refuse(412, "PreconditionFailed")
-        if (data := self.get(key)) is None:
-            return request.refuse(404, "NoSuchKey")
-        headers = [("ETag", '"1"'), ("Last-Modified", formatdate(usegmt=True))]
-        return request.answer(200, data if request.command == "GET" else b"", headers)
-
-    def listing(self, query):
-        is_azure = "comp" in query
-        after = bytes.fromhex(query.get("continuation-token", query.get("marker", ""))).decode()
-        after = after or query.get("start-after", query.get("startFrom", ""))
-        keys = sorted(key for key in list(self) if key.startswith(query["prefix"]) and key > after)
-        entry, text = AZURE_ENTRY if is_azure else S3_ENTRY, ""
-        for key in keys[: self.page_keys]:
-            escaped = re.sub("[\0-\37&<]", lambda match: f"&#{ord(match[0])};", key)
-            text += entry.format(escaped, int(not key.endswith("/")))
-        text = f"<Blobs>{text}</Blobs>" if is_azure else f"<Name>bucket</Name>{text}"
-        if len(keys) > self.page_keys:
-            tag = "NextMarker" if is_azure else "NextContinuationToken"
-            text += f"<{tag}>{keys[self.page_keys - 1].encode().hex()}</{tag}>"
-        return f"<Result>{text}</Result>"
-
-
-S3_ENTRY = (
-    "<Contents><Key>{}</Key><Size>{}</Size><LastModified>2027-01-04T00:00:00Z</LastModified>"
-    "</Contents>"
-)
-AZURE_ENTRY = (
-    "<Blob><Name>{}</Name><Properties><Last-Modified>Mon, 04 Jan 2027 00:00:00 GMT</Last-Modified>"
-    "<Content-Length>{}</Content-Length><Content-Type>a/b</Content-Type></Properties></Blob>"
-)
-OWN_NAMES = sorted(map(layout.record_name, range(1, 8)))
-ODD_NAMES = ["/x", "../x", "old//x", "z/./x", "a\tb", "z\1", "z\0", "z\x7f", "z\uffff"]
 ODD_NAMES += [f"{OWN_NAMES[3][4:]}\1", f"{OWN_NAMES[4][4:]}//x", f"/{layout.record_name(99)}"]
-
-
-def odd_bucket(prefix: str) -> Bucket:
-    every_name = (*OWN_NAMES, *(f"log/{name}" for name in ODD_NAMES))
-    return Bucket.fromkeys(f"{prefix}/{name}".lstrip("/") for name in every_name)
-
-
-def own_names(location: str, after: str = "", **options) -> list[str]:
-    pages = CloudStore(BackupPolicy(location, options=options)).list("log", after, 5.0)
-    return [name for page in pages for name in page if name > after and layout.sequence_of(name)]
 
 
 @pytest.mark.long

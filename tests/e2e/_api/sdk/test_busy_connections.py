@@ -7,10 +7,6 @@ from math import inf
 import pytest
 import trio
 
-from e2e._api.sdk.test_calling_styles import daemon
-from e2e._api.sdk.test_credentials import Report
-from e2e._api.sdk.test_misused_credentials import manager_and_task
-from e2e._api.sdk.test_network_clients import connect, running
 from pyswarm import Cluster, ResourceExhausted
 from pyswarm._api.control import server
 from pyswarm._api.control.call_limits import CallLimits
@@ -18,6 +14,9 @@ from pyswarm._api.control.client import Connection
 from pyswarm._api.control.codec import Wire
 from pyswarm._api.control.frames import Op
 from pyswarm.model import Resource
+from support.calling_styles import daemon
+from support.credentials import Report, manager_and_task
+from support.replicas import connect, running
 from support.swarms import WAIT_S, until
 
 

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import gzip
 import importlib
-import io
 import os
 import shutil
 import subprocess
 import sys
-import tarfile
 import zipfile
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -19,8 +17,8 @@ from click.testing import CliRunner
 
 from pyswarm import Converged, FailedPrecondition, Grants, PermissionDenied, RemoteError, blocking
 from pyswarm.cli.commands import pyswarm as command
-from pyswarm.model import ConfigReference
-from pyswarm.model.code import CODE_ROOT, PART_BYTES, part_name
+from pyswarm.model.code import PART_BYTES
+from support.code_archives import INVALID, as_code
 from support.swarms import WAIT_S, free_ports
 
 MAIN = [sys.executable, "-m", "shipped"]
@@ -163,39 +161,6 @@ def test_a_credential_can_neither_upload_nor_read_code(package, tmp_path):
 
 
 # -- archives that pyswarm did not write
-
-
-def archive(*entries: dict[str, object]) -> bytes:
-    with tarfile.open(fileobj=(out := io.BytesIO()), mode="w") as tar:
-        for fields in entries:
-            entry = tarfile.TarInfo()
-            for name, value in fields.items():
-                setattr(entry, name, value)
-            tar.addfile(entry, io.BytesIO(bytes(entry.size)))
-    return out.getvalue()
-
-
-SPARSE = {"GNU.sparse.map": "0,1", "GNU.sparse.size": str(2**40)}
-INVALID = {
-    "parent": archive({"name": "../escaped"}),
-    "inner parent": archive({"name": "a", "type": tarfile.DIRTYPE}, {"name": "a/../../escaped"}),
-    "absolute": archive({"name": "/nonexistent-escaped"}),
-    "link": archive({"name": "a", "type": tarfile.SYMTYPE, "linkname": ".."}, {"name": "a/x"}),
-    "hard link": archive({"name": "a", "type": tarfile.LNKTYPE, "linkname": "../logs"}),
-    "pipe": archive({"name": "a", "type": tarfile.FIFOTYPE}),
-    "implied directories": archive({"name": "a/" * 100 + "x"}),
-    "twice": archive({"name": "a"}, {"name": "a"}),
-    "sparse": archive({"name": "a", "size": 1, "pax_headers": SPARSE}),
-    "false size": archive({"name": "a", "pax_headers": {"GNU.sparse.realsize": str(2**40)}}),
-    "truncated": archive({"name": "a", "size": 5000})[:2000],
-    "no archive": b"text" * 1000,
-}
-
-
-def as_code(cluster, *parts: bytes, content: bytes | None = None) -> list[ConfigReference]:
-    for part in set(parts):
-        cluster.configs.create(part_name(part), content or gzip.compress(part))
-    return [ConfigReference("", part_name(p), f"{CODE_ROOT}/{n}") for n, p in enumerate(parts)]
 
 
 @pytest.mark.parametrize("name", INVALID)

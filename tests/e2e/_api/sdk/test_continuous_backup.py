@@ -7,13 +7,11 @@ import shutil
 import socket
 from datetime import UTC, datetime
 from functools import partial
-from pathlib import Path
 
 import pytest
 import trio
 
 import pyswarm
-from e2e._api.sdk.test_forming import SECRET, replicas
 from pyswarm import BackupPolicy, Cluster
 from pyswarm._api.sdk.backends.local.restoring import summarize
 from pyswarm._core.backups import founding, writer
@@ -22,11 +20,11 @@ from pyswarm._core.node.divergence import DIVERGED
 from pyswarm._core.node.inputs import RefuseDisk
 from pyswarm._runtime import backup_restore, backup_stream
 from pyswarm.raft.starts import OUTDATED
+from support.backups import OTHER_SECRET, backed_up, names, node, policy, problems, with_configs
+from support.replicas import SECRET, replicas
 from support.swarms import WAIT_S, executor, free_ports, until
 
 pytestmark = pytest.mark.long
-
-OTHER_SECRET = pyswarm.new_secret()
 
 
 @pytest.fixture
@@ -35,37 +33,6 @@ def quick(monkeypatch):
     monkeypatch.setattr(writer, "HEARTBEAT_S", 0.05)
     monkeypatch.setattr(founding, "SILENCE_S", 0.3)
     monkeypatch.setattr(backup_restore, "WATCH_EVERY_S", 0.05)
-
-
-def policy(root: Path, **fields) -> BackupPolicy:
-    return BackupPolicy(root / "backup", **{"secret": SECRET, "interval": 0.02, **fields})
-
-
-def node(root: Path, name: str, backup=None, **options):
-    backup = backup or policy(root)
-    return Cluster.open_or_init(root / name, backup=backup, executor=executor(), **options)
-
-
-async def names(cluster: Cluster) -> list[str]:
-    await cluster.wait_ready(timeout=WAIT_S)
-    return sorted(config.name for config in await cluster.configs.list())
-
-
-async def backed_up(cluster: Cluster) -> None:
-    with trio.fail_after(WAIT_S):
-        while (await cluster.status()).backup_lag_s != 0:  # noqa: ASYNC110
-            await trio.sleep(0.01)
-
-
-async def problems(cluster: Cluster) -> dict[str, str]:
-    return {problem.code: problem.message for problem in (await cluster.health()).problems}
-
-
-async def with_configs(root: Path, *created: str) -> None:
-    async with node(root, "first") as cluster:
-        for name in created:
-            await cluster.configs.create(name, b"x")
-            await backed_up(cluster)
 
 
 async def refusal(block) -> pyswarm.SwarmError:

@@ -2,16 +2,13 @@
 
 import json
 import sys
-from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
-from dataclasses import dataclass
+from contextlib import AsyncExitStack, nullcontext
 
 import pytest
 import trio
 
 import pyswarm
 import pyswarm._api.daemon.rpc_methods
-from e2e._api.sdk.test_forming import SECRET, replicas, until_voters
-from e2e._api.sdk.test_network_clients import connect, dial
 from pyswarm import (
     AlreadyExists,
     Cluster,
@@ -39,43 +36,19 @@ from pyswarm._io.ioutil.addresses import split
 from pyswarm._io.ioutil.tls_server import TlsStream
 from pyswarm.model import requests
 from pyswarm.model.limits import Limit
+from support.credentials import (
+    REPORTS,
+    TASK,
+    Flag,
+    Report,
+    enter,
+    limited_to,
+    manager,
+    refusal,
+    send,
+)
+from support.replicas import SECRET, connect, dial, replicas, until_voters
 from support.swarms import WAIT_S, executor, free_ports, until
-
-
-@dataclass
-class Flag:
-    is_on: bool = True
-
-
-@dataclass
-class Report:
-    rows: int = 0
-    text: str = ""
-
-
-REPORTS = Grants(read=[Flag], write={Report: "eu-*"}, locks=["reports/*"])
-
-
-def manager(*, executor=executor, **options):
-    return Cluster.init(listen_addr="127.0.0.1:0", executor=executor(), **options)
-
-
-@asynccontextmanager
-async def limited_to(cluster, grants, name="reports"):
-    secret = await cluster.credentials.create(name, grants)
-    async with connect(cluster.addr, secret=secret) as limited:
-        yield limited
-
-
-async def refusal(call):
-    with pytest.raises(PermissionDenied) as caught:
-        await call
-    return str(caught.value)
-
-
-async def enter(block):
-    async with block:
-        pass
 
 
 async def test_a_credential_does_what_it_is_granted_and_is_told_what_it_lacks():
@@ -144,12 +117,6 @@ KINDS_OF_GRANTS = {
     "locks": Grants(locks=["*"]),
     "monitor": Grants(monitor=True),
 }
-
-
-async def send(limited, op, target, method, *args):
-    backend = limited._backend
-    fields = (target, method, None, backend.wire.encode([*args]), ["d", []])
-    return await backend.connection.answer(backend.connection.send_call(op, *fields))
 
 
 @pytest.mark.long
@@ -593,18 +560,6 @@ async def test_a_credential_outlasts_new_keys_and_a_restore_but_does_not_open_a_
             assert len(await cluster.credentials.list()) == (0 if is_clone else 1)
             with pytest.raises(WrongSecret) if is_clone else nullcontext():
                 await enter(connect(cluster.addr, secret=secret))
-
-
-TASK = """
-import os
-from dataclasses import dataclass
-from pyswarm.blocking import Cluster
-Report = dataclass(type("Report", (), {"__annotations__": {"rows": int, "text": str}}))
-with Cluster.connect() as cluster:
-    with cluster.objects(Report).watch(name="question") as questions:
-        for question in questions:
-            cluster.objects(Report).apply("answer", Report(question.spec.rows, str(os.getpid())))
-"""
 
 
 @pytest.mark.long

@@ -5,10 +5,10 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from e2e._api.sdk.test_credentials import REPORTS, Flag
 from pyswarm import Cluster, PeerUnreachable, Unavailable
 from pyswarm._core.node.manager import Manager
 from pyswarm.testing import LocalSwarm
+from support.credentials import REPORTS, Flag
 
 
 @asynccontextmanager

@@ -16,9 +16,6 @@ import pytest
 import trio
 
 import pyswarm
-from e2e._api.sdk.test_calling_styles import Caller, done, entered, executor, first
-from e2e._api.sdk.test_network_clients import connect, running
-from e2e._api.sdk.test_rescue import replicas
 from pyswarm import Cluster, Grants, blocking
 from pyswarm._api.sdk.deadlines import ANSWER_S
 from pyswarm._api.sdk.operations import ApiObject
@@ -32,7 +29,10 @@ from pyswarm.errors import (
 )
 from pyswarm.model import Availability
 from pyswarm.testing import LocalSwarm
+from support.calling_styles import Caller, done, entered, executor, first
 from support.engines import IMAGE, engine, missing
+from support.recovery import replicas
+from support.replicas import connect, running
 from support.swarms import IMAGES, WAIT_S, free_ports
 
 

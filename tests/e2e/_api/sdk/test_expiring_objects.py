@@ -7,9 +7,6 @@ import pytest
 import trio
 
 import pyswarm
-from e2e._api.sdk.test_held_objects import Member, names, one_node
-from e2e._api.sdk.test_misused_credentials import Report, manager_and_task
-from e2e._api.sdk.test_state_quota import fill, small_swarm
 from pyswarm import (
     Cluster,
     FailedPrecondition,
@@ -26,6 +23,9 @@ from pyswarm._core.node.object_watch import ObjectMirror
 from pyswarm._runtime.request_ids import repeatable
 from pyswarm.model.requests import RequestScope
 from pyswarm.testing import LocalSwarm
+from support.credentials import Report, manager_and_task
+from support.held_objects import Member, names, one_node
+from support.state_quota import fill, small_swarm
 
 
 @dataclass

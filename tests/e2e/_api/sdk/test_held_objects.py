@@ -1,8 +1,7 @@
 """Objects that exist for as long as a block and its process."""
 
 import asyncio
-from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass
+from contextlib import AsyncExitStack
 
 import pytest
 import trio
@@ -10,22 +9,7 @@ import trio
 import pyswarm
 from pyswarm import AlreadyExists, Cluster, DeadlineExceeded, InvalidArgument, LeaseLost, blocking
 from pyswarm.testing import LocalSwarm
-
-
-@dataclass
-class Member:
-    load: int = 0
-
-
-@asynccontextmanager
-async def one_node(**options):
-    async with LocalSwarm(1, 0, virtual_time=True, **options) as swarm:
-        cluster = await swarm.leader()
-        yield swarm, cluster, cluster.objects(Member)
-
-
-async def names(objects):
-    return [one.name for one in await objects.list()]
+from support.held_objects import Member, names, one_node
 
 
 async def test_held_objects_share_a_lease_and_end_with_their_blocks():

@@ -3,9 +3,9 @@
 import pytest
 import trio
 
-from e2e._api.sdk.test_planned_work import converged, running
 from pyswarm.errors import DeadlineExceeded, FailedPrecondition
 from pyswarm.model import Availability
+from support.planned_work import converged, running
 
 
 @pytest.mark.parametrize(

@@ -13,16 +13,10 @@ from pyswarm import Cluster, DeadlineExceeded, InvalidArgument, LeaseLost, Unava
 from pyswarm._api.sdk.backends.local.backup import restore
 from pyswarm.errors import FailedPrecondition, NotFound
 from pyswarm.testing import LocalSwarm
+from support.locks import queued
 from support.swarms import WAIT_S, one_node, until
 
 TTL = 1.0
-
-
-async def queued(cluster: Cluster, count: int) -> None:
-    async def is_there() -> bool:
-        return len(await cluster.locks.list()) == count
-
-    await until(is_there)
 
 
 async def test_waiters_get_the_lock_in_order_of_arrival_with_growing_tokens() -> None:

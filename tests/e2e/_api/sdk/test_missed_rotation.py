@@ -7,10 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from e2e._api.sdk.test_forming import replicas, until_voters, voters_of
-from e2e._api.sdk.test_one_swarm import put_back
 from pyswarm._core.replicas import supervisor
 from pyswarm.storage import FileDirectory
+from support.replicas import put_back, replicas, until_voters, voters_of
 from support.swarms import until
 
 

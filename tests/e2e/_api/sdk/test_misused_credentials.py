@@ -1,20 +1,8 @@
 """A limited client that skips the SDK's checks harms neither the node nor other callers."""
 
-from contextlib import asynccontextmanager
-
 import pytest
 import trio
 
-from e2e._api.sdk.test_credentials import (
-    REPORTS,
-    Flag,
-    Report,
-    enter,
-    limited_to,
-    manager,
-    refusal,
-    send,
-)
 from pyswarm import AlreadyExists, Cluster, Grants, Internal, InvalidArgument, ResourceExhausted
 from pyswarm._api.control import guard
 from pyswarm._api.control.frames import Op
@@ -23,6 +11,17 @@ from pyswarm._runtime.relay import FromTask
 from pyswarm.model.limits import Limit
 from pyswarm.model.requests import RequestScope
 from pyswarm.testing import LocalSwarm
+from support.credentials import (
+    REPORTS,
+    Flag,
+    Report,
+    enter,
+    limited_to,
+    manager,
+    manager_and_task,
+    refusal,
+    send,
+)
 
 
 async def test_a_malformed_request_for_logs_does_not_stop_the_node(monkeypatch):
@@ -128,21 +127,6 @@ async def test_a_manager_drops_a_stream_on_which_a_node_names_no_task():
         assert len(streams) == 1
         await swarm.advance("30s")
         assert not streams
-
-
-@asynccontextmanager
-async def manager_and_task():
-    """Yield a swarm in virtual time, its manager, and a task's connection with `REPORTS`."""
-    send, receive = trio.open_memory_channel(1)
-
-    async def connect(task):
-        async with Cluster.connect() as cluster:
-            await send.send(cluster)
-            await trio.sleep_forever()
-
-    async with LocalSwarm(1, 0, images={"connect": connect}, virtual_time=True) as swarm:
-        await swarm.managers[0].services.create("s", image="connect", grants=REPORTS)
-        yield swarm, swarm.managers[0], await receive.receive()
 
 
 async def ignore(obj, cluster):

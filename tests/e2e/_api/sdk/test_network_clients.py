@@ -14,44 +14,25 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 import pyswarm
-from e2e._api.sdk.test_forming import SECRET, replicas, until_voters
-from e2e.test_lazy_imports import MACHINERY
 from pyswarm import Cluster, FailedPrecondition, InvalidArgument, PeerUnreachable, WrongSecret
 from pyswarm._api.control import failover
 from pyswarm._api.control.frames import MAGIC, VERSION, Frames
 from pyswarm._io.ioutil.addresses import split
 from pyswarm._io.ioutil.channel import Channel
-from pyswarm._io.ioutil.shared_secret import CONTROL_PROTOCOL, derive_keys, unverified_context
+from pyswarm._io.ioutil.shared_secret import derive_keys
 from pyswarm._io.ioutil.tls_server import TlsStream
 from pyswarm._runtime.tls.credentials import Credentials
 from pyswarm._runtime.tls.endpoint import HANDSHAKES_MAX
 from pyswarm.ca import RootCA
 from pyswarm.model import Identity, Role
+from support.lazy_imports import MACHINERY
+from support.replicas import SECRET, connect, dial, running, until_voters
 from support.swarms import WAIT_S, executor, free_ports, until
 
 
 @dataclass
 class Counter:
     value: int
-
-
-def connect(*addrs, secret=SECRET, **options):
-    return Cluster.connect("pyswarm://" + ",".join(addrs), secret=secret, **options)
-
-
-@asynccontextmanager
-async def running(root, addrs, **options):
-    async with replicas(root, addrs) as swarm:
-        await swarm.start(*range(len(swarm.addrs)), **options)
-        yield swarm
-
-
-async def dial(addr):
-    context = unverified_context()
-    context.set_alpn_protocols([CONTROL_PROTOCOL])
-    channel = Channel(await trio.open_tcp_stream("127.0.0.1", split(addr).port), context)
-    await channel.handshake()
-    return channel
 
 
 @asynccontextmanager

@@ -5,14 +5,12 @@ import copy
 import sys
 import threading
 from collections.abc import Mapping
-from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
 import pytest
 import trio
 
 import pyswarm
-from e2e._api.sdk.test_calling_styles import caller, done, entered  # noqa: F401
 from pyswarm import (
     Cluster,
     DeadlineExceeded,
@@ -22,30 +20,15 @@ from pyswarm import (
     UndecodableObject,
     blocking,
 )
-from pyswarm.testing import LocalSwarm
+from support.calling_styles import caller as caller, done, entered
+from support.object_caches import Flag, follower_of, virtual
 from support.swarms import executor
-
-
-@dataclass(frozen=True)
-class Flag:
-    value: int = 0
 
 
 @pyswarm.kind("Flag", version=2, upgrade=lambda stored, _: {"text": str(stored["value"])})
 @dataclass
 class NewFlag:
     text: str
-
-
-@asynccontextmanager
-async def virtual(managers=1):
-    async with LocalSwarm(managers, 0, virtual_time=True) as swarm:
-        leader = await swarm.leader()
-        yield swarm, leader, leader.objects(Flag)
-
-
-def follower_of(swarm):
-    return next(one for one in swarm.managers if not one.is_leader)
 
 
 async def test_a_cache_is_filled_on_entry_and_follows_every_kind_of_change():
@@ -241,7 +224,7 @@ def test_threads_see_whole_transactions_and_never_an_earlier_state():
         assert repr(flags) == "<ObjectCache Flag: 9 objects, stale>"
 
 
-def test_a_cache_works_for_every_kind_of_caller(caller):  # noqa: F811
+def test_a_cache_works_for_every_kind_of_caller(caller):
     async def behaviour(cluster):
         objects = cluster.objects(Flag)
         await done(objects.create("a", Flag(1)))

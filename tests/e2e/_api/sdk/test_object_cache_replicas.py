@@ -5,11 +5,11 @@ from contextlib import AsyncExitStack
 import pytest
 import trio
 
-from e2e._api.sdk.test_rescue import SECRET, Note, replicas, write
 from pyswarm import Cluster
 from pyswarm._core.node import divergence
 from pyswarm._core.replicas import supervisor
 from pyswarm.model import replace
+from support.recovery import SECRET, Note, replicas, write
 
 pytestmark = pytest.mark.long
 

@@ -15,7 +15,6 @@ import pytest
 import trio
 
 import pyswarm
-from e2e._api.sdk.test_forming import SECRET, replicas, until_voters
 from pyswarm import Cluster, PeerUnreachable
 from pyswarm._core.node import divergence
 from pyswarm._core.replicas import startup, supervisor
@@ -26,6 +25,7 @@ from pyswarm.model import replace
 from pyswarm.storage import FileDirectory
 from pyswarm.storage.files import SystemFiles
 from pyswarm.testing import LocalSwarm
+from support.replicas import SECRET, put_back, replicas, until_voters
 from support.swarms import WAIT_S, executor, free_ports, until
 
 
@@ -63,11 +63,6 @@ async def until_colour(cluster: Cluster, value: str) -> None:
         return await colour(cluster) == value
 
     await until(has_it)
-
-
-def put_back(copy: Path, directory: Path) -> None:
-    shutil.rmtree(directory)
-    shutil.copytree(copy, directory)
 
 
 @pytest.mark.long

@@ -5,10 +5,9 @@ from functools import partial
 import pytest
 import trio
 
-from e2e._api.sdk.test_credentials import Flag, Report, limited_to, manager
-from e2e._api.sdk.test_misused_credentials import manager_and_task
 from pyswarm import Grants, ResourceExhausted
 from pyswarm._api.control import guard, pacing, permissions, server
+from support.credentials import Flag, Report, limited_to, manager, manager_and_task
 
 
 async def fill(cluster, prefix, count):

@@ -6,8 +6,8 @@ from contextlib import AsyncExitStack
 import pytest
 import trio
 
-from e2e._api.sdk.test_calling_styles import caller, done, entered  # noqa: F401
 from pyswarm import InvalidArgument, LeaseLost, LocalSwarm
+from support.calling_styles import caller as caller, done, entered
 
 
 class Consumers:
@@ -125,7 +125,7 @@ async def test_two_counts_never_run_together_and_the_more_common_one_is_used(cap
         assert "most processes use 2 partitions, not 6" in caplog.text
 
 
-def test_partitions_work_for_every_kind_of_caller(caller):  # noqa: F811
+def test_partitions_work_for_every_kind_of_caller(caller):
     async def scenario(cluster):
         for count in (0, True, "8", 10**6):
             with pytest.raises(InvalidArgument, match="partitions"):

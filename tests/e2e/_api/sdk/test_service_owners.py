@@ -7,7 +7,6 @@ from dataclasses import dataclass
 import pytest
 import trio
 
-from e2e._api.sdk.test_credentials import limited_to, manager
 from pyswarm import Cluster, Grants
 from pyswarm._api.web.details import service_details
 from pyswarm.errors import (
@@ -19,6 +18,7 @@ from pyswarm.errors import (
     PermissionDenied,
 )
 from pyswarm.testing import LocalSwarm
+from support.credentials import limited_to, manager
 from support.swarms import IMAGES, until
 
 

@@ -10,9 +10,9 @@ from urllib.request import urlopen
 import pytest
 import trio
 
-from e2e._api.sdk.test_rescue import SECRET, Note, replicas, write
-from e2e.docs.test_recipes import running, section
 from support.documented import BLOCK, ROOT
+from support.recipes import running, section
+from support.recovery import SECRET, Note, replicas, write
 from support.swarms import free_ports
 
 pytestmark = pytest.mark.long

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass
+from contextlib import suppress
 from functools import partial
-from itertools import count
 
 import pytest
 import trio
@@ -13,31 +11,10 @@ from prometheus_client import CollectorRegistry
 
 import pyswarm
 from pyswarm import Cluster, InvalidArgument, ResourceExhausted
-from pyswarm.testing import LocalSwarm
-from support.swarms import IMAGES, executor
+from support.state_quota import Report, fill, small_swarm
+from support.swarms import executor
 
 MIB = 2**20
-
-
-@dataclass
-class Report:
-    text: str = ""
-
-
-@asynccontextmanager
-async def small_swarm(managers=1):
-    async with LocalSwarm(managers, 0, images=IMAGES, virtual_time=True) as swarm:
-        await (await swarm.leader()).update(state_quota="1MiB")
-        yield swarm, swarm.managers[-1]
-
-
-async def fill(cluster):
-    """Create objects until not even the smallest one fits."""
-    numbers = count()
-    for size in 100_000, 10_000, 0:
-        with suppress(ResourceExhausted):
-            while True:
-                await cluster.objects(Report).create(f"r{next(numbers)}", Report("x" * size))
 
 
 def stack_file(directory, names):

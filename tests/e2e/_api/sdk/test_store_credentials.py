@@ -15,18 +15,18 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from e2e._api.sdk.test_backup_stores import (  # noqa: F401  (two of these are fixtures)
+from pyswarm import BackupPolicy, InvalidArgument
+from pyswarm._runtime.cloud_store import CloudStore
+from support.object_store_servers import (
     ACCOUNT,
     KEY,
     OWN_NAMES,
-    _no_cloud_settings,
     failure,
+    no_cloud_settings as no_cloud_settings,
     odd_bucket,
     own_names,
-    refusing,
+    refusing as refusing,
 )
-from pyswarm import BackupPolicy, InvalidArgument
-from pyswarm._runtime.cloud_store import CloudStore
 
 pytest.importorskip("obstore")
 
@@ -36,7 +36,7 @@ PROFILE = "[default]\naws_access_key_id = {}\naws_secret_access_key = made-up\n"
 
 
 @pytest.fixture
-def server(refusing):  # noqa: F811
+def server(refusing):
     return refusing
 
 

@@ -5,15 +5,15 @@ from contextlib import AsyncExitStack
 import pytest
 import trio
 
-from e2e._api.sdk.test_credentials import Report, limited_to, manager
-from e2e._api.sdk.test_locks import queued
-from e2e._api.sdk.test_object_cache import Flag, virtual
 from pyswarm import Grants
 from pyswarm._api.sdk import locks
 from pyswarm._api.sdk.object_requests import ObjectRequests
 from pyswarm._core.node.listeners import BOOKMARK_EVERY
 from pyswarm._core.store import watch
 from pyswarm._runtime.node import RunningNode
+from support.credentials import Report, limited_to, manager
+from support.locks import queued
+from support.object_caches import Flag, virtual
 from support.swarms import until
 
 

@@ -6,12 +6,11 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from e2e._api.web.test_dashboard import needs_chromium, shows
 from pyswarm import Cluster, Daemon, Grants
-from released.test_control_socket import PEER
-from released.test_mixed_versions import FORMATS, program, release  # noqa: F401 - a fixture
-from support.browser import browser
+from released.releases import FORMATS
+from support.browser import browser, needs_chromium, shows
 from support.engines import IMAGE, engine
+from support.mixed_versions import PEER, program, release as release
 from support.swarms import executor
 
 pytestmark = [pytest.mark.long, needs_chromium]
@@ -53,7 +52,7 @@ async def test_a_limited_credential_shows_what_it_is_granted() -> None:
                     await shows(tab, "#trouble", "needs the grant 'monitor'")
 
 
-async def test_an_older_daemon_shows_what_it_has(release, tmp_path) -> None:  # noqa: F811
+async def test_an_older_daemon_shows_what_it_has(release, tmp_path) -> None:
     format = FORMATS[release.name]
     async with program(release, PEER, "daemon", tmp_path) as server:
         assert await server.line() == "ready"

@@ -17,13 +17,7 @@ from pyswarm import Cluster, Grants
 from pyswarm._api.web import feed
 from pyswarm.errors import InvalidArgument
 from pyswarm.testing import LocalSwarm
-from support.browser import CHROMIUM, browser
-
-HOSTILE = "<img src=x onerror=alert(1)>"
-
-
-needs_chromium = pytest.mark.skipif(not CHROMIUM, reason="needs chromium")
-
+from support.browser import HOSTILE, browser, needs_chromium, shows
 
 CARD = "[...document.querySelectorAll('.node')].find(e => e.textContent.includes('%s'))"
 SHOWN = "[...document.querySelectorAll('#services strong')].map(e => e.textContent).join(' ')"
@@ -46,13 +40,6 @@ async def worker(task) -> int:
 
 async def migrate(task) -> int:
     return 0
-
-
-async def shows(tab, selector: str, *texts: str) -> None:
-    """Wait until an element contains all texts; none of them may have become markup."""
-    content = f"document.querySelector({selector!r})?.textContent"
-    await tab.until(f"{list(texts)}.every(text => {content}?.includes(text))")
-    assert not await tab.run("document.querySelectorAll('[onerror]').length")
 
 
 async def screenshot(tab, name: str) -> None:

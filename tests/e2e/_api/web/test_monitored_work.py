@@ -18,9 +18,8 @@ import pytest
 import trio
 from prometheus_client import CollectorRegistry, generate_latest
 
-from e2e._api.web.test_dashboard import HOSTILE, needs_chromium, shows
 from pyswarm import Cluster, Daemon, Grants
-from support.browser import browser
+from support.browser import HOSTILE, browser, needs_chromium, shows
 from support.swarms import WAIT_S, free_ports, until
 
 pytestmark = pytest.mark.long

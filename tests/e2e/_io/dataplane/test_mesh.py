@@ -13,11 +13,12 @@ from typing import Any
 import pytest
 import trio
 
-from e2e.docker_cli import HAS_CLI, NEEDS_CLI, opened
 from pyswarm import Cluster, TlsNetwork
 from pyswarm._core.agent import TaskContext
 from pyswarm.executors import CallableExecutor, Image, ProcessExecutor
+from support.docker_cli import HAS_CLI, NEEDS_CLI, opened
 from support.documented import released_marks, versions
+from support.published_ports import ask, ask_until
 from support.swarms import WAIT_S, free_ports, until
 
 SERVER = """
@@ -28,32 +29,6 @@ while True:
     client.sendall(os.environ["PYSWARM_TASK_SLOT"].encode())
     client.close()
 """
-
-
-async def ask(host: str, port: int, said: bytes = b"") -> bytes:
-    """Send ``said``, and return everything received until the task closes the connection."""
-    stream = await trio.open_tcp_stream(host, port)
-    async with stream:
-        if said:
-            await stream.send_all(said)
-            await stream.send_eof()
-        return b"".join([part async for part in stream])
-
-
-async def ask_until(host: str, port: int, answer: Any = None) -> bytes:
-    """Retry ``ask`` until there is a response, which must equal ``answer`` if that is given."""
-    found = b""
-
-    async def answers() -> bool:
-        nonlocal found
-        try:
-            found = await ask(host, port)
-        except (OSError, trio.BrokenResourceError):
-            return False
-        return bool(found) and answer in (None, found)
-
-    await until(answers)
-    return found
 
 
 @pytest.mark.long

@@ -12,11 +12,9 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from e2e._io.dataplane.test_networks_rootless import HAS_ALL, NOBODY, as_nobody, python, tun
 from pyswarm._io.dataplane.overlay.task_networks import missing
+from support.rootless import HAS_ALL, NOBODY, as_nobody, python, tun as tun
 from support.swarms import WAIT_S
-
-__all__ = ["tun"]
 
 pytestmark = pytest.mark.skipif(bool(missing()), reason="needs overlay networking")
 

@@ -4,23 +4,17 @@ from __future__ import annotations
 
 import json
 import os
-import shutil
-import stat
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-import pyswarm
-from pyswarm._io.dataplane.rootless.userns import PROGRAMS, STACKS, TUN
-from pyswarm._io.ioutil.capabilities import can_make_namespaces
-from pyswarm.executors.process import sandbox
+from pyswarm._io.dataplane.rootless.userns import TUN
+from support.rootless import HAS_ALL, as_nobody, python, tun as tun
 from support.swarms import WAIT_S
 
-NOBODY = 65534
 OUTSIDE = "10.99.7.1"
 """A non-loopback address of the host."""
 
@@ -123,54 +117,10 @@ trio.run(main, *sys.argv[1:])
 """
 
 
-SAME = "import sys, pyswarm, trio; sys.exit(sys.version_info[:2] != ({}, {}))"
-SAME = SAME.format(*sys.version_info[:2])
-
-
-def python() -> str:
-    """Return an interpreter that an unprivileged user can run with the same packages."""
-    places = (shutil.which("python3", path=place) for place in ("/usr/local/bin", "/usr/bin"))
-    for path in filter(None, (sys.executable, *places)):
-        try:
-            if not as_nobody(path, "-c", SAME).returncode:
-                return path
-        except PermissionError:
-            pass
-    pytest.skip("an ordinary user may not read this clone, or its Python")
-
-
-def as_nobody(*command: str) -> subprocess.CompletedProcess[str]:
-    places = [str(Path(pyswarm.__file__).parents[1]), *sys.path]
-    env = {"PYTHONPATH": os.pathsep.join(places), "PATH": os.environ["PATH"], "HOME": "/tmp"}
-    own = {"user": NOBODY, "group": NOBODY, "extra_groups": [], "cwd": "/", "env": env}
-    return subprocess.run(
-        command, **own, capture_output=True, text=True, timeout=WAIT_S, check=False
-    )
-
-
-HAS_ALL = all(map(shutil.which, PROGRAMS)) and any(map(shutil.which, STACKS))
-
-
 pytestmark = [
     pytest.mark.skipif(not HAS_ALL, reason="needs what ordinary users need for networks"),
     pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another user"),
 ]
-
-
-@pytest.fixture(autouse=True)
-def tun() -> Iterator[Path]:
-    """Provide a world-accessible TUN device, as on most hosts, in this run's mount namespace."""
-    device = Path(TUN)
-    if not (device.exists() and can_make_namespaces()):
-        pytest.skip(f"needs {TUN}, and mounts of its own")
-    number = device.stat().st_rdev
-    sandbox.mount("tmpfs", str(device.parent), "tmpfs", sandbox.MS_NOSUID, "mode=755")
-    try:
-        os.mknod(device, stat.S_IFCHR, number)
-        device.chmod(0o666)
-        yield device
-    finally:
-        subprocess.run(["umount", "--lazy", device.parent], check=True)
 
 
 ASK = "from pyswarm._io.dataplane.rootless.userns import missing; print(missing())"

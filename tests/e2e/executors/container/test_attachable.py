@@ -15,11 +15,11 @@ from contextlib import contextmanager
 import pytest
 import trio
 
-from e2e.docker_cli import HAS_CLI, NEEDS_CLI, PATIENCE_S
-from e2e.executors.container.test_daemon import Daemon
 from pyswarm._io.dataplane.overlay import missing
 from pyswarm._io.docker_client import EngineAddress, EngineClient
 from pyswarm._io.docker_client.engine import EngineRefusal
+from support.containers import Daemon
+from support.docker_cli import HAS_CLI, NEEDS_CLI, PATIENCE_S
 from support.engines import IMAGE, engine
 from support.swarms import free_ports
 

@@ -17,10 +17,10 @@ from urllib.parse import urlencode
 import pytest
 import trio
 
-from e2e.executors.container.test_daemon import Daemon
 from pyswarm._io.dataplane.overlay import missing
 from pyswarm._io.docker_client import EngineAddress, EngineClient
 from pyswarm._io.docker_client.engine import EngineRefusal
+from support.containers import Daemon
 from support.engines import IMAGE, PATIENCE_S, engine
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(missing()), reason=missing())]

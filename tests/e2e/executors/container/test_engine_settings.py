@@ -9,9 +9,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from e2e.docker_cli import HAS_CLI, NEEDS_CLI
-from e2e.executors.container.test_daemon import swarm
 from pyswarm._io.dataplane.overlay import missing
+from support.containers import swarm
+from support.docker_cli import HAS_CLI, NEEDS_CLI
 from support.engines import IMAGE, NAMES, engine
 
 pytestmark = [

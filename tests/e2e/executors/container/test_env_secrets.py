@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from e2e.docker_cli import HAS_CLI, NEEDS_CLI
-from e2e.executors.container.test_daemon import NAMES_AS_PARAMS, SLEEP, swarm
-from support.engines import engine
+from support.containers import SLEEP, swarm
+from support.docker_cli import HAS_CLI, NEEDS_CLI
+from support.engines import NAMES_AS_PARAMS, engine
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(not HAS_CLI, reason=NEEDS_CLI)]
 

@@ -6,10 +6,10 @@ import sys
 
 import pytest
 
-from e2e._api.sdk.test_credentials import TASK, Report
-from e2e.executors.container.test_jobs import WITH_PYTHON
 from pyswarm import ContainerExecutor, Grants
 from pyswarm.blocking import Cluster
+from support.containers import WITH_PYTHON
+from support.credentials import TASK, Report
 from support.engines import NAMES, engine
 from support.swarms import WAIT_S
 

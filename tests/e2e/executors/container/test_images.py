@@ -12,12 +12,12 @@ import attrs
 import pytest
 import trio
 
-from e2e.executors.container.test_daemon import swarm
 from pyswarm import Cluster, ContainerExecutor
 from pyswarm._core.agent import Exited, TaskRejected
 from pyswarm._io.docker_client import EngineAddress, EngineClient
 from pyswarm.executors.container import pulls
 from pyswarm.testing.executors import Bench, ShellBehaviours
+from support.containers import swarm
 from support.engines import NAMES_AS_PARAMS, EngineProcess, busybox, engine
 from support.registries import HTPASSWD, NEEDS_REGISTRY, REGISTRY, push, registry
 from support.swarms import until

@@ -2,32 +2,21 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 import trio
 
-import pyswarm
-from e2e._api.sdk.test_code import INVALID, as_code
 from pyswarm import ContainerExecutor, DeadlineExceeded, FailedPrecondition, RemoteError, blocking
 from support import remote_functions as remote
+from support.code_archives import INVALID, as_code
+from support.containers import WITH_PYTHON
 from support.engines import IMAGE, NAMES, EngineProcess, engine
 from support.swarms import WAIT_S, until
 
 pytestmark = pytest.mark.long
-
-IMPORTED = [str(Path(pyswarm.__file__).parents[1]), str(Path(remote.__file__).parents[1])]
-SHARED = dict.fromkeys(["/usr", "/lib", "/lib64", sys.base_prefix, sys.prefix, *IMPORTED])
-WITH_PYTHON = {
-    "image": IMAGE,
-    "mounts": [f"{one}:{one}:ro" for one in SHARED if os.path.exists(one)],
-    "env": {"PATH": os.path.dirname(sys.executable), "PYTHONPATH": ":".join(IMPORTED)},
-}
-"""No image can be pulled, so containers borrow this interpreter and its packages."""
 
 
 @pytest.fixture(scope="module", params=NAMES)

@@ -7,12 +7,12 @@ from urllib.parse import urlencode
 import pytest
 import trio
 
-from e2e.executors.container.test_daemon import Daemon
 from pyswarm import ContainerExecutor, NotFound
 from pyswarm._io.docker_client import EngineAddress, EngineClient
 from pyswarm._io.docker_client.engine import EngineRefusal
 from pyswarm.model import ContainerSpec, Mount, MountType
 from pyswarm.testing.executors import Bench, ShellBehaviours
+from support.containers import Daemon
 from support.engines import IMAGE, NAMES, busybox, engine
 
 pytestmark = pytest.mark.long

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from e2e._api.docker_server.test_docker_services import WORDPRESS
 from pyswarm import Cluster
 from pyswarm.executors.container import ContainerExecutor
 from support.engines import EngineProcess, busybox, engine
+from support.sample_stacks import WORDPRESS
 from support.swarms import WAIT_S, free_ports, until
 
 SHOWS = "cat /run/secrets/*; env | grep DB_HOST; sleep 1000"

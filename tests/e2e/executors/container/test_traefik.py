@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from e2e.docker_cli import HAS_CLI, NEEDS_CLI, PATIENCE_S
-from e2e.executors.container.test_daemon import swarm
 from pyswarm._io.dataplane.overlay import missing
+from support.containers import swarm
+from support.docker_cli import HAS_CLI, NEEDS_CLI, PATIENCE_S
 from support.engines import IMAGE, EngineProcess, engine
 from support.swarms import free_ports
 

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 import pytest
 import trio
 
-from e2e.executors.container.test_daemon import Daemon
 from pyswarm._io.docker_client import EngineAddress, EngineClient
 from pyswarm._io.docker_client.engine import EngineRefusal
+from support.containers import Daemon
 from support.engines import IMAGE, NAMES, engine
 
 pytestmark = pytest.mark.long

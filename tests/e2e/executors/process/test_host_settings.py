@@ -12,13 +12,13 @@ from pathlib import Path
 
 import pytest
 
-from e2e.executors.process.test_sandbox import AS_ROOT, NOBODY, file, lines, run, sh
 from pyswarm._core.agent import task_context
 from pyswarm._io.dataplane.dns import ResolvFile
 from pyswarm._io.ioutil.temporary import TemporaryDirectory, remove_tree, sweep
 from pyswarm.executors import ProcessExecutor
 from pyswarm.executors.process.sandbox_plan import resolver_file
 from pyswarm.model import Task, TaskSpec
+from support.sandbox import AS_ROOT, NOBODY, file, lines, run, sh
 
 HOST_PROGRAM = r"""
 import os, signal, socket, trio

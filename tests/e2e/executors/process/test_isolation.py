@@ -14,7 +14,6 @@ from pathlib import Path
 import pytest
 import trio
 
-from e2e.executors.process.test_sandbox import AS_ROOT, NOBODY, PYTHONS, file, may_run, run, sh
 from pyswarm import Cluster, Daemon
 from pyswarm._core.agent import task_context
 from pyswarm._io.ioutil.private_paths import hide_from_tasks, is_node_entry
@@ -23,6 +22,7 @@ from pyswarm.executors.process import isolation, landlock
 from pyswarm.model import Mount, Task, TaskSpec
 from pyswarm.model.engine import Command
 from pyswarm.model.states import MountType
+from support.sandbox import AS_ROOT, NOBODY, PYTHONS, file, may_run, run, sh
 
 pytestmark = AS_ROOT
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import shutil
 import signal
 import subprocess
 import sys
@@ -20,9 +19,8 @@ import attrs
 import pytest
 import trio
 
-from e2e.private_namespaces import MS_SHARED, groups_of, mounted
 from pyswarm._core.agent import Exited, Started, TaskFailed, TaskRejected, task_context
-from pyswarm._core.agent.executor import Attachment, TaskFile
+from pyswarm._core.agent.executor import Attachment
 from pyswarm._io.ioutil.capabilities import can_make_namespaces
 from pyswarm.errors import FailedPrecondition, NotFound
 from pyswarm.executors import Image, ProcessExecutor
@@ -37,13 +35,13 @@ from pyswarm.model.specs import BindOptions, DNSConfig, Healthcheck, TmpfsOption
 from pyswarm.model.states import MountType
 from pyswarm.testing.executors import EXECUTOR_CHECKS, ShellBehaviours, check_executor
 from pyswarm.testing.programs import PROGRAM_CHECKS
+from support.private_namespaces import MS_SHARED, groups_of, mounted
+from support.sandbox import AS_ROOT, NOBODY, PYTHONS, file, lines, may_run, run, sh
 from support.swarms import until
 
-AS_ROOT = pytest.mark.skipif(not can_make_namespaces(), reason="this is not root on its own host")
 LIMITED = pytest.mark.skipif(
     not can_make_namespaces() or not Cgroups.find().version, reason="no control groups here"
 )
-NOBODY = 65534
 TARGETS = ("/app.conf", "/data", "/etc/deep", "/run/pyswarm", "/run/secrets")
 
 
@@ -59,47 +57,6 @@ def nothing_left() -> Iterator[None]:
     yield
     assert (mounted(mounts), there()) == ([], before)
     assert groups_of(os.getpid()) == []
-
-
-def sh(script: str, **fields: object) -> ContainerSpec:
-    return ContainerSpec("host", command=("sh", "-c", script), **fields)  # type: ignore[arg-type]
-
-
-def file(path: str, data: bytes, kind: str = "secret", **fields: object) -> TaskFile:
-    return TaskFile(kind, path.rpartition("/")[2], path, data, **fields)  # type: ignore[arg-type]
-
-
-async def run(
-    container: ContainerSpec,
-    *files: TaskFile,
-    limits: ResourceRequirements | None = None,
-    executor: ProcessExecutor | None = None,
-    generic: tuple[GenericResource, ...] = (),
-) -> tuple[Exited, list[str]]:
-    """Run one task through its lifecycle, and return its exit status and log lines."""
-    spec = TaskSpec(container, resources=limits or ResourceRequirements())
-    task = task_context(
-        Task("t1", "s1", spec, assigned_generic=generic),
-        hostname="here",
-        files={one.path: one for one in files},
-    )
-    own = executor or ProcessExecutor()
-    try:
-        await own.prepare(task)
-        await own.start("t1")
-        exited = await own.wait("t1")
-        lines = [line.data.decode() async for line in own.logs("t1")]
-        await own.remove("t1")
-        return exited, lines
-    finally:
-        if executor is None:
-            await own.aclose()
-
-
-async def lines(container: ContainerSpec, *files: TaskFile) -> list[str]:
-    exited, found = await run(container, *files)
-    assert exited == Exited(0), (exited, found)
-    return found
 
 
 # -- as root: files and mounts
@@ -665,20 +622,6 @@ async def commands_of_an_ordinary_user(python: str) -> None:
         with pytest.raises(CommandFailed) as caught:
             await told("id -u", user="0" if own else "1")
         assert "this node does not run as root" in str(caught.value)
-
-
-PYTHONS = (
-    sys.executable,
-    *(shutil.which("python3", path=place) or "" for place in ("/usr/local/bin", "/usr/bin")),
-)
-
-
-def may_run(python: str) -> bool:
-    """Return whether an ordinary user can run this interpreter."""
-    try:
-        return not subprocess.run([python, "-I", "-S", "-c", ""], user=NOBODY, cwd="/").returncode
-    except PermissionError:
-        return False
 
 
 @pytest.mark.long

@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 
 import pyswarm
-from e2e.executors.process.test_sandbox import AS_ROOT, NOBODY, PYTHONS, may_run, run, sh
 from pyswarm.executors import ProcessExecutor
 from pyswarm.model import Mount, VolumeOptions
+from support.sandbox import AS_ROOT, NOBODY, PYTHONS, may_run, run, sh
 
 pytestmark = AS_ROOT
 

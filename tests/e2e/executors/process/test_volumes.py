@@ -16,13 +16,13 @@ from pathlib import Path
 import pytest
 import trio
 
-from e2e.private_namespaces import mounted
 from pyswarm._core.agent import TaskContext, TaskFailed, TaskRejected, task_context
 from pyswarm._io.ioutil.capabilities import can_make_namespaces
 from pyswarm.executors import ProcessExecutor
 from pyswarm.executors.process import volume_mounts
 from pyswarm.model import ContainerSpec, Mount, Task, TaskSpec
 from pyswarm.model.specs import VolumeOptions
+from support.private_namespaces import mounted
 
 AS_ROOT = pytest.mark.skipif(not can_make_namespaces(), reason="this is not root on its own host")
 TMPFS = {"type": "tmpfs", "device": "tmpfs", "o": "size=1m,uid=7,mode=750"}

@@ -18,7 +18,7 @@ from pyswarm.model import ContainerSpec, NodeDescription, TaskState
 from pyswarm.model.engine import Image
 from pyswarm.model.objects import TaskStatus
 from pyswarm.model.specs import Healthcheck
-from unit._core.agent.harness import make_task
+from support.agent_harness import make_task
 
 CHECKED = ContainerSpec("host", healthcheck=Healthcheck(("CMD", "look"), interval=1.0))
 

@@ -10,7 +10,7 @@ import trio.testing
 from pyswarm._api.docker_server.relay import EngineRelay
 from pyswarm._api.docker_server.server import Engine
 from pyswarm._core.docker_api.host_operations import InitSwarm
-from unit._core.docker_api.test_recorded_errors import hosted
+from support.daemon_host import hosted
 
 
 class SilentEngine:

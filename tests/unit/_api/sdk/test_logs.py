@@ -21,7 +21,7 @@ from pyswarm._io.ioutil.httpserver import Streaming
 from pyswarm._runtime.log_broker import LineSink, LogQuery
 from pyswarm.errors import NotFound, SwarmError, Unavailable, Unimplemented
 from pyswarm.model import LogDriver, Node, NodeState, Task, TaskSpec, TaskState
-from unit._core.docker_api.test_recorded_errors import INIT, hosted
+from support.daemon_host import INIT, hosted
 
 JSON = {"content-type": "application/json"}
 NOBODY = Unavailable("the node does not answer")

@@ -8,11 +8,11 @@ from contextlib import aclosing
 import pytest
 import trio
 
-from e2e._api.sdk.test_held_objects import Member
 from pyswarm import Grants, Health, Problem
 from pyswarm._api.web.feed import PROBLEMS_MAX, status_row
 from pyswarm._api.web.server import WebServer
 from pyswarm.testing import LocalSwarm
+from support.held_objects import Member
 
 pytestmark = pytest.mark.virtual_time
 

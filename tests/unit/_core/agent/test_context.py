@@ -8,7 +8,7 @@ from pyswarm._core.agent import TaskFile, TaskRejected, parse_environment, task_
 from pyswarm.model.objects import Endpoint, NetworkAttachment, Task
 from pyswarm.model.specs import AttachmentSpec, ContainerSpec, EndpointSpec, PortConfig, TaskSpec
 from pyswarm.model.states import Protocol, PublishMode
-from unit._core.agent.harness import make_task
+from support.agent_harness import make_task
 
 WEB = PortConfig(80, 8080)
 DNS = PortConfig(53, 5353, Protocol.UDP, PublishMode.HOST)

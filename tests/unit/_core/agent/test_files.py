@@ -10,7 +10,7 @@ from pyswarm.model.references import CONFIGS_ROOT, SECRETS_ROOT, target_path
 from pyswarm.model.session import Dependency, Plain
 from pyswarm.model.specs import ConfigReference, ContainerSpec, SecretReference
 from pyswarm.model.states import TaskState
-from unit._core.agent.harness import AgentHarness, make_task, performed
+from support.agent_harness import AgentHarness, make_task, performed
 
 
 @pytest.mark.parametrize(

@@ -6,8 +6,7 @@ import pytest
 
 from pyswarm._core.agent import Exited, Operation, Started, Stop, Tick
 from pyswarm.model.states import TaskState
-
-from .harness import AgentHarness, make_task, performed, saved
+from support.agent_harness import AgentHarness, make_task, performed, saved
 
 
 def restarted(stop: Stop, *, has_started: bool = True) -> AgentHarness:

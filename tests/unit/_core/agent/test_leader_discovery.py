@@ -18,7 +18,7 @@ from pyswarm.model.session import (
     SessionOpened,
     SessionRefused,
 )
-from unit._core.agent.harness import LEADER, OTHER, AgentHarness, make_task, opened
+from support.agent_harness import LEADER, OTHER, AgentHarness, make_task, opened
 
 THIRD = ManagerAddress("m3", "10.0.0.3:2377")
 ALL = (LEADER, OTHER, THIRD)

@@ -16,7 +16,7 @@ from pyswarm._core.agent import (
 )
 from pyswarm.model.objects import Node
 from pyswarm.model.session import OpenSession, SessionOpened, SessionRefused
-from unit._core.agent.harness import LEADER, OTHER, AgentHarness
+from support.agent_harness import LEADER, OTHER, AgentHarness
 
 TRUST = "TLS: certificate verify failed"
 

@@ -20,7 +20,7 @@ from pyswarm._core.agent.progress import next_step
 from pyswarm.errors import Internal, SwarmError
 from pyswarm.model.objects import TaskStatus
 from pyswarm.model.states import DESIRED_STATES, TaskState
-from unit._core.agent.harness import AgentHarness, make_task, performed, reports, saved
+from support.agent_harness import AgentHarness, make_task, performed, reports, saved
 
 S, Op = TaskState, Operation
 

@@ -36,7 +36,7 @@ from pyswarm.model.session import (
 )
 from pyswarm.model.specs import NetworkSpec
 from pyswarm.model.states import TaskState
-from unit._core.agent.harness import (
+from support.agent_harness import (
     LEADER,
     OTHER,
     AgentHarness,

@@ -6,9 +6,6 @@ from typing import Any
 
 import pytest
 
-from pyswarm._base.env import Rng
-from pyswarm._base.machine import Reason
-from pyswarm._core.dispatch import Dispatcher
 from pyswarm._core.dispatch.dispatcher import (
     GRACE_PERIODS,
     PERIOD_JITTER,
@@ -16,7 +13,6 @@ from pyswarm._core.dispatch.dispatcher import (
     RATE_WINDOW_S,
     TAKEOVER_PERIODS,
 )
-from pyswarm._core.store import Commit, Store
 from pyswarm.model import (
     Availability,
     Certificate,
@@ -29,7 +25,6 @@ from pyswarm.model import (
     Role,
     RootCAState,
     RootRotation,
-    Swarm,
     Task,
     TaskSpec,
     TaskState,
@@ -41,63 +36,11 @@ from pyswarm.model.session import (
     HeartbeatAnswer,
     ManagerAddress,
     SessionChanged,
-    SessionOpened,
     SessionRefused,
     StatusRecorded,
     Trust,
 )
-
-WHY = Reason("test")
-MANAGERS = (ManagerAddress("m", "m:1"),)
-PERIOD = 5.0
-LONGEST = PERIOD * (1 + PERIOD_JITTER)
-SHORTEST = PERIOD * (1 - PERIOD_JITTER)
-
-
-class DispatcherHarness:
-    """A store, a dispatcher that hears of every commit, and what it says to whom."""
-
-    def __init__(self, *nodes: str, state: NodeState = NodeState.READY) -> None:
-        self.store = Store()
-        self.now = 100.0
-        self.write(Swarm(id="swarm"))
-        self.write(*(Node(id=id, state=state) for id in nodes))
-        self.dispatcher = Dispatcher(self.store, self.now, Rng(1), period=PERIOD)
-
-    def write(self, *objects: Any, gone: tuple[tuple[str, str], ...] = ()) -> Commit:
-        tx = self.store.begin(self.store.version + 1, self.now)
-        for one in objects:
-            kind = type(one).__name__.lower()
-            tx.create(one, WHY) if tx.get(kind, one.id) is None else tx.update(one, WHY)
-        for kind, id in gone:
-            tx.delete(kind, id, WHY)
-        return self.store.install(tx)
-
-    def commit(self, *objects: Any, gone: tuple[tuple[str, str], ...] = ()) -> list[Any]:
-        commit = self.write(*objects, gone=gone)
-        self.dispatcher.committed(commit.changes, self.store, MANAGERS, self.now)
-        return self.said()
-
-    def said(self, to: str = "") -> list[Any]:
-        return [one.message for one in self.dispatcher.take() if to in ("", one.node_id)]
-
-    def open(self, id: str) -> str:
-        node = self.store.node(id)
-        assert node is not None
-        assert self.dispatcher.admits(node, id, id, self.now)
-        self.dispatcher.opened(node, id, self.store, MANAGERS, self.now)
-        opened, assignments = self.said()
-        assert isinstance(opened, SessionOpened)
-        assert isinstance(assignments, Assignments)
-        assert assignments.full
-        return opened.session_id
-
-    def silent(self) -> tuple[tuple[str, NodeState, str], ...]:
-        """Run the dispatcher at each deadline up to now, and return the nodes that timed out."""
-        found: tuple[tuple[str, NodeState, str], ...] = ()
-        while (at := self.dispatcher.wake_at()) is not None and at <= self.now:
-            found += self.dispatcher.expired(self.store, at)
-        return found
+from support.dispatcher_harness import LONGEST, MANAGERS, PERIOD, SHORTEST, DispatcherHarness
 
 
 def task(id: str, node: str, state: TaskState = TaskState.ASSIGNED, **changes: Any) -> Task:

@@ -3,13 +3,7 @@
 from pyswarm._base.env import Rng
 from pyswarm._core.dispatch import Dispatcher
 from pyswarm._core.dispatch.dispatcher import GROUPED_FROM_SESSIONS
-from unit._core.dispatch.test_dispatcher import (
-    LONGEST,
-    MANAGERS,
-    PERIOD,
-    SHORTEST,
-    DispatcherHarness,
-)
+from support.dispatcher_harness import LONGEST, MANAGERS, PERIOD, SHORTEST, DispatcherHarness
 
 
 def test_many_agents_get_periods_that_end_at_a_few_common_times():

@@ -7,7 +7,7 @@ import pytest
 from pyswarm._core.agent.context import own_addresses
 from pyswarm._core.dispatch.network_table import task_on
 from pyswarm.model import NetworkAttachment, Task, TaskState, service_spec
-from unit._core.node.control_harness import ControlHarness
+from support.control_harness import ControlHarness
 
 CONTAINER = "0123456789ab" + "f" * 52
 

@@ -7,6 +7,7 @@ from base64 import b64decode as b64decode
 from pathlib import Path
 from typing import Any
 
+from pyswarm._core.docker_api.client import SwarmPart
 from pyswarm._core.docker_api.convert.objects import (
     _common_fields,
     config_of as config,
@@ -64,3 +65,15 @@ def _ranges_of(configs: Any) -> tuple[IPAMConfig, ...]:
         IPAMConfig(config.get("Subnet", ""), config.get("Range", ""), config.get("Gateway", ""))
         for config in configs or ()
     )
+
+
+def answers() -> dict[SwarmPart, Any]:
+    networks = [one for one in recorded("networks_leader") if one["Scope"] == "swarm"]
+    return {
+        SwarmPart("task"): recorded("tasks_all"),
+        SwarmPart("node"): recorded("nodes"),
+        SwarmPart("service"): recorded("services"),
+        SwarmPart("secret"): recorded("secrets"),
+        SwarmPart("network"): networks,
+        SwarmPart("swarm"): [recorded("swarm")],
+    }

@@ -19,8 +19,8 @@ from pyswarm._core.docker_api.rendering import RenderCache
 from pyswarm._core.docker_api.routes import request_of, route
 from pyswarm._core.node.unmet_limits import unmet_limits
 from pyswarm.errors import HostRefusal, NotFound, SwarmError, Unavailable
-from pyswarm.model import Sealed
-from unit._core.node.control_harness import ControlHarness
+from pyswarm.model import Sealed, Service, Task
+from support.control_harness import ControlHarness
 
 SELF = "h7x8vzgl1229e6lmu406qc7km"
 ACTIVE = HostStatus(
@@ -144,3 +144,15 @@ class InMemoryApi:
 def seal(data: bytes) -> Sealed:
     """Seal a payload without encrypting it. Equal payloads have equal digests."""
     return Sealed(1, b"n", data, len(data), hashlib.sha256(data).digest())
+
+
+def task_of(service: Service, id: str, **fields: Any) -> Task:
+    return Task(
+        id=id,
+        service_id=service.id,
+        spec=service.spec.task,
+        spec_version=service.spec_version,
+        service_name=service.spec.name,
+        service_labels=service.spec.labels,
+        **fields,
+    )

@@ -25,7 +25,7 @@ from pyswarm.model.requests import (
     MoveTasks,
     UpdateService,
 )
-from unit._core.docker_api.test_mirror import answers
+from unit._core.docker_api.golden_objects import answers
 
 OLDEST = (1, 24)
 MOUNTS = [

@@ -35,19 +35,7 @@ from pyswarm.errors import (
 from pyswarm.model import Replicated
 from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.requests import RemoveTask, UpdateNode, UpdateSecret, UpdateService
-from unit._core.docker_api.golden_objects import recorded
-
-
-def answers() -> dict[SwarmPart, Any]:
-    networks = [one for one in recorded("networks_leader") if one["Scope"] == "swarm"]
-    return {
-        SwarmPart("task"): recorded("tasks_all"),
-        SwarmPart("node"): recorded("nodes"),
-        SwarmPart("service"): recorded("services"),
-        SwarmPart("secret"): recorded("secrets"),
-        SwarmPart("network"): networks,
-        SwarmPart("swarm"): [recorded("swarm")],
-    }
+from unit._core.docker_api.golden_objects import answers, recorded
 
 
 @pytest.fixture

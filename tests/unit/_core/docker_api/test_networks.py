@@ -18,8 +18,7 @@ from pyswarm._core.docker_api.local import AttachedNetworks
 from pyswarm.errors import Unavailable
 from pyswarm.model import Network, NetworkAttachment, Service, TaskState, replace
 from unit._core.docker_api import golden_objects as made
-from unit._core.docker_api.in_memory_api import SELF, InMemoryApi
-from unit._core.docker_api.test_tasks import task_of
+from unit._core.docker_api.in_memory_api import SELF, InMemoryApi, task_of
 
 
 @pytest.fixture

@@ -7,8 +7,6 @@ locked. golden/errors.jsonl was taken from Docker 20.10.
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -16,11 +14,11 @@ import pytest
 
 from pyswarm import MemoryNetwork
 from pyswarm._api import sdk
-from pyswarm._api.daemon import Host, HostConfig, open_host
+from pyswarm._api.daemon import Host
 from pyswarm._api.docker_server.server import Engine
-from pyswarm._core.docker_api.host_operations import HostState, InitSwarm, JoinSwarm
+from pyswarm._core.docker_api.host_operations import HostState, JoinSwarm
 from pyswarm._core.docker_api.messages import Response
-from support.swarms import executor
+from support.daemon_host import INIT, hosted
 
 RECORDS = Path(__file__).parents[3] / "golden" / "errors.jsonl"
 PATHS = ("/swarm", "/distribution", "/version", "/events", "/bogus")
@@ -53,15 +51,6 @@ def records(*states: str) -> list[Any]:
     return found
 
 
-@asynccontextmanager
-async def hosted(state_dir: Path, network: MemoryNetwork | None = None) -> AsyncIterator[Host]:
-    config = HostConfig(
-        state_dir=state_dir, executor=executor, network=network or MemoryNetwork(), name="node-1"
-    )
-    async with open_host(config) as host:
-        yield host
-
-
 async def differences(host: Host, wanted: list[Any]) -> list[str]:
     """Where our answers differ from the recorded ones."""
     engine, found = Engine(host), []
@@ -81,9 +70,6 @@ async def differences(host: Host, wanted: list[Any]) -> list[str]:
         if (answer.status, said) != (one["status"], wants):
             found.append(f"{one['case']} {target} {body}: {answer.status} {said}, not {wants}")
     return found
-
-
-INIT = InitSwarm(listen_addr="x")
 
 
 async def test_errors_outside_a_swarm_match_the_recording(tmp_path: Path) -> None:

@@ -26,8 +26,8 @@ from pyswarm.errors import Unavailable
 from pyswarm.model import Node
 from recorded import replay
 from recorded.replay import RECORDS, Replay, problems
+from support.control_harness import ControlHarness
 from unit._core.docker_api.in_memory_api import SELF, InMemoryApi
-from unit._core.node.control_harness import ControlHarness
 
 PATHS = ("/services", "/tasks", "/nodes", "/secrets", "/configs", "/networks")
 PATH = re.compile(r"/v1\.41(/\w+)")

@@ -10,9 +10,8 @@ import pytest
 from pyswarm.model import NodeState, TaskState, replace
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.requests import CreateService, UpdateService
-from unit._core.docker_api.in_memory_api import InMemoryApi
-from unit._core.docker_api.test_tasks import task_of
-from unit._core.node.control_harness import ControlHarness
+from support.control_harness import ControlHarness
+from unit._core.docker_api.in_memory_api import InMemoryApi, task_of
 
 
 def body(name: str = "web", **fields: Any) -> dict[str, Any]:

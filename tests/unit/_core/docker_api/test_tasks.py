@@ -14,24 +14,11 @@ from pyswarm.model import (
     NetworkAttachment,
     Service,
     ServiceSpec,
-    Task,
     TaskSpec,
     TaskState,
     replace,
 )
-from unit._core.docker_api.in_memory_api import SELF, InMemoryApi
-
-
-def task_of(service: Service, id: str, **fields: Any) -> Task:
-    return Task(
-        id=id,
-        service_id=service.id,
-        spec=service.spec.task,
-        spec_version=service.spec_version,
-        service_name=service.spec.name,
-        service_labels=service.spec.labels,
-        **fields,
-    )
+from unit._core.docker_api.in_memory_api import SELF, InMemoryApi, task_of
 
 
 @pytest.fixture

@@ -17,7 +17,7 @@ from pyswarm.model import Availability, Identity, NetworkSpec, NodeSpec, Role, T
 from pyswarm.model.formats import check_within
 from pyswarm.model.requests import CreateNetwork, RemoveNetwork, SetAttachments
 from pyswarm.model.specs import AttachmentSpec, NetworkAttachmentConfig
-from unit._core.node.control_harness import ControlHarness
+from support.control_harness import ControlHarness
 
 
 def attach(*networks, container="c1", node="w"):

@@ -27,7 +27,7 @@ from pyswarm.model.requests import (
     Together,
     UpdateService,
 )
-from unit._core.node.control_harness import ControlHarness, sealed
+from support.control_harness import ControlHarness, sealed
 
 SERVICE = ServiceSpec(
     "web",

@@ -14,7 +14,7 @@ from pyswarm.model import service_spec
 from pyswarm.model.objects import KINDS
 from pyswarm.model.requests import AcquireLock, CreateService, ReleaseLock, RemoveService
 from pyswarm.raft import Configuration, Member
-from unit._core.node.stepped_cluster import EPOCH_S, SteppedCluster
+from support.stepped_cluster import EPOCH_S, SteppedCluster
 
 HOUR, YEAR = 3600.0, 365 * 86400.0
 JOB = CreateService(service_spec("job", image="job", replicas=0))

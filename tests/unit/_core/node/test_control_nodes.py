@@ -42,7 +42,7 @@ from pyswarm.model.requests import (
     UpdateSwarm,
 )
 from pyswarm.model.specs import ExternalCA
-from unit._core.node.control_harness import ControlHarness
+from support.control_harness import ControlHarness
 
 
 def refused(harness: ControlHarness, body: Any, error: type[SwarmError], text: str) -> None:

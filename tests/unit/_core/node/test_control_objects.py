@@ -65,7 +65,7 @@ from pyswarm.model.requests import (
     UpdateSecret,
     UpdateVolume,
 )
-from unit._core.node.control_harness import ControlHarness, sealed
+from support.control_harness import ControlHarness, sealed
 
 Refusal = tuple[Any, type[SwarmError], str]
 

@@ -62,7 +62,7 @@ from pyswarm.model.requests import (
     UpdateService,
 )
 from pyswarm.model.resources import Limits
-from unit._core.node.control_harness import ControlHarness, sealed
+from support.control_harness import ControlHarness, sealed
 
 IMAGE = ContainerSpec(image="nginx")
 

@@ -12,7 +12,7 @@ from pyswarm.model import NodeState, Role, SwarmSpec, replace, service_spec
 from pyswarm.model.requests import CreateService, LeaveNode, UpdateNode, UpdateSwarm
 from pyswarm.raft import HardState
 from pyswarm.raft.pipeline import RETRY_SECONDS
-from unit._core.node.stepped_cluster import SteppedCluster, SteppedHost
+from support.stepped_cluster import SteppedCluster, SteppedHost
 
 
 def small_log(interval: int = 8, keep: int = 0, keep_old: int = 0) -> SwarmSpec:

@@ -14,7 +14,7 @@ from pyswarm._core.store.comparison import SlicedDigest
 from pyswarm.model import replace, service_spec
 from pyswarm.model.labels import FrozenDict
 from pyswarm.model.requests import CreateService, UpdateSwarm
-from unit._core.node.stepped_cluster import SteppedCluster, SteppedHost
+from support.stepped_cluster import SteppedCluster, SteppedHost
 
 VERDICT_S = FIRST_COMPARISON_CHECKS + 5
 

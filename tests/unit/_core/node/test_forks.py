@@ -11,7 +11,7 @@ from pyswarm._core.node import FromPeer
 from pyswarm.model import ContainerSpec, ServiceSpec, TaskSpec
 from pyswarm.model.requests import CreateService
 from pyswarm.model.session import OpenSession, SessionRefused
-from unit._core.node.stepped_cluster import MANAGER_TOKEN, SteppedCluster
+from support.stepped_cluster import MANAGER_TOKEN, SteppedCluster
 
 
 def led_by_an_old_copy() -> tuple[SteppedCluster, tuple[int, int, int]]:

@@ -6,9 +6,9 @@ from pyswarm.errors import FailedPrecondition
 from pyswarm.model import service_spec
 from pyswarm.model.grants import GRANTS_FORMAT
 from pyswarm.model.requests import CreateCredential, CreateService
-from unit._core.node import stepped_cluster
-from unit._core.node.stepped_cluster import SteppedCluster
-from unit._core.node.test_upgrade import Versions
+from support import stepped_cluster
+from support.format_versions import Versions
+from support.stepped_cluster import SteppedCluster
 
 SERVICE = CreateService(service_spec("web", grants="monitor", constraints=["node.role==worker"]))
 

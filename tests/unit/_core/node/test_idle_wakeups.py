@@ -5,7 +5,7 @@ from __future__ import annotations
 from pyswarm._core.node import SendTo, Wake
 from pyswarm._core.node.messages import RaftPacket
 from pyswarm.raft.message import VoteRequest
-from unit._core.node.stepped_cluster import TICK_S, SteppedCluster, SteppedHost
+from support.stepped_cluster import TICK_S, SteppedCluster, SteppedHost
 
 ELECTION_TICKS = 12
 

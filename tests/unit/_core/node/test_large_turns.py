@@ -21,7 +21,7 @@ from pyswarm.model import (
 from pyswarm.model.references import with_container
 from pyswarm.model.requests import CreateSecret, CreateService, Together, UpdateService
 from pyswarm.model.session import Assignments, ReportStatus
-from unit._core.node.stepped_cluster import SteppedCluster
+from support.stepped_cluster import SteppedCluster
 
 MEGABYTE = {"A": "x" * 1_000_000}
 

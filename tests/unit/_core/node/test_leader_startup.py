@@ -8,7 +8,7 @@ from pyswarm._core.node import leadership
 from pyswarm._core.orchestrator.order import RECONCILERS
 from pyswarm.model import NodeState, SwarmSpec, service_spec
 from pyswarm.model.requests import CreateService
-from unit._core.node.stepped_cluster import SteppedCluster
+from support.stepped_cluster import SteppedCluster
 
 
 def test_new_leader_sends_heartbeats_while_rebuilding_reconcilers(

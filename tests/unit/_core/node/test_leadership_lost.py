@@ -10,7 +10,7 @@ from pyswarm._core.node.inputs import Wake
 from pyswarm.errors import InvalidArgument, SwarmError, Unavailable
 from pyswarm.model import TaskState, service_spec
 from pyswarm.model.requests import CreateService, UpdateService
-from unit._core.node.stepped_cluster import Packet, SteppedCluster, SteppedHost, is_append
+from support.stepped_cluster import Packet, SteppedCluster, SteppedHost, is_append
 
 WEB = CreateService(service_spec("web", image="web", replicas=2))
 

@@ -13,7 +13,7 @@ from pyswarm.model import NodeSpec, NodeState, Role, SwarmSpec, replace, service
 from pyswarm.model.requests import CreateService, LeaveNode, RemoveNode, UpdateNode
 from pyswarm.model.session import SessionRefused
 from pyswarm.raft import Role as RaftRole
-from unit._core.node.stepped_cluster import MANAGER_TOKEN, WORKER_TOKEN, Packet, SteppedCluster
+from support.stepped_cluster import MANAGER_TOKEN, WORKER_TOKEN, Packet, SteppedCluster
 
 
 def voters(cluster: SteppedCluster) -> int:

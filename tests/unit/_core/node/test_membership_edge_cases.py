@@ -30,13 +30,7 @@ from pyswarm.model.requests import (
 )
 from pyswarm.model.session import OpenSession, ReportStatus, SessionRefused
 from pyswarm.raft.message import VoteRequest
-from unit._core.node.stepped_cluster import (
-    MANAGER_TOKEN,
-    WORKER_TOKEN,
-    Packet,
-    SteppedCluster,
-    description,
-)
+from support.stepped_cluster import MANAGER_TOKEN, WORKER_TOKEN, Packet, SteppedCluster, description
 
 
 def wish(cluster: SteppedCluster, name: str, role: Role) -> UpdateNode:

@@ -36,8 +36,8 @@ from pyswarm.model.requests import (
     UpdateService,
 )
 from pyswarm.scheduler import Scheduler, rankings
+from support.stepped_cluster import SteppedCluster
 from support.swarms import WAIT_S, one_node, until
-from unit._core.node.stepped_cluster import SteppedCluster
 
 PAYLOAD = Sealed(1, b"", bytes(100_000), 100_000, b"")
 

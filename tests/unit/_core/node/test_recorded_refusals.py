@@ -51,7 +51,7 @@ from pyswarm.model.requests import (
     UpdateService,
 )
 from pyswarm.model.resources import Limits
-from unit._core.node.control_harness import ControlHarness, sealed
+from support.control_harness import ControlHarness, sealed
 
 GOLDEN = Path(__file__).parents[3] / "golden" / "errors.jsonl"
 _refusal = re.compile(r"rpc error: code = (\w+) desc = (.*)", re.DOTALL)

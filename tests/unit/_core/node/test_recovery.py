@@ -13,7 +13,7 @@ from pyswarm.errors import FailedPrecondition, InvalidArgument
 from pyswarm.model import SwarmSpec, TaskState, replace, service_spec
 from pyswarm.model.requests import CreateService
 from pyswarm.raft import DiskLost
-from unit._core.node.stepped_cluster import SteppedCluster
+from support.stepped_cluster import SteppedCluster
 
 
 def small_log(interval: int = 8, keep: int = 0) -> SwarmSpec:

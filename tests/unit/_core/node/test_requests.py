@@ -14,7 +14,7 @@ from pyswarm._core.node.messages import ForwardReply, ForwardRequest, RaftPacket
 from pyswarm.errors import FailedPrecondition, PermissionDenied, SwarmError, Unavailable
 from pyswarm.model import Identity, Role, service_spec
 from pyswarm.model.requests import CreateService, LeaveNode, RemoveService
-from unit._core.node.stepped_cluster import Packet, SteppedCluster, SteppedHost
+from support.stepped_cluster import Packet, SteppedCluster, SteppedHost
 
 
 def service(name: str) -> CreateService:

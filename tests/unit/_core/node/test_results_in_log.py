@@ -16,7 +16,7 @@ from pyswarm.model import Availability, Request, service_spec
 from pyswarm.model.requests import CreateService, RemoveService
 from pyswarm.model.session import OpenSession, SessionRefused
 from pyswarm.raft.message import AppendReply
-from unit._core.node.stepped_cluster import SteppedCluster
+from support.stepped_cluster import SteppedCluster
 
 WEB = CreateService(service_spec("web", image="web", replicas=0))
 

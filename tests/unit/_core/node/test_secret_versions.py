@@ -8,7 +8,7 @@ from pyswarm.errors import InvalidArgument, OutOfSequence
 from pyswarm.model import ContainerSpec, SecretReference, SecretSpec, ServiceSpec, TaskSpec
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.requests import CreateSecret, CreateService, UpdateSecret, UpdateService
-from unit._core.node.control_harness import ControlHarness, sealed
+from support.control_harness import ControlHarness, sealed
 
 
 def web(id: str, name: str) -> ServiceSpec:

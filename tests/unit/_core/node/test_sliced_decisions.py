@@ -6,7 +6,7 @@ from pyswarm._core.node import Wake
 from pyswarm.errors import InvalidArgument, Unavailable
 from pyswarm.model import service_spec
 from pyswarm.model.requests import CreateService, Together
-from unit._core.node.stepped_cluster import SteppedCluster
+from support.stepped_cluster import SteppedCluster
 
 
 def stack(count: int, *more: CreateService) -> Together:

@@ -12,7 +12,7 @@ from pyswarm._core.orchestrator.reaper import Reaper
 from pyswarm.model import Availability, TaskState, replace, service_spec
 from pyswarm.model.requests import CreateService, RemoveService, UpdateNode, UpdateService
 from pyswarm.scheduler import Scheduler
-from unit._core.node.stepped_cluster import SteppedCluster
+from support.stepped_cluster import SteppedCluster
 
 
 def create(name, **options):

@@ -23,7 +23,7 @@ from pyswarm.model.requests import (
 )
 from pyswarm.model.session import OpenSession, SessionOpened
 from pyswarm.model.specs import NetworkSpec
-from unit._core.node.stepped_cluster import TICK_S, SteppedCluster, description, is_append
+from support.stepped_cluster import TICK_S, SteppedCluster, description, is_append
 
 
 def service(name: str, replicas: int = 1) -> CreateService:

@@ -11,16 +11,16 @@ from pyswarm.model import replace, service_spec
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.replicas import REPLICA_LABEL, ReplicaPolicy
 from pyswarm.model.requests import CreateService, Together
-from unit._core.node import stepped_cluster
-from unit._core.node.stepped_cluster import SteppedCluster
-from unit._core.node.test_upgrade import SPEC, signals, versions  # noqa: F401 - a fixture
+from support import stepped_cluster
+from support.format_versions import SPEC, signals, versions as versions
+from support.stepped_cluster import SteppedCluster
 
 WINDOW_S = 40.0
 MANAGERS = ("m1", "m2", "m3")
 
 
 @pytest.fixture
-def cluster(versions, monkeypatch):  # noqa: F811
+def cluster(versions, monkeypatch):
     """Three managers of the previous release. ``run`` restarts them with either release."""
     monkeypatch.setattr(upgrade, "UNDO_WINDOW_S", WINDOW_S)
     monkeypatch.setattr(stepped_cluster, "FORMAT", FORMAT - 1)
@@ -98,7 +98,7 @@ def test_a_request_that_is_refused_anyway_does_not_end_the_window(cluster):
 
 @pytest.mark.parametrize("format", [FORMAT, FORMAT - 1])
 def test_a_spare_that_the_swarm_has_moved_without_gets_no_entries_until_it_is_upgraded(
-    versions,  # noqa: F811
+    versions,
     monkeypatch,
     format,
 ):

@@ -10,8 +10,7 @@ from pyswarm.errors import FailedPrecondition
 from pyswarm.model import Availability, Service, Task, UpdateOrder, replace, service_spec
 from pyswarm.model.change import changed
 from pyswarm.model.requests import CreateService, UpdateService
-
-from .control_harness import ControlHarness
+from support.control_harness import ControlHarness
 
 PORTS = ["8080:80@host"]
 

@@ -2,64 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
-import attrs
 import pytest
 
 from pyswarm._base.machine import Reason
 from pyswarm.errors import FailedPrecondition
-from pyswarm.model import (
-    Global,
-    NodeDescription,
-    Role,
-    Service,
-    Task,
-    formats,
-    replace,
-    service_spec,
-)
+from pyswarm.model import Global, Role, Service, replace
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.requests import CreateService, UpdateNode
-from unit._core.node import stepped_cluster
-from unit._core.node.stepped_cluster import MANAGER_TOKEN, WORKER_TOKEN, SteppedCluster
-
-SPEC = service_spec("web", image="host", stop_signal="SIGINT")
-
-
-class Versions:
-    """Tracks the hosts that report an earlier format."""
-
-    def __init__(self, old_format: int = FORMAT - 1) -> None:
-        self.old_format = old_format
-        self.old: set[str] = set()
-
-    def describe(self, name: str) -> NodeDescription:
-        labels = {formats.FORMAT_LABEL: str(self.old_format)} if name in self.old else {}
-        return attrs.evolve(plain_description(name), engine_labels=labels)
-
-
-plain_description = stepped_cluster.description
-
-
-@pytest.fixture
-def versions(monkeypatch: pytest.MonkeyPatch) -> Iterator[Versions]:
-    """A world in which ``stop_signal`` came with this version."""
-    made = Versions()
-    monkeypatch.setattr(stepped_cluster, "description", made.describe)
-    monkeypatch.setattr(
-        formats, "_since", lambda field: FORMAT if field.name == "stop_signal" else 1
-    )
-    for cached in (formats._newer_fields, formats._nested_fields):
-        cached.cache_clear()
-    yield made
-    for cached in (formats._newer_fields, formats._nested_fields):
-        cached.cache_clear()
-
-
-def signals(cluster: SteppedCluster) -> set[str]:
-    tasks: list[Task] = [task for one in cluster.managers() for task in one.store.all("task")]
-    return {task.spec.container.stop_signal for task in tasks if task.spec.container}
+from support import stepped_cluster
+from support.format_versions import SPEC, Versions, signals, versions as versions
+from support.stepped_cluster import MANAGER_TOKEN, WORKER_TOKEN, SteppedCluster
 
 
 def test_a_new_field_waits_for_the_last_manager(

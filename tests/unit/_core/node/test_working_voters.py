@@ -14,8 +14,8 @@ from pyswarm.model import Role, replace, service_spec
 from pyswarm.model.replicas import REPLICA_LABEL, ReplicaPolicy
 from pyswarm.model.requests import CreateService, LeaveNode, UpdateNode
 from pyswarm.model.session import SessionRefused
-from unit._core.node import stepped_cluster
-from unit._core.node.stepped_cluster import MANAGER_TOKEN, SteppedCluster
+from support import stepped_cluster
+from support.stepped_cluster import MANAGER_TOKEN, SteppedCluster
 
 WEB = CreateService(service_spec("web", image="web", replicas=0))
 

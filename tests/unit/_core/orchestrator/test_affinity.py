@@ -5,8 +5,7 @@ from __future__ import annotations
 from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.specs import Global, Placement
 from pyswarm.scheduler import parse_plan
-
-from .harness import ReconcilerHarness, make_spec
+from support.reconciler_harness import ReconcilerHarness, make_spec
 
 
 def on(*constraints: str) -> Placement:

@@ -22,8 +22,7 @@ from pyswarm.model.specs import (
     UpdateConfig,
 )
 from pyswarm.model.states import Availability, EndpointMode, Protocol, PublishMode, TaskState
-
-from .harness import WHY, ReconcilerHarness, make_spec
+from support.reconciler_harness import WHY, ReconcilerHarness, make_spec
 
 
 def on(*names: str) -> tuple[NetworkAttachmentConfig, ...]:

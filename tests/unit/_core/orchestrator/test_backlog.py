@@ -7,11 +7,11 @@ from random import Random
 import pytest
 from hypothesis import given, settings, strategies as st
 
-from orchestrator.harness import ReconcilerHarness, make_spec
 from pyswarm._base.machine import Reason
 from pyswarm._core.orchestrator.backlog import Backlog
 from pyswarm.model import Global, JobStatus, Replicated, ReplicatedJob, Service
 from pyswarm.model.policies import PRIORITY
+from support.reconciler_harness import ReconcilerHarness, make_spec
 
 STEPS = st.one_of(
     st.tuples(st.just("add"), st.lists(st.integers(0, 300), max_size=60)),

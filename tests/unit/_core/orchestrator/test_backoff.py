@@ -10,8 +10,7 @@ from pyswarm.model.backoff import STEADY_S, retry_note
 from pyswarm.model.defaults import RESTART_DELAYS
 from pyswarm.model.specs import RestartPolicy
 from pyswarm.model.states import RestartCondition, TaskState
-
-from .harness import Program, ReconcilerHarness, make_spec
+from support.reconciler_harness import Program, ReconcilerHarness, make_spec
 
 CRASH = Program(prepare=0.0, start=0.0, ends_after=1.0, exit_code=1)
 

@@ -11,8 +11,7 @@ from pyswarm._core.node.convergence import Converged, ConvergenceWatcher
 from pyswarm.model import Availability, NodeState, Resources, TaskState, UpdateState, replace
 from pyswarm.model.draining import DRAIN_ORDER, DRAIN_PACE
 from pyswarm.model.specs import Placement
-
-from .harness import WHY, Program, ReconcilerHarness
+from support.reconciler_harness import WHY, Program, ReconcilerHarness
 
 PROGRAMS = {
     "missing": Program(rejected=True),

@@ -15,8 +15,7 @@ from pyswarm._core.orchestrator.certificates import NODES_PER_ROUND, ROUND_S, Ce
 from pyswarm._core.store import Transaction
 from pyswarm.model import Node, NodeDescription, NodeState, RootCAState, RootRotation, TLSInfo
 from pyswarm.model.replace import replace
-
-from .harness import WHY, ReconcilerHarness
+from support.reconciler_harness import WHY, ReconcilerHarness
 
 OLD = RootCAState(
     cert=b"old root",

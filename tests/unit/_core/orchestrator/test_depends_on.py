@@ -6,7 +6,7 @@ import pytest
 
 from pyswarm.model.specs import ContainerSpec, Healthcheck, ReplicatedJob, ServiceSpec, TaskSpec
 from pyswarm.model.states import TaskState
-from unit._core.orchestrator.harness import Program, ReconcilerHarness, make_spec
+from support.reconciler_harness import Program, ReconcilerHarness, make_spec
 
 SLOW = Program(prepare=5.0)
 

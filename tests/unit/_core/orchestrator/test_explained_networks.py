@@ -7,8 +7,7 @@ from pyswarm._core.store import Change, Store
 from pyswarm.model import Node, TaskState, replace
 from pyswarm.model.session import NO_OVERLAY_LABEL
 from pyswarm.model.specs import NetworkAttachmentConfig
-
-from .harness import WHY, ReconcilerHarness, make_spec
+from support.reconciler_harness import WHY, ReconcilerHarness, make_spec
 
 
 def test_explanation_names_missing_network_support() -> None:

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from pyswarm.model.specs import Global, Placement, RestartPolicy
 from pyswarm.model.states import Availability, NodeState, RestartCondition, TaskState
-
-from .harness import Program, ReconcilerHarness, make_spec
+from support.reconciler_harness import Program, ReconcilerHarness, make_spec
 
 
 def nodes_of(world: ReconcilerHarness, service_id: str) -> list[str]:

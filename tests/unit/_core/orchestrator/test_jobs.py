@@ -11,8 +11,13 @@ from pyswarm._core.store import Transaction
 from pyswarm.model.objects import Task
 from pyswarm.model.specs import Placement, RestartPolicy
 from pyswarm.model.states import Availability, NodeState, RestartCondition, TaskState
-
-from .harness import GlobalJob, Program, ReconcilerHarness, ReplicatedJob, make_spec
+from support.reconciler_harness import (
+    GlobalJob,
+    Program,
+    ReconcilerHarness,
+    ReplicatedJob,
+    make_spec,
+)
 
 DONE = Program(ends_after=1.0)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pyswarm._core.orchestrator.key_manager import INTERVAL_S, KeyManager
-from unit._core.orchestrator.harness import WHY, ReconcilerHarness
+from support.reconciler_harness import WHY, ReconcilerHarness
 
 
 def test_the_secret_is_replaced_while_there_are_encrypted_networks() -> None:

@@ -16,8 +16,7 @@ from pyswarm.model import Network, NetworkSpec, Service, Swarm, replace, service
 from pyswarm.model.objects import VXLAN_OPTION
 from pyswarm.model.specs import EndpointSpec, IPAMConfig, IPAMOptions, PortConfig
 from pyswarm.model.states import PublishMode
-
-from .harness import WHY
+from support.reconciler_harness import WHY
 
 POOLS = ("10.0.0.0/24",)
 SIZE = 28

@@ -11,8 +11,7 @@ from pyswarm.model.label_settings import PAUSE_AFTER
 from pyswarm.model.replace import replace
 from pyswarm.model.specs import Placement, RestartPolicy, UpdateConfig
 from pyswarm.model.states import Availability, NodeState, RestartCondition, TaskState, UpdateOrder
-
-from .harness import WHY, Program, ReconcilerHarness, make_spec
+from support.reconciler_harness import WHY, Program, ReconcilerHarness, make_spec
 
 START_FIRST = UpdateConfig(order=UpdateOrder.START_FIRST)
 

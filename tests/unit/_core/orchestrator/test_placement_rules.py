@@ -6,8 +6,7 @@ from collections import Counter
 
 from pyswarm.model.specs import Global, Placement, Preference, UpdateConfig
 from pyswarm.model.states import Availability, NodeState, TaskState
-
-from .harness import ReconcilerHarness, make_spec
+from support.reconciler_harness import ReconcilerHarness, make_spec
 
 RACK = Placement(preferences=(Preference("node.labels.rack"),))
 

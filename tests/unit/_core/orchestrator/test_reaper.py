@@ -8,8 +8,7 @@ import pytest
 from pyswarm.model.replace import replace
 from pyswarm.model.specs import RestartPolicy
 from pyswarm.model.states import TaskState
-
-from .harness import WHY, Program, ReconcilerHarness, make_spec
+from support.reconciler_harness import WHY, Program, ReconcilerHarness, make_spec
 
 
 def test_history_default_is_five_the_running_one_counted() -> None:

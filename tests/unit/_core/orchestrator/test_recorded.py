@@ -16,8 +16,7 @@ import pytest
 
 from pyswarm.model.specs import RestartPolicy, UpdateConfig
 from pyswarm.model.states import FailureAction, RestartCondition, UpdateOrder
-
-from .harness import Program, ReconcilerHarness, ReplicatedJob, make_spec
+from support.reconciler_harness import Program, ReconcilerHarness, ReplicatedJob, make_spec
 
 TOLERANCE = 1.5
 """Seconds: the recording polled, and its nodes were not equally quick every time."""

@@ -5,8 +5,7 @@ from __future__ import annotations
 import pytest
 
 from pyswarm.model.states import TaskState
-
-from .harness import WHY, Program, ReconcilerHarness, RestartPolicy, make_spec
+from support.reconciler_harness import WHY, Program, ReconcilerHarness, RestartPolicy, make_spec
 
 
 def slots(world: ReconcilerHarness, service_id: str) -> list[int]:

@@ -7,8 +7,7 @@ import pytest
 from pyswarm._core.node.explain import explain_task
 from pyswarm.model.specs import Placement, RestartPolicy
 from pyswarm.model.states import Availability, NodeState, RestartCondition, TaskOrigin, TaskState
-
-from .harness import Program, ReconcilerHarness, make_spec
+from support.reconciler_harness import Program, ReconcilerHarness, make_spec
 
 CRASHING = Program(ends_after=1.0, exit_code=1)
 

@@ -12,8 +12,7 @@ from pyswarm._core.orchestrator.schedules import (
 )
 from pyswarm._core.store import Store
 from pyswarm.model import JobStatus, Service, Swarm, TaskState, service_spec
-
-from .harness import WHY, Program, ReconcilerHarness, ReplicatedJob, make_spec
+from support.reconciler_harness import WHY, Program, ReconcilerHarness, ReplicatedJob, make_spec
 
 HOUR = 3600.0
 HOURLY = {"pyswarm.schedule": "0 * * * *"}

@@ -16,8 +16,7 @@ from pyswarm.model import (
 )
 from pyswarm.model.budgets import Budget, available_slots
 from pyswarm.model.specs import Placement
-
-from .harness import WHY, Program, ReconcilerHarness, make_spec
+from support.reconciler_harness import WHY, Program, ReconcilerHarness, make_spec
 
 WEB = "service-web"
 

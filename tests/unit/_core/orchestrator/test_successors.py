@@ -18,8 +18,7 @@ from pyswarm.model.specs import (
     UpdateConfig,
 )
 from pyswarm.model.states import TaskState, UpdateOrder, UpdateState
-
-from .harness import WHY, Program, ReconcilerHarness, reported
+from support.reconciler_harness import WHY, Program, ReconcilerHarness, reported
 
 
 def a_spec(mode: ServiceMode) -> ServiceSpec:

@@ -12,8 +12,7 @@ from pyswarm.model.backoff import NODE_RESTARTED
 from pyswarm.model.draining import DRAIN_ORDER, DRAIN_PACE
 from pyswarm.model.specs import Placement, RestartPolicy, UpdateConfig
 from pyswarm.model.states import UpdateOrder
-
-from .harness import WHY, Program, ReconcilerHarness, reported
+from support.reconciler_harness import WHY, Program, ReconcilerHarness, reported
 
 CPUS = 4  # of each node
 SSD = {"disk": "ssd"}

@@ -27,8 +27,14 @@ from pyswarm.model.states import (
     UpdateOrder,
     UpdateState,
 )
-
-from .harness import WHY, EndpointSpec, Global, Program, ReconcilerHarness, make_spec
+from support.reconciler_harness import (
+    WHY,
+    EndpointSpec,
+    Global,
+    Program,
+    ReconcilerHarness,
+    make_spec,
+)
 
 CRASHING = Program(ends_after=0.2, exit_code=7)
 

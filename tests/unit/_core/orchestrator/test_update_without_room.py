@@ -16,8 +16,7 @@ from pyswarm.model import (
     UpdateConfig,
     UpdateState,
 )
-
-from .harness import ReconcilerHarness, make_spec
+from support.reconciler_harness import ReconcilerHarness, make_spec
 
 WEB = "service-web"
 QUICK = UpdateConfig(monitor=1.0)

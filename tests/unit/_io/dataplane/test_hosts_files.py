@@ -12,7 +12,7 @@ from pyswarm._core.network import Asker, Names, NetworksView
 from pyswarm._io.dataplane.hosts_files import HOSTS, OWN_FILES_MAX, HostsFiles
 from pyswarm.model import ContainerSpec, Task, TaskSpec
 from pyswarm.model.session import NetworkNews
-from unit._core.network.test_names import BACK, task
+from support.network_names import BACK, task
 
 ASKER = Asker(("back",))
 

@@ -20,7 +20,7 @@ from pyswarm.model import Identity, NodeDescription, Role
 from pyswarm.model.session import ManagerAddress, Trust
 from pyswarm.storage import MemoryDirectory
 from support.swarms import until
-from unit._runtime.tls.test_endpoint import NOW, ROOT, Peer, peers
+from support.tls_peers import NOW, ROOT, Peer, peers
 
 SEAT = SimpleNamespace(store=SimpleNamespace(has_swarm=False))
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from recorded.daemons import Daemons
+from support.daemons import Daemons
 
 PATIENCE_S = 60.0
 HAS_CLI = shutil.which("docker") is not None
@@ -98,3 +98,16 @@ def opened() -> Iterator[Cli]:
     finally:
         daemons.stop_all()
         shutil.rmtree(folder)
+
+
+HOSTS = {"n2": "127.0.0.2", "n3": "127.0.0.3", "n4": "127.0.0.4"}
+
+
+def join(cli: Cli, node: str, role: str) -> str:
+    token = cli("n2", f"swarm join-token -q {role}")
+    host = HOSTS[node]
+    peers = cli("n2", "info --format '{{range .Swarm.RemoteManagers}}{{.Addr}} {{end}}'").split()
+    return cli(
+        node,
+        f"swarm join --token {token} --listen-addr {host}:0 --advertise-addr {host} {peers[0]}",
+    )

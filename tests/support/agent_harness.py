@@ -1,4 +1,4 @@
-"""An agent with a fake leader and a fake executor, for the tests in this directory."""
+"""An agent with a fake leader and a fake executor."""
 
 from __future__ import annotations
 

@@ -1,0 +1,24 @@
+"""A kind of object and a node for the tests of objects that are held or expire."""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+
+from pyswarm.testing import LocalSwarm
+
+
+@dataclass
+class Member:
+    load: int = 0
+
+
+@asynccontextmanager
+async def one_node(**options):
+    async with LocalSwarm(1, 0, virtual_time=True, **options) as swarm:
+        cluster = await swarm.leader()
+        yield swarm, cluster, cluster.objects(Member)
+
+
+async def names(objects):
+    return [one.name for one in await objects.list()]
