@@ -5,9 +5,6 @@
     python benchmarks NAME [OPTIONS]    runs it
 
 Every benchmark prints a table. With ``--json`` it prints one JSON object with the same rows.
-
-The links beside this file keep the commands ``python benchmarks/NAME.py`` of earlier manuals
-working. A new benchmark needs none.
 """
 
 from __future__ import annotations
@@ -19,8 +16,6 @@ from itertools import groupby
 from pathlib import Path
 
 from harness import processes
-
-RENAMED = {"page": "dashboard"}
 
 
 def benchmarks() -> dict[str, Path]:
@@ -34,15 +29,8 @@ def summary(path: Path) -> str:
     return (ast.get_docstring(ast.parse(path.read_bytes())) or "").partition("\n")[0]
 
 
-def requested_name() -> str:
-    """Return the name of the link that was run, or else take it from the arguments."""
-    if (link := Path(__file__)).is_symlink():
-        return RENAMED.get(link.stem, link.stem)
-    return sys.argv.pop(1) if len(sys.argv) > 1 else "--help"
-
-
 def main() -> None:
-    name = requested_name()
+    name = sys.argv.pop(1) if len(sys.argv) > 1 else "--help"
     if name == processes.CALL:
         processes.call(*sys.argv[1:])
     elif name in ("-h", "--help"):

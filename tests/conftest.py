@@ -82,14 +82,6 @@ RELEASE_TESTS = re.compile(
 """Of the tests that have their own ``long`` marker, these also get the marker ``release``, which
 keeps ``.ci/run`` within its time."""
 
-MOVED_TESTS = {
-    "tests/e2e/test_containers.py": "tests/e2e/executors/container",
-    "tests/e2e/test_existing_swarm.py": "tests/e2e/_api/docker_server/test_dockerd_swarm.py",
-    "tests/e2e/docker/test_existing_swarm.py": "tests/e2e/_api/docker_server/test_dockerd_swarm.py",
-    "tests/e2e/docker/test_dockerd_swarm.py": "tests/e2e/_api/docker_server/test_dockerd_swarm.py",
-}
-"""The paths that the commands of earlier manuals pass to pytest, and where those tests are now."""
-
 ASYNC_TEST_SECONDS_MAX = 600  # only catches hangs: far longer than any test on a busy machine
 
 # `derandomize` draws the same examples in every run, so that everyone can reproduce a failure.
@@ -134,7 +126,6 @@ def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(FastCollection(config))
     config.pluginmanager.register(Phases(config))
     config.pluginmanager.register(FileTimes(config.getoption("--slowest-files")))
-    config.args[:] = [MOVED_TESTS.get(path, path) for path in config.args]
     is_whole_run = config.args_source is pytest.Config.ArgsSource.TESTPATHS
     if is_whole_run and not config.option.markexpr:
         config.option.markexpr = "not long"

@@ -29,14 +29,6 @@ def test_the_usage_shows_a_command_that_runs():
 
 
 @pytest.mark.long
-def test_the_commands_of_earlier_manuals_still_run():
-    links = {path.stem for path in BENCHMARKS.glob("[a-z]*.py")}
-    assert links - {path.stem for path in FILES} == {"page", "search"}
-    for old, usage in ("ipam", "ipam"), ("page", "dashboard"), ("search", "search.py"):
-        assert usage in output_of(BENCHMARKS / f"{old}.py", "--help").splitlines()[0]
-
-
-@pytest.mark.long
 def test_every_benchmark_imports():
     names = ", ".join(f"{path.parent.name}.{path.stem}" for path in FILES)
     code = f"import {names}; print(all(callable(one.measure) for one in ({names})))"

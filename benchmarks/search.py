@@ -1,1 +1,0 @@
-../tests/search.py
