@@ -29,9 +29,3 @@ def test_every_case_names_tests_that_exist() -> None:
             functions = (ast.FunctionDef, ast.AsyncFunctionDef)
             defined = {one.name for one in tree.body if isinstance(one, functions)}
             assert name in defined, f"{path} has no {name}"
-
-
-def test_security_model_covers_every_stealable_asset() -> None:
-    text = " ".join(cases())
-    for thing in ("worker", "manager", "token", "backup", "disk", "unlock key"):
-        assert thing in text

@@ -1,4 +1,4 @@
-"""Rolling updates and rollbacks, second by second, compared with ``updates.jsonl``."""
+"""Rolling updates and rollbacks, second by second. ``test_recorded.py`` compares with Docker."""
 
 from __future__ import annotations
 
@@ -88,12 +88,12 @@ def test_tasks_are_updated_one_at_a_time_by_default() -> None:
     assert images(world) == ["app:2"] * 4
 
 
-def test_parallelism_two_with_a_delay_matches_the_recording() -> None:
-    """order-par2-delay3: taken at 0.0, 4.76 and 9.26, completed delay + delay + 1 s later."""
+def test_each_of_two_parallel_updates_waits_for_the_delay_after_its_task() -> None:
     world = begin(5, UpdateConfig(parallelism=2, delay=3.0, monitor=1.0))
     start = world.now
     world.change(WEB, image="app:2")
     world.run(60)
+    # A step takes 1 s to stop the old task, 0.1 s to start the new one, and the delay of 3 s.
     assert taken(world, start) == {1: 0.0, 2: 0.0, 3: 4.1, 4: 4.1, 5: 8.2}
     status = world.status(WEB)
     assert status is not None
