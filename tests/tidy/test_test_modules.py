@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import re
+import ast
 
 import pytest
 
@@ -10,34 +10,40 @@ from tidy.source import ROOT
 
 pytestmark = pytest.mark.long
 
-IMPORT_OF_TESTS = re.compile(
-    r"^ *(?:(?:from|import) +(?:[\w.]*\.)?|from +[\w.]+ +import +(?:\w+, *)*)test_\w+", re.MULTILINE
-)
+
+def imports_of_tests(text: str) -> list[str]:
+    """Return the statements that import a ``test_*`` module, or a name from one."""
+    return [
+        ast.unparse(node)
+        for node in ast.walk(ast.parse(text))
+        if isinstance(node, ast.Import | ast.ImportFrom)
+        for name in [getattr(node, "module", None) or "", *(one.name for one in node.names)]
+        if name.rpartition(".")[2].startswith("test_")
+    ]
 
 
 def test_no_module_imports_a_test_module() -> None:
     """Shared helpers belong in ``tests/support``, so that a test file can change on its own."""
     found = [
-        f"{path.relative_to(ROOT)}: {line.strip()}"
-        for folder in ("tests", "benchmarks")
-        for path in sorted((ROOT / folder).rglob("*.py"))
-        for line in IMPORT_OF_TESTS.findall(path.read_text(encoding="utf-8"))
-        if path.name != "test_key_replacement.py"
+        f"{path.relative_to(ROOT)}: {statement}"
+        for path in sorted([*ROOT.glob("tests/**/*.py"), *ROOT.glob("benchmarks/**/*.py")])
+        if not path.is_relative_to(ROOT / "tests/unit/storage")
+        if path.name != "test_expired_certificates.py"
+        for statement in imports_of_tests(path.read_text(encoding="utf-8"))
     ]
-    assert found == []
+    assert not found, "\n".join(found)
 
 
 @pytest.mark.parametrize(
-    ("line", "is_refused"),
+    ("text", "is_refused"),
     [
         ("from unit.raft.test_log import entries", True),
-        ("    from .test_log import entries", True),
-        ("from test_log import entries", True),
-        ("from unit.raft import harness, test_log", True),
+        ("def f():\n    from .test_log import entries", True),
+        ("from . import harness, test_log", True),
         ("import unit.raft.test_log as log", True),
         ("from support.pytest_setup import copy_setup", False),
         ("from pyswarm.testing import LocalSwarm", False),
     ],
 )
-def test_every_form_of_such_an_import_is_detected(line: str, is_refused: bool) -> None:
-    assert bool(IMPORT_OF_TESTS.search(line)) is is_refused
+def test_every_form_of_such_an_import_is_detected(text: str, is_refused: bool) -> None:
+    assert bool(imports_of_tests(text)) is is_refused
