@@ -12,7 +12,6 @@ from __future__ import annotations
 import gc
 import inspect
 import os
-import re
 import signal
 import sys
 import threading
@@ -27,7 +26,7 @@ from trio.testing import MockClock
 
 pytest.register_assert_rewrite("support")  # so that a helper's failed assertion shows its values
 
-from support.collection import FastCollection  # noqa: E402
+from support.collection import QUICK, FastCollection  # noqa: E402
 from support.phases import FILES_SHOWN, FileTimes, Phases  # noqa: E402
 
 # Tests start hundreds of interpreters, and each would compile the package anew.
@@ -40,47 +39,6 @@ os.environ["PYSWARM_HOST_NETWORK"] = "1"
 gc.set_threshold(50_000)
 
 LONG = pytest.mark.long
-
-LONG_FOLDERS = (
-    "tests/sim/",
-    "tests/properties/",
-    "tests/e2e/_api/daemon/",
-    "tests/e2e/_io/",
-    "tests/e2e/_runtime/",
-    "tests/e2e/executors/",
-    "tests/e2e/raftnode/",
-    "tests/e2e/storage/",
-)
-"""All tests in these folders are ``long``, so ``pytest`` without arguments does not import them."""
-
-RELEASE_TESTS = re.compile(
-    r"""tests/(
-        # Other projects' programs and the kernel's networks
-        recorded/ | e2e/_api/(docker_server|web)/ | e2e/executors/container/ | e2e/_io/dataplane/
-        | e2e/_api/sdk/test_(python_hosts|host_networks) | unit/compose/test_dotenv_against_compose
-        | e2e/cli/test_health_agreement | e2e/executors/process/test_portability
-        | e2e/docs/test_recipes.py::test_(?!script) | e2e/docs/test_examples.py::test_dask
-        | e2e/docs/test_adapters
-        | e2e/testing/test_frozen_time | e2e/.*(gevent|gunicorn|beside_other_plugins|uvloop)
-        # More seeds, larger sizes and longer scenarios of what other tests check
-        | properties/ | unit/ipam/test_leaks | e2e/benchmarks/ | e2e/cli/test_admin_guide
-        | sim/(?!.*(unfair|combined(?!.*disasters)|failing_store|short_histories_of_every))
-        | unit/storage/test_log_crash | unit/testing/test_fleet_timing
-        | unit/_core/orchestrator/test_(bad_images|task_states|update)
-        | released/test_downgrade.*(every_stage|ways_back) | e2e/_api/sdk/test_operator_releases
-        | e2e/_runtime/test_(packet_loss|processes.*all_processes)
-        | e2e/docs/test_examples.*under_faults
-        | e2e/testing/.*(application_bugs|twenty_lines|race_in_the_guide|seed_repeats_in_other)
-        | e2e/executors/process/test_(crash_points|live_restore.*under_load)
-        | e2e/testing/.*(seed[1-9]|failover_operator) | e2e/_api/daemon/test_daemon.*five_daemons
-        | e2e/_api/sdk/test_calling_styles.*(trio-connect|blocking-process)
-        # Real-time versions of the start-up scenarios that the simulator enumerates
-        | e2e/_api/sdk/test_(one_swarm|rescue) | e2e/docs/test_replicas
-    )""",
-    re.VERBOSE,
-)
-"""Of the tests that have their own ``long`` marker, these also get the marker ``release``, which
-keeps ``.ci/run`` within its time."""
 
 ASYNC_TEST_SECONDS_MAX = 600  # only catches hangs: far longer than any test on a busy machine
 
@@ -110,15 +68,15 @@ def pytest_configure(config: pytest.Config) -> None:
         continue_below_a_reaper()
     config.addinivalue_line(
         "markers",
-        "seeds(name, range): parametrize with these seeds, or as many others by --hypothesis-seed; "
-        "all but the first are long",
+        "seeds(name, range, others=pytest.mark.long): parametrize with these seeds, or as many "
+        "others by --hypothesis-seed; all but the first get the marker `others`",
     )
     config.addinivalue_line(
         "markers", "virtual_time: trio's clock advances only when all tasks wait"
     )
     config.addinivalue_line("markers", "long: left out by `pytest` without arguments")
     config.addinivalue_line("markers", "alone: needs two cores, so `.ci/run` runs nothing else")
-    config.addinivalue_line("markers", "release: `.ci/run` leaves it to `.ci/run release`")
+    config.addinivalue_line("markers", "release: long, and left to `.ci/run release`")
     config.addinivalue_line(
         "markers", "computes: keeps a core busy, so it never runs beside tests in real time"
     )
@@ -128,9 +86,7 @@ def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(FileTimes(config.getoption("--slowest-files")))
     is_whole_run = config.args_source is pytest.Config.ArgsSource.TESTPATHS
     if is_whole_run and not config.option.markexpr:
-        config.option.markexpr = "not long"
-        folders = [str(config.rootpath / folder) for folder in LONG_FOLDERS]
-        config.option.ignore = [*(config.option.ignore or ()), *folders]
+        config.option.markexpr = QUICK
     forget_docker_settings()
 
 
@@ -156,9 +112,7 @@ def forget_docker_settings() -> None:
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    if item.get_closest_marker("long") and RELEASE_TESTS.match(item.nodeid):
-        item.add_marker(pytest.mark.release)
-    if item.nodeid.startswith(LONG_FOLDERS):
+    if item.get_closest_marker("release"):
         item.add_marker(LONG)
 
 
@@ -180,7 +134,8 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         name, usual = mark.args
         moved = turn * usual.stop
         first, *others = range(usual.start + moved, usual.stop + moved, usual.step)
-        metafunc.parametrize(name, [first, *(pytest.param(one, marks=LONG) for one in others)])
+        marks = mark.kwargs.get("others", LONG)
+        metafunc.parametrize(name, [first, *(pytest.param(one, marks=marks) for one in others)])
 
 
 @pytest.fixture(autouse=True)

@@ -45,6 +45,8 @@ from pyswarm.model.session import (
 from pyswarm.model.states import DESIRED_STATES, TaskState
 from support.agent_harness import LEADER, make_task
 
+pytestmark = pytest.mark.long
+
 TASKS = 6
 STEPS_WILD, STEPS_HEALED_MAX = 120, 2000
 HEALED_SECONDS = 30.0  # longer than any back-off, time-out and retry of the agent
@@ -222,7 +224,6 @@ class Line:
         )
 
 
-@pytest.mark.long
 @settings(max_examples=300)
 @given(seed=st.integers(0, 2**32))
 def test_task_states_are_monotonic_and_every_report_arrives(seed: int) -> None:

@@ -17,12 +17,13 @@ from pyswarm.errors import InvalidArgument
 from pyswarm.model import ServiceSpec
 from support.spec_strategies import services
 
+pytestmark = pytest.mark.long
+
 
 def read(body: Any) -> ServiceSpec:
     return service_spec_of(GoStruct(SERVICE_SPEC.convert(body, "")))
 
 
-@pytest.mark.long
 @given(services)
 @settings(max_examples=120, deadline=None)
 def test_service_spec_round_trips_through_json(spec: ServiceSpec) -> None:
@@ -56,7 +57,6 @@ def bodies(draw: st.DrawFn) -> Any:
     return body
 
 
-@pytest.mark.long
 @given(bodies())
 @settings(max_examples=150, deadline=None)
 def test_a_malformed_body_is_refused_and_nothing_else_happens(body: Any) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from base64 import b64decode, b64encode
 from contextlib import suppress
 
+import pytest
 from hypothesis import given, settings, strategies as st
 
 from pyswarm._base.env import Rng
@@ -21,6 +22,8 @@ from pyswarm.ca import (
 )
 from pyswarm.errors import SwarmError
 from pyswarm.model.states import Role
+
+pytestmark = pytest.mark.long
 
 NOW = 1_795_370_897.0
 ROOT = RootCA.create(NOW, entropy=Rng("root").bytes)

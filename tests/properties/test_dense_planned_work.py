@@ -24,6 +24,8 @@ from pyswarm.model import NodeState, Resources, TaskState, replace, requests
 from pyswarm.model.resources import NANO, ResourceRequirements
 from support.reconciler_harness import WHY, Program, ReconcilerHarness
 
+pytestmark = pytest.mark.long
+
 STEPS = 45
 HANDLERS = {
     requests.CreateService: services.create_service,

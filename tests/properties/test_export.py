@@ -15,9 +15,10 @@ from pyswarm.model import Service, ServiceSpec
 from pyswarm.model.differences import differences
 from support.spec_strategies import services
 
+pytestmark = pytest.mark.long
+
 
 @given(services)
-@pytest.mark.long
 def test_export_reports_settings_that_a_stack_file_cannot_express(spec: ServiceSpec) -> None:
     container = spec.task.container
     assert container is not None

@@ -19,6 +19,8 @@ from pyswarm.model.requests import CreateService, RemoveService, UpdateNode, Upd
 from pyswarm.testing import placement
 from pyswarm.testing.strategies import fleets, services
 
+pytestmark = pytest.mark.long
+
 WORKERS = ["node-2", "node-3", "node-4"]
 SPECS = services(node_labels={"zone": ("a", "b")}, max_size=1).map(lambda one: one[0])
 NAMES = st.sampled_from(["web", "db"])
@@ -119,14 +121,12 @@ def check(first, steps):
         twins.compare()
 
 
-@pytest.mark.long
 @settings(max_examples=12, deadline=None)
 @given(SPECS, st.lists(STEPS, min_size=3, max_size=6))
 def test_fleet_placement_matches_a_simulated_swarm(first, steps):
     check(first, steps)
 
 
-@pytest.mark.long
 @settings(max_examples=40, deadline=None)
 @given(SPECS, st.lists(STEPS, min_size=5, max_size=10))
 def test_fleet_placement_matches_a_simulated_swarm_in_long_histories(first, steps):
@@ -206,7 +206,6 @@ def test_tight_fleet_results_hold_in_a_swarm_with_slow_stops(seed):
     check_tight(seed, 3)
 
 
-@pytest.mark.long
 @pytest.mark.seeds("seed", range(4, 20))
 def test_tight_fleet_results_hold_in_long_histories(seed):
     check_tight(seed, 5)

@@ -12,6 +12,8 @@ from pyswarm.testing import placement as p
 from pyswarm.testing.placement import timing
 from pyswarm.testing.placement.balance import are_complete, balance_of
 
+pytestmark = pytest.mark.long
+
 NAMES = ["api", "batch", "cache", "db"]
 
 
@@ -196,26 +198,22 @@ def test_bounds_hold_in_every_order(seed):
     check_bounds(seed)
 
 
-@pytest.mark.long
 @pytest.mark.seeds("seed", range(6, 40))
 def test_bounds_and_proved_losses_hold_in_every_order(seed):
     check_bounds(seed)
     check_losses(seed)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", [12, 21, 25, 30, 38, 43, 45, 46, 62, 169, 181, 208])
 def test_proofs_from_even_spreading_hold_in_every_order(seed):
     check_bounds(seed, round_histories)
 
 
-@pytest.mark.long
 @pytest.mark.seeds("seed", range(8))
 def test_the_search_skips_no_result(seed, monkeypatch):
     check_search(seed, monkeypatch)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", [*range(6), 50, 103, 177, 227])
 def test_the_search_includes_changes_that_are_noticed_separately(seed):
     check_separate_changes(seed)

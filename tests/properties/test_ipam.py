@@ -23,6 +23,8 @@ from pyswarm.ipam import (
 from pyswarm.ipam.ranges import Ranges
 from pyswarm.ipam.serial import Serial
 
+pytestmark = pytest.mark.long
+
 spans = st.tuples(st.integers(0, 40), st.integers(0, 12)).map(lambda p: (p[0], p[0] + p[1]))
 
 
@@ -135,7 +137,6 @@ class PlainPool:
         return next((str(block) for block in reversed(self.blocks) if self.free(block)), None)
 
 
-@pytest.mark.long
 @given(
     pools=st.lists(
         st.sampled_from(["10.0.0.0/24", "10.0.1.0/25", "10.0.1.64/26", "10.0.1.0/24"]),

@@ -28,6 +28,8 @@ from pyswarm.model.parse import parse_bytes, parse_duration, parse_ports
 from pyswarm.model.validate import is_image_reference, validate_name
 from pyswarm.model.wire import decode, decode_trusted, differ_of, encode, patch
 
+pytestmark = pytest.mark.long
+
 text = st.text(max_size=5)
 st.register_type_strategy(str, text)
 st.register_type_strategy(bytes, st.binary(max_size=5))
@@ -84,7 +86,6 @@ def _fits(mapping: dict[str, Any]) -> bool:
 CLASSES: list[Any] = [*KINDS.values(), Request, session.Assignments, session.ReportStatus]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("cls", CLASSES, ids=lambda cls: cls.__name__)
 @settings(max_examples=15, suppress_health_check=list(HealthCheck))
 @given(data=st.data())
@@ -109,7 +110,6 @@ def test_applying_a_diff_turns_the_old_value_into_the_new(old: Task, new: Task) 
     assert replace(old, **fields) == new
 
 
-@pytest.mark.long
 @given(
     st.recursive(st.none() | st.integers() | text, lambda s: st.lists(s) | st.dictionaries(text, s))
 )

@@ -16,6 +16,8 @@ from pyswarm.model import Replicated, TaskState, replace, service_spec
 from pyswarm.model.requests import CreateService, RemoveService, UpdateService
 from support.stepped_cluster import SteppedCluster
 
+pytestmark = pytest.mark.long
+
 NAMES = ("a", "b", "c")
 MANAGERS = ("m1", "m2", "m3")
 TRIES_MAX = 200
@@ -137,7 +139,6 @@ class Client:
 
 @settings(max_examples=60)
 @given(st.lists(st.tuples(commands, faults), max_size=6), st.integers(0, 3))
-@pytest.mark.long
 def test_each_command_happens_exactly_once(steps: list[Any], seed: int) -> None:
     client = Client(SteppedCluster.formed(3, seed=seed))
     for (verb, name, replicas, via), (fault, after) in steps:
@@ -145,7 +146,6 @@ def test_each_command_happens_exactly_once(steps: list[Any], seed: int) -> None:
     client.finish()
 
 
-@pytest.mark.long
 @settings(max_examples=30)
 @given(
     st.lists(st.tuples(st.sampled_from(NAMES), st.integers(0, 5)), min_size=1, max_size=10),

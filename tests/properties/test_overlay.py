@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import attrs
+import pytest
 from hypothesis import example, given, strategies as st
 
 from pyswarm._base.env import Rng
@@ -33,6 +34,8 @@ from pyswarm.model import (
 from pyswarm.model.formats import introduced
 from pyswarm.model.objects import VXLAN_OPTION, SealingKey
 from pyswarm.model.session import OVERLAY_LABEL, TUNNEL_LABEL, Assignments
+
+pytestmark = pytest.mark.long
 
 NODES, NETWORKS, TASKS, SERVICES = ("n1", "n2", "n3"), ("a", "b"), range(6), ("web", "db")
 WHY = Reason("test")

@@ -14,6 +14,8 @@ from hypothesis import given, settings, strategies as st
 
 from parsers import PARSERS
 
+pytestmark = pytest.mark.long
+
 EDITS = st.lists(
     st.tuples(
         st.integers(0, 2**16),
@@ -35,7 +37,6 @@ def spoiled(right: bytes, edits: list[tuple[int, int, bytes]]) -> bytes:
     return right
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", PARSERS)
 @settings(max_examples=60)
 @given(st.data())
@@ -62,7 +63,6 @@ def test_valid_inputs_are_parsed(name: str) -> None:
     assert good * 2 > len(parser.right)
 
 
-@pytest.mark.long
 def test_hostile_sizes_stay_within_limits() -> None:
     """The subprocess limits both its memory and its CPU time."""
     subprocess.run([sys.executable, "-m", "parsers.limits"], cwd="tests", check=True)

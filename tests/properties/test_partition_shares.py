@@ -1,9 +1,12 @@
 """The leader's assignment of partitions: one owner, even shares, and the fewest moves."""
 
+import pytest
 from hypothesis import given, strategies as st
 
 from pyswarm._core.node.partitions import share_out
 from pyswarm.model import Lock, replace
+
+pytestmark = pytest.mark.long
 
 
 def owners(holders):

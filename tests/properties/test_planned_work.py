@@ -17,6 +17,8 @@ from pyswarm.errors import DeadlineExceeded, FailedPrecondition
 from pyswarm.testing import LocalSwarm, placement
 from pyswarm.testing.placement import drains, timing
 
+pytestmark = pytest.mark.long
+
 HEALTH = {"test": ["CMD", "ok"], "interval": "60s", "start_period": "60s", "start_interval": "1s"}
 QUIET_S = 9  # longer than a start, a stop or a restart delay
 

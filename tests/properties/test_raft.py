@@ -25,6 +25,8 @@ from pyswarm.raft.log import RaftLog
 from pyswarm.testing.raft.checkers import Checkers
 from support.local_raft import LocalRaft
 
+pytestmark = pytest.mark.long
+
 MEMBERS_MAX = 6
 
 
@@ -284,7 +286,6 @@ values = st.recursive(
 )
 
 
-@pytest.mark.long
 @given(st.integers(0, 13), st.lists(values, max_size=13))
 def test_well_formed_but_invalid_messages_are_rejected(code: int, fields: list[object]) -> None:
     try:

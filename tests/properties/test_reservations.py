@@ -8,6 +8,8 @@ from pyswarm.model import Service, Task, TaskState, replace
 from pyswarm.scheduler import Scheduler
 from pyswarm.testing import placement
 
+pytestmark = pytest.mark.long
+
 
 class Cluster:
     """Full nodes, on which jobs end and services arrive."""
@@ -107,7 +109,6 @@ def test_a_rebuilt_scheduler_decides_the_same(seed):
     check(seed)
 
 
-@pytest.mark.long
 @pytest.mark.seeds("seed", range(8, 100))
 def test_a_rebuilt_scheduler_decides_the_same_in_many_histories(seed):
     check(seed)

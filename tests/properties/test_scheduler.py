@@ -28,6 +28,8 @@ from pyswarm.model.specs import (
 from pyswarm.model.states import Availability, NodeState, PublishMode, Role, TaskState
 from pyswarm.scheduler import BinPack, Decision, Scheduler, parse_plan, plan, planfile
 
+pytestmark = pytest.mark.long
+
 _source = importlib.util.spec_from_file_location(
     "scheduler_reference", Path(__file__).with_name("scheduler_reference.py")
 )
@@ -283,7 +285,6 @@ def steps(world: World) -> Iterator[None]:
         yield
 
 
-@pytest.mark.long
 @settings(max_examples=100)
 @given(st.data())
 def test_scheduler_matches_the_reference_after_any_changes(data: st.DataObject) -> None:
@@ -302,7 +303,6 @@ def test_a_loaded_scheduler_decides_as_the_reference(data: st.DataObject) -> Non
         world.decide()
 
 
-@pytest.mark.long
 @settings(max_examples=100)
 @given(st.data())
 def test_scheduler_matches_the_reference_with_tiny_caches(data: st.DataObject) -> None:
@@ -343,7 +343,6 @@ def test_a_task_that_waited_for_its_neighbour_comes_before_a_younger_one() -> No
     assert [one.new.id for one in scheduler.schedule(NOW) if one.placed] == ["cache", "web"]
 
 
-@pytest.mark.long
 @settings(max_examples=30)
 @given(st.data(), st.integers(1, 3))
 def test_limited_batches_lose_no_pending_task(data: st.DataObject, limit: int) -> None:
@@ -364,7 +363,6 @@ def test_limited_batches_lose_no_pending_task(data: st.DataObject, limit: int) -
         assert world.twin().schedule(world.now) == []
 
 
-@pytest.mark.long
 @settings(max_examples=50)
 @given(st.data())
 def test_never_over_committed_and_constraints_never_violated(data: st.DataObject) -> None:
@@ -520,7 +518,6 @@ ANYTHING = st.recursive(
 )
 
 
-@pytest.mark.long
 @settings(max_examples=300)
 @given(
     st.fixed_dictionaries(
@@ -606,7 +603,6 @@ class Packing(World):
                 break
 
 
-@pytest.mark.long
 @settings(max_examples=50)
 @given(st.data(), st.sampled_from([64, 0]))
 def test_ordered_packing_matches_an_exhaustive_search(data: st.DataObject, slack: int) -> None:

@@ -12,6 +12,8 @@ from pyswarm.model import Healthcheck, ServiceSpec, parse_duration, service_spec
 from pyswarm.model.change import ListEdits, apply_list_edits, split_list_edits
 from pyswarm.model.parse import parse_healthcheck, parse_reference
 
+pytestmark = pytest.mark.long
+
 FEW = settings(max_examples=60, deadline=None)
 NAMES = st.sampled_from("abcde")
 VALUES = st.dictionaries(NAMES, st.sampled_from(("", "1", "x=y")), max_size=4)
@@ -79,7 +81,6 @@ ANYTHING = st.recursive(
 )
 
 
-@pytest.mark.long
 @settings(max_examples=250, deadline=None)
 @given(st.dictionaries(st.sampled_from(sorted(ListEdits.__annotations__)), ANYTHING, max_size=2))
 def test_invalid_changes_raise_typed_errors(edits: dict[str, Any]) -> None:

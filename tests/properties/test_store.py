@@ -39,6 +39,8 @@ from pyswarm.model import (
     replace,
 )
 
+pytestmark = pytest.mark.long
+
 SERVICES = [f"s{n}" for n in range(4)]
 NODES = [f"n{n}" for n in range(3)]
 TASKS = [f"t{n}" for n in range(8)]
@@ -319,7 +321,6 @@ def check_questions(reader: Reader, naive: Naive) -> None:
     assert _ids(reader.nodes_by_hostname("ALPHA")) == _ids(hosts)
 
 
-@pytest.mark.long
 @settings(max_examples=120)
 @given(st.lists(st.tuples(st.integers(0, 14), st.integers(0, 200)), min_size=40, max_size=80))
 def test_store_matches_the_naive_model(history: list[tuple[int, int]]) -> None:
@@ -329,7 +330,6 @@ def test_store_matches_the_naive_model(history: list[tuple[int, int]]) -> None:
     world.commit(restore=True)
 
 
-@pytest.mark.long
 @settings(max_examples=60)
 @given(
     st.lists(st.tuples(st.integers(0, 8), st.integers(0, 200)), min_size=10, max_size=20),

@@ -7,6 +7,8 @@ from hypothesis import example, given, settings, strategies as st
 
 from pyswarm.templating import OUTPUT_MAX, TemplateError, expand
 
+pytestmark = pytest.mark.long
+
 CANARY = "do-not-leak-7f3a"
 
 
@@ -111,7 +113,6 @@ def test_arbitrary_characters_do_not_crash_the_engine(text: str) -> None:
 
 @settings(max_examples=100, deadline=None)
 @given(templates())
-@pytest.mark.long
 def test_mostly_valid_templates_expand_deterministically(text: str) -> None:
     assert outcome(text) == outcome(text)
 

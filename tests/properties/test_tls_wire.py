@@ -49,6 +49,8 @@ from pyswarm.model.session import (
 from pyswarm.raft import Entry, EntryKind
 from pyswarm.raft.message import AppendEntries, VoteRequest
 
+pytestmark = pytest.mark.long
+
 word = st.text(max_size=12)
 number = st.integers(0, 2**31)
 managers = st.lists(st.builds(ManagerAddress, word, word), max_size=3).map(tuple)
@@ -141,7 +143,6 @@ plain = st.recursive(
 )
 
 
-@pytest.mark.long
 @settings(max_examples=400, deadline=None)
 @given(st.sampled_from(sorted(wire._by_number)), plain)
 def test_any_content_is_a_message_or_refused(number: int, content: Any) -> None:
@@ -168,7 +169,6 @@ def test_unknown_protocol_version_is_rejected() -> None:
         wire.decode(msgpack.packb((9, 13, {})))
 
 
-@pytest.mark.long
 @settings(max_examples=100, deadline=None)
 @given(
     st.lists(st.tuples(st.sampled_from(wire.Lane), st.integers(0, 200_000)), max_size=8),

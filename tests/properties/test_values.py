@@ -23,6 +23,8 @@ from pyswarm.model.object_codec import ObjectCodec, decode_status, encode_status
 from pyswarm.model.round_trip import ConversionError
 from pyswarm.runner import values
 
+pytestmark = pytest.mark.long
+
 
 class Colour(enum.Enum):
     RED = "red"
@@ -185,7 +187,6 @@ def test_supported_values_come_back_unchanged(spec: Any) -> None:
     assert shape(as_object(spec)) == shape(through_a_call(spec)) == shape(spec)
 
 
-@pytest.mark.long
 @given(specs(doubtful))
 def test_any_value_comes_back_unchanged_or_is_refused_with_its_field(spec: Any) -> None:
     for send in (as_object, through_a_call):

@@ -28,7 +28,7 @@ from recorded.script import WORKER
 from support.daemons import Daemons
 
 pytestmark = [
-    pytest.mark.long,
+    pytest.mark.release,
     pytest.mark.skipif(sys.platform != "linux", reason="daemons run on Linux"),
 ]
 

@@ -43,9 +43,12 @@ def cli_version() -> str:
     return subprocess.run(command, capture_output=True, text=True, check=False).stdout.strip()
 
 
-pytestmark = pytest.mark.skipif(
-    not cli_version().startswith("28."), reason="the calls were recorded with docker 28"
-)
+pytestmark = [
+    pytest.mark.release,
+    pytest.mark.skipif(
+        not cli_version().startswith("28."), reason="the calls were recorded with docker 28"
+    ),
+]
 
 
 @pytest.fixture
@@ -59,7 +62,6 @@ def player() -> Iterator[Player]:
         shutil.rmtree(folder)
 
 
-@pytest.mark.long
 def test_docker_cli_output_matches_the_recording(player: Player) -> None:
     differing = []
     for record in records():

@@ -119,6 +119,7 @@ async def test_the_previous_release_refuses_them_after_the_move(
         assert await facts(manager) == expected
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "way",
     [
@@ -232,6 +233,7 @@ async def test_a_swarm_of_mixed_releases_is_founded_and_moves_without_an_old_spa
         await lives.end_all()
 
 
+@pytest.mark.release
 async def test_a_rollout_is_undone_at_every_stage_under_writes(previous, tmp_path) -> None:
     peers = [f"127.0.0.1:{port}" for port in free_ports(3)]
     replicas, acknowledged = {}, []

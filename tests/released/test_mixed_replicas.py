@@ -15,7 +15,7 @@ from released.stored import FORM_SECRET, options
 from support.mixed_versions import RELEASED, Lives, Program, program
 from support.swarms import WAIT_S, free_ports
 
-pytestmark = [pytest.mark.long, pytest.mark.release]
+pytestmark = pytest.mark.release
 
 RELEASE = "acce7656"  # the first with Cluster.form
 

@@ -11,6 +11,8 @@ from pyswarm._core.backups.reader import Reader
 from pyswarm._core.node.inputs import Wake
 from sim.failing_store import restored_names, started
 
+pytestmark = pytest.mark.long
+
 
 def cluster_time(one) -> float:
     return one.host.machine.manager.clock.at(one.world.local(one.host))

@@ -11,6 +11,8 @@ from pyswarm._core.sim import Faults, Simulation
 from pyswarm.model import Role
 from pyswarm.model.requests import AcquireLock
 
+pytestmark = pytest.mark.long
+
 TTL = 8.0
 
 
@@ -21,7 +23,7 @@ def formed(seed: int, managers: int = 3) -> Simulation:
     return simulation
 
 
-@pytest.mark.seeds("seed", range(3))
+@pytest.mark.seeds("seed", range(3), others=pytest.mark.release)
 @pytest.mark.parametrize("managers", [3, 5])
 def test_a_killed_leader_is_replaced_before_the_election_timeout(seed: int, managers: int) -> None:
     world = formed(seed, managers).world
@@ -31,7 +33,7 @@ def test_a_killed_leader_is_replaced_before_the_election_timeout(seed: int, mana
     assert world.run_until(lambda: world.leader() is not None, 0.25)
 
 
-@pytest.mark.seeds("seed", range(3))
+@pytest.mark.seeds("seed", range(3), others=pytest.mark.release)
 def test_broken_connections_to_a_running_leader_cause_no_election(seed: int) -> None:
     simulation = formed(seed)
     world, elections = simulation.world, simulation.elections

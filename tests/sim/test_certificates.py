@@ -20,6 +20,8 @@ from pyswarm.ca import Renewal
 from pyswarm.model import Role, replace
 from pyswarm.model.requests import UpdateNode
 
+pytestmark = pytest.mark.long
+
 ROTATIONS = ((11, 2, 25.0), (87, 5, 60.0), (150, 2, 25.0))
 """Regression cases as (seed, workers, seconds).
 
@@ -41,7 +43,7 @@ def replay(seed: int, *options: str) -> str:
     return " ".join(words)
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_root_rotations_survive_crashes() -> None:
     """Rotations are completed, restarted and cancelled while half of the swarm crashes."""
     because: dict[str, int] = {}
@@ -61,7 +63,7 @@ def test_root_rotations_survive_crashes() -> None:
     assert wanted <= set(because)
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_certificates_are_renewed_throughout_a_year() -> None:
     """Nodes renew several times, and a node that was off for too long joins again."""
     one, workload = simulated_swarm(A_YEAR, workers=1)

@@ -8,6 +8,8 @@ import pytest
 
 from pyswarm._core.sim import Simulation
 
+pytestmark = pytest.mark.long
+
 DISASTERS = (
     *("old disks", "forced recoveries", "recoveries", "disks set aside", "clock jumps"),
     *("role changes", "disks filled", "stray swarms", "damaged states"),
@@ -27,7 +29,7 @@ def test_combined_histories_have_no_violations(seed: int) -> None:
     play(seed, 20.0)
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_combined_histories_use_every_part_and_survive_disasters() -> None:
     faults, requests = Counter(), Counter()
     # Any change of the product changes the history of every seed, so the rare disasters may need
@@ -42,6 +44,5 @@ def test_combined_histories_use_every_part_and_survive_disasters() -> None:
     assert [name for name, count in requests.items() if not count] == ["platform"]
 
 
-@pytest.mark.long
 def test_a_task_gives_up_its_room_on_a_replica_that_is_removed() -> None:
     play(28)

@@ -11,6 +11,8 @@ from pyswarm._core.sim.campaign import Plan
 from pyswarm.model.requests import MoveTasks
 from pyswarm.testing.placement import fleet, node, requests, service
 
+pytestmark = pytest.mark.long
+
 
 def deploy(spec):
     return partial(requests.deploy, spec)
@@ -60,6 +62,6 @@ def test_a_planted_bug_violates_its_invariant(invariant, before, actions, bug, m
     assert invariant in violated(before, actions)
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_a_gang_has_the_age_of_a_slot_that_is_requeued_and_placed_in_one_commit():
     assert not Plan(workload="contention", seconds=40).play(772009).violations

@@ -10,10 +10,12 @@ from pyswarm.errors import FailedPrecondition
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.requests import CreateObject
 
+pytestmark = pytest.mark.long
+
 TTL = 1000.0  # longer than the times that a step of the clock moves as recent
 
 
-@pytest.mark.seeds("seed", range(2))
+@pytest.mark.seeds("seed", range(2), others=pytest.mark.release)
 def test_expiry_workload_has_no_violations(seed: int) -> None:
     simulation = Simulation(seed, workers=0, workload="expiry")
     assert not simulation.run(20.0).violations

@@ -14,8 +14,10 @@ from pyswarm._core.backups.requests import Create, Delete, Get, List
 from pyswarm.errors import DamagedBackup, NotABackup
 from sim.failing_store import restored_names, run, started
 
+pytestmark = pytest.mark.long
 
-@pytest.mark.parametrize("seeds", [range(12), pytest.param(range(12, 50), marks=pytest.mark.long)])
+
+@pytest.mark.parametrize("seeds", [range(12), range(12, 50)])
 def test_the_backup_keeps_its_rules(seeds):
     failed, counts = run(seeds)
     assert failed == {}

@@ -14,8 +14,12 @@ from pyswarm._core.node.formation import (
 )
 from support.formation_simulation import FormationSimulation
 
+pytestmark = pytest.mark.long
 
-@pytest.mark.parametrize("seeds", [range(40), pytest.param(range(40, 600), marks=pytest.mark.long)])
+
+@pytest.mark.parametrize(
+    "seeds", [range(40), pytest.param(range(40, 600), marks=pytest.mark.release)]
+)
 def test_replicas_form_exactly_one_swarm_under_faults(seeds: range) -> None:
     founded = []
     for seed in seeds:

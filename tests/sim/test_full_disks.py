@@ -17,6 +17,8 @@ from pyswarm.model import Role, TaskState, service_spec
 from pyswarm.model.requests import CreateService
 from pyswarm.raft import Pipeline, Ready
 
+pytestmark = pytest.mark.long
+
 FILLING = Faults(
     disk_full_every_s=3.0, crash_every_s=8.0, disk=DiskFaults(stall=0.05, stall_max_s=2.0)
 )
@@ -149,7 +151,7 @@ def test_worker_with_a_full_disk_keeps_running_tasks() -> None:
 
 @pytest.mark.parametrize("workload", ["mixed", "life", "members"])
 @pytest.mark.seeds("seed", range(3))
-@pytest.mark.long
+@pytest.mark.release
 def test_histories_with_full_disks_have_no_violations(workload: str, seed: int) -> None:
     history = Simulation(seed, faults=FILLING, workload=workload).run(40.0)
     assert not history.violations
@@ -167,7 +169,7 @@ def found(seeds: range = range(3)) -> set[str]:
     return seen
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_acknowledging_before_persisting_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     write = Manager._write
 

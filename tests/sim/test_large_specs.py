@@ -6,8 +6,9 @@ import pytest
 
 from pyswarm._core.sim import Simulation
 
+pytestmark = pytest.mark.release
 
-@pytest.mark.long
+
 def test_large_specs_cause_no_violations_under_faults():
     simulation = Simulation(6, managers=1, workers=1, workload="large")
     assert not simulation.run(30.0).violations

@@ -9,11 +9,13 @@ from pyswarm._core.sim.campaign import run
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model.requests import AcquireLock
 
+pytestmark = pytest.mark.long
+
 SEEDS = 2
 TTL = 8.0
 
 
-@pytest.mark.seeds("first", range(SEEDS))
+@pytest.mark.seeds("first", range(SEEDS), others=pytest.mark.release)
 def test_lock_workload_has_no_violations(first: int) -> None:
     summary = run(seeds=1, first=first, workload="locks", seconds=30.0)
     assert not summary["violations"], "\n".join(

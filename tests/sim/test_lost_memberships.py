@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
+
 from pyswarm._core.sim import World
 from pyswarm._core.sim.workloads.certificates import _is_member
 from pyswarm._core.sim.workloads.services import node_update
 from pyswarm.model import Role
+
+pytestmark = pytest.mark.long
 
 
 def swarm_of_two(role: Role):

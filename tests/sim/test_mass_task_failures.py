@@ -17,7 +17,7 @@ from pyswarm.model import Role, TaskState, service_spec
 from pyswarm.model.requests import CreateService
 from pyswarm.model.session import ReportStatus
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.release
 
 TASKS = 10_000
 WORKERS = 10

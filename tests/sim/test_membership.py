@@ -15,12 +15,14 @@ from pyswarm._core.sim.world import World
 from pyswarm.model import Role, SwarmSpec, TaskState, service_spec
 from pyswarm.model.requests import CreateService
 
+pytestmark = pytest.mark.long
+
 SEEDS = 4
 CHUNK = 2
 
 
 @pytest.mark.seeds("first", range(0, SEEDS, CHUNK))
-@pytest.mark.long
+@pytest.mark.release
 def test_membership_workload_has_no_violations(first: int) -> None:
     summary = run(seeds=CHUNK, first=first, workload="members", seconds=40.0)
     assert not summary["violations"], "\n".join(
@@ -31,7 +33,7 @@ def test_membership_workload_has_no_violations(first: int) -> None:
 
 
 @pytest.mark.parametrize("seed", [4, 17, 110])
-@pytest.mark.long
+@pytest.mark.release
 def test_regression_seeds_have_no_violations(seed: int) -> None:
     """These seeds found three bugs.
 
@@ -41,7 +43,7 @@ def test_regression_seeds_have_no_violations(seed: int) -> None:
     assert not Simulation(seed, workload="members").run(60.0).violations
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_workload_covers_every_membership_event() -> None:
     because: dict[str, int] = {}
 

@@ -6,8 +6,10 @@ import pytest
 
 from pyswarm._core.sim import Simulation
 
+pytestmark = pytest.mark.long
 
-@pytest.mark.seeds("seed", range(2))
+
+@pytest.mark.seeds("seed", range(2), others=pytest.mark.release)
 def test_no_change_is_missed_or_repeated(seed: int) -> None:
     simulation = Simulation(seed, workers=0, workload="objects")
     assert not simulation.run(30.0).violations

@@ -13,6 +13,8 @@ from outages.history import History
 from outages.virtual import run_virtually
 from pyswarm._runtime import node
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(scope="module")
 def history():
@@ -24,7 +26,7 @@ def test_a_history_has_no_violation(history):
     assert {one.outcome for one in history.operations()} == {"ok", "refused", "unknown"}
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.seeds("seed", range(2, 5))
 def test_longer_histories_have_no_violation(seed):
     assert violations(run_virtually(seed, seconds=30)) == []
@@ -35,12 +37,12 @@ def finds(rule, **options):
     return any(text.startswith(f"{rule}:") for text in found)
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_stale_reads_are_found():
     assert finds("register", stale=True)
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_false_not_applied_outcome_is_detected(monkeypatch):
     monkeypatch.setattr(node, "with_unknown_outcome", lambda error: error)
     assert finds("false-refusal", seconds=10, only_leaders=True)

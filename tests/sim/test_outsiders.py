@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
+
 from pyswarm._core.sim import Faults, Simulation
 from pyswarm.model import NetworkSpec, service_spec
 from pyswarm.model.requests import CreateNetwork, CreateService
+
+pytestmark = pytest.mark.long
 
 
 def test_network_updates_count_while_the_state_of_a_manager_is_damaged() -> None:

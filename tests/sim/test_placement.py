@@ -30,12 +30,14 @@ from pyswarm.model import (
 )
 from pyswarm.model.requests import CreateService, MoveTasks, UpdateNode
 
+pytestmark = pytest.mark.long
+
 CHUNK = 3
 SLOW = Faults(executor=ExecutorFaults(prepare_max_s=4.0, start_max_s=2.0), clock_skew_max_s=0.0)
 
 
 @pytest.mark.seeds("first", range(0, 6, CHUNK))
-@pytest.mark.long
+@pytest.mark.release
 def test_placement_workload_has_no_violations(first: int) -> None:
     summary = run(seeds=CHUNK, first=first, workload="placement", seconds=45.0)
     assert not summary["violations"], "\n".join(
@@ -105,7 +107,7 @@ def test_moves_survive_a_leader_failure_without_repeating(way: str) -> None:
 
 
 @pytest.mark.parametrize("seed", [126, 308, 544])
-@pytest.mark.long
+@pytest.mark.release
 def test_regression_seeds_have_no_violations(seed: int) -> None:
     """These seeds found three bugs.
 

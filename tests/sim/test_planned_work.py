@@ -4,13 +4,15 @@ import pytest
 
 from pyswarm._core.sim import Simulation
 
+pytestmark = pytest.mark.long
 
-@pytest.mark.seeds("seed", range(2))
+
+@pytest.mark.seeds("seed", range(2), others=pytest.mark.release)
 def test_planned_work_has_no_violations(seed: int) -> None:
     assert Simulation(seed, workload="planned").run(30.0).violations == ()
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize("seed", [*range(2, 12), 29, 90, 119, 134])
 def test_planned_work_has_no_violations_with_more_seeds(seed: int) -> None:
     assert Simulation(seed, workload="planned").run(30.0).violations == ()

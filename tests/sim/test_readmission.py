@@ -16,6 +16,8 @@ from pyswarm.model.replicas import ReplicaPolicy
 from pyswarm.model.requests import UpdateNode, UpdateSwarm
 from pyswarm.model.session import Trust
 
+pytestmark = pytest.mark.long
+
 
 def test_a_replica_that_was_removed_soon_after_its_promotion_joins_again() -> None:
     world = World(1)

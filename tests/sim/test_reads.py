@@ -10,8 +10,10 @@ from pyswarm._core.sim.workloads.services import node_update
 from pyswarm.model import Role
 from support.read_workload import ReadWorkload
 
+pytestmark = pytest.mark.long
 
-@pytest.mark.seeds("seed", range(2))
+
+@pytest.mark.seeds("seed", range(2), others=pytest.mark.release)
 def test_no_read_misses_an_acknowledged_write(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(WORKLOADS, "reads", ReadWorkload)
     history = Simulation(seed, managers=2, workers=0, workload="reads").run(30.0)

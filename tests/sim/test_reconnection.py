@@ -11,6 +11,8 @@ from pyswarm._core.sim.world import SimulatedHost, World
 from pyswarm.model import ContainerSpec, NodeState, Replicated, Role, ServiceSpec, TaskSpec
 from pyswarm.model.requests import CreateService, UpdateSwarm
 
+pytestmark = pytest.mark.long
+
 PERIOD_S = 1.0
 
 
@@ -45,7 +47,7 @@ def fallen(manager: SimulatedHost, hosts) -> list[str]:
     return [name for name, node in nodes.items() if node.state is not NodeState.READY]
 
 
-@pytest.mark.seeds("seed", range(6))
+@pytest.mark.seeds("seed", range(6), others=pytest.mark.release)
 @pytest.mark.parametrize("silent", [False, True], ids=["crashed", "cut off"])
 def test_leader_failures_mark_no_live_node_down(seed: int, silent: bool) -> None:
     """Two successive leaders out of five managers fail."""

@@ -43,6 +43,8 @@ from pyswarm.model import PortConfig, Protocol, PublishMode, Role, Service, serv
 from pyswarm.model.change import changed
 from pyswarm.model.requests import CreateService, UpdateService, UpdateSwarm
 
+pytestmark = pytest.mark.long
+
 GOLDEN = Path(__file__).parents[1] / "golden" / "updates.jsonl"
 RECORDED = {one["scenario"]: one for one in map(json.loads, GOLDEN.read_text().splitlines())}
 UNSEEN = ("new", "pending")

@@ -15,6 +15,8 @@ from pyswarm.errors import FailedPrecondition
 from pyswarm.model import Role
 from pyswarm.model.replicas import ReplicaPolicy
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.parametrize("apart_s", [0.0, 0.4, 1.2])
 def test_only_one_of_two_chosen_survivors_becomes_the_only_voter(apart_s) -> None:

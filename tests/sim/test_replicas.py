@@ -14,6 +14,8 @@ from pyswarm.model import NodeState, Role
 from pyswarm.model.replicas import REPLICA_LABEL, ReplicaPolicy
 from pyswarm.model.requests import AcquireLock, ReleaseLock, RenewLock
 
+pytestmark = pytest.mark.long
+
 
 def check(seed: int) -> None:
     simulation = Simulation(seed, workload="replicas")
@@ -21,12 +23,12 @@ def check(seed: int) -> None:
     assert simulation.workload.steps_taken and simulation.workload.confirmed
 
 
-@pytest.mark.seeds("seed", range(2, 4))
+@pytest.mark.seeds("seed", range(2, 4), others=pytest.mark.release)
 def test_swarm_survives_deployments_scaling_and_moves(seed: int) -> None:
     check(seed)
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize("seed", range(4, 8))
 def test_the_swarm_survives_more_histories(seed: int) -> None:
     check(seed)

@@ -19,11 +19,13 @@ from pyswarm._core.sim.campaign import Plan, run
 from pyswarm.model import Service, Task, TaskState, UpdateState, service_spec
 from pyswarm.model.objects import UpdateStatus
 
+pytestmark = pytest.mark.long
+
 SEEDS = 9
 CHUNK = 3
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.seeds("first", range(0, SEEDS, CHUNK))
 def test_service_lifecycle_workload_has_no_violations(first: int) -> None:
     summary = run(seeds=CHUNK, first=first, workload="life", seconds=45.0)
@@ -34,7 +36,7 @@ def test_service_lifecycle_workload_has_no_violations(first: int) -> None:
     )
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_workload_covers_every_update_state_and_event() -> None:
     """The workload must reach every update state, and must change secrets and configs."""
     states: dict[UpdateState, int] = {}
@@ -65,7 +67,7 @@ def test_workload_covers_every_update_state_and_event() -> None:
 @pytest.mark.parametrize(
     ("seed", "seconds"), [(80, 60.0), (149, 60.0), (159, 60.0), (175, 60.0), (241, 60.0)]
 )
-@pytest.mark.long
+@pytest.mark.release
 def test_regression_seeds_have_no_violations(seed: int, seconds: float) -> None:
     """These seeds found that a task that failed beside its successor got a second replacement."""
     assert Simulation(seed, workload="life").run(seconds).violations == ()

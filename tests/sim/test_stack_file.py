@@ -9,6 +9,8 @@ import pytest
 from pyswarm._core.sim import Simulation
 from pyswarm.cli.stack import production_of
 
+pytestmark = pytest.mark.release
+
 FILE = """
 services:
   web:
@@ -26,7 +28,6 @@ x-nodes: {one: {zone: a}, two: {zone: b, disk: ssd}}
 """
 
 
-@pytest.mark.long
 def test_stack_file_survives_faults_or_reports_unplaceable_tasks(tmp_path: Path) -> None:
     file = tmp_path / "swarm.yml"
     lost = "no suitable node (scheduling constraints not satisfied on 5 nodes)"

@@ -8,10 +8,11 @@ from pyswarm._core.node import Published
 from pyswarm._core.sim import Simulation
 from pyswarm._core.sim.campaign import run
 
+pytestmark = pytest.mark.release
+
 CHUNK = 3
 
 
-@pytest.mark.long
 @pytest.mark.seeds("first", range(0, 2 * CHUNK, CHUNK))
 def test_stacks_stay_consistent_under_faults(first: int) -> None:
     summary = run(seeds=CHUNK, first=first, workers=2, workload="stacks", seconds=40.0)
@@ -22,7 +23,6 @@ def test_stacks_stay_consistent_under_faults(first: int) -> None:
     )
 
 
-@pytest.mark.long
 def test_workload_covers_every_stack_event() -> None:
     because: dict[str, int] = {}
 

@@ -9,6 +9,8 @@ from pyswarm._core.sim import Faults, Simulation
 from pyswarm._core.sim.workloads import combined, disasters
 from pyswarm.model.requests import CreateObject, RemoveObject
 
+pytestmark = pytest.mark.long
+
 
 def ignore(value: object, error: object) -> None:
     pass

@@ -18,12 +18,14 @@ import pytest
 from pyswarm._core.sim import Faults, Simulation, replay
 from pyswarm._core.sim.campaign import Plan, run
 
+pytestmark = pytest.mark.long
+
 SEEDS = 6
 CHUNK = 3
 SHORT = Plan(managers=3, workers=2, seconds=5.0, workload="any")
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.seeds("first", range(0, SEEDS, CHUNK))
 def test_mixed_workload_has_no_violations(first: int) -> None:
     summary = run(seeds=CHUNK, first=first, managers=3, workers=5, seconds=60.0, workload="mixed")
@@ -35,7 +37,6 @@ def test_mixed_workload_has_no_violations(first: int) -> None:
     assert summary["virtual_s"] > CHUNK * 60.0
 
 
-@pytest.mark.long
 @pytest.mark.seeds("first", range(0, 50, 25))
 def test_short_histories_of_every_workload_have_no_violations(first: int) -> None:
     found = [(seed, SHORT.play(seed).violations) for seed in range(first, first + 25)]
@@ -48,7 +49,7 @@ def test_regression_seeds_report_no_false_violations(seed: int) -> None:
     assert SHORT.play(seed).violations == ()
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_a_campaign_has_every_kind_of_fault() -> None:
     counted: dict[str, int] = {}
     for seed in range(6):
@@ -68,7 +69,7 @@ print(json.dumps(run(seeds=2, first=40, seconds=20.0)))
 """
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_same_seed_gives_the_same_history_under_any_hash_seed() -> None:
     stories = []
     for hash_seed in ("1", "4242"):
@@ -82,7 +83,7 @@ def test_same_seed_gives_the_same_history_under_any_hash_seed() -> None:
     assert stories[0]["digest"] != run(seeds=2, first=42, seconds=20.0)["digest"]
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_recorded_node_replays_identically() -> None:
     simulation = Simulation(7, managers=3, workers=2, records=True)
     assert not simulation.run(20.0).violations
@@ -117,7 +118,7 @@ def test_without_faults_nothing_is_counted() -> None:
     assert not any(history.faults.values())
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_simulate_command_resumes_an_interrupted_campaign(tmp_path: Path) -> None:
     def simulate(*more: str) -> dict[str, Any]:
         words = ("simulate", "--seconds", "5", "--log", str(tmp_path / "log"), "--json", *more)

@@ -13,11 +13,13 @@ from pyswarm._core.sim.world import World
 from pyswarm.model import ContainerSpec, ReplicatedJob, Role, Service, UpdateState, service_spec
 from pyswarm.model.requests import CreateService, UpdateService
 
+pytestmark = pytest.mark.long
+
 SEEDS = 4
 CHUNK = 2
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.seeds("first", range(0, SEEDS, CHUNK))
 def test_timer_workload_has_no_violations(first: int) -> None:
     summary = run(seeds=CHUNK, first=first, workload="timers", seconds=40.0)

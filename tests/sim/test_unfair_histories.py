@@ -15,6 +15,8 @@ from unfair_histories import (
     violations,
 )
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.parametrize(
     "scenario",
@@ -65,7 +67,6 @@ def test_a_waiting_replica_names_the_cut_link_between_two_others() -> None:
     assert f"{first.addr} has reported: waiting for these peers to answer: {last.addr}" in reason
 
 
-@pytest.mark.long
 def test_a_disk_from_before_a_recovery_does_not_continue_a_backup_that_began_after_it() -> None:
     run = Run(1, ReplicaPolicy(3, 3, False), has_backup=True)
     world, replicas = run.world, run.replicas
@@ -88,13 +89,11 @@ def test_a_disk_from_before_a_recovery_does_not_continue_a_backup_that_began_aft
     assert run.backed_up() == {"recovered-0"}
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("way", ["restore", "force_new_cluster", "second attempt"])
 def test_old_disks_that_form_a_quorum_do_not_undo_the_replacement_of_their_swarm(way) -> None:
     assert violations(Replacement(way, 2, "cut off"), 1) == []
 
 
-@pytest.mark.long
 def test_the_invariants_hold_for_every_pair_of_circumstances() -> None:
     chosen = enumerate(covering(list(scenarios())))
     assert {one: found for seed, one in chosen if (found := violations(one, seed))} == {}

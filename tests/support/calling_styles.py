@@ -94,17 +94,12 @@ class Caller:
 @pytest.fixture(
     params=[
         *("trio", "asyncio", "blocking", "asyncio-connect"),
-        *(
-            pytest.param(one, marks=pytest.mark.long)
-            for one in (
-                "uvloop",
-                "trio-connect",
-                "blocking-connect",
-                "trio-thread",
-                "asyncio-process",
-                "blocking-process",
-            )
-        ),
+        pytest.param("uvloop", marks=pytest.mark.release),
+        pytest.param("trio-connect", marks=pytest.mark.release),
+        pytest.param("blocking-connect", marks=pytest.mark.long),
+        pytest.param("trio-thread", marks=pytest.mark.long),
+        pytest.param("asyncio-process", marks=pytest.mark.long),
+        pytest.param("blocking-process", marks=pytest.mark.release),
     ]
 )
 def caller(request: pytest.FixtureRequest, tmp_path: Path):

@@ -1,16 +1,22 @@
 """A pytest plug-in that shortens the collection, which every worker does for the whole suite.
 
 In a new clone, most of that time goes into compiling the tests. Each worker therefore visits the
-files in a different order, and finds most of them already compiled by another worker.
+files in a different order, and finds most of them already compiled by another worker. A run of the
+quick tests does not even import a file whose ``pytestmark`` begins with ``long`` or ``release``.
 """
 
 from __future__ import annotations
 
 import gc
+import re
 from collections.abc import Iterator
+from pathlib import Path
 from random import Random
 
 import pytest
+
+QUICK = "not long"
+LONG_FILE = re.compile(rb"^pytestmark = \[?\s*pytest\.mark\.(long|release)\b", re.MULTILINE)
 
 
 class FastCollection:
@@ -18,6 +24,11 @@ class FastCollection:
 
     def __init__(self, config: pytest.Config) -> None:
         self._worker: str | None = getattr(config, "workerinput", {}).get("workerid")
+
+    def pytest_ignore_collect(self, collection_path: Path, config: pytest.Config) -> bool | None:
+        if config.option.markexpr == QUICK and collection_path.match("test_*.py"):
+            return bool(LONG_FILE.search(collection_path.read_bytes())) or None
+        return None
 
     @pytest.hookimpl(wrapper=True)
     def pytest_collection(self) -> Iterator[None]:

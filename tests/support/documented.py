@@ -121,7 +121,7 @@ def released_marks(example: Path | str) -> list[pytest.MarkDecorator]:
     """Return the marks of a released example, given its path or its place. Only those of the
     previous release run for every change."""
     is_older = any(part in OLDER for part in Path(example).parts)
-    return [pytest.mark.long, pytest.mark.release] if is_older else [pytest.mark.long]
+    return [pytest.mark.release if is_older else pytest.mark.long]
 
 
 # -- running

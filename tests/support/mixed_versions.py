@@ -16,7 +16,7 @@ import pytest
 import trio
 
 from pyswarm import Cluster
-from released.releases import COMMITS, package_of
+from released.releases import NEWEST, OLDER, package_of
 from released.stored import options
 from support.swarms import WAIT_S, free_ports, until
 
@@ -25,9 +25,13 @@ RELEASED = Path(__file__).parents[1] / "released"
 T = TypeVar("T")
 
 
-@pytest.fixture(scope="module", params=COMMITS)
+@pytest.fixture(
+    scope="module",
+    params=[NEWEST, *(pytest.param(commit, marks=pytest.mark.release) for commit in OLDER)],
+)
 def release(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Return the directory to import a release from."""
+    """Return the directory to import a release from. Only the processes of the newest release run
+    for every change. The stored state and the interfaces of all releases are checked each time."""
     return package_of(request.param, tmp_path_factory)
 
 

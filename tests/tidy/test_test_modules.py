@@ -6,6 +6,7 @@ import ast
 
 import pytest
 
+from support.collection import LONG_FILE
 from tidy.source import ROOT
 
 pytestmark = pytest.mark.long
@@ -47,3 +48,12 @@ def test_no_module_imports_a_test_module() -> None:
 )
 def test_every_form_of_such_an_import_is_detected(text: str, is_refused: bool) -> None:
     assert bool(imports_of_tests(text)) is is_refused
+
+
+def test_only_long_files_are_skipped_by_the_quick_run() -> None:
+    """The collection reads a file's marker as text, which must not be part of a string."""
+    for path in ROOT.glob("tests/**/test_*.py"):
+        text = path.read_bytes()
+        if found := LONG_FILE.search(text):
+            line = text.count(b"\n", 0, found.start()) + 1
+            assert line in [statement.lineno for statement in ast.parse(text).body], path

@@ -13,6 +13,8 @@ from pyswarm._io.ioutil import addresses
 from pyswarm.errors import ManagerMoved
 from support.swarms import WAIT_S, executor, until
 
+pytestmark = pytest.mark.long
+
 
 def opened(directory: Path, **options: Any) -> Any:
     return Cluster.open(directory, network=TlsNetwork(), executor=executor(), **options)

@@ -8,6 +8,8 @@ import trio
 from pyswarm.model import NodeState
 from pyswarm.testing import LocalSwarm
 
+pytestmark = pytest.mark.long
+
 
 async def sleeper(task) -> None:
     await trio.sleep_forever()

@@ -15,6 +15,8 @@ from pyswarm.model import NodeState, Role, TaskState
 from pyswarm.testing import LocalSwarm
 from support.swarms import IMAGES, WAIT_S, executor, one_node, until
 
+pytestmark = pytest.mark.long
+
 
 async def running(cluster: Cluster, service: str) -> dict[str, str]:
     """Return the node id of each running task, by task id."""
@@ -28,7 +30,6 @@ async def are_ready(cluster: Cluster, node_ids: list[str]) -> bool:
     return all(node.state is NodeState.READY for node in nodes)
 
 
-@pytest.mark.long
 async def test_force_new_cluster_recovers_from_permanent_quorum_loss(tmp_path: Path) -> None:
     """Without a quorum, writes fail and tasks keep running.
 

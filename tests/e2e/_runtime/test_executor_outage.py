@@ -5,12 +5,15 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
+import pytest
 from prometheus_client import CollectorRegistry
 
 from pyswarm import CallableExecutor
 from pyswarm.model import NodeState
 from pyswarm.testing import LocalSwarm
 from support.swarms import IMAGES
+
+pytestmark = pytest.mark.long
 
 
 class Flaky(CallableExecutor):

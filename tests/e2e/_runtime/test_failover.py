@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
 import trio
 import trio.testing
 
 from pyswarm import LocalSwarm
+
+pytestmark = pytest.mark.long
 
 
 def test_a_waiting_write_is_repeated_as_soon_as_there_is_a_new_leader() -> None:

@@ -29,6 +29,8 @@ from pyswarm.secretstore import Sealer
 from pyswarm.testing import LocalSwarm
 from support.swarms import WAIT_S, executor, free_ports, until
 
+pytestmark = pytest.mark.long
+
 ECHO = """import socket, threading
 server = socket.create_server(("", 8000))
 def echo(client):
@@ -68,7 +70,6 @@ async def holder_of(credentials):
             yield endpoint
 
 
-@pytest.mark.long
 async def test_rotate_keys_replaces_every_key_and_outlasts_its_leader(tmp_path):
     async with AsyncExitStack() as stack:
         first = await stack.enter_async_context(Cluster.init(**options(tmp_path, "a")))
@@ -118,7 +119,6 @@ async def test_rotate_keys_refuses_arguments_that_would_keep_the_root(tmp_path):
         assert (await (await cluster.rotate_keys()).progress()).is_done
 
 
-@pytest.mark.long
 async def test_a_new_unlock_key_replaces_the_data_keys_and_the_nodes_key(tmp_path):
     async with Cluster.init(autolock=True, **options(tmp_path, "a")) as cluster:
         endpoint = node_of(cluster).endpoint
@@ -130,7 +130,6 @@ async def test_a_new_unlock_key_replaces_the_data_keys_and_the_nodes_key(tmp_pat
         await cluster.wait_ready(timeout=WAIT_S)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("is_external", [False, True])
 async def test_a_demoted_manager_can_be_promoted_again_at_once(tmp_path, is_external):
     root = RootCA.create(wall_time())
@@ -158,7 +157,6 @@ async def test_a_demoted_manager_can_be_promoted_again_at_once(tmp_path, is_exte
             await until(lambda: 0 < start <= endpoint.credentials.certificate.not_before)
 
 
-@pytest.mark.long
 async def test_a_dropped_replica_returns_only_with_the_current_secret(tmp_path):
     old, new = pyswarm.new_secret(), pyswarm.new_secret()
     addrs = {name: f"127.0.0.2:{port}" for name, port in zip("ax", free_ports(2), strict=True)}
@@ -191,7 +189,6 @@ async def test_a_dropped_replica_returns_only_with_the_current_secret(tmp_path):
             assert [config.name for config in await extra.configs.list()] == ["later"]
 
 
-@pytest.mark.long
 @pytest.mark.skipif(sys.platform != "linux", reason="process tasks need Linux")
 async def test_tunnels_follow_rotations_and_removals(tmp_path):
     async def request_stream(tunnel, number):

@@ -15,6 +15,8 @@ from pyswarm.raft import Entry, EntryKind
 from pyswarm.storage import Batch, DiskThread, FileStorage, Identity
 from support.swarms import WAIT_S, executor, free_ports
 
+pytestmark = pytest.mark.long
+
 LINUX = pytest.mark.skipif(sys.platform != "linux", reason="uses processes as tasks")
 
 
@@ -123,7 +125,6 @@ with Cluster.open(state) as cluster:
 """
 
 
-@pytest.mark.long
 @LINUX
 def test_a_forked_child_holds_no_lock_or_port_and_cannot_call(tmp_path: Path) -> None:
     run(FORKS, tmp_path, *free_ports(2))
@@ -147,7 +148,6 @@ with Cluster.init(state_dir=sys.argv[1], own_process=True) as cluster:
 """
 
 
-@pytest.mark.long
 @LINUX
 def test_a_forked_child_of_a_client_cannot_ask_whether_it_leads(tmp_path: Path) -> None:
     run(FORKED_CLIENT, tmp_path)
@@ -180,7 +180,6 @@ assert os.umask(0) == mask
 
 @LINUX
 @pytest.mark.parametrize("mask", ["777", "0"])
-@pytest.mark.long
 def test_socket_timeout_umask_and_locale_do_not_matter(tmp_path: Path, mask: str) -> None:
     run(SETTINGS, tmp_path, mask, LC_ALL="C", PYTHONCOERCECLOCALE="0", PYTHONUTF8="0")
 
@@ -210,7 +209,6 @@ with Cluster.init(state_dir=sys.argv[1], executor=CallableExecutor()) as cluster
 """
 
 
-@pytest.mark.long
 def test_a_manager_continues_when_descriptors_are_free_again(tmp_path: Path) -> None:
     run(NO_DESCRIPTORS, tmp_path)
 

@@ -12,6 +12,8 @@ from pyswarm import Cluster
 from pyswarm.errors import FailedPrecondition
 from pyswarm.executors import CallableExecutor
 
+pytestmark = pytest.mark.long
+
 
 class Interrupted(CallableExecutor):
     """Calls ``interrupt`` as its node begins."""

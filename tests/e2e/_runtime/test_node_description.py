@@ -13,6 +13,8 @@ from pyswarm.errors import Unavailable
 from pyswarm.model import NodeDescription, Resources
 from support.swarms import WAIT_S, executor, one_node, until
 
+pytestmark = pytest.mark.long
+
 
 async def test_a_changed_description_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     """Tasks keep running, and the node keeps its name and the labels that managers set."""

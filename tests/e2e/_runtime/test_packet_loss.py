@@ -19,7 +19,7 @@ from e2e.wire_switch import Switch, namespaces
 from support.node_processes import Process, started
 from support.swarms import WAIT_S, until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.release
 
 LOSS = 0.2
 PORT = 2377

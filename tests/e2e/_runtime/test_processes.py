@@ -32,9 +32,12 @@ from pyswarm.raft.message import VoteRequest
 from support.node_processes import Process, started
 from support.swarms import WAIT_S, executor, until
 
-pytestmark = pytest.mark.skipif(
-    not sys.platform.startswith("linux"), reason="addresses 127.0.0.x are Linux's"
-)
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.skipif(
+        not sys.platform.startswith("linux"), reason="addresses 127.0.0.x are Linux's"
+    ),
+]
 
 YEAR_S = 365 * 24 * 3600.0
 
@@ -46,7 +49,6 @@ async def process(state_dir: Path, listen: str, *join: str) -> AsyncIterator[Pro
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.long
 async def test_three_processes_survive_the_loss_of_their_leader(tmp_path: Path) -> None:
     async with AsyncExitStack() as stack:
         first = await stack.enter_async_context(process(tmp_path / "1", "127.0.0.2:0"))
@@ -71,7 +73,7 @@ async def test_three_processes_survive_the_loss_of_their_leader(tmp_path: Path) 
         await until(partial(runs_within, others[1], "after", survivors), 3 * WAIT_S)
 
 
-@pytest.mark.long
+@pytest.mark.release
 async def test_all_processes_die_at_once_and_start_again(tmp_path: Path) -> None:
     """Acknowledged writes survive, and each node authenticates with its existing certificate."""
     async with AsyncExitStack() as stack:
@@ -96,7 +98,6 @@ async def test_all_processes_die_at_once_and_start_again(tmp_path: Path) -> None
         await until(partial(runs_within, again[2], "web", everyone), 2 * WAIT_S)
 
 
-@pytest.mark.long
 async def test_death_of_a_worker_process_is_detected(tmp_path: Path) -> None:
     async with founded(tmp_path) as founder:
         await founder.update(heartbeat_period=1.0)
@@ -277,7 +278,6 @@ async def test_wrong_certificates_are_refused(tmp_path: Path) -> None:
         await still_serves(cluster, "after-thieves")
 
 
-@pytest.mark.long
 async def test_idle_and_slow_connections_are_bounded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -11,6 +11,8 @@ import pytest
 
 from pyswarm._io.ioutil.capabilities import can_make_namespaces
 
+pytestmark = pytest.mark.long
+
 READ_ONLY = """
 mount --bind "$1" "$1"
 for place in /tmp /var/tmp /dev/shm /; do
@@ -33,7 +35,6 @@ with blocking.Cluster.init(**options) as cluster:
 """
 
 
-@pytest.mark.long
 @pytest.mark.skipif(not can_make_namespaces(), reason="this is not root on its own host")
 def test_tasks_run_with_their_secrets_and_hosts_files(tmp_path: Path) -> None:
     env = {name: os.environ[name] for name in os.environ.keys() - {"TMPDIR", "TEMP", "TMP"}}

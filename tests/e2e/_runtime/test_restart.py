@@ -15,6 +15,8 @@ from pyswarm.model.requests import JoinNode
 from pyswarm.storage import MemoryDirectory
 from support.swarms import WAIT_S, executor, free_ports, until
 
+pytestmark = pytest.mark.long
+
 
 async def check_joinable(manager: Cluster, addr: str) -> None:
     await manager.wait_ready(timeout=WAIT_S)

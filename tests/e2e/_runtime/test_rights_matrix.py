@@ -30,6 +30,8 @@ from pyswarm.model.session import SessionRefused
 from support.peer_messages import ANYONE, EVERYTHING, INSIDE, MEMBERS
 from support.swarms import executor, until
 
+pytestmark = pytest.mark.long
+
 MESSAGES = [*EVERYTHING, SessionRefused("", REMOVED_CODE, "you were removed")]
 
 
@@ -168,7 +170,6 @@ def certify(swarm, node_id, role, *, life_s=86_400.0, age_s=0.0, root=None):
     return Credentials(key, chain, swarm.root_ca.cert)
 
 
-@pytest.mark.long
 async def test_each_identity_has_the_rights_of_its_present_role(tmp_path, monkeypatch):
     for timeout in ("SILENT_S", "ANONYMOUS_S", "HANDSHAKE_S"):
         monkeypatch.setattr(connection, timeout, 600.0)

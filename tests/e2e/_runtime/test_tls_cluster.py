@@ -17,6 +17,8 @@ from pyswarm.ca.token import JoinToken
 from pyswarm.errors import AlreadyExists, InvalidArgument, Unavailable
 from support.swarms import WAIT_S, executor, until
 
+pytestmark = pytest.mark.long
+
 FOUNDER = "127.0.0.2:0"
 
 

@@ -30,6 +30,8 @@ from pyswarm.errors import (
 from pyswarm.model import NodeDescription, Role
 from support.swarms import WAIT_S, executor, until
 
+pytestmark = pytest.mark.long
+
 
 def founded(**options: Any) -> Any:
     return Cluster.init(listen_addr="127.0.0.2:0", executor=executor(), **options)
@@ -71,7 +73,6 @@ async def managers(*directories: Path | None) -> AsyncIterator[list[Cluster]]:
 # -- joining
 
 
-@pytest.mark.long
 async def test_joins_during_a_leader_change_create_one_node_each() -> None:
     """Every node that joins during the election becomes a member exactly once."""
     async with managers(None, None, None) as (leader, second, third):
@@ -191,7 +192,6 @@ async def test_manager_leave_warning_reports_the_remaining_managers() -> None:
         await leader.configs.create("still-served", b"x")
 
 
-@pytest.mark.long
 async def test_removed_manager_cannot_return_from_its_state_directory(tmp_path: Path) -> None:
     """Neither its directory nor a copy from its time as a manager lets it connect or vote."""
     async with managers(None, None) as (first, second):
@@ -237,7 +237,6 @@ async def test_force_new_cluster_works_over_tls(tmp_path: Path) -> None:
 # -- strangers
 
 
-@pytest.mark.long
 async def test_thousand_idle_connections_do_not_block_peers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

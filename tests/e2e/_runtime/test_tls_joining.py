@@ -22,6 +22,8 @@ from pyswarm.model import NodeDescription, Role
 from pyswarm.storage import MemoryDirectory
 from support.swarms import WAIT_S, executor, until
 
+pytestmark = pytest.mark.long
+
 
 def founded(**options: Any) -> Any:
     options = {"listen_addr": "127.0.0.2:0", "network": TlsNetwork(), **options}
@@ -75,7 +77,6 @@ async def test_a_manager_joins_a_swarm_of_five_megabytes() -> None:
             assert [len(one.payload.ciphertext) > size for one in found] == [True] * number
 
 
-@pytest.mark.long
 async def test_joining_through_a_worker_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     """The joiner does not send a manager token to a worker."""
     async with founded() as founder:
@@ -194,7 +195,6 @@ async def test_certificates_are_renewed_without_dropping_sessions(
             assert door(worker).identity.role is Role.WORKER
 
 
-@pytest.mark.long
 async def test_failed_renewal_is_logged_and_retried(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

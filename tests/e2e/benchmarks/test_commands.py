@@ -23,19 +23,19 @@ def test_the_entry_point_lists_every_benchmark():
     assert "growth" in names and names <= listed
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_the_usage_shows_a_command_that_runs():
     assert output_of(BENCHMARKS, "ipam", "--help").startswith("usage: python benchmarks ipam")
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_every_benchmark_imports():
     names = ", ".join(f"{path.parent.name}.{path.stem}" for path in FILES)
     code = f"import {names}; print(all(callable(one.measure) for one in ({names})))"
     assert output_of("-c", f"import sys; sys.path[0] = {str(BENCHMARKS)!r}; {code}") == "True\n"
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_raft_benchmark_prints_rows_and_cleans_up(tmp_path):
     options = ["--inflight", "1", "8", "--seconds", "0.1", "--dir", tmp_path, "--json"]
     systems = ["--systems", "disk", "round-trip", "floor", "pyswarm"]
@@ -56,7 +56,7 @@ def test_raft_benchmark_prints_rows_and_cleans_up(tmp_path):
     assert not list(tmp_path.iterdir())
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_growth_compares_two_sizes():
     options = ["--subjects", "networks", "--factor", "2", "--json"]
     usual, larger = json.loads(output_of(BENCHMARKS, "growth", *options))["rows"]

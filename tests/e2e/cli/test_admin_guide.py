@@ -24,7 +24,7 @@ import pyswarm
 from pyswarm.cli.commands import pyswarm as command
 
 pytestmark = [
-    pytest.mark.long,
+    pytest.mark.release,
     pytest.mark.skipif(sys.platform != "linux", reason="processes are for Linux"),
 ]
 

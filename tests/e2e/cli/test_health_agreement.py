@@ -33,7 +33,7 @@ from support.hosts import NEEDS_HOSTS, ip, switched
 from support.swarms import WAIT_S
 
 pytestmark = [
-    pytest.mark.long,
+    pytest.mark.release,
     NEEDS_HOSTS,
     pytest.mark.skipif(bool(missing()), reason=missing()),
     pytest.mark.skipif(shutil.which("busybox") is None, reason="the server is busybox"),

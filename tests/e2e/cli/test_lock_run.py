@@ -32,10 +32,6 @@ NEEDS_ROOT = pytest.mark.skipif(
 )
 
 
-def slow(test):
-    return pytest.mark.long(pytest.mark.release(test))
-
-
 @pytest.fixture(scope="module")
 def address(tmp_path_factory):
     directory = tmp_path_factory.mktemp("lock")
@@ -197,7 +193,7 @@ def test_a_singletons_command_is_retried_after_a_failure_and_stopped_with_sigter
 # -- what the command inherits
 
 
-@slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     "script",
     [
@@ -244,7 +240,7 @@ def test_descendants_finish_under_the_lock_after_a_normal_exit(start, cluster, n
     assert outcome(holder) == (0, "finished\n", "")
 
 
-@slow
+@pytest.mark.release
 def test_descendants_that_stay_get_sigterm_then_sigkill_and_are_reported(start):
     holder = start(f"setsid {WORKER} & trap '' TERM; sleep 600 &", ttl="3s")
     worker = holder.stdout.readline().strip()
@@ -255,7 +251,7 @@ def test_descendants_that_stay_get_sigterm_then_sigkill_and_are_reported(start):
     assert "gets SIGKILL" in second
 
 
-@slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("script", "number", "status"),
     [
@@ -283,7 +279,7 @@ def test_a_singletons_descendants_get_sigterm_and_time_to_clean_up(cluster, tmp_
     assert (log.read_text().split()[1:], warnings_of(caplog)) == (["cleaned"], [])
 
 
-@slow
+@pytest.mark.release
 def test_a_singletons_command_that_ignores_sigterm_is_killed_and_named(cluster, tmp_path, caplog):
     log = tmp_path / "log"
     script = f"trap '' TERM; echo $$ >{log}; exec sleep 600"
@@ -294,7 +290,7 @@ def test_a_singletons_command_that_ignores_sigterm_is_killed_and_named(cluster, 
     assert not is_running(int(log.read_text()))
 
 
-@slow
+@pytest.mark.release
 def test_a_forced_release_ends_the_grace_period(address, cluster, tmp_path, caplog):
     log = tmp_path / "log"
     release = f"{sys.executable} -m pyswarm --on $0 lock release forced"
@@ -304,7 +300,7 @@ def test_a_forced_release_ends_the_grace_period(address, cluster, tmp_path, capl
     assert warnings_of(caplog) == []
 
 
-@slow
+@pytest.mark.release
 def test_a_slow_command_is_named_but_not_killed_after_sigterm(start, cluster, name):
     holder = start("trap '' TERM; echo ready; read line; exit 4", ttl="3s")
     holder.stdout.readline()
@@ -315,7 +311,7 @@ def test_a_slow_command_is_named_but_not_killed_after_sigterm(start, cluster, na
     assert outcome(holder) == (4, "", "")
 
 
-@slow
+@pytest.mark.release
 def test_sighup_for_a_reload_reaches_only_the_main_process(start):
     holder = start("trap 'echo reloaded; exit 0' HUP; exec 3<&0; cat <&3 & echo ready; wait")
     holder.stdout.readline()
@@ -326,7 +322,7 @@ def test_sighup_for_a_reload_reaches_only_the_main_process(start):
     assert outcome(holder) == (0, "still here\n", "")
 
 
-@slow
+@pytest.mark.release
 @pytest.mark.parametrize("has_terminal", [False, True])
 def test_descendants_finish_on_other_systems_too(start, tmp_path, has_terminal):
     program = tmp_path / "program.py"
@@ -338,7 +334,7 @@ def test_descendants_finish_on_other_systems_too(start, tmp_path, has_terminal):
     assert (status, sorted(output.split()), errors) == (0, ["child", "daemon"], "")
 
 
-@slow
+@pytest.mark.release
 def test_a_killed_supervisor_leaves_no_process_that_has_cleared_its_environment(start):
     holder = start("env -i sh -c 'echo $$ $0; exec sleep 600' $PPID & wait")
     child, supervisor = map(int, holder.stdout.readline().split())
@@ -350,7 +346,7 @@ def test_a_killed_supervisor_leaves_no_process_that_has_cleared_its_environment(
 # -- commands that cannot be signalled
 
 
-@slow
+@pytest.mark.release
 @NEEDS_ROOT
 @pytest.mark.parametrize("fault", ["signals", "exit", "kill-supervisor"])
 def test_the_lock_is_kept_while_a_process_of_another_user_runs(start, cluster, name, fault):
@@ -371,7 +367,7 @@ def test_the_lock_is_kept_while_a_process_of_another_user_runs(start, cluster, n
     assert outcome(holder) == (137 if fault == "kill-supervisor" else 0, "done\n", "")
 
 
-@slow
+@pytest.mark.release
 @NEEDS_ROOT
 @pytest.mark.parametrize("fault", [signal.SIGSTOP, signal.SIGKILL], ids=["stop", "kill"])
 def test_an_expiry_kills_what_it_can_and_names_the_rest(start, cluster, name, fault):
@@ -427,7 +423,7 @@ def test_a_command_is_not_started_after_a_signal(cluster):
         assert lease._loop.call(command.run) == 130
 
 
-@slow
+@pytest.mark.release
 def test_ctrl_c_makes_a_waiter_leave_the_queue(start, cluster, name):
     with cluster.lock(name, ttl=60), in_terminal(start, "echo ran") as (waiter, keyboard):
         wait_for(lambda: len(cluster.locks.list(name)) == 2)
@@ -444,7 +440,7 @@ def test_sigint_from_another_process_reaches_a_command_in_a_terminal(start):
         assert outcome(holder) == (130, "cleaned\n", "")
 
 
-@slow
+@pytest.mark.release
 def test_ctrl_c_ends_background_jobs_and_the_calling_script(start):
     caller = ["bash", "-c", '"$@"; echo continued', "-"]
     with in_terminal(start, f"{WORKER} & wait", caller) as (script, keyboard):
@@ -471,7 +467,7 @@ def test_ls_shows_partitions_with_their_owners_and_failures(address, cluster):
     assert "OSError: no " in failed and "\x1b" not in failed
 
 
-@slow
+@pytest.mark.release
 def test_the_status_passes_through_while_faulthandler_has_its_signals(address, name):
     env = {**os.environ, "PYTHONFAULTHANDLER": "1"}
     assert subprocess.run(lock_run(address, name, "--", "true"), env=env).returncode == 0

@@ -22,7 +22,7 @@ from pyswarm.blocking import Cluster
 from support.rootless import NOBODY, python
 from support.swarms import free_ports
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.release
 
 EXAMPLES = Path(__file__).parents[3] / "examples"
 LIBRARIES = os.pathsep.join(

@@ -18,7 +18,7 @@ from support.swarms import free_ports
 
 base = pytest.importorskip("apscheduler.jobstores.base")
 
-pytestmark = [pytest.mark.long, pytest.mark.release]
+pytestmark = pytest.mark.release
 
 EXAMPLE = Path(__file__).parents[3] / "examples" / "apscheduler_store.py"
 PATIENCE_S = 120

@@ -64,7 +64,7 @@ def test_the_failover_operator_promotes_a_replica() -> None:
     assert len((EXAMPLES / "failover_operator.py").read_text().splitlines()) <= 50
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_the_replicated_application_keeps_its_settings_under_faults(tmp_path: Path) -> None:
     if not (find_spec("fastapi") and find_spec("httpx")):
         pytest.skip("fastapi and httpx are not installed")
@@ -109,7 +109,7 @@ def test_each_session_gets_a_server_of_its_own() -> None:
     assert ada[0] != grace[0] and ada[-1] != grace[-1]  # addresses and processes
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_dask_computes_on_workers_that_come_and_go() -> None:
     if find_spec("distributed") is None:
         pytest.skip("distributed is not installed")

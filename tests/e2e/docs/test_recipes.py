@@ -44,6 +44,7 @@ def post(url: str) -> tuple[int, dict]:
         return response.status, json.load(response)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("framework", ["FastAPI", "Flask", "Django"])
 def test_web_application_recipe_runs_its_tasks(page: Path, framework: str, tmp_path: Path) -> None:
     pytest.importorskip(framework.lower(), reason=NEEDED)
@@ -67,6 +68,7 @@ def test_web_application_recipe_runs_its_tasks(page: Path, framework: str, tmp_p
         assert [psutil.Process(pid).cmdline() for pid in body["pids"]] == [["sleep", "3600"]] * 3
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("worker_class", ["sync", "gevent"])
 def test_reloading_and_recycling_workers_keeps_the_tasks(
     page: Path, worker_class: str, tmp_path: Path
@@ -116,6 +118,7 @@ def test_script_recipe_runs(page: Path, tmp_path: Path) -> None:
         assert process.returncode == 0
 
 
+@pytest.mark.release
 def test_notebook_recipe_runs_in_a_jupyter_kernel(
     page: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

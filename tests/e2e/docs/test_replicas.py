@@ -123,7 +123,7 @@ def test_the_example_is_short() -> None:
     assert len(EXAMPLE.read_text().splitlines()) <= 65
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_three_replicas_survive_a_kill_a_pause_and_a_deleted_disk(deployment: Deployment) -> None:
     for number in (2, 0, 1):
         deployment.start(number, workers=2 if number == 0 else 1)

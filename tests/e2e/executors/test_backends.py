@@ -49,7 +49,6 @@ PAGE = (TESTS.parent / "docs/reference/executors.md").read_text(encoding="utf-8"
 SECTION = PAGE.partition("## Differences between backends")[2].partition("\n## ")[0]
 
 BACKENDS = ("root", "unprivileged", "docker", "podman", "swarm")  # the table's columns
-RELEASE = [pytest.mark.long, pytest.mark.release]
 RELEASES = {(1, 42): "23.0", (1, 44): "25.0", (1, 45): "26.0", (1, 46): "27.0"}  # by API version
 DOCKER_RELEASES = {**RELEASES, (1, 52): "29.0"}
 ALIKE = {
@@ -91,7 +90,10 @@ class Column:
 
 @pytest.fixture(
     scope="module",
-    params=[*BACKENDS[:2], *(pytest.param(name, marks=RELEASE) for name in BACKENDS[2:])],
+    params=[
+        *BACKENDS[:2],
+        *(pytest.param(name, marks=pytest.mark.release) for name in BACKENDS[2:]),
+    ],
 )
 def column(request: pytest.FixtureRequest) -> Column:
     """Run all cases on one backend."""

@@ -39,6 +39,8 @@ from support.agent_harness import make_task
 from support.bridge_harness import DESCRIPTION, open_harness
 from support.swarms import until
 
+pytestmark = pytest.mark.long
+
 Op = Operation
 
 

@@ -17,6 +17,8 @@ from pyswarm.testing.executors import (
 from pyswarm.testing.fields import treats_fields_as_declared
 from pyswarm.testing.programs import PROGRAM_CHECKS
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.parametrize("check", (*EXECUTOR_CHECKS, *PROGRAM_CHECKS), ids=check_name)
 async def test_process_executor_passes_the_conformance_tests(check: Check) -> None:

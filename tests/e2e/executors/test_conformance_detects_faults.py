@@ -25,6 +25,8 @@ from pyswarm.testing.executors import (
 )
 from pyswarm.testing.programs import PROGRAM_CHECKS
 
+pytestmark = pytest.mark.long
+
 
 class ForgetsCodes(CallableExecutor):
     async def wait(self, task_id: str, /) -> Exited:
@@ -134,7 +136,6 @@ BROKEN_PROGRAMS = [
 
 
 @pytest.mark.parametrize(("broken", "check"), BROKEN_PROGRAMS)
-@pytest.mark.long
 async def test_conformance_checks_detect_faulty_process_executors(
     broken: type[ProcessExecutor], check: str
 ) -> None:

@@ -13,6 +13,8 @@ from pyswarm.model.resources import Limits, ResourceRequirements
 from pyswarm.model.specs import GenericSpec
 from pyswarm.testing.fields import SAMPLES
 
+pytestmark = pytest.mark.long
+
 EXECUTORS = {"ProcessExecutor": PROCESSES, "CallableExecutor": FUNCTIONS}
 
 

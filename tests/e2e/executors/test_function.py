@@ -17,6 +17,8 @@ from pyswarm.executors.function import LOG_LINES_MAX, TaskFunction, TaskLog
 from pyswarm.model.specs import ContainerSpec
 from pyswarm.testing.executors import Bench, CallableBehaviours
 
+pytestmark = pytest.mark.long
+
 BOTH = pytest.mark.parametrize("own_thread", [True, False], ids=["own-thread", "host-loop"])
 
 
@@ -169,7 +171,6 @@ async def test_a_log_is_bounded() -> None:
         assert (len(lines), lines[0]) == (LOG_LINES_MAX, "5")
 
 
-@pytest.mark.long
 async def test_thousand_tasks_start_and_stop() -> None:
     async def function(task: TaskContext) -> int:
         await trio.sleep_forever()

@@ -15,6 +15,8 @@ from pyswarm.testing.executors import ShellBehaviours
 from support.agent_harness import make_task
 from support.bridge_harness import open_harness
 
+pytestmark = pytest.mark.long
+
 SHELL = ShellBehaviours()
 UNHEALTHY = "task: non-zero exit (137): dockerexec: unhealthy container"
 FOREVER = 'trap "exit 0" TERM; while :; do sleep 60 & wait; done'

@@ -20,6 +20,8 @@ from support.documented import released_marks, versions
 from support.raft_nodes import Log, group, tls_contexts, until
 from support.swarms import free_ports
 
+pytestmark = pytest.mark.long
+
 TODAYS, *RELEASED = versions("examples/replicated_dict.py")
 OLDER = [pytest.param(one, marks=released_marks(one)) for one in RELEASED]
 
@@ -212,7 +214,6 @@ class Process:
 
 
 @pytest.mark.parametrize("program", [TODAYS, *OLDER])
-@pytest.mark.long
 def test_example_survives_kill_9_of_any_member(program: Path, tmp_path: Path) -> None:
     ports = free_ports(3)
     members = {id: Process(program, id, ports, tmp_path) for id in (1, 2, 3)}

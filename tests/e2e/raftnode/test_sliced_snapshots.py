@@ -26,6 +26,8 @@ from pyswarm.storage import Batch, FileDirectory, Identity, MemoryStorage
 from support.raft_nodes import Group, group, tls_contexts, until
 from support.swarms import free_ports
 
+pytestmark = pytest.mark.long
+
 SLICE = 10  # commands
 SLICE_SECONDS = 0.02
 ENTRIES = 1200  # more than twice what a slow follower finds in the log: it needs a snapshot
@@ -93,7 +95,6 @@ async def lagging(swarm: Group) -> tuple[RaftNode, RaftNode, int]:
     return leader, other, away.replica.id
 
 
-@pytest.mark.long
 @pytest.mark.virtual_time
 async def test_peers_are_answered_while_a_snapshot_is_restored() -> None:
     machine = lambda: Slices(spend_slice_time)  # noqa: E731
@@ -153,7 +154,6 @@ async def test_commands_are_applied_while_a_snapshot_is_taken_and_are_not_in_it(
     assert len(machine.commands) > applied
 
 
-@pytest.mark.long
 @pytest.mark.virtual_time
 async def test_snapshot_arriving_during_a_restore_is_installed() -> None:
     async with group(machine=Slices, snapshot_entries=100, tick_seconds=TICK) as swarm:
@@ -179,7 +179,6 @@ def held_slices() -> Slices:
     return machine
 
 
-@pytest.mark.long
 def test_member_restarts_after_a_crash_during_a_sliced_snapshot(tmp_path) -> None:
     clock = MockClock(autojump_threshold=0)  # this clock jumps ahead while the disk thread works
     trio.run(crash_in_the_middle, tmp_path, clock=clock)
@@ -212,7 +211,6 @@ async def crash_in_the_middle(tmp_path: Path) -> None:
             await directory.aclose()
 
 
-@pytest.mark.long
 @pytest.mark.virtual_time
 async def test_state_machine_error_in_a_slice_stops_the_member() -> None:
     class Failing(Slices):

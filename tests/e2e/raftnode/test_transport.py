@@ -21,6 +21,8 @@ from pyswarm.storage import DiskFull, FileDirectory, Identity, MemoryStorage, Wr
 from support.raft_nodes import Log, group, tls_contexts, until
 from support.swarms import free_ports
 
+pytestmark = pytest.mark.long
+
 
 class Mailbox(list[bytes]):
     """Collects received frames, and lets a test wait for them."""
@@ -64,7 +66,6 @@ async def test_frames_of_all_sizes_arrive_whole_and_in_order(contexts) -> None:
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.long
 async def test_send_queue_for_a_slow_peer_is_bounded(contexts) -> None:
     here, there = (f"127.0.0.1:{port}" for port in free_ports(2))
     one, other = TcpTransport(here, **contexts), TcpTransport(there, **contexts)

@@ -19,6 +19,8 @@ from pyswarm.storage.files import SystemFiles
 from pyswarm.testing import LocalSwarm
 from support.swarms import IMAGES, WAIT_S, executor, one_node, until
 
+pytestmark = pytest.mark.long
+
 
 class Disk(SystemFiles):
     """While ``code`` is set, each write stores half of its data and fails with that errno."""
@@ -70,7 +72,6 @@ async def disk_error(cluster: Cluster) -> str:
     return log.disk_error
 
 
-@pytest.mark.long
 async def test_single_manager_resumes_after_its_full_disk_is_freed(
     tmp_path: Path, disks: list[Disk]
 ) -> None:
@@ -121,7 +122,6 @@ async def test_a_node_that_is_not_ready_names_its_full_disk(
         disks[0].code = 0
 
 
-@pytest.mark.long
 async def test_a_leader_with_a_full_disk_is_replaced(tmp_path: Path, disks: list[Disk]) -> None:
     async with LocalSwarm(3, 0, images=IMAGES, state_dir=tmp_path) as swarm:
         old = await swarm.leader()
@@ -147,7 +147,6 @@ async def test_a_leader_with_a_full_disk_is_replaced(tmp_path: Path, disks: list
         assert len(await old.services.list()) == 31
 
 
-@pytest.mark.long
 async def test_failed_disk_stays_unused_until_the_node_restarts(
     tmp_path: Path, disks: list[Disk]
 ) -> None:
@@ -176,7 +175,6 @@ async def test_failed_disk_stays_unused_until_the_node_restarts(
         assert sorted(one.name for one in await again.services.list()) == ["one", "two"]
 
 
-@pytest.mark.long
 async def test_autolock_encrypts_keys_once_the_full_disk_is_freed(
     tmp_path: Path, disks: list[Disk]
 ) -> None:

@@ -14,6 +14,8 @@ import pytest
 
 from pyswarm import Cluster
 
+pytestmark = pytest.mark.long
+
 NODE = """
 import sys
 import trio
@@ -49,7 +51,6 @@ def run_until(directory: Path, first: int, count: int) -> list[str]:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="directories are for Linux")
-@pytest.mark.long
 async def test_everything_acknowledged_survives_kill_9(tmp_path) -> None:
     directory = tmp_path / "node"
     acknowledged: list[str] = []

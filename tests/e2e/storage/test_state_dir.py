@@ -25,6 +25,8 @@ from pyswarm.storage import (
 from pyswarm.testing import LocalSwarm
 from support.swarms import IMAGES, WAIT_S, executor, one_node, until
 
+pytestmark = pytest.mark.long
+
 
 def contents(path: Path) -> dict[str, bytes]:
     return {str(p): p.read_bytes() for p in sorted(path.rglob("*")) if p.is_file()}

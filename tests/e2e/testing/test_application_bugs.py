@@ -4,10 +4,9 @@ import pytest
 
 from application_bugs import APPLICATIONS, violation
 
-pytestmark = pytest.mark.computes
+pytestmark = [pytest.mark.release, pytest.mark.computes]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", APPLICATIONS)
 def test_a_bug_is_found_and_its_correct_version_passes(name):
     seed = next((seed for seed in range(20) if violation(name, seed, has_bug=True)), None)

@@ -6,6 +6,8 @@ from importlib.util import find_spec
 
 import pytest
 
+pytestmark = pytest.mark.release
+
 # Importing them here would make pyswarm replace trio's clock in all other tests.
 if not (find_spec("freezegun") and find_spec("time_machine")):
     pytest.skip("needs freezegun and time-machine", allow_module_level=True)
@@ -95,7 +97,6 @@ with freeze("2024-02-29 12:00"):
 }
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("freezer", FREEZERS)
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_a_swarm_works_while_time_is_frozen(freezer, program):

@@ -127,7 +127,7 @@ def test_a_seed_repeats_exactly_even_later_in_the_same_loop():
     assert again == (history, seen) and other[0][:20] != history[:20]
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_a_seed_repeats_in_other_processes():
     program = f"import runpy; m = runpy.run_path({__file__!r}); print(m['run'](m['story'](5, 90)))"
     outputs = {
@@ -400,7 +400,7 @@ async def test_each_backend(anyio_backend):
 """
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("plugin", "options", "tests", "summary"),
     [
@@ -432,14 +432,14 @@ def example(tmp_path):
     return tmp_path
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_the_failover_operator_never_has_two_primaries(example):
     """Ten of the example's 100 seeds keep this test quick."""
     output = run_pytest("pytest --swarm-seeds=10", example)
     assert "= 10 passed in " in output, output
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_the_race_in_the_guide_is_caught_and_replayed(example):
     guide = (ROOT / "docs" / "how-to" / "test.md").read_text()
     diff = re.search(r"```diff\n(.*?)```", guide, re.S)[1]

@@ -287,7 +287,7 @@ async def test_a_service_survives_random_faults():
         assert len((await web.wait_converged(timeout=60)).tasks) == 5
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_the_example_tests_the_database_operator_in_twenty_lines():
     example = EXAMPLES / "test_database_operator.py"
     assert len(example.read_text().splitlines()) <= 20

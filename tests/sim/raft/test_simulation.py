@@ -12,11 +12,13 @@ from pyswarm.testing.linearizable import Operation, is_linearizable
 from pyswarm.testing.raft.host import Faults
 from pyswarm.testing.raft.sim import Simulation, main, run_seed
 
+pytestmark = pytest.mark.long
+
 SEEDS = int(os.environ.get("RAFT_SIM_SEEDS", "100"))
 BATCH = 20
 
 
-@pytest.mark.seeds("first", range(0, SEEDS, BATCH))
+@pytest.mark.seeds("first", range(0, SEEDS, BATCH), others=pytest.mark.release)
 def test_raft_invariants_hold_under_faults(first: int) -> None:
     for seed in range(first, first + BATCH):
         run_seed(seed, duration_ms=5_000)
@@ -29,7 +31,7 @@ def test_fault_free_history_makes_progress_with_a_stable_leader() -> None:
     assert simulation.stats["done"] > 200
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_same_seed_gives_the_same_history() -> None:
     code = "from pyswarm.testing.raft.sim import Simulation; print(Simulation(3).run())"
     stories = {

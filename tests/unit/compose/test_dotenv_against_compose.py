@@ -13,7 +13,7 @@ from pyswarm.compose import load_stack
 from pyswarm.errors import InvalidArgument
 
 pytestmark = [
-    pytest.mark.long,
+    pytest.mark.release,
     pytest.mark.skipif(shutil.which("docker-compose") is None, reason="there is no docker-compose"),
 ]
 

@@ -11,7 +11,7 @@ from pyswarm.scheduler import plan
 from pyswarm.testing import placement as p
 from pyswarm.testing.placement import packing, timing
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.release
 
 
 def after_a_slow_removal():

@@ -27,7 +27,10 @@ from support.swarms import WAIT_S
 LOOK_S = 0.1
 HEARTBEAT_S = 2.0
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="daemons run on Linux")
+pytestmark = [
+    pytest.mark.release,
+    pytest.mark.skipif(sys.platform != "linux", reason="daemons run on Linux"),
+]
 
 
 class Process:
@@ -152,7 +155,6 @@ async def form(processes: list[Process]) -> str:
         return worker
 
 
-@pytest.mark.long
 def test_five_daemons_go_through_the_swarm_lifecycle(tmp_path: Path) -> None:
     """This test is synchronous, because on a busy machine it can exceed the async tests'
     timeout."""

@@ -12,6 +12,8 @@ import pytest
 from pyswarm._io.ioutil.capabilities import can_make_namespaces
 from support.swarms import WAIT_S
 
+pytestmark = pytest.mark.long
+
 HELD = """
 import sys, time
 import pyswarm.cli

@@ -14,7 +14,10 @@ import trio
 from pyswarm import Cluster, Daemon, PermissionDenied
 from support.swarms import until
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="daemons run on Linux")
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.skipif(sys.platform != "linux", reason="daemons run on Linux"),
+]
 
 POLICY = """
 from pyswarm import PermissionDenied
@@ -43,7 +46,6 @@ async def post(path, target, body):
         return b"".join([chunk async for chunk in stream]).decode()
 
 
-@pytest.mark.long
 async def test_admission_plugins_see_the_user_of_each_socket_request(tmp_path):
     (tmp_path / "policy.py").write_text(POLICY)
     control, api, user = tmp_path / "c.sock", tmp_path / "d.sock", getpass.getuser()

@@ -14,6 +14,8 @@ from pyswarm._api.control.frames import Frames, Op
 from pyswarm._core.store import Store, records
 from pyswarm.errors import OutOfSequence, Unavailable
 
+pytestmark = pytest.mark.long
+
 
 @dataclass
 class Text:

@@ -24,6 +24,8 @@ from pyswarm.storage import DirectoryInUse, MemoryDirectory
 from support.documented import BLOCK, ROOT
 from support.swarms import WAIT_S, executor, free_ports, until
 
+pytestmark = pytest.mark.long
+
 
 async def own(path: Path, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
     with trio.CancelScope() as scope:
@@ -32,7 +34,6 @@ async def own(path: Path, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> Non
             await trio.sleep_forever()
 
 
-@pytest.mark.long
 async def test_a_call_without_an_answer_is_repeated_and_applied_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -77,7 +78,6 @@ sys.stdin.read()
 """
 
 
-@pytest.mark.long
 def test_writes_continue_when_the_owner_is_killed(tmp_path: Path) -> None:
     command = [sys.executable, "-c", OWNER, str(tmp_path)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as owner:
@@ -91,7 +91,7 @@ def test_writes_continue_when_the_owner_is_killed(tmp_path: Path) -> None:
             assert (cluster.node_id, len(cluster.configs.list())) == (node_id, 20)
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize("preload", [True, False])
 async def test_the_recipe_for_gunicorn_survives_its_owner(tmp_path: Path, preload: bool) -> None:
     pytest.importorskip("gunicorn")
@@ -138,7 +138,6 @@ async def test_the_recipe_for_gunicorn_survives_its_owner(tmp_path: Path, preloa
     assert tokens == sorted(set(tokens))
 
 
-@pytest.mark.long
 async def test_directory_of_an_unshared_node_raises_directory_in_use(tmp_path: Path) -> None:
     async with Cluster.open_or_init(tmp_path, executor=executor()):
         with pytest.raises(DirectoryInUse):
@@ -150,7 +149,6 @@ def test_sharing_requires_a_state_directory_on_disk() -> None:
         Cluster.open_or_init(MemoryDirectory(), shared=True)
 
 
-@pytest.mark.long
 async def test_a_takeover_without_a_quorum_serves_stale_reads_and_outlasts_the_timeout(
     tmp_path: Path,
 ) -> None:

@@ -12,6 +12,8 @@ import pytest
 
 from support.swarms import WAIT_S
 
+pytestmark = pytest.mark.long
+
 STARTER = """
 import os, signal, sys
 os.umask(0)
@@ -20,9 +22,7 @@ os.execv(sys.executable, [sys.executable, "-m", "pyswarm", "daemon", "--state-di
 """
 
 
-@pytest.mark.parametrize(
-    "last", [signal.SIGQUIT, pytest.param(signal.SIGTERM, marks=pytest.mark.long)]
-)
+@pytest.mark.parametrize("last", [signal.SIGQUIT, signal.SIGTERM])
 def test_daemon_ignores_habitual_signals_and_stops_cleanly_on_others(
     tmp_path: Path, last: signal.Signals
 ) -> None:

@@ -18,7 +18,7 @@ from pyswarm import Cluster
 from pyswarm.errors import Unavailable
 from support.engines import IMAGE, EngineProcess, engine, missing
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.release
 
 PATIENCE_S = 120
 ANSWER_S = 16

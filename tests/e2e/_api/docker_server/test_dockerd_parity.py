@@ -22,7 +22,7 @@ from pyswarm.errors import (
 from pyswarm.model import IPAMConfig, IPAMOptions, ReplicatedJob, TaskState
 from support.engines import IMAGE, EngineProcess, engine
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.release
 
 PATIENCE_S = 120
 SLEEP: Any = {"image": IMAGE, "command": ["sleep", "600"], "stop_signal": "SIGKILL"}

@@ -42,7 +42,7 @@ from support.registries import NEEDS_REGISTRY, REGISTRY, push, registry
 from support.sshserver import HAS_SSHD, NEEDS_SSHD, ssh_server
 from support.swarms import free_ports, one_node
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.release
 
 SLEEP: Any = {"image": IMAGE, "command": ["sleep", "600"], "stop_signal": "SIGKILL"}
 PATIENCE_S = 120
@@ -393,7 +393,6 @@ async def test_a_rollback_restores_all_that_a_deployment_changed(
         await two.remove(timeout=PATIENCE_S)
 
 
-@pytest.mark.long
 @pytest.mark.skipif(not HAS_CLI, reason="there is no docker CLI here")
 async def test_docker_cli_and_sdk_redeploy_each_others_stack_without_restarts(
     dockerd: EngineProcess, file: Path
@@ -574,7 +573,6 @@ async def test_client_authenticates_with_a_tls_certificate(
 @pytest.mark.skipif(
     not HAS_CLI, reason="there is no docker CLI here, which ssh:// runs on the host"
 )
-@pytest.mark.long
 async def test_client_connects_to_an_engine_over_ssh(
     dockerd: EngineProcess, name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

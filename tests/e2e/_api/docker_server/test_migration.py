@@ -101,7 +101,7 @@ def test_docker_accepts_an_export_and_pyswarm_reads_all_of_it(tmp_path, with_fil
         assert f"{tmp_path}/none" in done.stderr, done.stderr
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.skipif(bool(missing()), reason=missing())
 def test_a_stack_moves_to_pyswarm_and_back_with_its_data(tmp_path):
     section = PAGE.read_text().split("## Moving between Docker and pyswarm")[1].split("\n## ")[0]

@@ -317,7 +317,6 @@ async def test_a_lost_lock_stops_its_body_and_raises(app):
     assert app.seen == ["stopped"] and not lease.is_held
 
 
-@pytest.mark.long
 @cell(kind=WITH_CALLBACK)
 async def test_a_lost_lease_stops_and_restarts_a_callback_but_not_the_body(app, kind):
     async with entered(await app.with_callback(kind, app.until_stopped, ttl=SHORT_TTL)) as block:
@@ -502,7 +501,6 @@ async def lost_lock(app, name="migrate"):
             yield
 
 
-@pytest.mark.long
 @cell()
 async def test_the_callers_cancellation_wins_over_a_lost_lease(app):
     async with app.cancelled() as cancel, lost_lock(app):
@@ -510,7 +508,6 @@ async def test_the_callers_cancellation_wins_over_a_lost_lease(app):
         await app.sleep(WAIT_S)
 
 
-@pytest.mark.long
 @cell()
 async def test_the_bodys_exception_wins_over_a_lost_lease(app):
     with pytest.raises(KeyError) as caught:
@@ -519,7 +516,6 @@ async def test_the_bodys_exception_wins_over_a_lost_lease(app):
     assert "lock migrate was lost" in caught.value.__notes__[0]
 
 
-@pytest.mark.long
 @cell()
 async def test_a_lost_lease_wins_over_an_error_of_the_swarm(app):
     with pytest.raises(LeaseLost):
@@ -527,7 +523,6 @@ async def test_a_lost_lease_wins_over_an_error_of_the_swarm(app):
             raise Unavailable("no leader")
 
 
-@pytest.mark.long
 @cell(ASYNC)
 async def test_an_inner_lock_passes_on_the_cancellation_of_an_outer_one(app):
     with pytest.raises(LeaseLost, match="lock outer"):

@@ -62,7 +62,6 @@ async def test_a_clean_stop_loses_nothing_and_tokens_keep_growing(tmp_path):
         assert await names(cluster) == ["last-write"]
 
 
-@pytest.mark.long
 async def test_a_replica_without_a_disk_restores_and_only_the_first_start_warns(tmp_path, caplog):
     addr = f"127.0.0.1:{free_ports(1)[0]}"
 
@@ -81,7 +80,6 @@ async def test_a_replica_without_a_disk_restores_and_only_the_first_start_warns(
     assert caplog.text.count("founds an empty swarm") == 1
 
 
-@pytest.mark.long
 async def test_three_replicas_scale_to_zero_and_back(tmp_path, monkeypatch):
     # The last replica closes the backup only if the others have announced their stop in time.
     monkeypatch.setattr(shutdown, "HAND_OVER_S", 5.0)
@@ -101,7 +99,6 @@ async def test_three_replicas_scale_to_zero_and_back(tmp_path, monkeypatch):
                 shutil.rmtree(tmp_path / str(number))
 
 
-@pytest.mark.long
 async def test_of_groups_that_cannot_see_each_other_one_founds_and_the_others_join(tmp_path):
     async with replicas(tmp_path, 3) as group, trio.open_nursery() as nursery:
         for number, addr in enumerate(group.addrs):
@@ -185,7 +182,6 @@ async def test_a_replaced_swarm_stays_superseded_at_an_empty_location(tmp_path):
     assert not (tmp_path / "mistyped").exists()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("cause", ["takeover", "takeover after a copy", "old disk"])
 async def test_a_replaced_swarm_stays_superseded_at_its_former_location(tmp_path, cause):
     former, copy = (BackupPolicy(tmp_path / name, secret=SECRET) for name in ("former", "copy"))
@@ -206,7 +202,6 @@ async def test_a_replaced_swarm_stays_superseded_at_its_former_location(tmp_path
             await assert_refuses_writes(cluster, "take a single backup")
 
 
-@pytest.mark.long
 @pytest.mark.release
 async def test_replicas_without_disks_undo_a_deployment_with_an_unused_copy(tmp_path):
     copy = BackupPolicy(tmp_path / "copy", secret=SECRET)
@@ -320,7 +315,6 @@ async def test_a_backup_directory_that_is_mounted_late_stays_intact(tmp_path, di
         assert await names(cluster) == ["a", "b", *([*interim, "last"] if disk == "first" else [])]
 
 
-@pytest.mark.long
 async def test_an_empty_replica_says_that_it_waits_for_a_superseded_peer(tmp_path, caplog):
     options = {"backup": policy(tmp_path), "managers": 1}
     async with replicas(tmp_path, 2) as group:
@@ -376,7 +370,6 @@ async def test_damage_is_an_error_and_never_an_older_or_empty_state(tmp_path, fa
     assert "log/ is missing" in (await refusal(node(tmp_path, "second"))).message
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("folder", ["", "log", "snapshots"])
 @pytest.mark.parametrize("end", ["stop", "crash"])
 async def test_the_leader_replaces_a_deleted_backup(tmp_path, monkeypatch, caplog, folder, end):
@@ -549,7 +542,6 @@ async def test_a_failing_store_delays_no_write_and_is_caught_up_later(tmp_path, 
         assert len(await names(cluster)) == 40
 
 
-@pytest.mark.long
 async def test_old_data_is_removed_and_the_rest_can_be_restored(tmp_path, quick):
     short = policy(tmp_path, keep=0.5)
     async with node(tmp_path, "first", short) as cluster:

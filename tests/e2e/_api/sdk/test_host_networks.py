@@ -71,7 +71,7 @@ def add_ipv6(names, *, keeps_ipv4):
         ip("-n", name, "address", "add", f"{address}/64", "dev", "eth0", "nodad")
 
 
-@pytest.mark.long
+@pytest.mark.release
 @NEEDS_HOSTS
 @pytest.mark.parametrize(
     ("keeps_ipv4", "listed", "advertised"),
@@ -91,7 +91,7 @@ def test_replicas_form_restart_and_serve_clients(tmp_path, keeps_ipv4, listed, a
         assert evaluate(replicas[:1], starts[0]) == addrs[:1]
 
 
-@pytest.mark.long
+@pytest.mark.release
 @NEEDS_HOSTS
 def test_init_join_and_the_dashboard_need_no_addresses_on_ipv6():
     with switched(3) as (_, names), interpreters(names[:2], IPV6[:1]) as (first, second):
@@ -108,7 +108,7 @@ def test_init_join_and_the_dashboard_need_no_addresses_on_ipv6():
         assert evaluate([second], get) == [200]
 
 
-@pytest.mark.long
+@pytest.mark.release
 @NEEDS_HOSTS
 @pytest.mark.skipif(bool(missing()), reason=missing())
 def test_an_overlay_network_between_ip_versions_is_refused_with_the_cause(monkeypatch, capfd):
@@ -129,7 +129,7 @@ def test_an_overlay_network_between_ip_versions_is_refused_with_the_cause(monkey
             logged += capfd.readouterr().err
 
 
-@pytest.mark.long
+@pytest.mark.release
 @NEEDS_HOSTS
 @pytest.mark.skipif(shutil.which("nft") is None, reason="the NAT needs nft")
 def test_replicas_behind_nat_need_not_reach_their_own_addresses(tmp_path):
@@ -183,7 +183,7 @@ def names(monkeypatch):
     server.responds.set()
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("answer", "message"),
     [
@@ -213,7 +213,7 @@ async def test_a_late_answer_is_used_and_the_last_one_is_kept(names):
         await Resolver().hosts("app.test")
 
 
-@pytest.mark.long
+@pytest.mark.release
 async def test_join_and_connect_outwait_a_dead_first_name_server(names, tmp_path):
     (port,) = free_ports(1)
     options = {"peers": "app.test", "managers": 1, "secret": SECRET}

@@ -65,7 +65,7 @@ async def until_colour(cluster: Cluster, value: str) -> None:
     await until(has_it)
 
 
-@pytest.mark.long
+@pytest.mark.release
 async def test_an_old_disk_waits_for_a_quorum_and_is_then_set_aside(tmp_path: Path) -> None:
     async with replicas(tmp_path, 3) as group:
         await group.start(0, 1, 2)
@@ -93,7 +93,7 @@ async def test_an_old_disk_waits_for_a_quorum_and_is_then_set_aside(tmp_path: Pa
         assert not FileDirectory.is_blank(tmp_path / "2" / "set-aside-1")
 
 
-@pytest.mark.long
+@pytest.mark.release
 async def test_an_old_disk_of_the_only_voter_does_not_elect_itself(tmp_path: Path) -> None:
     async with replicas(tmp_path, 3) as group:
         await group.start(0, bootstrap_expect=1)
@@ -108,7 +108,7 @@ async def test_an_old_disk_of_the_only_voter_does_not_elect_itself(tmp_path: Pat
         assert await colour(group.running[0]) == "new"
 
 
-@pytest.mark.long
+@pytest.mark.release
 async def test_the_only_voter_waits_for_peers_that_start_with_it(
     tmp_path: Path, monkeypatch, caplog
 ) -> None:
@@ -134,7 +134,7 @@ async def test_the_only_voter_waits_for_peers_that_start_with_it(
         assert await colour(group.running[0]) == "new"
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize("last", [0, 1])
 async def test_an_old_copy_of_the_only_voter_is_refused_by_a_peer_without_a_leader(
     tmp_path: Path, monkeypatch, caplog, last: int
@@ -165,7 +165,7 @@ async def test_an_old_copy_of_the_only_voter_is_refused_by_a_peer_without_a_lead
         assert [await colour(one) for one in group.running.values()] == ["new"] * 2
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 async def test_a_spare_that_stops_before_its_slow_disk_has_the_log_can_be_recovered(
     tmp_path: Path, monkeypatch
@@ -191,7 +191,7 @@ async def test_a_spare_that_stops_before_its_slow_disk_has_the_log_can_be_recove
         assert (await group.running[1].health()).is_ready
 
 
-@pytest.mark.long
+@pytest.mark.release
 async def test_an_old_copy_that_leads_yields_to_replicas_that_it_never_knew(
     tmp_path: Path, monkeypatch
 ) -> None:
@@ -212,7 +212,7 @@ async def test_an_old_copy_that_leads_yields_to_replicas_that_it_never_knew(
         assert list(tmp_path.glob("*/set-aside-*")) == [tmp_path / "0" / "set-aside-1"]
 
 
-@pytest.mark.long
+@pytest.mark.release
 async def test_the_only_voter_asks_the_members_that_its_peers_leave_out(
     tmp_path: Path, caplog
 ) -> None:
@@ -234,7 +234,7 @@ async def test_the_only_voter_asks_the_members_that_its_peers_leave_out(
         assert (tmp_path / "0" / "set-aside-1").is_dir()
 
 
-@pytest.mark.long
+@pytest.mark.release
 async def test_a_clients_cache_leaves_the_history_of_an_old_copy(tmp_path: Path) -> None:
     """The real history is the longer one, so the cache's position exists in both."""
     async with replicas(tmp_path, 1) as group:
@@ -262,7 +262,7 @@ async def test_a_clients_cache_leaves_the_history_of_an_old_copy(tmp_path: Path)
             assert dict(cache) == real
 
 
-@pytest.mark.long
+@pytest.mark.release
 async def test_the_only_voter_stops_waiting_for_a_peer_that_leaves_dns(
     tmp_path: Path, monkeypatch, caplog
 ) -> None:
@@ -286,7 +286,7 @@ async def test_the_only_voter_stops_waiting_for_a_peer_that_leaves_dns(
         assert group.running[0].is_leader
 
 
-@pytest.mark.long
+@pytest.mark.release
 async def test_the_only_voter_starts_if_its_peers_stay_away(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr(startup, "SOLE_VOTER_WAIT_S", 0.5)
     async with replicas(tmp_path, 2) as group:
@@ -299,7 +299,7 @@ async def test_the_only_voter_starts_if_its_peers_stay_away(tmp_path: Path, monk
         assert await colour(group.running[0]) == "kept"
 
 
-@pytest.mark.long
+@pytest.mark.release
 async def test_a_replaced_replica_that_returns_replaces_its_successor(tmp_path: Path) -> None:
     async with replicas(tmp_path, 3) as group:
         await group.start(0, 1, 2)
@@ -313,7 +313,7 @@ async def test_a_replaced_replica_that_returns_replaces_its_successor(tmp_path: 
         assert listed == {one.node_id for one in group.running.values()}
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize("state", ["directory", "storage"])
 async def test_a_stray_swarm_yields_behind_the_same_cluster(tmp_path: Path, state: str) -> None:
     """Only the main swarm lists the stray replica, which learns of it by being asked."""
@@ -346,7 +346,7 @@ async def test_a_stray_swarm_yields_behind_the_same_cluster(tmp_path: Path, stat
     assert any(name.startswith("set-aside-1") for name in kept)
 
 
-@pytest.mark.long
+@pytest.mark.release
 async def test_a_stray_swarm_yields_despite_a_held_object_and_ends_its_lease(
     tmp_path: Path,
 ) -> None:
@@ -368,7 +368,7 @@ async def test_a_stray_swarm_yields_despite_a_held_object_and_ends_its_lease(
         await until_colour(stray, "blue")
 
 
-@pytest.mark.long
+@pytest.mark.release
 async def test_two_swarms_with_data_both_report_each_other(tmp_path: Path, caplog) -> None:
     async with replicas(tmp_path, 2) as group:
         await group.start(1, peers=[group.addrs[1]])
@@ -387,7 +387,7 @@ async def test_two_swarms_with_data_both_report_each_other(tmp_path: Path, caplo
         assert caplog.text.count("form.foreign-peer") >= 2
 
 
-@pytest.mark.long
+@pytest.mark.release
 async def test_a_replica_whose_state_differs_joins_again(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr(divergence, "PAUSE_MIN_CHECKS", 2)
     async with replicas(tmp_path, 3) as group:
@@ -406,7 +406,7 @@ async def test_a_replica_whose_state_differs_joins_again(tmp_path: Path, monkeyp
         assert (tmp_path / str(number) / "set-aside-1" / "raft").exists()
 
 
-@pytest.mark.long
+@pytest.mark.release
 async def test_a_removed_replica_keeps_no_copy_of_what_the_swarm_has(tmp_path: Path) -> None:
     async with replicas(tmp_path, 2) as group:
         await group.start(0, managers=1, peers=group.addrs[:1])

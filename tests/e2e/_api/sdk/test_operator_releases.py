@@ -10,6 +10,8 @@ import trio
 import pyswarm
 from pyswarm.testing import LocalSwarm, check_releases
 
+pytestmark = pytest.mark.release
+
 OPERATOR = runpy.run_path(str(Path(__file__).parents[4] / "examples" / "database_operator.py"))
 Database, reconcile = OPERATOR["Database"], OPERATOR["reconcile"]
 
@@ -29,7 +31,6 @@ class Postgres:
     replicas = property(lambda self: self.standbys + 1)
 
 
-@pytest.mark.long
 @pytest.mark.swarm_faults(seeds=3)
 async def test_the_operator_survives_a_release_and_its_rollback():
     check_releases(Database, Postgres, [(Database("16", 2), Postgres(16, 1))])

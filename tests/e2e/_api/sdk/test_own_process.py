@@ -316,7 +316,7 @@ def test_a_shared_node_waits_for_the_next_worker_of_a_server(tmp_path):
     assert not psutil.pid_exists(int(after))
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_a_process_with_gevent_uses_a_node_in_its_own_process(start):
     pytest.importorskip("gevent")
     prelude = """
@@ -346,7 +346,7 @@ def count(cluster):
     assert application.process.returncode == 0
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("first", "way_out"),
     [("", "own_process=True"), ("import trio", "before other imports")],

@@ -92,7 +92,7 @@ def get(port):
             time.sleep(0.1)
 
 
-@pytest.mark.long
+@pytest.mark.release
 @SAME_VERSION
 @pytest.mark.skipif(shutil.which("uwsgi_python3") is None, reason="uWSGI is not installed")
 def test_everything_runs_under_uwsgi(site):
@@ -103,7 +103,7 @@ def test_everything_runs_under_uwsgi(site):
         assert get(port) == [WORKS, WORKS]
 
 
-@pytest.mark.long
+@pytest.mark.release
 @SAME_VERSION
 @pytest.mark.skipif(not os.path.exists(f"{MODULES}/mod_wsgi.so"), reason="mod_wsgi is missing")
 @pytest.mark.parametrize(
@@ -136,7 +136,7 @@ def test_everything_runs_under_mod_wsgi(site, placement):
         assert get(port) == [WORKS, WORKS]
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_a_pyinstaller_build_refuses_with_the_keyword_and_works_with_it(tmp_path):
     pytest.importorskip("PyInstaller")
     if not sysconfig.get_config_var("Py_ENABLE_SHARED"):
@@ -171,7 +171,7 @@ def report():
 """
 
 
-@pytest.mark.parametrize("own_process", [False, pytest.param(True, marks=pytest.mark.long)])
+@pytest.mark.parametrize("own_process", [False, pytest.param(True, marks=pytest.mark.release)])
 def test_a_function_has_the_flags_and_the_import_path_of_the_application(tmp_path, own_process):
     for name in ("first", "last", "ignored"):
         (tmp_path / name).mkdir()
@@ -193,7 +193,7 @@ with Cluster.init(own_process={own_process}) as cluster:
     assert there[1][:-1] == [str(tmp_path / entry) for entry in path]  # then the task's directory
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_only_python_gets_the_library_path_that_it_needs(tmp_path):
     real = Path(sys.executable).resolve()
     needed = subprocess.check_output(["ldd", real], text=True)
@@ -242,7 +242,7 @@ print(own.wait())
 """
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.skipif(not can_make_namespaces(), reason="a PID namespace needs root")
 @pytest.mark.parametrize("killed", ["zygote", "node"])
 def test_pid_one_gets_no_zombies_and_keeps_its_own_children(killed):

@@ -40,7 +40,7 @@ async def test_a_client_recovers_diskless_replicas_and_keeps_its_connection(capl
         assert await notes(group.running[0]) == {"kept"}
 
 
-@pytest.mark.long
+@pytest.mark.release
 async def test_the_most_recent_survivor_is_chosen_and_the_other_follows(tmp_path):
     async with replicas(tmp_path, 5, managers=5) as group:
         await group.crash(4)
@@ -61,7 +61,7 @@ async def test_the_most_recent_survivor_is_chosen_and_the_other_follows(tmp_path
         assert await notes(group.running[0]) == {"recent"}
 
 
-@pytest.mark.long
+@pytest.mark.release
 async def test_a_replica_that_crashed_right_after_joining_can_be_recovered(tmp_path, monkeypatch):
     monkeypatch.setattr(commit_hint, "SAVE_EVERY_S", 3600)  # the crash precedes any periodic save
     async with replicas(tmp_path, 3) as group:
@@ -74,7 +74,7 @@ async def test_a_replica_that_crashed_right_after_joining_can_be_recovered(tmp_p
         await group.until(lambda: number in group.running)
 
 
-@pytest.mark.long
+@pytest.mark.release
 async def test_former_voters_that_have_revived_the_old_swarm_yield(tmp_path, monkeypatch):
     monkeypatch.setattr(supervisor, "WATCH_EVERY_S", 0.2)
     async with replicas(tmp_path, 3) as group:
@@ -90,7 +90,7 @@ async def test_former_voters_that_have_revived_the_old_swarm_yield(tmp_path, mon
         assert len(list((tmp_path / "0").glob("*/raft"))) == 1  # the fork is set aside
 
 
-@pytest.mark.long
+@pytest.mark.release
 async def test_the_command_recovers_from_a_spare(tmp_path):
     async def command(*words):
         line = [sys.executable, "-m", "pyswarm", "--on", group.url, *words]
@@ -152,7 +152,7 @@ async def test_a_client_writes_a_locked_backup_on_its_own_host(tmp_path):
         assert await notes(restored) == names
 
 
-@pytest.mark.long
+@pytest.mark.release
 async def test_a_replica_whose_disk_is_refused_follows_and_is_not_missing(tmp_path, caplog):
     async with replicas(tmp_path, 3) as group:
         await write(group, "kept")
@@ -199,7 +199,7 @@ async def test_releasing_a_halted_node_leaves_the_disk_of_its_successor_open(tmp
             await new.running[0].objects(Note).create("note", Note("note"))
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize("has_successor", [False, True])
 async def test_a_crash_ends_a_rejoin(tmp_path, monkeypatch, has_successor):
     async with replicas(tmp_path, 3) as group:

@@ -40,6 +40,7 @@ async def test_a_replica_with_state_starts_and_catches_up_but_one_without_waits(
             await group.until(lambda: "new" in notes and notes.stale_since is None)
 
 
+@pytest.mark.release
 @pytest.mark.skipif(sys.platform != "linux", reason="runs gunicorn")
 async def test_the_gunicorn_recipe_migrates_once_and_restarts_without_a_quorum(
     tmp_path, monkeypatch

@@ -13,7 +13,7 @@ from support.engines import IMAGE, engine
 from support.mixed_versions import PEER, program, release as release
 from support.swarms import executor
 
-pytestmark = [pytest.mark.long, needs_chromium]
+pytestmark = [pytest.mark.release, needs_chromium]
 
 
 @asynccontextmanager

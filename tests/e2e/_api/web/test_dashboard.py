@@ -55,7 +55,7 @@ async def enter(tab, id: str, value: str) -> None:
     )
 
 
-@pytest.mark.long
+@pytest.mark.release
 @needs_chromium
 async def test_dashboard_views_follow_the_swarm_in_a_browser() -> None:
     """One session for all views, because a browser takes seconds to start."""
@@ -190,7 +190,7 @@ async def check_lost_quorum(tab, swarm) -> None:
         await tab.until("document.querySelector('#trouble').hidden")
 
 
-@pytest.mark.long
+@pytest.mark.release
 @needs_chromium
 async def test_dashboard_shows_health_check_output_of_a_starting_task() -> None:
     check = {"test": f"echo '{HOSTILE}'; exit 7", "interval": "50ms", "retries": 100_000}
@@ -204,7 +204,7 @@ async def test_dashboard_shows_health_check_output_of_a_starting_task() -> None:
             await tab.until(f"document.querySelector('#details').textContent.includes('{said}')")
 
 
-@pytest.mark.long
+@pytest.mark.release
 @needs_chromium
 async def test_dashboard_reconnects_after_its_node_restarts(tmp_path) -> None:
     state_dir, shown = tmp_path / "state", "document.querySelectorAll('.node[data-id]').length == 1"
@@ -219,7 +219,7 @@ async def test_dashboard_reconnects_after_its_node_restarts(tmp_path) -> None:
             await tab.until(f"{trouble}.hidden && {shown}")
 
 
-@pytest.mark.long
+@pytest.mark.release
 @needs_chromium
 async def test_a_viewer_beyond_the_limit_sees_the_reason_until_there_is_room(monkeypatch) -> None:
     monkeypatch.setattr(feed, "VIEWERS_MAX", 0)

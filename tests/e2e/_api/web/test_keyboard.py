@@ -10,10 +10,7 @@ import trio
 from pyswarm.testing import LocalSwarm
 from support.browser import CHROMIUM, browser
 
-pytestmark = [
-    pytest.mark.long,
-    pytest.mark.skipif(not CHROMIUM, reason="needs chromium"),
-]
+pytestmark = [pytest.mark.release, pytest.mark.skipif(not CHROMIUM, reason="needs chromium")]
 
 FOCUSED = """(e => e.matches('.task') ? e.title.split(':')[0]
     : e.id ? `#${e.id}` : e.matches('a, button') ? (e.querySelector('strong') ?? e).textContent

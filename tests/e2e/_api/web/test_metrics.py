@@ -80,7 +80,7 @@ async def test_the_dashboard_asks_for_metrics_that_exist(tmp_path) -> None:
     assert {name.removesuffix("_bucket") for name in asked} <= known
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.skipif(shutil.which("prometheus") is None, reason="needs prometheus")
 async def test_prometheus_scrapes_the_metrics(tmp_path) -> None:
     (port,) = free_ports(1)

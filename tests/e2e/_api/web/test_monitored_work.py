@@ -22,7 +22,7 @@ from pyswarm import Cluster, Daemon, Grants
 from support.browser import HOSTILE, browser, needs_chromium, shows
 from support.swarms import WAIT_S, free_ports, until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.release
 
 DOCS = Path(__file__).parents[4] / "docs"
 PROBLEMS = {"work-failing": 2, "work-stuck": 1, "work-unowned": 1}

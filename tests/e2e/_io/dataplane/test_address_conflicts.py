@@ -10,7 +10,11 @@ from pyswarm._io.dataplane.overlay import missing
 from support.hosts import NEEDS_HOSTS, hosts, on
 from support.swarms import WAIT_S
 
-pytestmark = [NEEDS_HOSTS, pytest.mark.skipif(bool(missing()), reason=missing()), pytest.mark.long]
+pytestmark = [
+    pytest.mark.release,
+    NEEDS_HOSTS,
+    pytest.mark.skipif(bool(missing()), reason=missing()),
+]
 
 PROGRAM = """
 import os, subprocess, sys

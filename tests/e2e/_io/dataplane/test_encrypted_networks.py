@@ -24,7 +24,7 @@ if missing():
     pytest.skip(missing(), allow_module_level=True)
 from pyswarm._io.dataplane.overlay.fabric import Fabric, TaskInterface
 
-pytestmark = NEEDS_HOSTS
+pytestmark = [pytest.mark.long, NEEDS_HOSTS]
 
 TEXT = b"nobody else may read this"
 NUMBERS = {"plain": 1, "secret": 2}

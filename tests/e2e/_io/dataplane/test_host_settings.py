@@ -10,7 +10,7 @@ from pyswarm._io.dataplane.overlay import missing
 from support.hosts import NEEDS_HOSTS, hosts, on
 from support.swarms import WAIT_S
 
-pytestmark = [NEEDS_HOSTS, pytest.mark.skipif(bool(missing()), reason=missing())]
+pytestmark = [pytest.mark.long, NEEDS_HOSTS, pytest.mark.skipif(bool(missing()), reason=missing())]
 
 PRELUDE = """
 import os, socket, subprocess, time
@@ -70,7 +70,7 @@ while ":12B5" in Path("/proc/net/udp").read_text():  # the kernel frees namespac
     "program",
     [
         pytest.param(FORWARDING, id="forwarding"),
-        pytest.param(FORKS, id="fork", marks=pytest.mark.long),
+        pytest.param(FORKS, id="fork", marks=pytest.mark.release),
     ],
 )
 def test_host_network_settings_are_restored_after_the_node_stops(program: str) -> None:

@@ -21,6 +21,8 @@ from support.documented import released_marks, versions
 from support.published_ports import ask, ask_until
 from support.swarms import WAIT_S, free_ports, until
 
+pytestmark = pytest.mark.long
+
 SERVER = """
 import os, socket
 listener = socket.create_server(("", int(os.environ["PYSWARM_PORT_80_TCP"])))
@@ -31,7 +33,7 @@ while True:
 """
 
 
-@pytest.mark.long
+@pytest.mark.release
 async def test_three_replicas_share_one_published_port_on_one_host() -> None:
     [port] = free_ports(1)
     executor = ProcessExecutor(images={"web": Image(entrypoint=("python3", "-c", SERVER))})
@@ -128,7 +130,7 @@ async def ask_large(host: str, port: int, said: bytes) -> bytes:
     return bytes(heard)
 
 
-@pytest.mark.long
+@pytest.mark.release
 async def test_a_port_answers_on_nodes_without_a_task() -> None:
     hosts = ["127.0.0.33", "127.0.0.34", "127.0.0.35"]
     [port] = free_ports(1)
@@ -163,7 +165,7 @@ TODAYS, *RELEASED = versions("examples/routing_mesh.py")
 @pytest.mark.parametrize(
     "example", [TODAYS, *(pytest.param(one, marks=released_marks(one)) for one in RELEASED)]
 )
-@pytest.mark.long
+@pytest.mark.release
 def test_example_serves_one_port_on_ten_nodes(example: Path) -> None:
     [port] = free_ports(1)
     done = subprocess.run(
@@ -179,7 +181,7 @@ def test_example_serves_one_port_on_ten_nodes(example: Path) -> None:
     assert all(f":{port}  hello from web." in line for line in lines)
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.skipif(not HAS_CLI, reason=NEEDS_CLI)
 def test_port_published_by_the_docker_cli_reaches_every_replica() -> None:
     port, own = free_ports(2)

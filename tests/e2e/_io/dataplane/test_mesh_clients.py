@@ -23,6 +23,8 @@ from pyswarm.executors import CallableExecutor, ProcessExecutor
 from pyswarm.testing.executors import Bench, ShellBehaviours
 from support.swarms import free_ports, until
 
+pytestmark = pytest.mark.long
+
 HOSTS = "127.0.0.71", "127.0.0.72"
 MUCH = bytes(1024 * 1024)
 
@@ -92,7 +94,7 @@ def handshakes(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return opened
 
 
-@pytest.mark.long
+@pytest.mark.release
 async def test_concurrent_clients_share_one_handshake(handshakes: list[str]) -> None:
     async with served() as at:
         with connected(at, 300) as clients:

@@ -21,6 +21,8 @@ from pyswarm.blocking import Cluster
 from pyswarm.executors import CallableExecutor
 from support.swarms import WAIT_S, free_ports
 
+pytestmark = pytest.mark.long
+
 HOSTS = "127.0.0.73", "127.0.0.74"
 DAY_S = 86_400
 
@@ -226,7 +228,7 @@ with Cluster.init(executor=Executor({"app": lambda task: task.wait_stop(600)})) 
 """
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_a_killed_node_resets_its_connections() -> None:
     [port] = free_ports(1)
     with socket.create_server(("127.0.0.1", 0)) as listener:

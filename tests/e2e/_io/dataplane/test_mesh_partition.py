@@ -11,7 +11,7 @@ import pytest
 from support.hosts import NEEDS_HOSTS, hosts, ip, on
 from support.swarms import WAIT_S
 
-pytestmark = NEEDS_HOSTS
+pytestmark = [pytest.mark.release, NEEDS_HOSTS]
 
 NODE = """
 import sys, trio
@@ -72,7 +72,6 @@ def heard(host: str, wanted: int) -> set[str]:
     return set(found)
 
 
-@pytest.mark.long
 def test_each_side_of_a_partition_serves_from_its_own_tasks(tmp_path: Path) -> None:
     with hosts() as (first, second):
         nodes = [subprocess.Popen(on(first, NODE, str(tmp_path)))]

@@ -14,6 +14,8 @@ from pyswarm._io.dataplane.mesh.loop import PollLoop
 from pyswarm._io.dataplane.mesh.pipe import Pipe
 from pyswarm._io.dataplane.mesh.relay import SMALL_BYTES, Relay, RelayEnd
 
+pytestmark = pytest.mark.long
+
 PATIENCE_S = 60
 
 Joined = tuple[socket.socket, socket.socket, threading.Event]

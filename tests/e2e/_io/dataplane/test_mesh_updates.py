@@ -19,6 +19,8 @@ from pyswarm.executors import CallableExecutor
 from pyswarm.storage import MemoryDirectory
 from support.swarms import free_ports, until
 
+pytestmark = pytest.mark.long
+
 HOSTS = "127.0.0.41", "127.0.0.42"
 
 
@@ -78,7 +80,7 @@ class Clients:
                 self.heard.append(await ask(host, self.port))
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize("order", ["start-first", "stop-first"])
 async def test_no_request_fails_while_a_service_is_updated(order: str) -> None:
     [port] = free_ports(1)
@@ -126,7 +128,7 @@ async def test_the_mesh_outlives_the_last_published_service() -> None:
             await until_all(port, "")
 
 
-@pytest.mark.long
+@pytest.mark.release
 async def test_published_ports_work_after_force_new_cluster() -> None:
     [port] = free_ports(1)
     state = MemoryDirectory()
@@ -229,7 +231,7 @@ async def test_concurrent_clients_share_task_address_lookups() -> None:
         assert executor.times < 100
 
 
-@pytest.mark.long
+@pytest.mark.release
 async def test_port_in_use_is_reported_and_served_by_other_nodes() -> None:
     [port] = free_ports(1)
     seen: list[tuple[str, str]] = []

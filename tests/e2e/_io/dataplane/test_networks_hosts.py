@@ -16,7 +16,11 @@ from pyswarm._io.dataplane.overlay import missing
 from support.hosts import NEEDS_HOSTS, hosts, on
 from support.swarms import WAIT_S
 
-pytestmark = [pytest.mark.long, NEEDS_HOSTS, pytest.mark.skipif(bool(missing()), reason=missing())]
+pytestmark = [
+    pytest.mark.release,
+    NEEDS_HOSTS,
+    pytest.mark.skipif(bool(missing()), reason=missing()),
+]
 
 NODE = """
 import json, os, sys, trio

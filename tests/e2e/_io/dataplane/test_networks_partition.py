@@ -16,7 +16,11 @@ from pyswarm._io.dataplane.overlay.pings import Pings
 from support.hosts import NEEDS_HOSTS, ip, on, switched
 from support.swarms import WAIT_S, until
 
-pytestmark = [NEEDS_HOSTS, pytest.mark.skipif(bool(missing()), reason=missing())]
+pytestmark = [
+    pytest.mark.release,
+    NEEDS_HOSTS,
+    pytest.mark.skipif(bool(missing()), reason=missing()),
+]
 
 NODE = """
 import os, sys, trio
@@ -90,7 +94,6 @@ def heard(host: str, wanted: int) -> set[str]:
         time.sleep(0.1)
 
 
-@pytest.mark.long
 def test_partitioned_host_routes_only_to_reachable_tasks(tmp_path: Path) -> None:
     with switched(3) as (switch, (manager, *workers)):
         nodes = [subprocess.Popen(on(manager, NODE, str(tmp_path)))]
@@ -121,7 +124,6 @@ def test_partitioned_host_routes_only_to_reachable_tasks(tmp_path: Path) -> None
                 node.wait(WAIT_S)
 
 
-@pytest.mark.long
 async def test_nodes_on_one_host_stay_reachable_to_each_other(monkeypatch, caplog) -> None:
     monkeypatch.delenv("PYSWARM_HOST_NETWORK")
     monkeypatch.setattr(task_networks, "PING_INTERVAL_S", 0.02)

@@ -16,7 +16,10 @@ from pyswarm._io.dataplane.overlay.task_networks import missing
 from support.rootless import HAS_ALL, NOBODY, as_nobody, python, tun as tun
 from support.swarms import WAIT_S
 
-pytestmark = pytest.mark.skipif(bool(missing()), reason="needs overlay networking")
+pytestmark = [
+    pytest.mark.release,
+    pytest.mark.skipif(bool(missing()), reason="needs overlay networking"),
+]
 
 NODE = """
 import json, logging, os, signal, sys, trio
@@ -117,12 +120,10 @@ def restart_twice(run: Run, interpreter: str, state: str) -> None:
         assert done.returncode == code, done.stderr
 
 
-@pytest.mark.long
 def test_overlay_networks_survive_node_restarts(state: str) -> None:
     restart_twice(as_root, sys.executable, state)
 
 
-@pytest.mark.long
 def test_host_networking_survives_node_restarts(
     state: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -130,7 +131,6 @@ def test_host_networking_survives_node_restarts(
     restart_twice(as_root, sys.executable, state)
 
 
-@pytest.mark.long
 @pytest.mark.skipif(not HAS_ALL, reason="needs the programs for rootless networks")
 def test_rootless_networks_survive_node_restarts(state: str) -> None:
     os.chown(state, NOBODY, NOBODY)

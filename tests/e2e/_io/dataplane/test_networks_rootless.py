@@ -118,6 +118,7 @@ trio.run(main, *sys.argv[1:])
 
 
 pytestmark = [
+    pytest.mark.long,
     pytest.mark.skipif(not HAS_ALL, reason="needs what ordinary users need for networks"),
     pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another user"),
 ]

@@ -19,6 +19,8 @@ from pyswarm.executors import Image, ProcessExecutor
 from pyswarm.model import DNSConfig
 from support.swarms import WAIT_S, free_ports
 
+pytestmark = pytest.mark.release
+
 NOBODY = DNSConfig(nameservers=("127.99.99.99",))
 """An unused local address for all other names, so that no test queries the host's DNS servers."""
 
@@ -85,7 +87,6 @@ async def said(cluster: Cluster, image: str, port: int, **more: Any) -> list[str
     return [str(line) async for line in task.logs()]
 
 
-@pytest.mark.long
 async def test_task_finds_another_service_by_name() -> None:
     async with with_db("127.0.0.61") as (cluster, name, port):
         assert await said(cluster, "by-files", port) == [name]
@@ -93,7 +94,6 @@ async def test_task_finds_another_service_by_name() -> None:
             assert await said(cluster, "by-name", port) == [f"{name} db"]
 
 
-@pytest.mark.long
 @pytest.mark.skipif(bool(missing()), reason=missing())
 @pytest.mark.parametrize("networks", [["back"], []])
 async def test_host_gateway_leads_to_the_programs_of_the_host(networks, monkeypatch) -> None:
@@ -110,7 +110,6 @@ async def test_host_gateway_leads_to_the_programs_of_the_host(networks, monkeypa
         assert is_on_host == (not networks)
 
 
-@pytest.mark.long
 async def test_a_task_finds_another_on_another_node() -> None:
     """Its program listens at its own address, so that both nodes can be on one host."""
     here, there = "127.0.0.62", "127.0.0.63"
@@ -133,7 +132,6 @@ async def test_a_task_finds_another_on_another_node() -> None:
             assert await said(cluster, "by-files", port, constraints=here_only) == [task.name]
 
 
-@pytest.mark.long
 def test_the_example_finds_a_service_by_its_name() -> None:
     example = Path(__file__).parents[4] / "examples" / "names.py"
     done = subprocess.run(

@@ -11,7 +11,7 @@ import pytest
 from support.hosts import NEEDS_HOSTS, hosts, on
 from support.swarms import WAIT_S
 
-pytestmark = [pytest.mark.long, NEEDS_HOSTS]
+pytestmark = [pytest.mark.release, NEEDS_HOSTS]
 
 NODE = """
 import os, sys, trio

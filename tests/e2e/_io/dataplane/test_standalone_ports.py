@@ -14,6 +14,8 @@ from pyswarm import CallableExecutor, Cluster, Converged, TaskContext, blocking
 from pyswarm._io.dataplane.mesh import proxy
 from support.swarms import WAIT_S, free_ports, until
 
+pytestmark = pytest.mark.long
+
 SERVER = """
 import os, socket, sys, time
 time.sleep(float(sys.argv[2]))
@@ -109,7 +111,7 @@ async def greet(task: TaskContext) -> None:
     await trio.serve_tcp(serve, int(task.env["PYSWARM_PORT_80_TCP"]), host="127.0.0.1")
 
 
-@pytest.mark.long
+@pytest.mark.release
 async def test_a_thousand_services_have_a_port_each() -> None:
     async with Cluster.init(executor=CallableExecutor({"greet": greet})) as cluster:
         async with trio.open_nursery() as nursery:

@@ -24,7 +24,7 @@ from support.engines import IMAGE, engine
 from support.swarms import free_ports
 
 pytestmark = [
-    pytest.mark.long,
+    pytest.mark.release,
     pytest.mark.skipif(not HAS_CLI, reason=NEEDS_CLI),
     pytest.mark.skipif(bool(missing()), reason=missing()),
 ]

@@ -17,7 +17,7 @@ from support.containers import AT_ONCE, SLEEP, Daemon, swarm
 from support.docker_cli import HAS_CLI, NEEDS_CLI
 from support.engines import IMAGE, NAMES, NAMES_AS_PARAMS, EngineProcess, engine
 
-pytestmark = [pytest.mark.long, pytest.mark.skipif(not HAS_CLI, reason=NEEDS_CLI)]
+pytestmark = [pytest.mark.release, pytest.mark.skipif(not HAS_CLI, reason=NEEDS_CLI)]
 
 
 @pytest.fixture(scope="module", params=NAMES_AS_PARAMS)
@@ -51,7 +51,6 @@ def test_one_socket_serves_container_and_swarm_commands(daemon: Daemon) -> None:
         trio.run(both.ask, "GET", "/distribution/127.0.0.1:9/x/json")
 
 
-@pytest.mark.long
 def test_published_ports_use_the_engine_network_without_overlay_networking() -> None:
     with engine("docker", has_network=True) as one, swarm(one, carries_networks=False) as daemon:
         daemon(f"service create --name all --replicas 2 -p 8080:80 {SERVE}")
@@ -61,7 +60,6 @@ def test_published_ports_use_the_engine_network_without_overlay_networking() -> 
 
 
 @pytest.mark.skipif(bool(missing()), reason=missing())
-@pytest.mark.long
 def test_a_task_on_a_network_finds_its_own_container_in_its_mounts(daemon: Daemon) -> None:
     daemon("network create --driver overlay own")
     daemon(f"service create --name finder --network own {SLEEP}")
@@ -102,7 +100,6 @@ def live(one: EngineProcess) -> dict[str, object]:
 
 
 @pytest.mark.parametrize("name", NAMES)
-@pytest.mark.long
 def test_graceful_engine_restart_keeps_tasks_running(name: str) -> None:
     """The engine restarts as in an upgrade. Docker needs ``--live-restore`` for this."""
     options = ("--live-restore",) if name == "docker" else ()
@@ -121,7 +118,6 @@ def test_graceful_engine_restart_keeps_tasks_running(name: str) -> None:
 
 
 @pytest.mark.skipif(bool(missing()), reason=missing())
-@pytest.mark.long
 def test_a_killed_node_finds_its_containers_and_their_networks_again(daemon: Daemon) -> None:
     daemon("network create --driver overlay back")
     ports = "-p 8080:80 -p mode=host,target=80,published=81"

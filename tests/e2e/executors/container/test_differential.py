@@ -23,7 +23,7 @@ from pyswarm._io.docker_client.engine import EngineRefusal
 from support.containers import Daemon
 from support.engines import IMAGE, PATIENCE_S, engine
 
-pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(missing()), reason=missing())]
+pytestmark = [pytest.mark.release, pytest.mark.skipif(bool(missing()), reason=missing())]
 
 KNOWN = {
     "*/Labels/org.pyswarm.*": "a node recognises its containers by these labels",

@@ -11,6 +11,8 @@ import pytest
 
 from support import engines
 
+pytestmark = pytest.mark.release
+
 KILLED_RUN = """
 import pathlib, sys
 from support import engines
@@ -21,7 +23,6 @@ sys.stdin.read()
 """
 
 
-@pytest.mark.long
 def test_dockerd_stops_when_the_test_run_is_killed(tmp_path_factory) -> None:
     if reason := engines.missing("docker"):
         pytest.skip(reason)

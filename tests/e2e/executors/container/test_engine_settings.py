@@ -15,7 +15,7 @@ from support.docker_cli import HAS_CLI, NEEDS_CLI
 from support.engines import IMAGE, NAMES, engine
 
 pytestmark = [
-    pytest.mark.long,
+    pytest.mark.release,
     pytest.mark.skipif(not HAS_CLI, reason=NEEDS_CLI),
     pytest.mark.skipif(bool(missing()), reason=missing()),
 ]

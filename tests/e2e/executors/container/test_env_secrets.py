@@ -10,7 +10,7 @@ from support.containers import SLEEP, swarm
 from support.docker_cli import HAS_CLI, NEEDS_CLI
 from support.engines import NAMES_AS_PARAMS, engine
 
-pytestmark = [pytest.mark.long, pytest.mark.skipif(not HAS_CLI, reason=NEEDS_CLI)]
+pytestmark = [pytest.mark.release, pytest.mark.skipif(not HAS_CLI, reason=NEEDS_CLI)]
 
 
 @pytest.mark.parametrize("name", NAMES_AS_PARAMS)

@@ -58,7 +58,7 @@ from pyswarm.testing.executors import (
 from pyswarm.testing.programs import PROGRAM_CHECKS
 from support.engines import IMAGE, NAMES_AS_PARAMS, EngineProcess, engine
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.release
 
 ALL = os.environ.get("ENGINE_CHECKS") == "all"
 """Whether both engines run every check. By default, Docker runs the quick ones and Podman a few."""

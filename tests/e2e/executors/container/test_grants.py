@@ -13,7 +13,7 @@ from support.credentials import TASK, Report
 from support.engines import NAMES, engine
 from support.swarms import WAIT_S
 
-pytestmark = [pytest.mark.long, pytest.mark.release]
+pytestmark = pytest.mark.release
 
 
 WORKER = """

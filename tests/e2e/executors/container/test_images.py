@@ -22,7 +22,7 @@ from support.engines import NAMES_AS_PARAMS, EngineProcess, busybox, engine
 from support.registries import HTPASSWD, NEEDS_REGISTRY, REGISTRY, push, registry
 from support.swarms import until
 
-pytestmark = [pytest.mark.long, pytest.mark.skipif(not REGISTRY, reason=NEEDS_REGISTRY)]
+pytestmark = [pytest.mark.release, pytest.mark.skipif(not REGISTRY, reason=NEEDS_REGISTRY)]
 
 USER = {"username": "me", "password": "hunter2"}
 AUTH = urlsafe_b64encode(json.dumps(USER).encode()).decode()

@@ -16,7 +16,7 @@ from support.containers import WITH_PYTHON
 from support.engines import IMAGE, NAMES, EngineProcess, engine
 from support.swarms import WAIT_S, until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.release
 
 
 @pytest.fixture(scope="module", params=NAMES)

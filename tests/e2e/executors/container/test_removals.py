@@ -15,7 +15,7 @@ from pyswarm.testing.executors import Bench, ShellBehaviours
 from support.containers import Daemon
 from support.engines import IMAGE, NAMES, busybox, engine
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.release
 
 LABELS = {"a": {"a": "1"}, "b": {"b": "1"}, "ab": {"a": "1", "b": "1"}}
 APP = "127.0.0.1:9/team/app"

@@ -13,6 +13,8 @@ from support.engines import EngineProcess, busybox, engine
 from support.sample_stacks import WORDPRESS
 from support.swarms import WAIT_S, free_ports, until
 
+pytestmark = pytest.mark.release
+
 SHOWS = "cat /run/secrets/*; env | grep DB_HOST; sleep 1000"
 
 
@@ -32,7 +34,6 @@ async def said(cluster: Cluster, name: str) -> list[str]:
     return [line.text async for line in service.logs()]
 
 
-@pytest.mark.long
 async def test_wordpress_stack_deploys_with_its_database(
     docker: EngineProcess, tmp_path: Path
 ) -> None:

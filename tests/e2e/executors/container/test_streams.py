@@ -18,7 +18,7 @@ from pyswarm.model import ContainerSpec, Task, TaskSpec
 from pyswarm.testing.executors import Bench, ShellBehaviours
 from support.engines import IMAGE, NAMES_AS_PARAMS, PATIENCE_S, EngineProcess, engine
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.release
 
 SHELL = ShellBehaviours(IMAGE)
 IDLE = "while :; do sleep 60 & wait; done"
@@ -90,7 +90,7 @@ async def test_broken_log_stream_resumes_where_it_stopped(
     assert not cuts, "it broke each time"
 
 
-@pytest.mark.parametrize("tty", [pytest.param(False, marks=pytest.mark.long), True])
+@pytest.mark.parametrize("tty", [False, True])
 async def test_a_long_line_comes_back_as_it_was_written(
     an_engine: EngineProcess, tty: bool
 ) -> None:

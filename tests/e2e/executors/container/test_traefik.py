@@ -21,7 +21,7 @@ from support.swarms import free_ports
 TRAEFIK = shutil.which("traefik")
 
 pytestmark = [
-    pytest.mark.long,
+    pytest.mark.release,
     pytest.mark.skipif(not HAS_CLI, reason=NEEDS_CLI),
     pytest.mark.skipif(TRAEFIK is None, reason="traefik is not installed"),
     pytest.mark.skipif(bool(missing()), reason=missing()),

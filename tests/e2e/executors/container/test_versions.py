@@ -12,7 +12,7 @@ from pyswarm._io.docker_client.engine import EngineRefusal
 from support.containers import Daemon
 from support.engines import IMAGE, NAMES, engine
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.release
 
 
 @pytest.fixture(scope="module", params=NAMES)

@@ -24,6 +24,8 @@ from pyswarm.executors.process.supervisor import Supervisor
 from pyswarm.model import ContainerSpec, Task, TaskSpec
 from pyswarm.model.resources import Limits, ResourceRequirements
 
+pytestmark = pytest.mark.long
+
 SPARE = (*CONTROLLERS, "hugetlb", "misc", "rdma")
 
 

@@ -11,6 +11,8 @@ import pytest
 
 from pyswarm._io.ioutil.capabilities import can_make_namespaces
 
+pytestmark = pytest.mark.release
+
 TESTS = Path(__file__).parents[3]
 STEPS_MIN = 15
 """The fewest steps expected, so that the test fails if the audit hook sees nothing."""
@@ -18,7 +20,6 @@ STEPS_MIN = 15
 
 @pytest.mark.skipif(not can_make_namespaces(), reason="its task has mounts, which only root makes")
 @pytest.mark.parametrize(("whose", "state_dir"), [("node", True), ("node", False), ("below", True)])
-@pytest.mark.long
 def test_node_killed_between_any_two_steps_leaves_nothing_behind(
     tmp_path: Path, whose: str, state_dir: bool
 ) -> None:

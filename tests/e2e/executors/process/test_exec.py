@@ -23,6 +23,8 @@ from pyswarm.model.engine import Command
 from pyswarm.model.resources import Limits, ResourceRequirements
 from pyswarm.model.specs import Healthcheck
 
+pytestmark = pytest.mark.long
+
 AS_ROOT = pytest.mark.skipif(not can_make_namespaces(), reason="this is not root on its own host")
 FOR_EVER = ("sh", "-c", "while :; do sleep 1000; done")
 

@@ -29,6 +29,8 @@ from pyswarm.model.resources import GenericResource
 from pyswarm.model.specs import ContainerSpec, LogDriver, Privileges, Ulimit
 from pyswarm.testing.executors import Bench, ShellBehaviours
 
+pytestmark = pytest.mark.long
+
 AS_ROOT = pytest.mark.skipif(os.geteuid() != 0, reason="only root may become another user")
 SHELL = ShellBehaviours()
 
@@ -136,7 +138,6 @@ trio.run(main)
 
 
 @AS_ROOT
-@pytest.mark.long
 @pytest.mark.release
 def test_a_task_that_refuses_signals_is_waited_for_and_then_reported() -> None:
     without_kill = ["setpriv", "--bounding-set", "-kill", "--inh-caps", "-kill"]
@@ -202,7 +203,6 @@ trio.run(main)
 """
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("forked", [(), ("fork",)], ids=["alone", "forked"])
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
 async def test_no_task_survives_its_node(number: int, forked: tuple[str, ...]) -> None:
@@ -267,7 +267,6 @@ def host(*command: str, **fields: object) -> ContainerSpec:
     return ContainerSpec(image="host", command=command, **fields)  # type: ignore[arg-type]
 
 
-@pytest.mark.long
 async def test_program_that_cannot_start_fails_with_dockers_message(tmp_path: Path) -> None:
     plain, broken = tmp_path / "plain", tmp_path / "broken"
     plain.write_text("not a program")
@@ -552,7 +551,6 @@ async def test_stats_include_child_processes() -> None:
         assert usage.memory_bytes > 0
 
 
-@pytest.mark.long
 async def test_many_tasks_run_concurrently() -> None:
     async with open_bench() as bench, trio.open_nursery() as nursery:
         for _ in range(30):

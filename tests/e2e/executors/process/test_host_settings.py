@@ -20,6 +20,8 @@ from pyswarm.executors.process.sandbox_plan import resolver_file
 from pyswarm.model import Task, TaskSpec
 from support.sandbox import AS_ROOT, NOBODY, file, lines, run, sh
 
+pytestmark = pytest.mark.long
+
 HOST_PROGRAM = r"""
 import os, signal, socket, trio
 from pyswarm._core.agent import TaskFile, task_context
@@ -51,7 +53,6 @@ trio.run(main)
 """
 
 
-@pytest.mark.long
 def test_inherited_settings_have_no_effect() -> None:
     env = {**os.environ, "LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
     done = subprocess.run(

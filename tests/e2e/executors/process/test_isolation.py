@@ -24,7 +24,7 @@ from pyswarm.model.engine import Command
 from pyswarm.model.states import MountType
 from support.sandbox import AS_ROOT, NOBODY, PYTHONS, file, may_run, run, sh
 
-pytestmark = AS_ROOT
+pytestmark = [pytest.mark.long, AS_ROOT]
 
 LOOK = """
 readable() {{ cat "$2" >/dev/null 2>&1 && echo $1; }}
@@ -117,7 +117,6 @@ async def test_a_root_node_uses_a_mount_namespace() -> None:
     assert "keys" in await seen(sys.executable, mounts_state=True)
 
 
-@pytest.mark.long
 def test_an_ordinary_user_gets_a_user_namespace() -> None:
     if subprocess.run(["unshare", "-Urm", "true"], user=NOBODY, cwd="/").returncode:
         pytest.skip("no user namespaces here")
@@ -125,7 +124,6 @@ def test_an_ordinary_user_gets_a_user_namespace() -> None:
     assert "keys" in as_nobody(mounts_state=True)
 
 
-@pytest.mark.long
 @pytest.mark.skipif(landlock.abi() < landlock.ABI_REFER, reason="no Landlock here")
 def test_without_namespaces_landlock_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(isolation, "_is_usable", lambda *_: False)
@@ -150,7 +148,6 @@ async def test_a_kernel_without_any_method_gets_one_warning(
     assert "tasks can read this node's keys" in warning
 
 
-@pytest.mark.long
 async def test_a_task_sees_no_file_of_a_daemon(tmp_path: Path) -> None:
     state, engine = tmp_path / "state", tmp_path / "e.sock"
     command = ["-m", "pyswarm", "daemon", "--state-dir", state, "--host", f"unix://{engine}"]

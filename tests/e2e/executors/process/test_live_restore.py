@@ -31,7 +31,10 @@ from pyswarm.storage import MemoryDirectory
 from pyswarm.testing.executors import Bench, ShellBehaviours
 from support.swarms import WAIT_S, until
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="live restore needs Linux")
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.skipif(sys.platform != "linux", reason="live restore needs Linux"),
+]
 
 SHELL = ShellBehaviours()
 SECRET = TaskFile("secret", "key", "/run/secrets/key", b"hunter2")
@@ -193,7 +196,6 @@ async def test_exit_codes_survive_a_clean_stop_and_leaving_stops_the_rest(tmp_pa
     assert list(state.glob("tasks/tasks*/*")) == []
 
 
-@pytest.mark.long
 async def test_a_node_that_dies_around_a_start_runs_each_task_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -334,7 +336,7 @@ async def check_counters(cluster: Cluster) -> None:
     "signals",
     [
         pytest.param([signal.SIGKILL], id="once"),
-        pytest.param([signal.SIGTERM, signal.SIGKILL] * 2, id="often", marks=pytest.mark.long),
+        pytest.param([signal.SIGTERM, signal.SIGKILL] * 2, id="often", marks=pytest.mark.release),
     ],
 )
 async def test_restarts_under_load_restart_no_task(tmp_path: Path, signals: list[int]) -> None:
@@ -356,7 +358,6 @@ async def test_restarts_under_load_restart_no_task(tmp_path: Path, signals: list
             await cluster.leave(force=True)
 
 
-@pytest.mark.long
 async def test_a_job_continues_when_another_process_takes_over(tmp_path: Path) -> None:
     began, go = tmp_path / "began", tmp_path / "go"
     script = f"echo one; touch {began}; until test -e {go}; do sleep 0.05; done; echo two"
@@ -377,7 +378,6 @@ async def test_a_job_continues_when_another_process_takes_over(tmp_path: Path) -
             await cluster.leave(force=True)
 
 
-@pytest.mark.long
 async def test_a_task_is_stopped_once_its_state_directory_is_gone(tmp_path: Path) -> None:
     async def leave_running(name: str) -> int:
         script = f"trap 'touch {tmp_path}/{name}.asked' USR1; while :; do sleep 0.1; done"

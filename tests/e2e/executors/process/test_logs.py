@@ -13,6 +13,8 @@ from pyswarm.errors import Internal
 from pyswarm.executors.process.logfiles import LogReader, generations
 from pyswarm.executors.process.logwriter import LINE_BYTES_MAX, MAGIC, RECORD, Log
 
+pytestmark = pytest.mark.long
+
 
 def record(time: float, data: bytes) -> bytes:
     return RECORD.pack(time, 1, len(data)) + data

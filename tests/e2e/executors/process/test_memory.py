@@ -12,7 +12,10 @@ from pyswarm.executors.process.cgroups import Cgroups
 from pyswarm.model import ContainerSpec, Task, TaskSpec
 from pyswarm.model.resources import Limits, ResourceRequirements
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux limits memory")
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.skipif(sys.platform != "linux", reason="only Linux limits memory"),
+]
 
 LIMIT = 64 << 20
 RESERVES = """

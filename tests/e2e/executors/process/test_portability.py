@@ -16,7 +16,7 @@ from pyswarm._io.ioutil.process_table import is_alive
 from support.swarms import WAIT_S, free_ports, until
 
 pytestmark = [
-    pytest.mark.long,
+    pytest.mark.release,
     pytest.mark.skipif(sys.platform != "linux", reason="the likeness is made of Linux"),
 ]
 
@@ -66,7 +66,6 @@ def printed(tmp_path: Path, body: str) -> list[str]:
     return said.splitlines()
 
 
-@pytest.mark.long
 def test_the_executor_passes_the_conformance_kit(tmp_path: Path) -> None:
     body = """
     await check_executor(ProcessExecutor, SHELL, checks=(*EXECUTOR_CHECKS, *PROGRAM_CHECKS))
@@ -151,7 +150,6 @@ def example(aliases: list[str]) -> subprocess.CompletedProcess[str]:
     )
 
 
-@pytest.mark.long
 def test_one_port_answers_on_ten_nodes_once_they_have_addresses() -> None:
     hosts = [f"127.0.1.{number}" for number in range(1, 11)]
     done = example(hosts)

@@ -39,6 +39,8 @@ from support.private_namespaces import MS_SHARED, groups_of, mounted
 from support.sandbox import AS_ROOT, NOBODY, PYTHONS, file, lines, may_run, run, sh
 from support.swarms import until
 
+pytestmark = pytest.mark.long
+
 LIMITED = pytest.mark.skipif(
     not can_make_namespaces() or not Cgroups.find().version, reason="no control groups here"
 )
@@ -515,7 +517,6 @@ trio.run(main)
 """
 
 
-@pytest.mark.long
 @LIMITED
 @pytest.mark.parametrize("step", ["prepared", "started"])
 async def test_killed_node_leaves_nothing_behind(tmp_path: Path, step: str) -> None:
@@ -624,7 +625,6 @@ async def commands_of_an_ordinary_user(python: str) -> None:
         assert "this node does not run as root" in str(caught.value)
 
 
-@pytest.mark.long
 def test_sandbox_works_without_root(tmp_path: Path) -> None:
     """The checks run in a forked process that drops root."""
     if os.geteuid() != 0:

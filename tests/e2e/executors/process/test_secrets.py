@@ -18,6 +18,8 @@ from pyswarm.executors import directories
 from pyswarm.executors.process.executor import ProcessExecutor
 from pyswarm.testing.executors import Bench, ShellBehaviours
 
+pytestmark = pytest.mark.long
+
 SHELL = ShellBehaviours()
 SECRET = TaskFile("secret", "key", "/run/secrets/key", b"hunter2-in-a-file")
 
@@ -97,7 +99,6 @@ NODE = textwrap.dedent(
 )
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("supervisor_too", [False, True])
 async def test_nothing_is_left_after_a_kill(tmp_path: Path, supervisor_too: bool) -> None:
     """The supervisor cleans up after its node; if it was killed as well, the next node does."""

@@ -17,7 +17,7 @@ from pyswarm.executors import ProcessExecutor
 from pyswarm.model import Mount, VolumeOptions
 from support.sandbox import AS_ROOT, NOBODY, PYTHONS, may_run, run, sh
 
-pytestmark = AS_ROOT
+pytestmark = [pytest.mark.long, AS_ROOT]
 
 USER = f"{NOBODY}:{NOBODY}"
 
@@ -132,7 +132,6 @@ with Cluster.init(state_dir=state, executor=executor) as cluster:
 """
 
 
-@pytest.mark.long
 @pytest.mark.skipif(not shutil.which("setpriv"), reason="setpriv is missing")
 def test_a_task_of_another_user_works_on_a_node_in_a_default_container(top: Path) -> None:
     version = f"python{sys.version_info.major}.{sys.version_info.minor}"

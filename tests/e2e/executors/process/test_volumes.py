@@ -24,6 +24,8 @@ from pyswarm.model import ContainerSpec, Mount, Task, TaskSpec
 from pyswarm.model.specs import VolumeOptions
 from support.private_namespaces import mounted
 
+pytestmark = pytest.mark.long
+
 AS_ROOT = pytest.mark.skipif(not can_make_namespaces(), reason="this is not root on its own host")
 TMPFS = {"type": "tmpfs", "device": "tmpfs", "o": "size=1m,uid=7,mode=750"}
 
@@ -254,7 +256,6 @@ trio.run(main)
 """
 
 
-@pytest.mark.long
 @AS_ROOT
 async def test_volume_mounts_disappear_when_the_node_is_killed(tmp_path: Path) -> None:
     """The mounts disappear with the node and its task, without clean-up by another node."""
