@@ -28,7 +28,15 @@ from pyswarm._core.node import NodeConfig, NodeMachine, RecoveredLog, quota
 from pyswarm._core.node.admission import AdmissionFunction, admission_functions
 from pyswarm._core.node.machine import INIT_UNFINISHED
 from pyswarm._core.node.messages import JoinReply, JoinRequest
-from pyswarm._core.node.plugins import ADMISSION, FILTER, IPAM, PLUGINS_LABEL, STRATEGY, plugin_name
+from pyswarm._core.node.plugins import (
+    ADMISSION,
+    FILTER,
+    IPAM,
+    PLUGINS_LABEL,
+    SECRET_DRIVER,
+    STRATEGY,
+    plugin_name,
+)
 from pyswarm._core.node.record import RECORD, NodeRecord
 from pyswarm._io.dataplane.overlay import has_overlay_networking
 from pyswarm._io.dataplane.overlay.keys import key_pair, lacks_wireguard
@@ -67,6 +75,7 @@ from pyswarm._runtime.recovery import (
     is_newly_restored,
     make_new_cluster,
 )
+from pyswarm._runtime.secret_drivers import DriverFunction, checked_secret_drivers
 from pyswarm._runtime.tls import Credentials, TlsNetwork, joining
 from pyswarm.ca import JoinToken, RootCA
 from pyswarm.ca.authority import initial_state
@@ -139,6 +148,7 @@ class Settings:
     make_scheduler: MakeScheduler = Scheduler
     admission: tuple[AdmissionFunction, ...] = ()
     ipam: Mapping[str, IpamDriver] = attrs.field(factory=dict)
+    secret_drivers: Mapping[str, DriverFunction] = attrs.field(factory=dict)
     plugins: tuple[str, ...] = ()
     storage: Storage | None = None
     backup: BackupLocation | None = None
@@ -209,6 +219,8 @@ def with_checked_plugins(options: dict[str, Any]) -> dict[str, Any]:
     names = [ADMISSION + plugin_name(function) for function in admission] + [
         IPAM + driver_name for driver_name in drivers
     ]
+    options["secret_drivers"] = checked_secret_drivers(options.get("secret_drivers", {}))
+    names += [SECRET_DRIVER + driver_name for driver_name in options["secret_drivers"]]
     if "strategy" in options or "filters" in options:
         strategy = strategy_of(options.pop("strategy", None))
         filters = [as_filter(custom_filter) for custom_filter in options.pop("filters", ())]

@@ -27,7 +27,7 @@ from pyswarm._base.exports import exported_by
 from pyswarm._core.agent import FileSource, TaskRejected
 from pyswarm._core.store import Reader
 from pyswarm._io.ioutil.user_calls import call_driver
-from pyswarm.errors import NotFound, SwarmError
+from pyswarm.errors import InvalidArgument, NotFound, SwarmError
 from pyswarm.model import Task, TaskSpec
 from pyswarm.model.session import (
     Assignments,
@@ -86,6 +86,25 @@ DriverFunction: TypeAlias = Callable[[DriverRequest], bytes | str | Awaitable[by
 event loop, and a plain function in a thread."""
 
 Send = Callable[[str, Any], None]
+
+
+def checked_secret_drivers(given: Mapping[str, DriverFunction]) -> dict[str, DriverFunction]:
+    """Check the ``secret_drivers`` argument of a node. Raises ``InvalidArgument``."""
+    if not isinstance(given, Mapping):
+        # The repr of a driver, such as a partial, may hold its credentials.
+        raise InvalidArgument(
+            f"secret_drivers must map names to functions, but it is a {type(given).__name__}",
+            hint='pass a dict, as in secret_drivers={"vault": fetch}',
+        )
+    for name, function in given.items():
+        # Commas separate the names in a node's list of plug-ins.
+        if not isinstance(name, str) or name.split() != [name] or "," in name:
+            raise InvalidArgument(
+                f"invalid name of a secret driver: {name!r}",
+                hint='use a string without spaces or commas, such as "vault"',
+            )
+        check_function(f"the driver {name}", function, "request")
+    return dict(given)
 
 
 class SecretDrivers:

@@ -39,6 +39,9 @@ class SharedOptions(TypedDict, total=False):
     """Functions that validate or change each service spec, in order, while this node leads."""
     ipam: Mapping[str, core.IpamDriver] | None
     """Custom IPAM drivers, by the name that networks use for them."""
+    secret_drivers: Mapping[str, core.DriverFunction] | None
+    """Functions that supply the payloads of secrets and configs while this node leads, by the
+    name that those give as their ``driver``."""
 
 
 @exported_by("pyswarm")

@@ -23,6 +23,7 @@ from pyswarm.scheduler.policy import MakeScheduler
 PLUGINS_LABEL = "pyswarm.plugins"
 PLUGINS_FORMAT = 3  # the format that introduced ``Swarm.plugins``
 ADMISSION, FILTER, STRATEGY, IPAM = "admission:", "filter:", "strategy:", "ipam:"
+SECRET_DRIVER = "secret-driver:"
 
 
 def plugin_name(plugin: object) -> str:

@@ -122,6 +122,8 @@ async def run_prepared(settings: Settings, prepared: PreparedNode) -> AsyncItera
             ) as node,
             trio.open_nursery() as nursery,
         ):
+            for name, function in settings.secret_drivers.items():
+                node.drivers.register(name, function)
             start_certificates(prepared.network, node, nursery)
             describe = partial(describe_node, settings, prepared.executor)
             nursery.start_soon(
