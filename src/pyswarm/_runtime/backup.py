@@ -39,7 +39,7 @@ from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import Batch, FileDirectory, Identity, NewerFormat
 from pyswarm.storage.directory import lock_file
 from pyswarm.storage.errors import disk_errors, read_errors
-from pyswarm.storage.files import SystemFiles, replace_file
+from pyswarm.storage.files import SystemFiles, replace_file, sync_file
 from pyswarm.storage.staging import new_path, staged_directory
 
 MANIFEST_FILE = "backup.json"
@@ -186,7 +186,7 @@ def copy_files(source: Path, target: Path) -> None:
             try:
                 with open(fd, "wb", closefd=False) as writer:
                     shutil.copyfileobj(reader, writer, CHUNK_BYTES)
-                os.fsync(fd)
+                files.sync(fd)
             finally:
                 files.close(fd)
         files.sync_directory(destination.parent)
@@ -206,6 +206,8 @@ def _write_manifest(
     """Write ``backup.json``, the last of a backup's files."""
     with disk_errors("the backup"):
         (path / LOCK).unlink(missing_ok=True)
+        for part in _state_files(path):
+            sync_file(SystemFiles(), part)  # closing a log shortens its file without a sync
         backup = Backup(
             path=target,
             version=version,

@@ -18,7 +18,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from pyswarm._io.ioutil.paths import make_directory
+from pyswarm._io.ioutil.paths import make_directory, sync_name
 from pyswarm._io.ioutil.temporary import remove_tree
 from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound, TaskRejected
 from pyswarm.executors.credentials import User
@@ -65,7 +65,7 @@ class Volumes:
 
     def _make(self, name: str, options: VolumeOptions) -> None:
         data = self._root / name / "data"
-        make_directory(data.parent, 0o711)
+        make_directory(data.parent, 0o711, sync=True)
         os.chmod(self._root, 0o711)
         os.chmod(data.parent, 0o700)  # see `admit`
         metadata = {"format": FORMAT, "labels": dict(options.labels)}
@@ -80,7 +80,9 @@ class Volumes:
         new = data.with_name("new")
         new.mkdir(exist_ok=True)
         os.chmod(new, NEW_MODE)  # whatever the node's umask: tasks have users of their own
+        sync_name(data.parent / "volume.json")
         new.rename(data)  # last: only now does the volume exist
+        sync_name(data)
 
     @staticmethod
     def make_writable(volume: Volume, user: User, covered: str) -> None:

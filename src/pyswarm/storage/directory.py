@@ -171,6 +171,7 @@ class FileDirectory:
             lock = lock_file(path / "lock")
             try:
                 remove_file(files, path / "keys")
+                files.sync_directory(path)
                 for subdirectory in (path / "certificates", path / "raft"):
                     for name in files.list(subdirectory):
                         remove_file(files, subdirectory / name)

@@ -18,7 +18,7 @@ from zlib import crc32
 import msgpack
 
 from pyswarm._io.ioutil import fork
-from pyswarm._io.ioutil.paths import make_directory
+from pyswarm._io.ioutil.paths import make_directory, sync_data, sync_directory
 from pyswarm.errors import NewerFormat
 from pyswarm.raft.records import TRAILER_BYTES, damaged
 from pyswarm.storage.errors import disk_errors
@@ -68,7 +68,7 @@ class Files(Protocol):
         ...
 
     def make_directory(self, path: Path) -> None:
-        """Create ``path`` (mode 0700) and its parents if they are missing."""
+        """Create ``path`` (mode 0700) and its parents if they are missing, and sync their names."""
         ...
 
 
@@ -111,12 +111,7 @@ class SystemFiles:
             self.sync(fd)
 
     def sync(self, fd: int) -> None:
-        if sys.platform == "darwin":  # its `fsync` leaves the data in the drive's cache
-            import fcntl
-
-            fcntl.fcntl(fd, fcntl.F_FULLFSYNC)
-        else:
-            os.fdatasync(fd)
+        sync_data(fd)
 
     def truncate(self, fd: int, size: int) -> None:
         os.ftruncate(fd, size)
@@ -128,14 +123,7 @@ class SystemFiles:
         os.unlink(path)
 
     def sync_directory(self, path: Path) -> None:
-        fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        try:
-            if sys.platform == "darwin":
-                self.sync(fd)
-            else:
-                os.fsync(fd)
-        finally:
-            os.close(fd)
+        sync_directory(path)
 
     def read(self, path: Path) -> bytes:
         return path.read_bytes()
@@ -147,7 +135,7 @@ class SystemFiles:
             return []
 
     def make_directory(self, path: Path) -> None:
-        make_directory(path)
+        make_directory(path, sync=True)
 
 
 def replace_file(files: Files, path: Path, data: bytes) -> None:

@@ -573,7 +573,7 @@ async def open_host(config: HostConfig) -> AsyncIterator[Host]:
     """
     state_dir = config.state_dir
     with disk_errors(f"the state directory {state_dir}"):
-        make_directory(state_dir)
+        make_directory(state_dir, sync=True)
         lock = lock_file(state_dir / LOCK)
     try:
         with plain_errors():

@@ -7,7 +7,9 @@ the result is kept. Directories get the mode that is asked for, whatever the uma
 
 from __future__ import annotations
 
+import errno
 import os
+import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -81,13 +83,14 @@ def is_socket(path: str | Path) -> bool:
         return False
 
 
-def make_directory(path: Path, mode: int = 0o700) -> None:
+def make_directory(path: Path, mode: int = 0o700, *, sync: bool = False) -> None:
     """Create ``path`` with exactly this mode, and its missing parents with mode 0755. Existing
-    directories are left as they are. Raises ``OSError``."""
+    directories are left as they are. With ``sync``, the new directories survive a power failure.
+    Raises ``OSError``."""
     if path.is_dir():
         return
     if not path.parent.exists():
-        make_directory(path.parent, PARENT_MODE)
+        make_directory(path.parent, PARENT_MODE, sync=sync)
     try:
         path.mkdir(mode)
     except FileExistsError:
@@ -96,6 +99,40 @@ def make_directory(path: Path, mode: int = 0o700) -> None:
     else:
         with suppress(OSError):  # some file systems have no modes
             path.chmod(mode)
+    if sync:
+        sync_name(path)
+
+
+def sync_name(path: Path) -> None:
+    """Sync the entry of ``path`` in its directory, where that is possible: a directory may be
+    writable but not readable, and some network file systems cannot sync one."""
+    try:
+        sync_directory(path.parent)
+    except OSError as error:
+        if error.errno not in (errno.EACCES, errno.EINVAL, errno.ENOTSUP):
+            raise
+
+
+def sync_directory(path: Path) -> None:
+    """Sync the names that were created, renamed and removed in ``path``. Raises ``OSError``."""
+    fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        if sys.platform == "darwin":
+            sync_data(fd)
+        else:
+            os.fsync(fd)
+    finally:
+        os.close(fd)
+
+
+def sync_data(fd: int) -> None:
+    """Sync the contents and the size of an open file. Raises ``OSError``."""
+    if sys.platform == "darwin":  # its `fsync` leaves the data in the drive's cache
+        import fcntl
+
+        fcntl.fcntl(fd, fcntl.F_FULLFSYNC)
+    else:
+        os.fdatasync(fd)
 
 
 @contextmanager

@@ -134,7 +134,7 @@ class ProcessSupervisor:
         try:
             if self._shared_directory is not None:
                 self._server_pid = server_pid()
-                make_directory(self._shared_directory)
+                make_directory(self._shared_directory, sync=True)
                 return self._shared_directory
             temporary = TemporaryDirectory(Path(tempfile.gettempdir()).absolute())
             stack.callback(temporary.close)
