@@ -1,11 +1,13 @@
 """Decides when a node renews its certificate.
 
 A node renews at a random whole minute between 50 % and 80 % of the certificate's validity, so that
-the nodes of a new swarm do not all renew at once. After a failure, or with an expired certificate,
-it tries again after random delays that grow exponentially. Times are in seconds.
+the nodes of a new swarm do not all renew at once. After a failure, it tries again after random
+delays that grow exponentially, and shrink again as the expiry approaches. Times are in seconds.
 """
 
 from __future__ import annotations
+
+from math import inf
 
 from pyswarm._base.arguments import check_type
 from pyswarm._base.backoff import backoff
@@ -24,6 +26,7 @@ RETRY_MAX_S = 3600.0
 FORCED_RENEWAL_DELAY_S = 0.5
 """The delay before a node with a new role renews; by then the managers know of the role."""
 FORCED_RETRY_MAX_S = 5.0
+PAUSE_SHARE = 0.25  # the largest share of the remaining validity that one pause may take
 
 
 def check_expiry(expiry_s: float) -> None:
@@ -64,26 +67,37 @@ class Renewal:
         self.at: float = 0.0  # when the next renewal is due
         self._rng = rng
         self._failed_at = self._pause_until = 0.0
+        self._not_after = inf
 
     def issued(self, not_before: float, not_after: float) -> None:
         """Schedule the renewal of a new certificate with this validity."""
         self.at = renewal_time(not_before, not_after, self._rng)
         self.failures = 0
+        self._not_after = not_after
         self._pause_until = 0.0
 
     def is_due(self, now: float, *, forced: bool) -> bool:
         """Return whether to renew now."""
+        pause_until = self._pause_until
+        if forced:  # the failure may be from before the renewal became urgent
+            pause_until = min(pause_until, self._failed_at + FORCED_RETRY_MAX_S)
         # A clock that was set back must not prolong the pause.
-        is_paused = self._failed_at <= now < self._pause_until
+        is_paused = self._failed_at <= now < pause_until
         return not is_paused and (forced or now >= self.at)
 
     def failed(self, now: float, *, forced: bool) -> None:
-        """Wait before the next attempt. A forced renewal is tried again sooner, because a node
-        cannot act in its new role without the new certificate."""
+        """Wait before the next attempt, for at most a quarter of the remaining validity. A forced
+        renewal is tried again sooner, because a node cannot act in its new role without the new
+        certificate."""
         self.failures += 1
         self._failed_at = now
-        longest = FORCED_RETRY_MAX_S if forced else RETRY_MAX_S
+        longest = FORCED_RETRY_MAX_S if forced else longest_pause(self._not_after - now)
         self._pause_until = now + min(retry_delay(self.failures, self._rng), longest)
+
+
+def longest_pause(left_s: float) -> float:
+    """Return the longest pause between two renewals of a certificate with this much time left."""
+    return min(max(PAUSE_SHARE * left_s, FORCED_RETRY_MAX_S), RETRY_MAX_S)
 
 
 def retry_delay(failures: int, rng: Rng) -> float:

@@ -9,7 +9,7 @@ import pytest
 
 import pyswarm.ca
 from pyswarm._base.env import Rng
-from pyswarm.ca import check_expiry, renewal_time, retry_delay
+from pyswarm.ca import Renewal, check_expiry, renewal_time, retry_delay
 from pyswarm.errors import InvalidArgument
 
 DAYS_90 = 90 * 86_400.0
@@ -63,3 +63,27 @@ def test_every_public_name_is_importable() -> None:
     assert all(getattr(pyswarm.ca, name) is not None for name in pyswarm.ca.__all__)
     with pytest.raises(AttributeError, match="has no attribute 'nothing'"):
         pyswarm.ca.nothing  # noqa: B018
+
+
+def after_many_failures(now: float) -> Renewal:
+    renewal = Renewal(Rng(1))
+    renewal.issued(0.0, DAYS_90)
+    for _ in range(20):
+        renewal.failed(now, forced=False)
+    return renewal
+
+
+@pytest.mark.parametrize(("left_s", "pause_s"), [(600, 150), (60, 15), (4, 5), (-3600, 5)])
+def test_retries_get_faster_as_the_expiry_approaches(left_s: float, pause_s: float) -> None:
+    now = DAYS_90 - left_s
+    renewal = after_many_failures(now)
+    assert not renewal.is_due(now + pause_s - 1, forced=False)
+    assert renewal.is_due(now + pause_s, forced=False)
+
+
+def test_an_earlier_pause_does_not_delay_a_forced_renewal() -> None:
+    now = 0.9 * DAYS_90
+    renewal = after_many_failures(now)
+    assert not renewal.is_due(now + 5, forced=False)
+    assert not renewal.is_due(now + 4, forced=True)
+    assert renewal.is_due(now + 5, forced=True)
