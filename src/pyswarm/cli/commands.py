@@ -209,7 +209,8 @@ def demo() -> None:
 @click.option(
     "--plugins",
     metavar="MODULE",
-    help="A Python module that defines admission, filters, strategy or ipam.",
+    help="A Python module that defines admission, filters, strategy, ipam, secret_drivers or "
+    "external_ca.",
 )
 @click.option(
     "--backup",

@@ -23,6 +23,7 @@ from pyswarm._io.ioutil.paths import absolute_socket_path, checked_path
 from pyswarm._io.ioutil.tls_server import TlsFiles
 from pyswarm._runtime.bootstrap import with_checked_plugins
 from pyswarm._runtime.object_store import BackupLocation, as_policy
+from pyswarm._runtime.tls import TlsNetwork
 from pyswarm.cli.backups import backup_secrets
 from pyswarm.cli.options import pairs
 from pyswarm.cluster import Cluster
@@ -31,7 +32,7 @@ from pyswarm.model import GenericResource
 from pyswarm.model.strings import trimmed
 
 LOG_FORMAT = "%(asctime)s %(levelname)s %(message)s"
-PLUGIN_OPTIONS = ("admission", "filters", "strategy", "ipam")
+PLUGIN_OPTIONS = ("admission", "filters", "strategy", "ipam", "secret_drivers", "external_ca")
 TLS_OPTIONS = ("tlsverify", "tlscacert", "tlscert", "tlskey")
 
 
@@ -94,6 +95,8 @@ def load_plugins(name: str) -> dict[str, object]:
     if not plugins:
         problem = f"{name} defines none of {', '.join(PLUGIN_OPTIONS)}"
         raise click.BadParameter(problem, param_hint="--plugins")
+    if "external_ca" in plugins:
+        plugins["network"] = TlsNetwork(external_ca=plugins.pop("external_ca"))
     with_checked_plugins(plugins)
     return plugins
 
