@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import ssl
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
@@ -14,23 +15,52 @@ from cryptography.x509.oid import NameOID
 from pyswarm._io.ioutil.addresses import is_ip
 from pyswarm._io.ioutil.clock import wall_time
 from pyswarm._io.ioutil.paths import as_private_file
-from pyswarm._io.ioutil.tls_server import certificate_context
+from pyswarm._io.ioutil.tls_server import certificate_context, logger
+from pyswarm.errors import InvalidArgument
 
 LIFETIME = timedelta(days=90)
-"""The lifetime of a self-signed certificate. A restart makes a new one."""
+"""The lifetime of a self-signed certificate. It is replaced after half of that time."""
 
 
-def server_context(files: tuple[str, str] | None, host: str) -> ssl.SSLContext:
-    """Return the context for a dashboard at ``host``. Raises ``InvalidArgument`` for unusable
-    files.
+class ServerCertificate:
+    """The certificate of a dashboard at ``host``. Raises ``InvalidArgument`` for unusable files.
 
     Without ``files`` the certificate is self-signed: browsers warn of it, and scrapes need
     ``insecure_skip_verify``.
     """
-    if files is not None:
-        return certificate_context(*files)
-    with as_private_file(self_signed(host, datetime.fromtimestamp(wall_time(), UTC))) as path:
-        return certificate_context(path, path)
+
+    def __init__(self, files: tuple[str, str] | None, host: str) -> None:
+        self._files = files
+        self._host = host
+        self._began_at = wall_time()
+        self._logged_error = ""
+        self._context = self._load()
+        self._loaded_version = self._version()
+
+    def context(self) -> ssl.SSLContext:
+        """Return the context for a new connection. A self-signed certificate is renewed when that
+        is due, and files are read again when they have changed."""
+        try:
+            if (version := self._version()) != self._loaded_version:
+                self._context, self._loaded_version, self._logged_error = self._load(), version, ""
+        except (InvalidArgument, OSError) as error:  # perhaps only one file is replaced so far
+            if str(error) != self._logged_error:
+                self._logged_error = str(error)
+                logger.warning("the dashboard keeps its previous certificate: %s", error)
+        return self._context
+
+    def _version(self) -> object:
+        """Return a value that changes whenever the certificate must be loaded again."""
+        if self._files is None:
+            return (wall_time() - self._began_at) // (LIFETIME.total_seconds() / 2)
+        return [(stat.st_ino, stat.st_mtime_ns) for stat in map(os.stat, self._files)]
+
+    def _load(self) -> ssl.SSLContext:
+        if self._files is not None:
+            return certificate_context(*self._files)
+        now = datetime.fromtimestamp(wall_time(), UTC)
+        with as_private_file(self_signed(self._host, now)) as path:
+            return certificate_context(path, path)
 
 
 def self_signed(host: str, now: datetime) -> bytes:

@@ -12,7 +12,7 @@ from __future__ import annotations
 from base64 import urlsafe_b64encode
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
-from functools import cache, partial
+from functools import cache
 from hmac import compare_digest
 from importlib.resources import files
 from os.path import splitext
@@ -26,7 +26,7 @@ import trio
 from pyswarm._api.sdk.dashboard import Dashboard as Dashboard
 from pyswarm._api.sdk.logs import TaskLine
 from pyswarm._api.sdk.services import ServiceHandle
-from pyswarm._api.web.certificate import server_context
+from pyswarm._api.web.certificate import ServerCertificate
 from pyswarm._api.web.details import service_details, task_details, what_if
 from pyswarm._api.web.feed import Feed, FindCluster, message
 from pyswarm._api.web.lists import table
@@ -245,14 +245,12 @@ async def served(find: FindCluster, where: WebOptions) -> AsyncIterator[Dashboar
     """
     host_port = where.address
     name = _public_host(host_port)
-    context = None
-    if not is_loopback(host_port) or where.certificate is not None:
-        context = server_context(where.certificate, name)
+    uses_tls = not is_loopback(host_port) or where.certificate is not None
     web = WebServer(find, where.token, name)
     server = HttpServer(web.respond, HEADERS, clock=SystemClock().realtime)
     serve: Callable[[SocketStream], Any] = server.serve
-    if context is not None:
-        serve = partial(TlsAcceptor(context, CONNECTIONS_MAX).serve, server.serve)
+    if uses_tls:
+        serve = _over_tls(server, ServerCertificate(where.certificate, name))
     async with (
         listening([ListenAddress(host=host_port.host, port=host_port.port)]) as (sock,),
         trio.open_nursery() as nursery,
@@ -261,10 +259,20 @@ async def served(find: FindCluster, where: WebOptions) -> AsyncIterator[Dashboar
         limit = trio.CapacityLimiter(CONNECTIONS_MAX)
         nursery.start_soon(accept_all, sock, serve, limit)
         port = sock.getsockname()[1]
-        scheme = "http" if context is None else "https"
+        scheme = "https" if uses_tls else "http"
         prefix = f"{where.token}/" if where.token else ""
         yield Dashboard(f"{scheme}://{HostPort(name, port)}/{prefix}")
         nursery.cancel_scope.cancel()
+
+
+def _over_tls(server: HttpServer, certificate: ServerCertificate) -> Callable[[SocketStream], Any]:
+    acceptor = TlsAcceptor(certificate.context(), CONNECTIONS_MAX)
+
+    async def serve(stream: SocketStream) -> None:
+        acceptor.context = certificate.context()
+        await acceptor.serve(server.serve, stream)
+
+    return serve
 
 
 def _public_host(host_port: HostPort) -> str:

@@ -137,7 +137,7 @@ class TlsAcceptor:
     """Performs the handshakes of a server that has at most ``connections_max`` connections."""
 
     def __init__(self, context: ssl.SSLContext, connections_max: int) -> None:
-        self._context = context
+        self.context = context
         self._handshakes_max = connections_max // HANDSHAKES_SHARE
         self._handshakes: dict[trio.CancelScope, None] = {}  # the oldest comes first
 
@@ -146,7 +146,7 @@ class TlsAcceptor:
     ) -> None:
         """Pass the connection to ``serve`` if its handshake succeeds, and close it afterwards."""
         try:
-            with stream.into_tls(self._context) as channel:
+            with stream.into_tls(self.context) as channel:
                 await self._handshake(channel)
                 await serve(TlsStream(channel))
         except (OSError, ValueError, trio.TooSlowError) as problem:
