@@ -1,0 +1,419 @@
+"""The holder's rules for a lease, when its requests to a real node are slow, lost or refused."""
+
+from collections import defaultdict
+from contextlib import asynccontextmanager, nullcontext
+from itertools import chain, repeat
+
+import pytest
+import trio
+from pytest import approx
+
+from pyswarm._api.sdk import locks
+from pyswarm._api.sdk.backends.local.member import Member
+from pyswarm.errors import (
+    DeadlineExceeded,
+    FailedPrecondition,
+    InvalidArgument,
+    LeaseLost,
+    NotFound,
+    PermissionDenied,
+    Unavailable,
+)
+from pyswarm.model.requests import AcquireLock, ReleaseLock, RenewLock
+from pyswarm.testing import LocalSwarm
+
+
+async def answered(send):
+    return await send()
+
+
+async def lost(send):
+    await trio.sleep_forever()
+
+
+async def no_leader(send):
+    raise Unavailable("no leader")
+
+
+async def denied(send):
+    raise PermissionDenied("not allowed")
+
+
+async def gone(send):
+    """Answer as the leader does for a repeated request whose lock has been removed since."""
+
+
+async def answer_lost(send):
+    await send()
+    raise Unavailable("the connection ended", outcome="unknown")
+
+
+def slow(seconds):
+    async def fault(send):
+        answer = await send()
+        await trio.sleep(seconds)
+        return answer
+
+    return fault
+
+
+def about(seconds):
+    return approx(seconds, abs=0.05)
+
+
+class Link:
+    """The way of requests to the leader. Times are seconds since the swarm was ready."""
+
+    def __init__(self):
+        self.faults = defaultdict(lambda: repeat(answered))
+        self.sent = defaultdict(list)
+        self.began = self.suspended_s = 0.0
+
+    @property
+    def now(self):
+        return trio.current_time() - self.began
+
+    def plan(self, kind, *faults, then=answered):
+        self.faults[kind] = chain(faults, repeat(then))
+
+    @asynccontextmanager
+    async def cluster(self):
+        async with LocalSwarm(1, 0, virtual_time=True) as self.swarm:
+            cluster = await self.swarm.leader()
+            self.began = trio.current_time()
+            with trio.fail_after(60):
+                yield cluster
+
+
+@pytest.fixture
+def link(monkeypatch):
+    link, request = Link(), Member.request
+
+    async def with_faults(self, body, **options):
+        link.sent[type(body)].append(link.now)
+        await trio.lowlevel.checkpoint()
+        return await next(link.faults[type(body)])(lambda: request(self, body, **options))
+
+    monkeypatch.setattr(Member, "request", with_faults)
+    return link
+
+
+@pytest.fixture
+def suspend(link, monkeypatch):
+    """Advance the clock of leases but not the timers, as a suspend of the system does."""
+
+    def suspend(seconds):
+        link.suspended_s += seconds
+
+    monkeypatch.setattr(locks, "lease_clock", lambda: lambda: link.now + link.suspended_s)
+    monkeypatch.setattr(locks, "simulated_clock", lambda: None)
+    return suspend
+
+
+async def hold(cluster, seconds, task_status=trio.TASK_STATUS_IGNORED, **options):
+    async with cluster.lock("door", **options) as lease:
+        task_status.started(lease)
+        await trio.sleep(seconds)
+
+
+async def tokens(cluster):
+    return [lock.token for lock in await cluster.locks.list()]
+
+
+# -- holding
+
+LOSSES = {
+    "renewals are lost": (answered, [], lost, 9),
+    "renewals are refused": (answered, [], no_leader, 9),
+    "one renewal succeeds": (answered, [answered], lost, 2.5 + 9),
+    "a renewal counts from when it was sent": (answered, [slow(2)], lost, 2.5 + 9),
+    "a grant counts from when it was requested": (slow(2), [], lost, 9),
+}
+
+
+@pytest.mark.parametrize(("grant", "renewals", "then", "ends_at"), LOSSES.values(), ids=LOSSES)
+async def test_a_holder_stops_a_tenth_of_the_ttl_early(
+    link, caplog, grant, renewals, then, ends_at
+):
+    link.plan(AcquireLock, grant)
+    link.plan(RenewLock, *renewals, then=then)
+    async with link.cluster() as cluster:
+        with pytest.raises(LeaseLost, match="could not be renewed"):
+            async with cluster.lock("door", ttl=10) as lease:
+                await trio.sleep_forever()
+        assert link.now == about(ends_at) and not lease.is_held
+        assert await tokens(cluster) == [lease.token], "a thread may still be in the block"
+        assert caplog.text.count("lock.lost") == 1
+
+
+@pytest.mark.parametrize(
+    ("fault", "sent"),
+    [
+        (answered, [2.5, 5, 7.5, 10]),
+        (no_leader, [2.5, 2.6, 5.1, 7.6, 10.1]),
+        (lost, [2.5, 7.5, 10]),
+    ],
+)
+async def test_a_lease_survives_a_failed_renewal(link, fault, sent):
+    link.plan(RenewLock, fault)
+    async with link.cluster() as cluster:
+        await hold(cluster, 11)
+        await trio.sleep(3)
+        assert link.sent[RenewLock] == about(sent) and await tokens(cluster) == []
+
+
+@pytest.mark.parametrize(("works_s", "renewal"), [(1, answered), (20, answered), (20, gone)])
+async def test_a_revoked_holder_learns_it_from_its_next_request(link, works_s, renewal):
+    link.plan(RenewLock, renewal)
+    async with link.cluster() as cluster:
+        with pytest.raises(LeaseLost, match="operator"):
+            async with cluster.lock("door"):
+                await cluster.locks.release("door")
+                await trio.sleep(works_s)
+        assert link.now == about(min(works_s, 2.5))
+
+
+async def test_a_lease_ends_at_once_when_its_node_is_replaced(link):
+    async with link.cluster() as cluster:
+        cluster._backend.replaced = replaced = trio.Event()
+        await hold(cluster, 1)
+        with pytest.raises(LeaseLost, match="joined again"):
+            async with cluster.lock("door"):
+                replaced.set()
+                await trio.sleep_forever()
+        assert link.now == about(1)
+
+
+@pytest.mark.parametrize("works_s", [0, 20])
+async def test_a_holder_notices_a_suspend_without_asking_the_leader(link, suspend, works_s, caplog):
+    async with link.cluster() as cluster:
+        with pytest.raises(LeaseLost, match="could not be renewed"):
+            async with cluster.lock("door") as lease:
+                await trio.sleep(0.1)
+                suspend(9)
+                was_held = lease.is_held
+                await trio.sleep(works_s)
+        assert not was_held and link.now < 0.5 and link.sent[RenewLock] == []
+        assert caplog.text.count("lock.lost") == 1
+
+
+async def test_an_answer_that_arrives_after_the_expiry_does_not_revive_a_lease(link, suspend):
+    async def suspended(send):
+        answer = await send()
+        suspend(7)
+        return answer
+
+    link.plan(RenewLock, suspended)
+    async with link.cluster() as cluster:
+        with pytest.raises(LeaseLost):
+            await hold(cluster, 20)
+        assert link.now == about(2.5)
+
+
+@pytest.mark.parametrize(
+    ("suspended_s", "raised", "seen"),
+    [(0, NotFound, NotFound), (9, NotFound, LeaseLost), (9, KeyError, KeyError)],
+)
+async def test_a_loss_replaces_only_the_errors_that_it_may_have_caused(
+    link, suspend, suspended_s, raised, seen
+):
+    async with link.cluster() as cluster:
+        with pytest.raises(seen):
+            async with cluster.lock("door"):
+                suspend(suspended_s)
+                raise raised("boom")
+
+
+async def test_a_cancelled_block_keeps_its_lease_while_it_cleans_up(link):
+    async with link.cluster() as cluster:
+        with trio.CancelScope() as scope:
+            async with cluster.lock("door", ttl=1) as lease:
+                scope.cancel()
+                with trio.CancelScope(shield=True):
+                    await trio.sleep(2)
+                    assert lease.is_held and await tokens(cluster) == [lease.token]
+        assert await tokens(cluster) == []
+
+
+async def test_wait_lost_returns_when_the_block_ends(link):
+    async with link.cluster() as cluster, trio.open_nursery() as nursery:
+        lease = await nursery.start(hold, cluster, 2)
+        assert not await lease.wait_lost(1) and link.now == about(1)
+        assert await lease.wait_lost() and link.now == about(2)
+
+
+async def test_wait_lost_wakes_code_that_cannot_be_cancelled(link):
+    link.plan(RenewLock, then=lost)
+    async with link.cluster() as cluster:
+        with pytest.raises(LeaseLost):
+            async with cluster.lock("door") as lease:
+                with trio.CancelScope(shield=True):
+                    await lease.wait_lost(20)
+        assert link.now == about(9)
+
+
+async def test_an_inner_lease_needs_the_outer_one_for_writes_but_not_for_its_release(link):
+    async with link.cluster() as cluster, trio.open_nursery() as nursery:
+        outer = await nursery.start(hold, cluster, 1)
+        async with outer.cluster.lock("inner") as inner:
+            await inner.cluster.configs.create("early", b"1")
+            await trio.sleep(3)
+            with pytest.raises(LeaseLost, match="lock door"):
+                await inner.cluster.configs.create("late", b"2")
+        assert await tokens(cluster) == []
+
+
+# -- acquiring
+
+
+@pytest.mark.parametrize(
+    ("fault", "granted_at"), [(no_leader, 0.1), (answer_lost, 0.1), (gone, 0), (slow(9.5), 9.5)]
+)
+async def test_a_caller_withdraws_a_doubtful_request_and_asks_again(link, fault, granted_at):
+    link.plan(AcquireLock, fault)
+    async with link.cluster() as cluster, cluster.lock("door") as lease:
+        assert lease.is_held and await tokens(cluster) == [lease.token]
+        assert link.now == about(granted_at)
+
+
+@pytest.mark.parametrize(
+    ("fault", "timeout", "error", "at", "releases"),
+    [
+        (no_leader, 0, Unavailable, 0, 0),
+        (answer_lost, 0, Unavailable, 0, 1),
+        (slow(20), 0, Unavailable, 10, 1),
+        (slow(20), 1, DeadlineExceeded, 1, 1),
+    ],
+)
+async def test_a_caller_that_gives_up_leaves_nothing(link, fault, timeout, error, at, releases):
+    link.plan(AcquireLock, fault)
+    async with link.cluster() as cluster:
+        with pytest.raises(error):
+            await hold(cluster, 0, timeout=timeout, ttl=30)
+        assert link.now == about(at) and await tokens(cluster) == []
+        assert len(link.sent[ReleaseLock]) == releases
+
+
+async def test_a_caller_without_permission_does_not_keep_trying(link):
+    link.plan(AcquireLock, then=denied)
+    link.plan(ReleaseLock, then=denied)
+    async with link.cluster() as cluster:
+        with pytest.raises(PermissionDenied):
+            await hold(cluster, 0)
+        await trio.sleep(1)
+        assert len(link.sent[AcquireLock]) == len(link.sent[ReleaseLock]) == 1
+
+
+@pytest.mark.parametrize(("renewals", "requests"), [([], 1), ([lost, lost], 2)])
+async def test_a_waiter_renews_its_place_or_else_queues_again(link, caplog, renewals, requests):
+    link.plan(RenewLock, *renewals)
+    async with link.cluster() as cluster, trio.open_nursery() as nursery:
+        first = await nursery.start(hold, cluster, 2)
+        async with cluster.lock("door", ttl=1) as second:
+            assert link.now == about(2) and second.token > first.token
+        assert len(link.sent[AcquireLock]) == 1 + requests and "lock.lost" not in caplog.text
+
+
+async def test_a_waiter_that_the_leader_has_removed_does_not_enter(link):
+    async def remove_waiter():
+        await trio.sleep(1)
+        await cluster._backend.request(ReleaseLock((await cluster.locks.list())[1].id))
+
+    async with link.cluster() as cluster, trio.open_nursery() as nursery:
+        await nursery.start(hold, cluster, 2)
+        nursery.start_soon(remove_waiter)
+        async with cluster.lock("door") as lease:
+            assert link.now == about(2) and await tokens(cluster) == [lease.token]
+
+
+async def test_a_semaphore_is_shared_and_a_full_one_refuses_at_once(link):
+    async with link.cluster() as cluster, cluster.lock("door", limit=2):
+        async with cluster.lock("door", limit=2, timeout=0):
+            with pytest.raises(DeadlineExceeded, match="is held"):
+                await hold(cluster, 0, limit=2, timeout=0)
+        assert link.now == about(0)
+
+
+# -- releasing
+
+RELEASES = {
+    "the block waits for retries": ([no_leader] * 2, 10, (0.1, 1)),
+    "any error is retried": ([denied] * 2, 10, (0.1, 1)),
+    "a retry finds the lock released": ([answer_lost], 10, (0.05, 1)),
+    "the block waits five seconds at most": ([lost], 10, (4.9, 5.1)),
+    "the block waits one ttl at most": ([lost], 2, (1.9, 2.1)),
+}
+
+
+@pytest.mark.parametrize(("faults", "ttl", "ends"), RELEASES.values(), ids=RELEASES)
+async def test_a_failed_release_is_repeated(link, faults, ttl, ends):
+    link.plan(ReleaseLock, *faults)
+    async with link.cluster() as cluster:
+        await hold(cluster, 0, ttl=ttl)
+        assert ends[0] < link.now < ends[1]
+        await trio.sleep(1)
+        assert await tokens(cluster) == [] and len(link.sent[ReleaseLock]) == len(faults) + 1
+
+
+@pytest.mark.parametrize("is_holder", [True, False])
+async def test_a_cancelled_caller_leaves_the_retries_to_the_background(link, is_holder):
+    link.plan(ReleaseLock, no_leader, no_leader)
+    async with link.cluster() as cluster, nullcontext() if is_holder else cluster.lock("door"):
+        before = await tokens(cluster)
+        with trio.move_on_after(1):
+            await hold(cluster, 20)
+        assert link.now == about(1)
+        await trio.sleep(1)
+        assert await tokens(cluster) == before
+
+
+@pytest.mark.parametrize(
+    ("grant", "fault", "goes_on"),
+    [(answered, no_leader, True), (answered, denied, False), (lost, no_leader, False)],
+)
+async def test_only_a_holder_without_a_leader_retries_beyond_its_ttl(link, grant, fault, goes_on):
+    """A manager that restarts gives each lock another ttl."""
+    link.plan(AcquireLock, grant)
+    link.plan(ReleaseLock, then=fault)
+    async with link.cluster() as cluster:
+        with trio.move_on_after(0.1):
+            await hold(cluster, 1, ttl=2)
+        await trio.sleep(6)
+        assert (link.sent[ReleaseLock][-1] > 4) == goes_on
+
+
+@pytest.mark.parametrize(
+    ("fault", "timeout", "after_s"), [(no_leader, None, 1), (lost, None, 6), (lost, 1, 2)]
+)
+@pytest.mark.parametrize("is_view_older", [True, False])
+async def test_an_ended_lease_cannot_write_although_its_release_failed(
+    link, fault, timeout, after_s, is_view_older
+):
+    link.plan(ReleaseLock, then=fault)
+    async with link.cluster() as cluster, trio.open_nursery() as nursery:
+        lease = await nursery.start(hold, cluster.with_timeout(timeout), 0.1)
+        configs = lease.cluster.configs if is_view_older else None
+        await trio.sleep(after_s)
+        assert await tokens(cluster) == [lease.token]
+        with pytest.raises(LeaseLost):
+            await (configs or lease.cluster.configs).create("late", b"1")
+        link.plan(ReleaseLock)
+
+
+# -- the collection
+
+
+async def test_locks_are_listed_by_name(link):
+    async with link.cluster() as cluster, cluster.lock("b"), cluster.lock("a"):
+        assert [lock.name for lock in await cluster.locks.list()] == ["a", "b"]
+        assert [lock.name for lock in await cluster.locks.list("b")] == ["b"]
+        with pytest.raises(InvalidArgument):
+            await cluster.locks.release("")
+
+
+async def test_a_worker_says_that_locks_need_a_manager():
+    async with LocalSwarm(1, 1, virtual_time=True) as swarm:
+        [worker] = swarm.workers
+        for call in (worker.locks.list, worker.locks.release, lambda _: hold(worker, 0)):
+            with pytest.raises(FailedPrecondition, match="locks need a manager"):
+                await call("door")

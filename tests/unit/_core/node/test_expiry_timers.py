@@ -1,0 +1,151 @@
+"""When a manager's timers let a lock or an object expire: never early, and not late either."""
+
+import pytest
+
+from pyswarm._base.machine import Reason
+from pyswarm._core.node.expiry import EXPIRIES_PER_TURN, ExpiryTimers
+from pyswarm._core.store import Store
+from pyswarm.model import Lock, Resource, ResourceSpec, Swarm, replace
+from pyswarm.model.formats import FORMAT
+
+WHY = Reason("test")
+STAMP = 1000.0
+"""The cluster's time when the monotonic clock shows 0."""
+
+each_kind = pytest.mark.parametrize("kind", ["lock", "resource"])
+
+
+class Manager:
+    def __init__(self, **swarm):
+        self.store, self.timers = Store(), ExpiryTimers()
+        self.commit(0, lambda tx: tx.create(Swarm(id="swarm", format=FORMAT, **swarm), WHY))
+
+    def commit(self, now, *steps, in_snapshot=False):
+        tx = self.store.begin(self.store.version + 1, STAMP + now)
+        for step in steps:
+            step(tx)
+        changes = self.store.install(tx).changes
+        if not in_snapshot:
+            self.timers.on_commit(changes, now)
+
+    def left_at(self, now):
+        self.commit(now, *self.timers.take_expired(now))
+        return [one.id for kind in ("lock", "resource") for one in self.store.all(kind)]
+
+
+def write(kind, id="a", ttl=10.0):
+    """Create or renew a lock or an object."""
+
+    def step(tx):
+        if kind == "lock":
+            new = Lock(id, id, ttl, token=1, renewals=tx.version)
+        else:
+            times = {"ttl": ttl, "expires_at": tx.now + ttl, "renewed_version": tx.version}
+            new = Resource(id, ResourceSpec(id, "note"), **times)
+        old = tx.get(kind, id)
+        return tx.update(replace(new, version=old.version), WHY) if old else tx.create(new, WHY)
+
+    return step
+
+
+def change(kind):
+    """Make a change that is not a renewal."""
+    fields = {"token": 2} if kind == "lock" else {"status": b"{}"}
+    return lambda tx: tx.update(replace(tx.get(kind, "a"), **fields), WHY)
+
+
+def delete(kind):
+    return lambda tx: tx.delete(kind, "a", WHY)
+
+
+@each_kind
+@pytest.mark.parametrize(("later", "due_at"), [(write, 14), (change, 10)])
+def test_the_ttl_counts_from_the_last_renewal(kind, later, due_at):
+    manager = Manager()
+    manager.commit(0, write(kind))
+    manager.commit(4, later(kind))
+    assert manager.timers.due_at == due_at
+    assert manager.left_at(due_at - 0.001) == ["a"]
+    assert manager.left_at(due_at) == [] and manager.timers.due_at is None
+
+
+@each_kind
+def test_a_renewal_that_is_decided_before_the_removal_wins(kind):
+    manager = Manager()
+    manager.commit(0, write(kind))
+    removals = manager.timers.take_expired(10)
+    assert manager.timers.due_at is None
+    manager.commit(10, write(kind), *removals)
+    assert manager.left_at(19) == ["a"] and manager.left_at(20) == []
+
+
+@pytest.mark.parametrize(
+    ("kind", "end"),
+    [
+        ("lock", delete("lock")),
+        ("resource", delete("resource")),
+        ("resource", write("resource", ttl=0)),
+    ],
+)
+@pytest.mark.parametrize("in_snapshot", [False, True])
+def test_what_is_removed_or_permanent_has_no_timer(kind, end, in_snapshot):
+    manager = Manager()
+    manager.commit(0, write(kind), write("resource", "permanent", ttl=0))
+    manager.commit(1, end, in_snapshot=in_snapshot)
+    if in_snapshot:
+        manager.timers.sync_with_store(manager.store, 2)
+    assert manager.timers.due_at is None
+
+
+def test_a_lock_that_reuses_an_id_gets_its_own_timer():
+    def create(tx):
+        tx.create(Lock("a", "door", 10.0), WHY)
+
+    manager = Manager()
+    for now, step in enumerate([create, delete("lock"), create]):
+        manager.commit(now, step)
+    assert manager.timers.due_at == 12
+
+
+@pytest.mark.parametrize("kinds", [("lock", "resource"), ("resource", "lock")])
+def test_the_leader_wakes_for_the_earliest_timer_of_either_kind(kinds):
+    manager = Manager()
+    manager.commit(0, write(kinds[0], "a", 5), write(kinds[1], "b", 7))
+    assert manager.timers.due_at == 5
+    assert manager.left_at(5) == ["b"] and manager.timers.due_at == 7
+
+
+ELECTIONS = {
+    "a follower's timer goes on": (False, None, 0, 10),
+    "a late renewal counts from its stamp": (True, STAMP + 6, 0, 10),
+    "an unknown time gives a full ttl": (True, None, 0, 16),
+    "the time without a swarm does not count": (True, STAMP + 6, STAMP + 4, 14),
+    "a slow clock prolongs nothing": (False, STAMP + 1, 0, 10),
+}
+
+
+@each_kind
+@pytest.mark.parametrize(
+    ("in_snapshot", "cluster_now", "resumed_at", "due_at"), ELECTIONS.values(), ids=ELECTIONS
+)
+def test_a_new_leader_continues_the_timers(kind, in_snapshot, cluster_now, resumed_at, due_at):
+    manager = Manager(resumed_at=resumed_at)
+    manager.commit(0, write(kind), in_snapshot=in_snapshot)
+    manager.timers.sync_with_store(manager.store, 6, cluster_now)
+    assert manager.timers.due_at == due_at
+
+
+def test_a_new_leader_does_not_mistake_an_objects_status_for_a_renewal():
+    manager = Manager()
+    manager.commit(0, write("resource"), in_snapshot=True)
+    manager.commit(4, change("resource"), in_snapshot=True)
+    manager.timers.sync_with_store(manager.store, 6, STAMP + 6)
+    assert manager.timers.due_at == 10
+
+
+def test_many_expiring_objects_do_not_delay_a_lock():
+    manager = Manager()
+    objects = [write("resource", f"o{n}", 5) for n in range(EXPIRIES_PER_TURN + 1)]
+    manager.commit(0, *objects, write("lock"))
+    [left] = manager.left_at(10)
+    assert left != "a" and manager.left_at(10) == []
