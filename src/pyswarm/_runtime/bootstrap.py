@@ -55,6 +55,11 @@ from pyswarm._io.ioutil.outcomes import TrackedWrites, write_attempt
 from pyswarm._io.ioutil.paths import checked_path
 from pyswarm._io.ioutil.user_calls import is_async
 from pyswarm._runtime.backup_restore import claim_location, release_store
+from pyswarm._runtime.expired_root import (
+    make_cluster_with_new_root,
+    trusts_expired_root,
+    with_valid_root,
+)
 from pyswarm._runtime.fips import check_fips, with_fips_mode
 from pyswarm._runtime.ipam_drivers import checked_drivers
 from pyswarm._runtime.location import (
@@ -409,6 +414,7 @@ async def restore_swarm(
             availability=settings.availability,
         )
         release_store(restored)
+        swarm, log = await with_valid_root(swarm, log, record.identity.node_id)
         location.use_credentials(disk, await first_credentials(location, swarm, record.identity))
         await disk.install(record, log)
         source = restored.state.record
@@ -718,9 +724,12 @@ async def resume(
         if restored.advertise_addr is None:
             preferred = preferred_address(restored.network, record, restored.listen_addr)
         location = closing.reserve_address(restored, preferred)
-        await location.load_credentials(disk, record, recovered.log)
-        if force_new_cluster:
-            recovered = await make_new_cluster(disk, recovered, location.addr)
+        if force_new_cluster and trusts_expired_root(disk, location):
+            recovered = await make_cluster_with_new_root(disk, recovered, location)
+        else:
+            await location.load_credentials(disk, record, recovered.log)
+            if force_new_cluster:
+                recovered = await make_new_cluster(disk, recovered, location.addr)
         return await _rebuild_node(restored, disk, recovered, location)
 
 

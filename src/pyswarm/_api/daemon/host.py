@@ -113,7 +113,7 @@ class HostConfig:
     observer: Observer | None = None
     raft: RaftConfig | None = None
     plugins: Mapping[str, object] = attrs.field(factory=dict)
-    """The node options ``admission``, ``filters``, ``strategy`` and ``ipam``."""
+    """The node options from the module of ``--plugins``."""
     backup: BackupPolicy | None = None
     images: ImageResolver | None = None
     """Resolves the tags of the services that pyswarm's own clients create or update."""
@@ -137,6 +137,8 @@ class Host:
         self._removed = HostStatus()
         """The last status of a node that its swarm removed, kept until the host leaves."""
         self._idle_executor: Executor | None = None
+        self._unlock_key: UnlockKey | None = None
+        """The key of a manager that was unlocked, but cannot start with its certificates."""
 
     # -- queries
 
@@ -300,6 +302,8 @@ class Host:
                 await self._reopen(self._addresses, reopen_options)
             except SwarmError as error:
                 self._set_state(HostState.LOCKED, SwarmLocked())
+                if isinstance(error, CertificateExpired):
+                    self._unlock_key = reopen_options.unlock_key
                 if isinstance(error, WrongUnlockKey):
                     raise WrongKey from None
                 raise
@@ -379,7 +383,7 @@ class Host:
 
         await self.close_idle()
         self._runner = NodeRunner(settings, prepare, on_start=on_start, on_end=self._on_node_end)
-        self._removed = HostStatus()
+        self._removed, self._unlock_key = HostStatus(), None
         self._set_state(state)
         self._knows_swarm = state is HostState.ACTIVE
         self._addresses = node_addresses
@@ -397,7 +401,7 @@ class Host:
         A manager that started without a quorum does not know which entries of its log are
         committed, perhaps not even its swarm.
         """
-        member = self._manager()
+        unlock_key = self._key_for_restart()
         node_addresses = self._checked_addresses(request)
         validate_swarm_spec(request.spec)
         # No address was requested, so keep the current addresses.
@@ -411,7 +415,7 @@ class Host:
         assert runner is not None
         with trio.CancelScope(shield=True):  # a cancelled caller must not leave it stopped
             await runner.end()
-            reopen_options = ReopenOptions(member.directory.unlock_key, force_new_cluster=True)
+            reopen_options = ReopenOptions(unlock_key, force_new_cluster=True)
             try:
                 member = await self._start_node(
                     settings, sdk.reopen(settings, reopen_options), node_addresses
@@ -422,6 +426,16 @@ class Host:
         await sdk.until_ready(member)
         await _apply_settings(member, request)
         return member.node_id
+
+    def _key_for_restart(self) -> UnlockKey | None:
+        """Return the unlock key for a forced new cluster, or raise the reason why this host cannot
+        force one. Expired certificates are no such reason, because it replaces an expired root."""
+        member = self.node()
+        if member is not None and member.is_manager:
+            return member.directory.unlock_key
+        if self._unlock_key is not None or isinstance(self._error, CertificateExpired):
+            return self._unlock_key
+        return self._manager().directory.unlock_key
 
     def _on_node_end(self, runner: NodeRunner, member: sdk.Member | None) -> None:
         """Record why the node stopped."""

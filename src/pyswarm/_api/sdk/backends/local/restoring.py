@@ -31,6 +31,7 @@ from pyswarm._runtime.backup_clone import (
     unused_address,
 )
 from pyswarm._runtime.backup_restore import new_reader
+from pyswarm._runtime.expired_root import with_valid_root
 from pyswarm._runtime.location import issue_credentials
 from pyswarm._runtime.node_disk import open_disk
 from pyswarm._runtime.object_store import BackupLocation, as_policy
@@ -245,6 +246,7 @@ async def _write_directory(
     swarm = restored.store.swarm
     record, log = restored.as_sole_manager(addr, Rng(int.from_bytes(system_entropy(16))))
     restored.release_store()
+    swarm, log = await with_valid_root(swarm, log, record.identity.node_id)
     with staged_directory(state_dir, "the state directory") as staged:
         unlock_key = UnlockKey(swarm.unlock_key) if swarm.unlock_key else None
         disk, _ = open_disk(staged, unlock_key=unlock_key)
